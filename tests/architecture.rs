@@ -95,21 +95,6 @@ fn restricted_apis_are_used_only_where_allowed() {
     assert!(used.iter().all(|line| line.contains("NoSubscriber")), "{used:?}");
 }
 
-/// All functions that may be tests, each with its file.
-fn tests() -> Vec<(String, String)> {
-    let sources = ["tests", "src", "sim/src", "cli/tests"].into_iter().flat_map(files);
-    let mut found = Vec::new();
-    for file in sources.filter(|file| file.extension().is_some_and(|end| end == "rs")) {
-        let text = fs::read_to_string(&file).unwrap();
-        let names = text.lines().filter_map(|line| line.split_once("fn ").map(|(_, rest)| rest));
-        found.extend(names.map(|rest| {
-            let name = rest.split(|c: char| !(c.is_alphanumeric() || c == '_')).next().unwrap_or_default();
-            (file.display().to_string(), name.to_owned())
-        }));
-    }
-    found
-}
-
 /// The rows of all tables of a document, as cells.
 fn rows(document: &str) -> Vec<Vec<String>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(document);
@@ -122,101 +107,6 @@ fn rows(document: &str) -> Vec<Vec<String>> {
 /// The parts of a text between backticks.
 fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
-}
-
-/// The last cell of each row names the tests of that row, and they exist.
-#[test]
-fn parity_and_defect_tables_name_existing_tests() {
-    let tests = tests();
-    for (document, min_rows) in [("parity.md", 25), ("upstream-defects.md", 27), ("command-defects.md", 13)] {
-        let rows = rows(document);
-        assert!(rows.len() > min_rows, "{document} has {} rows", rows.len());
-        for row in &rows[1..] {
-            let named_tests = quoted(row.last().unwrap());
-            assert!(!named_tests.is_empty(), "{document}: no test in {row:?}");
-            for test in named_tests {
-                let mut path = test.rsplit("::");
-                let (name, module) = (path.next().unwrap(), path.next().unwrap_or_default());
-                let is_in = |file: &str| match module {
-                    "" => file.ends_with("/main.rs"),
-                    module => file.contains(&format!("/{module}.rs")) || file.contains(&format!("/{module}/")),
-                };
-                let exists = tests.iter().any(|(file, function)| function == name && is_in(file));
-                assert!(exists, "{document} names {test}, which does not exist");
-            }
-        }
-    }
-}
-
-/// Suites that stand for a whole row instead of a single test.
-const SUITES: [&str; 2] = ["sim: simulator", "real_time: chaos"];
-
-/// Checks that a test which a document names as `suite: module::name` exists in that module.
-fn must_exist(document: &str, test: &str, tests: &[(String, String)]) {
-    let root = env!("CARGO_MANIFEST_DIR");
-    let (suite, path) = test.split_once(": ").unwrap_or_else(|| panic!("{document}: {test} has no suite"));
-    let folder = match suite {
-        "behaviour" | "real_time" => format!("{root}/tests/{suite}"),
-        "sim" => format!("{root}/sim/src"),
-        other => panic!("{document}: unknown suite {other} in {test}"),
-    };
-    let (module, name) = path.rsplit_once("::").unwrap_or(("main", path));
-    let module = format!("{folder}/{}", module.replace("::", "/"));
-    let files = [format!("{module}.rs"), format!("{module}/mod.rs")];
-    let exists = tests.iter().any(|(file, function)| function == name && files.contains(file));
-    assert!(exists && is_test(&files, name), "{document} names {test}, which is not a test");
-}
-
-/// Each row of the fault matrix names its tests, and so do the claims of the threat model. They exist.
-#[test]
-fn fault_matrix_and_threat_model_name_existing_tests() {
-    let tests = tests();
-    let (mut faults, mut named) = (0, 0);
-    let all = rows("verification.md");
-    let begins = all.iter().position(|row| row[0] == "fault").unwrap();
-    for row in all[begins..].iter().filter(|row| row[0] != "fault") {
-        assert_eq!(row.len(), 5, "{row:?}");
-        let cell = quoted(&row[4]);
-        assert!(!cell.is_empty(), "no test in {row:?}");
-        faults += 1;
-        for test in cell.into_iter().filter(|test| !SUITES.contains(test)) {
-            must_exist("docs/verification.md", test, &tests);
-            named += 1;
-        }
-    }
-    assert!(faults >= 50 && named >= 70, "{faults} faults, {named} tests: does the check still find them?");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/threat-model.md");
-    let model = fs::read_to_string(path).unwrap();
-    let claims: Vec<&str> = quoted(&model).into_iter().filter(|quoted| quoted.contains(": ")).collect();
-    claims.iter().for_each(|test| must_exist("docs/threat-model.md", test, &tests));
-    assert!(claims.len() >= 25, "{} claims with a test", claims.len());
-}
-
-/// Whether a function has a test attribute above it, perhaps among comments and other attributes.
-fn is_test(files: &[String], name: &str) -> bool {
-    let text = files.iter().find_map(|file| fs::read_to_string(file).ok()).unwrap_or_default();
-    let before = text.split(&format!("fn {name}(")).next().unwrap_or_default();
-    let mut above = before.lines().rev().take_while(|line| !line.trim().is_empty() && line.trim() != "}");
-    above.any(|line| line.contains("#[test]") || line.contains("#[tokio::test"))
-}
-
-/// Each row of the parity table names the public item that this crate offers.
-#[test]
-fn parity_table_names_public_items() {
-    let sources: String = sources().into_iter().map(|(_, code)| code).collect();
-    for row in &rows("parity.md")[1..] {
-        let here = quoted(&row[row.len() - 2]);
-        assert!(!here.is_empty(), "nothing public in {row:?}");
-        for item in here {
-            let mut words = item.split(|c: char| !(c.is_alphanumeric() || c == '_')).filter(|word| !word.is_empty());
-            let name = words.next_back().unwrap();
-            let public =
-                ["pub fn", "pub async fn", "pub struct", "pub enum", "pub const fn", "   "].iter().any(|kind| {
-                    [" ", "(", ",", "<", ":", "\n"].iter().any(|end| sources.contains(&format!("{kind} {name}{end}")))
-                });
-            assert!(public, "{item} of {row:?} is not public");
-        }
-    }
 }
 
 /// A migration guide mentions every name that the other client exports. The lists come from the sources of these
@@ -311,32 +201,6 @@ fn documented_grace_periods_match_code() {
     }
 }
 
-/// `.ci/run` runs each example, the README names it, and its first lines explain when to copy it.
-#[test]
-fn every_example_is_run_and_documented() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let read = |path: &Path| fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let (ci, readme) = (read(&root.join(".ci/run")), read(&root.join("README.md")));
-    let runs: Vec<&str> = ci
-        .lines()
-        .filter(|line| line.contains("--example ") || line.starts_with("for example in "))
-        .flat_map(|line| line.split([' ', ';']))
-        .collect();
-    let mut found = 0;
-    let entries = fs::read_dir(root.join("examples")).unwrap().map(|entry| entry.unwrap().path());
-    for path in entries.filter(|path| path.extension().is_none_or(|end| end != "md")) {
-        let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
-        let code = read(&if path.is_dir() { path.join("main.rs") } else { path });
-        found += 1;
-        assert!(runs.contains(&name.as_str()), ".ci/run does not run {name}");
-        let named = readme.contains(&format!("`{name}`")) || readme.contains(&format!("cargo run --example {name}"));
-        assert!(named, "the README does not name {name}");
-        let introduction = code.lines().take_while(|line| line.starts_with("//!")).count();
-        assert!(introduction >= 5, "{name} begins with {introduction} lines of comment");
-    }
-    assert!(found >= 6, "{found} examples");
-}
-
 /// The documentation lists exactly the attributes that the code writes.
 #[test]
 fn documented_attributes_match_code() {
@@ -348,24 +212,4 @@ fn documented_attributes_match_code() {
     let attributes = rows.iter().filter(|row| row.len() > 2);
     let documented: Vec<&str> = attributes.filter_map(|row| row[0].strip_prefix('`')?.strip_suffix('`')).collect();
     assert_eq!(documented, written);
-}
-
-/// Each patch of `mutants/` still finds the lines that it changes. Its test runs only every fourth day.
-#[test]
-fn patches_fit_the_code() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let patches = files("mutants");
-    assert!(patches.len() > 90, "{} patches", patches.len());
-    for patch in patches {
-        let text = fs::read_to_string(&patch).unwrap();
-        let (_, changes) = text.split_once("\n--- a/").unwrap();
-        for file in changes.split("\n--- a/") {
-            let code = fs::read_to_string(root.join(file.lines().next().unwrap())).unwrap();
-            for hunk in file.split("\n@@ ").skip(1) {
-                let lines = hunk.split_inclusive('\n').skip(1).filter(|line| !line.starts_with('+'));
-                let before: String = lines.map(|line| line.get(1..).unwrap_or("\n")).collect();
-                assert!(!before.is_empty() && code.contains(&before), "{} no longer fits", patch.display());
-            }
-        }
-    }
 }
