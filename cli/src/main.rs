@@ -1,43 +1,27 @@
 //! The command line of `dynamo-elector`.
 //!
+//! A module uses only those below it.
+//!
 //! | question | answered by |
 //! | --- | --- |
-//! | When does a command run, and when must it stop? | [`supervise`] |
-//! | What kills it if this program can't? | [`process`] |
-//! | Is the command healthy? | [`health`] |
-//! | What else happens at the begin and at the end of a term? | [`hooks`], [`files`] |
-//! | Which commands are there, with which settings? | [`options`] |
-//! | What do people and scripts read? | [`output`] |
-//! | Who tells other programs who leads? | [`http`] |
-//! | Where do metrics go? | [`metrics`] |
-//! | What do people see in a browser and in a terminal? | [`view`], [`http`], [`top`] |
+//! | Which verbs are there, with which options? | [`commands`] |
+//! | What do other programs, a browser and a terminal get? | [`http`], [`top`] |
+//! | What is known about an election? | [`view`] |
+//! | When does a command run, and what stops it? | [`supervisor`] |
+//! | Where is the table? | [`connect`] |
+//! | What do people and scripts read? | [`output`], [`metrics`], [`exit`] |
 
 // It panics if the reader is gone: see `output::report`.
 #![warn(clippy::print_stderr)]
 
+mod commands;
 mod connect;
-mod doctor;
 mod exit;
-mod files;
-mod health;
-mod hooks;
 mod http;
-mod jobs;
-mod lock;
-mod manual;
 mod metrics;
-mod operate;
-mod options;
 mod output;
-mod process;
-mod query;
-mod run;
-mod serve;
-mod signals;
-mod supervise;
-mod table;
+mod supervisor;
 mod top;
-mod ui;
 mod view;
 
 use std::process::ExitCode;
@@ -45,15 +29,16 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, Parser};
-use options::{Command, LogFormat, LogOptions, Options};
-use output::{Log, Output};
-use tracing_subscriber::filter::LevelFilter;
+use commands::{
+    Command, Options, doctor, history, jobs, list, lock, manual, operate, run, serve, status, table, ui, watch,
+};
+use output::{Log, LogFormat, LogOptions, Output};
 
 /// How long threads may take to end with this program.
 const LAST_THREADS: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
-    if let Some(code) = process::run_role() {
+    if let Some(code) = supervisor::run_role() {
         return code;
     }
     let Options { store, log, output, command } = match Options::try_parse() {
@@ -65,14 +50,18 @@ fn main() -> ExitCode {
         // Who leads since when is of interest in the log of a service.
         Command::Run(options) => on_runtime(log, 1, run::run(&store, options)),
         Command::Lock(options) => on_runtime(log, 0, lock::run(&store, options)),
-        Command::Query(query) => return answer(output, query::run(&store, output, query)),
+        Command::Status(options) => return answer(output, status::run(&store, output, &options)),
+        Command::History(options) => return answer(output, history::run(&store, output, &options)),
+        Command::List(options) => return answer(output, list::run(&store, output, &options)),
+        Command::Watch(options) => return answer(output, watch::run(&store, output, options)),
+        Command::IsLeader(options) => return answer(output, status::is_leader(&store, output, &options)),
         Command::Ui(options) => return answer(output, ui::run(&store, options)),
-        Command::Top(options) => return answer(output, top::run(&store, output, options)),
+        Command::Top(options) => return answer(output, commands::top::run(&store, output, options)),
         Command::Operation(operation) => return answer(output, operate::run(&store, output, operation)),
         Command::Jobs(options) => return answer(output, jobs::run(&store, output, options)),
         Command::Table(command) => return answer(output, table::run(&store, output, command)),
         Command::Doctor(options) => return answer(output, doctor::run(&store, output, &options)),
-        Command::Manual(manual) => return answer(output, async { manual::run(manual) }),
+        Command::Manual(manual) => return answer(output, async { manual::run(manual, Options::command()) }),
         Command::Serve(options) => on_runtime(log, 1, serve::run(&store, options)),
     };
     ExitCode::from(output.finish(done, exit::FAILED))
@@ -105,20 +94,9 @@ fn answer(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> Exi
     ExitCode::from(output.finish(done, exit::UNKNOWN))
 }
 
-impl LogOptions {
-    fn level(self, usual: u8) -> LevelFilter {
-        match self.verbose + usual {
-            _ if self.quiet => LevelFilter::ERROR,
-            0 => LevelFilter::WARN,
-            1 => LevelFilter::INFO,
-            _ => LevelFilter::DEBUG,
-        }
-    }
-}
-
 /// `usual`: as many `-v` the command has by default.
 fn on_runtime<T>(log: LogOptions, usual: u8, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    signals::allow_background_output()?;
+    supervisor::allow_background_output()?;
     let written = Log::start()?;
     let writer = written.clone();
     let lines = tracing_subscriber::fmt().with_writer(move || writer.clone()).with_max_level(log.level(usual));

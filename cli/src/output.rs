@@ -4,6 +4,7 @@
 //! send control characters to a terminal.
 
 mod escape;
+mod log;
 mod units;
 
 use std::fmt::Display;
@@ -20,6 +21,7 @@ use serde::Serialize;
 use crate::exit;
 pub(crate) use escape::escape;
 use escape::escape_json;
+pub(crate) use log::{LogFormat, LogOptions};
 pub(crate) use units::{ago, millis, span, steady, time_until};
 
 /// The version of all JSON documents. A field never changes its meaning in one version.

@@ -1,30 +1,20 @@
-//! `top`: all elections of a table, in a terminal, and what operators can do with them.
+//! The screen of `top`: all elections of a table, in a terminal, and what operators can do with them.
 
 mod draw;
 mod screen;
 #[cfg(test)]
 mod tests;
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
-use clap::Args;
 use ratatui::crossterm::event::{self, Event};
 use tokio::sync::mpsc;
 
-use crate::options::StoreOptions;
-use crate::output::{InvalidInput, Output};
-use crate::view::{TableOptions, TableView};
+use crate::view::TableView;
 use screen::Screen;
 
 /// How often ages and leases are drawn again.
 const PERIOD: Duration = Duration::from_millis(250);
-
-#[derive(Debug, Args)]
-pub(crate) struct TopOptions {
-    #[command(flatten)]
-    table: TableOptions,
-}
 
 /// Gives the terminal back, however this program ends. After a panic, the hook of `ratatui` does so first, so that the
 /// message can be read.
@@ -36,12 +26,8 @@ impl Drop for Restore {
     }
 }
 
-pub(crate) async fn run(store: &StoreOptions, output: Output, options: TopOptions) -> anyhow::Result<u8> {
-    if output.json || !std::io::stdout().is_terminal() {
-        return Err(InvalidInput("`top` needs a terminal: use `list` or `watch` instead".to_owned()).into());
-    }
-    // Errors of the table are printed before the screen changes.
-    let table = TableView::new(store, &options.table).await?;
+/// Shows the table until a key or a signal ends it.
+pub(crate) async fn show(table: TableView<'_>) -> anyhow::Result<u8> {
     let mut screen = Screen::new(table.view());
     let mut changes = table.view().changes();
     let _restore = Restore;

@@ -9,12 +9,15 @@
 
 mod followed;
 mod memory;
+pub(crate) mod record;
 mod recorded;
 mod requests;
+pub(crate) mod scan;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod verify;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,7 +34,7 @@ use followed::{Event, Followed};
 pub(crate) use memory::End;
 pub(crate) use memory::{Renewal, Term};
 use requests::Requests;
-pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable};
+pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};
 pub(crate) use snapshot::{Lease, Snapshot, State, headline};
 pub(crate) use table::{TableOptions, TableView};
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::output::millis;
-use crate::supervise::RunningCommand;
+use crate::supervisor::RunningCommand;
 
 /// The version of all JSON documents of the server. Fields may be added to one version.
 pub(super) const SCHEMA: u32 = 1;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::output::millis;
-use crate::query::ms_since;
+use crate::view::record::ms_since;
 
 /// How many terms are kept.
 const CAPACITY: usize = 50;

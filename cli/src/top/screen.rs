@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-use crate::operate::default_name;
-use crate::view::{Change, Order, Renewal, Request, Snapshot, Term, Unacceptable, View};
+use crate::view::{Change, Order, Renewal, Request, Snapshot, Term, Unacceptable, View, default_name};
 
 /// How far a page goes.
 const PAGE: usize = 10;

@@ -11,9 +11,9 @@ use futures::stream::{BoxStream, select};
 use tokio::time::Instant;
 
 use super::memory::{Memory, Renewal, Term};
+use super::record::Record;
 use super::recorded::Recorded;
 use super::snapshot::Snapshot;
-use crate::query::Record;
 
 #[derive(Debug)]
 pub(super) enum Event {

@@ -239,6 +239,13 @@ impl View {
     }
 }
 
+/// The user and the machine.
+pub(crate) fn default_name() -> String {
+    let user = std::env::var("USER").ok().filter(|user| !user.is_empty());
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    user.map_or_else(|| host.clone(), |user| format!("{user}@{host}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

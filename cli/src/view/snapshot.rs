@@ -7,9 +7,9 @@ use dynamo_elector::{Instruction, LeaderInfo, Role, Status};
 
 use super::followed::{Followed, Source};
 use super::memory::Memory;
+use super::record::{self, Record, author, ms_since, reason};
 use super::recorded::Asked;
 use crate::output::{ago, steady};
-use crate::query::{self, Record, author, ms_since, reason};
 
 /// A lease with less than this share left has missed heartbeats. With each profile, more is left before a heartbeat.
 const LATE: f64 = 0.45;
@@ -176,9 +176,9 @@ impl Snapshot {
 
     fn of_record(name: &str, record: &Record, read: Duration) -> Self {
         let state = match record.state {
-            query::State::Damaged => State::Damaged,
-            query::State::Released | query::State::Absent => State::Free,
-            query::State::Expired | query::State::Held => State::NoLeader,
+            record::State::Damaged => State::Damaged,
+            record::State::Released | record::State::Absent => State::Free,
+            record::State::Expired | record::State::Held => State::NoLeader,
         };
         Self {
             fencing_token: record.fencing_token,

@@ -14,10 +14,11 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::followed::{Followed, Source};
+use super::record::{Record, State};
+use super::scan;
 use super::{Events, View, samples};
-use crate::options::StoreOptions;
+use crate::connect::{self, StoreOptions};
 use crate::output::InvalidInput;
-use crate::query::{self, Record};
 
 /// A new leader is seen in this time, after a release was seen.
 const POLL: Duration = Duration::from_millis(250);
@@ -50,18 +51,18 @@ impl<'a> TableView<'a> {
     /// Lists the table for the first time.
     pub(crate) async fn new(store: &'a StoreOptions, options: &TableOptions) -> anyhow::Result<Self> {
         let patterns: Vec<_> =
-            options.names.iter().map(|name| query::glob(name)).collect::<Result<_, _>>().map_err(InvalidInput)?;
+            options.names.iter().map(|name| scan::glob(name)).collect::<Result<_, _>>().map_err(InvalidInput)?;
         let timing = store.timing.timing();
         let timing = timing.to_builder().poll(timing.poll().min(POLL)).build()?;
-        let locks = query::build(store, query::builder(store).await?.timing(timing)).await?;
+        let locks = connect::build(store, connect::builder(store).await?.timing(timing)).await?;
         let mut interval = tokio::time::interval(options.scan_every.max(Duration::from_secs(1)));
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let start = (interval, locks.clone(), patterns);
         let listings = stream::unfold(start, move |(mut interval, locks, patterns)| async move {
             interval.tick().await;
             let is_wanted =
-                |name: &str| patterns.is_empty() || patterns.iter().any(|pattern| query::fits(pattern, name));
-            let found = query::scan(&locks, store, false, is_wanted).await;
+                |name: &str| patterns.is_empty() || patterns.iter().any(|pattern| scan::fits(pattern, name));
+            let found = scan::scan(&locks, store, false, is_wanted).await;
             Some((found, (interval, locks, patterns)))
         });
         let view = View::new(format!("table {}", store.table), &locks);
@@ -114,7 +115,7 @@ impl<'a> TableView<'a> {
         let woken: Vec<_> = self.view.lock().values().filter(|election| election.has_woken()).cloned().collect();
         for before in woken {
             let Source::Record { record, .. } = &before.source else { continue };
-            let record = Record { state: query::State::Held, ..record.clone() };
+            let record = Record { state: State::Held, ..record.clone() };
             let election = self.election(&before.name, before.key.clone(), record, Some(&before))?;
             self.view.lock().insert(before.name.clone(), election);
         }
@@ -129,7 +130,7 @@ impl<'a> TableView<'a> {
         record: Record,
         before: Option<&Arc<Followed>>,
     ) -> anyhow::Result<Arc<Followed>> {
-        let is_active = record.state == query::State::Held || record.pause.is_some();
+        let is_active = record.state == State::Held || record.pause.is_some();
         if let Some(before) = before
             && matches!(before.source, Source::Observer { .. })
             && (is_active || before.memory().vacancy.as_ref().is_none_or(|vacancy| vacancy.since.elapsed() < FREE))

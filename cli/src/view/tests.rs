@@ -4,7 +4,8 @@ use clap::Parser;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
 
 use super::*;
-use crate::options::{Options, StoreOptions};
+use crate::commands::Options;
+use crate::connect::StoreOptions;
 
 /// A table, and the settings of a command that reads it.
 struct Table {

@@ -1,0 +1,58 @@
+//! `status` and `is-leader`: who leads, and since when.
+
+use clap::Args;
+use dynamo_elector::{Error, LockClient, LockRecord};
+
+use crate::connect::{StoreOptions, connect};
+use crate::exit;
+use crate::output::{InvalidInput, Output};
+use crate::view::record::Record;
+use crate::view::verify;
+
+#[derive(Debug, Args)]
+pub(crate) struct RecordOptions {
+    /// The name of the election or lock.
+    pub(super) name: String,
+    /// Also waits for the next heartbeat, for up to a lease. Without this option, a leader that has crashed is shown
+    /// until another process leads.
+    #[arg(long)]
+    verify: bool,
+}
+
+#[derive(serde::Serialize)]
+struct Answer<'a> {
+    name: &'a str,
+    owner: &'a str,
+    is_leader: bool,
+}
+
+pub(super) async fn find(locks: &LockClient, options: &RecordOptions) -> Result<Option<LockRecord>, Error> {
+    if options.verify { verify::latest(locks, &options.name).await } else { locks.get(&options.name).await }
+}
+
+async fn read(store: &StoreOptions, options: &RecordOptions) -> anyhow::Result<Record> {
+    let found = find(&connect(store).await?, options).await?;
+    Ok(found.map_or_else(|| Record::absent(&options.name), |record| Record::new(&record, store)))
+}
+
+pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
+    let record = read(store, options).await?;
+    if output.json {
+        output.document(&record)?;
+    } else {
+        output.table(["", ""], record.details())?;
+    }
+    Ok(if record.leader.is_some() { 0 } else { exit::NO_LEADER })
+}
+
+pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
+    let owner = store.owner.as_deref().ok_or_else(|| {
+        InvalidInput("name the process: --owner \"$ELECTION_OWNER\" in a command that this program runs".to_owned())
+    })?;
+    let record = read(store, options).await?;
+    let is_leader = record.leader.is_some_and(|leader| leader.owner == owner);
+    if output.json {
+        output.document(&Answer { name: &options.name, owner, is_leader })?;
+    }
+    Ok(if is_leader { 0 } else { exit::NO_LEADER })
+}

@@ -1,0 +1,67 @@
+//! `table`: creates and checks the lock table, and prints who may do what.
+
+mod policy;
+
+use clap::{Args, Subcommand};
+use dynamo_elector::{ErrorKind, TableOptions};
+
+use super::doctor::{Findings, check_table};
+use crate::connect::{StoreOptions, builder};
+use crate::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TableCommand {
+    /// Creates the table, billed on demand. An existing table is not changed.
+    Create(CreateOptions),
+    /// Checks that the table is fit for elections and locks. Ends with 1 if it is not.
+    Check,
+    /// Prints the IAM policy of a role.
+    Policy(policy::PolicyOptions),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateOptions {
+    /// DynamoDB refuses to delete the table until this is switched off.
+    #[arg(long)]
+    deletion_protection: bool,
+}
+
+#[derive(serde::Serialize)]
+struct Created<'a> {
+    table: &'a str,
+    /// `false` if it was there.
+    is_created: bool,
+}
+
+pub(crate) async fn run(store: &StoreOptions, output: Output, command: TableCommand) -> anyhow::Result<u8> {
+    match command {
+        TableCommand::Create(options) => create(store, output, &options).await,
+        TableCommand::Check => {
+            let mut findings = Findings::default();
+            check_table(&builder(store).await?.table()?, &store.table, &mut findings).await?;
+            findings.report(output)
+        }
+        TableCommand::Policy(options) => policy::print(store, &options),
+    }
+}
+
+async fn create(store: &StoreOptions, output: Output, options: &CreateOptions) -> anyhow::Result<u8> {
+    // The embedded engine makes a missing file.
+    let table = store.builder(None).await?.table()?;
+    let mut settings = TableOptions::on_demand();
+    if options.deletion_protection {
+        settings = settings.deletion_protection();
+    }
+    let before = table.check().await;
+    let is_created = before.is_err_and(|error| error.kind() == ErrorKind::TableMissing);
+    table.ensure(&settings).await?;
+    let name = &store.table;
+    if output.json {
+        output.document(&Created { table: name, is_created })?;
+    } else if is_created {
+        output.line(&format!("{name} is created and active"))?;
+    } else {
+        output.line(&format!("{name} was there already, and is not changed"))?;
+    }
+    Ok(0)
+}

@@ -1,0 +1,119 @@
+//! `table policy`: the IAM policies of the repository, filled in.
+
+use clap::{Args, ValueEnum};
+
+use crate::connect::StoreOptions;
+use crate::output::report;
+
+/// What all policies of the repository name.
+const RESOURCE: &str = "arn:aws:dynamodb:REGION:ACCOUNT:table/locks";
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicyOptions {
+    #[arg(value_enum)]
+    role: Role,
+    /// The AWS account of the table.
+    #[arg(long)]
+    account: Option<String>,
+    /// The name of the election; for `lock-user` the keys, such as 'reports/*'.
+    #[arg(long)]
+    name: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Role {
+    /// Campaigns.
+    Candidate,
+    /// Takes locks.
+    LockUser,
+    /// Only reads.
+    Observer,
+    /// Creates the table, lists and repairs records.
+    Admin,
+    /// Runs scheduled jobs, besides `candidate`.
+    Scheduler,
+    /// Pauses, triggers and backfills scheduled jobs.
+    ScheduleOperator,
+    /// Sends transactions that check the fence record, besides `candidate`.
+    FencedWriter,
+}
+
+impl Role {
+    fn policy(self) -> &'static str {
+        // These files are links, so that the package has them.
+        match self {
+            Self::Candidate => include_str!("../../../iam/candidate.json"),
+            Self::LockUser => include_str!("../../../iam/lock-user.json"),
+            Self::Observer => include_str!("../../../iam/observer.json"),
+            Self::Admin => include_str!("../../../iam/admin.json"),
+            Self::Scheduler => include_str!("../../../iam/scheduler.json"),
+            Self::ScheduleOperator => include_str!("../../../iam/schedule-operator.json"),
+            Self::FencedWriter => include_str!("../../../iam/fenced-writer.json"),
+        }
+    }
+
+    /// The key in the policy, which stands for those of the user.
+    fn example(self) -> &'static str {
+        if self == Self::LockUser { "reports/*" } else { "nightly-billing" }
+    }
+}
+
+/// Prints the policy as it is, with or without `--json`, since other programs read it.
+pub(super) fn print(store: &StoreOptions, options: &PolicyOptions) -> anyhow::Result<u8> {
+    let policy = fill_in(options, &store.table, store.region.as_deref())?;
+    std::io::Write::write_all(&mut std::io::stdout(), policy.as_bytes())?;
+    let example = options.role.example();
+    let missing = [
+        (store.region.is_none(), "REGION", "--region"),
+        (options.account.is_none(), "ACCOUNT", "--account"),
+        (options.name.is_none(), example, "--name"),
+    ];
+    let missing: Vec<_> = missing.into_iter().filter(|(left, text, _)| *left && policy.contains(text)).collect();
+    if !missing.is_empty() {
+        let texts = missing.iter().map(|(_, text, option)| format!("{text} ({option})")).collect::<Vec<_>>().join(", ");
+        report(format_args!("replace before you use it: {texts}"));
+    }
+    Ok(0)
+}
+
+fn fill_in(options: &PolicyOptions, table: &str, region: Option<&str>) -> anyhow::Result<String> {
+    let region = region.unwrap_or("REGION");
+    let partition = match region {
+        _ if region.starts_with("cn-") => "aws-cn",
+        _ if region.starts_with("us-gov-") => "aws-us-gov",
+        _ => "aws",
+    };
+    let account = options.account.as_deref().unwrap_or("ACCOUNT");
+    let resource = if table.starts_with("arn:") {
+        table.to_owned()
+    } else {
+        format!("arn:{partition}:dynamodb:{region}:{account}:table/{table}")
+    };
+    let policy = options.role.policy().replace(RESOURCE, &in_json(&resource)?);
+    let name = options.name.as_deref().unwrap_or(options.role.example());
+    Ok(policy.replace(options.role.example(), &in_json(name)?))
+}
+
+/// As it stands between quotation marks.
+fn in_json(text: &str) -> anyhow::Result<String> {
+    let text = serde_json::to_string(text)?;
+    Ok(text[1..text.len() - 1].to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_has_no_placeholder_if_all_is_given() {
+        for role in Role::value_variants() {
+            let options = PolicyOptions { role: *role, account: Some("123456789012".into()), name: Some("a".into()) };
+            let policy = fill_in(&options, "elections", Some("cn-north-1")).unwrap();
+            serde_json::from_str::<serde_json::Value>(&policy).unwrap();
+            assert!(policy.contains("\"arn:aws-cn:dynamodb:cn-north-1:123456789012:table/elections\""), "{policy}");
+            for text in ["REGION", "ACCOUNT", "locks\"", "nightly-billing", "reports"] {
+                assert!(!policy.contains(text), "{text} in {policy}");
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! What happens at the begin and at the end of a term.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use dynamo_elector::{EndReason, LeadershipView};
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
+use tokio::sync::{Mutex, oneshot};
+
+use super::driver::{Lease, Supervisor, Until, either};
+use super::files::{FileOptions, Files, RemoveOnDrop};
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Files and hooks")]
+pub(crate) struct HookOptions {
+    #[command(flatten)]
+    pub(crate) files: FileOptions,
+    /// A shell runs this when this machine has been elected, and before anything else. If it fails, leadership is
+    /// released.
+    #[arg(long, value_name = "COMMAND")]
+    on_elected: Option<String>,
+    /// A shell runs this after each term.
+    #[arg(long, value_name = "COMMAND")]
+    on_lost: Option<String>,
+    /// How long a hook may take. Then it is killed.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    hook_timeout: Duration,
+}
+
+/// A line for the shell, with a limit of time.
+#[derive(Debug, Clone)]
+pub(crate) struct Hook {
+    /// The option that has the line.
+    option: &'static str,
+    supervisor: Supervisor,
+    timeout: Duration,
+}
+
+impl Hook {
+    pub(crate) fn new(option: &'static str, line: &str, timeout: Duration, supervisor: &Supervisor) -> Self {
+        Self { option, supervisor: supervisor.hook(line), timeout }
+    }
+
+    /// Succeeds if the hook does. No process of it is left then.
+    pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<()> {
+        let (option, timeout) = (self.option, self.timeout);
+        let limit = tokio::time::sleep(timeout).shared();
+        let code = self.supervisor.run(&Until::new(lease, limit.clone())).await.context(option)?;
+        ensure!(limit.now_or_never().is_none(), "{option} has not ended within {timeout:?}");
+        ensure!(code == 0, "{option} has ended with exit code {code}");
+        Ok(())
+    }
+}
+
+/// The terms of one election.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    /// Without a command, it never runs.
+    command: Supervisor,
+    files: Files,
+    on_elected: Option<Hook>,
+    on_lost: Option<Hook>,
+    /// Locked from the begin of a term until `on_lost` has ended. So hooks of two terms never run at the same time.
+    current: Arc<Mutex<()>>,
+}
+
+impl Terms {
+    /// `supervisor` is that of the command, if there is one.
+    pub(crate) fn new(files: Files, options: &HookOptions, supervisor: &Supervisor) -> Self {
+        let hook = |option, line: &Option<String>| {
+            line.as_ref().map(|line| Hook::new(option, line, options.hook_timeout, supervisor))
+        };
+        Self {
+            command: supervisor.clone(),
+            files,
+            on_elected: hook("--on-elected", &options.on_elected),
+            on_lost: hook("--on-lost", &options.on_lost),
+            current: Arc::default(),
+        }
+    }
+
+    /// Does the work of a term, with the files and hooks around it.
+    pub(crate) async fn run<T: Send>(
+        &self,
+        view: &LeadershipView,
+        work: impl Future<Output = anyhow::Result<T>> + Send,
+    ) -> anyhow::Result<T> {
+        let term = view.guard(Arc::clone(&self.current).lock_owned()).await?;
+        // If the lease is lost, this future may be dropped before it ends. That is the end of the term too.
+        let (_ends, ended) = oneshot::channel::<()>();
+        if let Some(hook) = self.on_lost.clone() {
+            let over = Over { fencing_token: view.fencing_token(), time: hook.timeout };
+            tokio::spawn(async move {
+                _ = ended.await;
+                // A process that can't be killed must not keep this machine from the next term.
+                let done = tokio::time::timeout(hook.timeout.saturating_mul(2), hook.run(&over)).await;
+                if let Ok(Err(error)) = done {
+                    tracing::error!("{error:#}");
+                }
+                drop(term);
+            });
+        }
+        let done = self.lead(view, work).await;
+        self.command.settle(view).await;
+        done
+    }
+
+    async fn lead<T: Send>(
+        &self,
+        view: &LeadershipView,
+        work: impl Future<Output = anyhow::Result<T>> + Send,
+    ) -> anyhow::Result<T> {
+        if let Some(hook) = &self.on_elected {
+            let done = hook.run(view).await;
+            // The end of a term kills the hook, which is no failure.
+            view.ensure(Duration::ZERO)?;
+            done?;
+        }
+        // The elector drops this future if the lease was lost long ago. The guard removes the files too, but only if it has
+        // the time.
+        let _files = RemoveOnDrop(&self.files);
+        let mut work = std::pin::pin!(async {
+            self.files.write(view.fencing_token()).await?;
+            work.await
+        });
+        let mut command = self.command.running.subscribe();
+        let done = tokio::select! { biased;
+            done = &mut work => Some(done),
+            () = view.cancelled() => None,
+            // A health check may have stopped it.
+            _ = command.wait_for(|command| command.is_some_and(|command| command.is_stopping)) => None,
+        };
+        // Others see the end when the work does, and before the release.
+        let rest = async {
+            match done {
+                Some(done) => done,
+                None => work.await,
+            }
+        };
+        tokio::join!(self.files.remove(), rest).1
+    }
+
+    /// Waits for the last hook. Nothing is left of a term when this program ends.
+    pub(crate) async fn close(&self, insisted: impl Future<Output = ()>) {
+        self.files.remove().await;
+        either(insisted, self.current.lock().map(drop)).await;
+    }
+}
+
+/// A term that is over: its hook depends on no lease.
+struct Over {
+    fencing_token: u64,
+    /// How long the guard lets the hook run if this program stands still.
+    time: Duration,
+}
+
+impl Lease for Over {
+    fn fencing_token(&self) -> Option<u64> {
+        Some(self.fencing_token)
+    }
+
+    fn is_valid(&self) -> bool {
+        true
+    }
+
+    fn hard_limit_in(&self) -> Duration {
+        self.time
+    }
+
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        pending().boxed()
+    }
+
+    fn end_reason(&self) -> Option<EndReason> {
+        None
+    }
+}

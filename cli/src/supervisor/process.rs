@@ -1,0 +1,41 @@
+//! The processes around a command.
+//!
+//! ```text
+//! this program ── socket ──▶ guard ──▶ shim, which becomes the command ──▶ its descendants
+//! ```
+//!
+//! The guard kills the command and all its descendants when its deadline passes, and when this program is gone. So the
+//! command is dead before another process can lead, even if this program is killed, stopped or starved.
+//!
+//! If this program has died, its last guard also releases the lease: see [`release`].
+//!
+//! In a terminal, the guard also starts the leader of the command's process group: see [`terminal`].
+
+mod guard;
+mod kill;
+mod message;
+mod release;
+mod role;
+mod shim;
+mod terminal;
+mod tree;
+
+use std::process::ExitCode;
+
+pub(crate) use message::boot_time;
+pub(crate) use release::GuardedLease;
+use role::Role;
+pub(crate) use terminal::is_in_foreground;
+pub(crate) use tree::{CommandLine, ProcessTree, TreeEvent};
+
+/// Runs this process if it is one beside a command.
+pub(crate) fn run_role() -> Option<ExitCode> {
+    let mut words = std::env::args_os().skip(1);
+    match words.next()?.to_str()? {
+        guard::Guard::NAME => Some(guard::Guard::read(words)),
+        shim::Shim::NAME => Some(shim::Shim::read(words)),
+        release::Release::NAME => Some(release::Release::read(words)),
+        terminal::GroupLeader::NAME => Some(terminal::GroupLeader::read(words)),
+        _ => None,
+    }
+}

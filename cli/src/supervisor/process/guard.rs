@@ -1,0 +1,244 @@
+//! Kills the command and all its descendants when its deadline passes, and when the program that campaigns is gone.
+//!
+//! It is a process of its own with one thread, so that nothing that stops the other program stops it. It fails closed:
+//! without a new deadline, it kills.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io::{ErrorKind, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, pidfd_open,
+    set_child_subreaper, setpgid, setpriority_process, setsid, waitpid,
+};
+use rustix::thread::set_name;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
+use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
+
+use super::kill::{kill_descendants, open_proc};
+use super::message::{FromGuard, ToGuard, boot_time, line};
+use super::release::{InheritedLease, LeaseOptions};
+use super::role::Role;
+use super::shim::Shim;
+use super::terminal::{Job, end_leader, start_leader};
+use crate::exit;
+use crate::output::report;
+use crate::supervisor::files::remover;
+use crate::supervisor::signals::is_ignored;
+
+/// The program that campaigns starts it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Guard {
+    /// The name of the abstract socket on which that program listens.
+    pub(super) socket: String,
+    /// Files that must not outlive the command. Their names may be any bytes.
+    pub(super) remove: Vec<OsString>,
+    /// The command's group gets the terminal from this job, or joins it if other processes there may need the terminal.
+    pub(super) job: Option<Job>,
+    pub(super) allow_new_privileges: bool,
+    /// If the other program dies, the last guard releases its lease.
+    pub(super) lease: Option<LeaseOptions>,
+}
+
+impl Role for Guard {
+    const NAME: &'static str = "__guard";
+
+    fn run(mut self, command: Vec<OsString>) -> ExitCode {
+        let remove_files = remover(std::mem::take(&mut self.remove));
+        let lease = OnceLock::new();
+        let result = std::panic::catch_unwind(|| guard(&self, &command, &lease));
+        // Whatever has failed, nothing may go on without a guard.
+        kill_descendants(BTreeSet::new, |_, _| {});
+        lease.get().into_iter().for_each(InheritedLease::set_dead);
+        remove_files();
+        let released = lease.into_inner().map_or(Ok(()), InheritedLease::release_if_last);
+        match result.map(|result| result.and(released)) {
+            Ok(Ok(())) => return ExitCode::SUCCESS,
+            Ok(Err(error)) => report(format_args!("the guard has failed: {error:#}")),
+            // The panic has printed its message.
+            Err(_) => {}
+        }
+        ExitCode::from(exit::FAILED)
+    }
+}
+
+fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>) -> anyhow::Result<()> {
+    // So `pkill dynamo-elector` does not hit it: it must outlive the other program.
+    set_name(c"elector-guard")?;
+    // Orphans become children of this process, so that none escapes.
+    set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
+    open_proc().context("can't open /proc")?;
+    // A service manager may send them to all processes at once. The command still gets its time to stop.
+    let signals = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGTSTP, SIGUSR1, SIGUSR2];
+    for signal in signals.into_iter().filter(|signal| !is_ignored(*signal)) {
+        signal_hook::flag::register(signal, Arc::default())?;
+    }
+    let address = SocketAddr::from_abstract_name(&options.socket)?;
+    let mut supervisor = Supervisor::connect(&address)?;
+    if let Some(options) = &options.lease {
+        _ = lease.set(InheritedLease::receive(&supervisor.socket, options.clone())?);
+    }
+    let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
+    // The deadline comes before the command.
+    let deadline = supervisor.first_deadline()?;
+    let leader = match options.job {
+        Some(job) if !job.is_shared => Some(start_leader(job.group)?),
+        _ => None,
+    };
+    let group = leader.or_else(|| Pid::from_raw(options.job?.group));
+    ensure!(boot_time() < deadline, "the lease ran out before the command could start");
+    set(&timer, deadline)?;
+    let shim = Shim { guard: getpid().as_raw_nonzero().get(), allow_new_privileges: options.allow_new_privileges };
+    let command = shim
+        .start()
+        .args(command)
+        // Without the terminal, the command leads its own group.
+        .process_group(Pid::as_raw(group))
+        .spawn()?;
+    let command = Pid::from_child(&command);
+    let group = group.unwrap_or(command);
+    leave_session(group)?;
+    // Ctrl-Z may have stopped it before.
+    _ = kill_process(command, Signal::CONT);
+    let ended = pidfd_open(command, PidfdFlags::empty())?;
+    supervisor.tell(FromGuard::Started { pid: command.as_raw_nonzero().get() });
+    // On a busy machine, this process must wake up in time, and kill faster than others fork. Only some users may do this.
+    _ = setpriority_process(None, -20);
+    loop {
+        let mut events = [
+            PollFd::new(&supervisor.socket, PollFlags::IN),
+            PollFd::new(&timer, PollFlags::IN),
+            PollFd::new(&ended, PollFlags::IN),
+        ];
+        match poll(&mut events, None) {
+            Err(rustix::io::Errno::INTR) => continue,
+            result => _ = result?,
+        }
+        let [message, deadline, ended] = events.map(|event| !event.revents().is_empty());
+        // The deadline first: a flood of messages must not delay it.
+        if deadline {
+            break;
+        }
+        if ended {
+            _ = leader.map(|leader| end_leader(leader, &timer));
+            break;
+        }
+        if message && !supervisor.obey(&timer, command)? {
+            break;
+        }
+    }
+    // On a busy machine, it takes long to find all descendants.
+    if options.job.is_none_or(|job| !job.is_shared) {
+        _ = kill_process_group(group, Signal::KILL);
+    }
+    if let Some((_, status)) = waitpid(Some(command), WaitOptions::NOHANG)? {
+        supervisor.tell(FromGuard::Exited { code: exit_code(status) });
+    }
+    kill_descendants(BTreeSet::new, |pid, status| {
+        if pid == command {
+            supervisor.tell(FromGuard::Exited { code: exit_code(status) });
+        }
+    });
+    // The other program may start the next tree as soon as it knows.
+    lease.get().into_iter().for_each(InheritedLease::set_dead);
+    supervisor.tell(FromGuard::AllDead);
+    Ok(())
+}
+
+/// Leaves the session of the command, so that the command's process group is orphaned: it has no parent in its session.
+/// A terminal can't stop such a group. So neither Ctrl-Z nor a read in the background suspends a command whose lease is
+/// renewed.
+fn leave_session(group: Pid) -> anyhow::Result<()> {
+    // The leader of a group can't leave its session. So this process joins the command's group for a moment.
+    setpgid(None, Some(group)).context("can't join the command's process group")?;
+    setsid().context("can't leave the command's session")?;
+    Ok(())
+}
+
+/// As shells report it.
+fn exit_code(status: WaitStatus) -> u8 {
+    let signal = status.terminating_signal().and_then(|signal| u8::try_from(signal).ok());
+    let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+    signal.map(|signal| exit::SIGNAL.saturating_add(signal)).or(code).unwrap_or(exit::FAILED)
+}
+
+/// The program that campaigns.
+struct Supervisor {
+    socket: UnixStream,
+    /// What has arrived of the next message.
+    partial: Vec<u8>,
+}
+
+impl Supervisor {
+    fn connect(address: &SocketAddr) -> anyhow::Result<Self> {
+        let socket = UnixStream::connect_addr(address).context("the program that started this guard is gone")?;
+        Ok(Self { socket, partial: Vec::new() })
+    }
+
+    /// Waits for the first message. Later ones stay in the socket, since they are about the command.
+    fn first_deadline(&mut self) -> anyhow::Result<Duration> {
+        let (mut message, mut byte) = (Vec::new(), [0]);
+        while byte != *b"\n" {
+            self.socket.read_exact(&mut byte).context("the program that started this guard is gone")?;
+            message.extend(byte);
+        }
+        // A message that arrives in parts must not keep the guard from its deadline.
+        self.socket.set_nonblocking(true)?;
+        let ToGuard::KillAt(deadline) = serde_json::from_slice(&message)? else { bail!("no deadline") };
+        Ok(deadline)
+    }
+
+    /// Nobody may listen any more.
+    fn tell(&mut self, message: FromGuard) {
+        _ = self.socket.write_all(&line(&message));
+    }
+
+    /// Does what has arrived. `false` if everything must be killed.
+    fn obey(&mut self, timer: &OwnedFd, command: Pid) -> anyhow::Result<bool> {
+        let mut buffer = [0; 1_024];
+        loop {
+            match self.socket.read(&mut buffer) {
+                Ok(length @ 1..) => self.partial.extend(&buffer[..length]),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                // That program is gone.
+                Ok(0) | Err(_) => return Ok(false),
+            }
+        }
+        let complete = self.partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let messages: Vec<u8> = self.partial.drain(..complete).collect();
+        for message in messages.split(|byte| *byte == b'\n').filter(|message| !message.is_empty()) {
+            match serde_json::from_slice(message)? {
+                ToGuard::KillAt(time) => set(timer, time)?,
+                ToGuard::Signal(signal) => {
+                    // It may have ended.
+                    _ = Signal::from_named_raw(signal).map(|signal| kill_process(command, signal));
+                }
+                ToGuard::Kill => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// A time that is past fires at once.
+fn set(timer: &impl AsFd, time: Duration) -> anyhow::Result<()> {
+    let none = Timespec { tv_sec: 0, tv_nsec: 0 };
+    // 0 would switch the timer off.
+    let time = Timespec::try_from(time.max(Duration::from_nanos(1)))?;
+    let once = Itimerspec { it_interval: none, it_value: time };
+    timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &once)?;
+    Ok(())
+}

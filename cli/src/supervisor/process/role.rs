@@ -1,0 +1,29 @@
+//! How this program starts itself as a process beside a command.
+
+use std::ffi::OsString;
+use std::process::{Command, ExitCode};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// What this program is beside a command: a small process with one thread. It reads no settings, since its environment is
+/// that of the command.
+pub(super) trait Role: Serialize + DeserializeOwned {
+    const NAME: &'static str;
+
+    fn run(self, command: Vec<OsString>) -> ExitCode;
+
+    /// Starts this version of the program, even after an update has replaced or deleted its file. The command follows as
+    /// further arguments.
+    fn start(&self) -> Command {
+        let mut program = Command::new("/proc/self/exe");
+        // JSON, because clap would need a megabyte of memory in each of these processes.
+        program.args([Self::NAME, &serde_json::to_string(self).unwrap_or_default()]);
+        program
+    }
+
+    fn read(mut words: impl Iterator<Item = OsString>) -> ExitCode {
+        let this = words.next().and_then(|text| serde_json::from_str::<Self>(text.to_str()?).ok());
+        this.map_or(ExitCode::from(crate::exit::FAILED), |this| this.run(words.collect()))
+    }
+}

@@ -1,0 +1,132 @@
+//! Gives the command the terminal, as a shell does for a job.
+//!
+//! The command's process group becomes the terminal's foreground group, so that the guard can kill all of it at one moment.
+//! Ctrl-C then reaches that group only. A small process leads it, and forwards the signals to this program's own group.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::process::{ExitCode, Stdio};
+
+use anyhow::Context;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, getpgid, getpgrp, kill_process, kill_process_group, pidfd_open,
+    set_parent_process_death_signal,
+};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use rustix::thread::set_name;
+use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGURG, SIGUSR1, SIGUSR2};
+use signal_hook::iterator::Signals;
+
+use super::kill::members;
+use super::role::Role;
+use crate::exit;
+use crate::output::report;
+
+/// Signals that a terminal sends to its foreground group.
+const OF_TERMINAL: [i32; 4] = [SIGINT, SIGQUIT, SIGTSTP, SIGHUP];
+/// The guard's request to end. Nobody else sends it.
+const END: i32 = SIGURG;
+/// How long that may take: somebody may have stopped the leader.
+const LAST_SIGNALS: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
+
+/// Leads the command's process group. The guard starts it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GroupLeader {
+    /// The process group that gets the terminal's signals too.
+    job: i32,
+}
+
+impl Role for GroupLeader {
+    const NAME: &'static str = "__terminal";
+
+    fn run(self, _: Vec<OsString>) -> ExitCode {
+        match forward_signals(self.job) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                report(format_args!("can't give the terminal to the command: {error}"));
+                ExitCode::from(exit::FAILED)
+            }
+        }
+    }
+}
+
+/// Whether Ctrl-C at the terminal reaches this process, or the calling one.
+pub(crate) fn is_in_foreground(pid: Option<Pid>) -> bool {
+    foreground_group().is_some_and(|group| getpgid(pid) == Ok(group))
+}
+
+fn foreground_group() -> Option<Pid> {
+    tcgetpgrp(File::open("/dev/tty").ok()?).ok()
+}
+
+/// The terminal's job, if the program that campaigns belongs to it.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Job {
+    /// Its process group.
+    pub(super) group: i32,
+    /// Other processes may need the terminal too, such as a pager at the end of a pipeline.
+    pub(super) is_shared: bool,
+}
+
+impl Job {
+    pub(super) fn current() -> Option<Self> {
+        // In another PID namespace, there may be no number for the group.
+        is_in_foreground(None)
+            .then(|| Self { group: getpgrp().as_raw_nonzero().get(), is_shared: members(getpgrp()) > 1 })
+    }
+}
+
+/// Makes the group of the calling process the terminal's foreground group. The caller must block `SIGTTOU`.
+fn take_terminal() -> std::io::Result<()> {
+    Ok(tcsetpgrp(File::open("/dev/tty")?, getpgrp())?)
+}
+
+/// Takes the terminal back from a command that is dead. After somebody has stopped this program, a shell may have it.
+pub(super) fn take_terminal_back() {
+    if foreground_group().is_none_or(|group| members(group) == 0) {
+        // The terminal may be gone.
+        _ = take_terminal();
+    }
+}
+
+/// Starts the leader of the command's process group, and returns when that group has the terminal.
+pub(super) fn start_leader(job: i32) -> anyhow::Result<Pid> {
+    let mut leader = GroupLeader { job }.start().process_group(0).stdout(Stdio::piped()).spawn()?;
+    let mut ready = leader.stdout.take().context("no pipe")?;
+    ready.read_exact(&mut [0]).context("can't give the terminal to the command")?;
+    Ok(Pid::from_child(&leader))
+}
+
+/// The command has ended, perhaps by Ctrl-C. Lets the leader forward that before it is killed. Returns at once when `timer`
+/// fires.
+pub(super) fn end_leader(leader: Pid, timer: &OwnedFd) {
+    let Ok(ended) = pidfd_open(leader, PidfdFlags::empty()) else { return };
+    if Signal::from_named_raw(END).is_some_and(|end| kill_process(leader, end).is_ok()) {
+        _ = poll(&mut [PollFd::new(&ended, PollFlags::IN), PollFd::new(timer, PollFlags::IN)], Some(&LAST_SIGNALS));
+    }
+}
+
+fn forward_signals(job: i32) -> std::io::Result<()> {
+    // `pkill dynamo-elector` is not meant for it.
+    set_name(c"elector-tty")?;
+    // If somebody kills the guard, the kernel kills this process.
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The command may send the others to its whole group. This process outlives them.
+    let mut signals = Signals::new(OF_TERMINAL.into_iter().chain([END, SIGTERM, SIGUSR1, SIGUSR2]))?;
+    take_terminal()?;
+    // The guard waits for it, and then starts the command.
+    std::io::stdout().write_all(b"\n")?;
+    // Those of the terminal come before `END`, in the order above.
+    let signals = signals.forever().take_while(|signal| *signal != END);
+    for signal in signals.filter(|signal| OF_TERMINAL.contains(signal)) {
+        let (job, signal) = (Pid::from_raw(job), Signal::from_named_raw(signal));
+        // That group may be gone. Then the guard kills this process soon.
+        _ = job.zip(signal).map(|(job, signal)| kill_process_group(job, signal));
+    }
+    Ok(())
+}

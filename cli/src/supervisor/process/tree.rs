@@ -1,0 +1,276 @@
+//! A command with its guard, as the program that campaigns sees them.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::fd::OwnedFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener as StdListener};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::process::{Child, Command};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+use super::guard::Guard;
+use super::kill::{children, kill_descendants};
+use super::message::{FromGuard, ToGuard, line};
+use super::release::{GuardedLease, Tree};
+use super::role::Role;
+use super::terminal::{Job, take_terminal_back};
+use crate::supervisor::files::FileOptions;
+
+/// How long the guard may take to start.
+const START: Duration = Duration::from_secs(10);
+/// How long a guard that has lost this program may take to kill everything.
+const LAST_WORK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// How long the guard may take to end when everything is dead.
+const END: Duration = Duration::from_secs(1);
+/// How long the guard may leave a message, if the socket is full.
+const READ: Duration = Duration::from_millis(100);
+
+/// The guards of all trees. What kills the rest of one tree may take for ever, and must spare the others.
+static GUARDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+
+fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
+    GUARDS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What is run, as the user has given it.
+#[derive(Debug, Clone)]
+pub(crate) struct CommandLine {
+    /// The program, and its arguments. No shell reads them.
+    pub(crate) words: Vec<OsString>,
+    /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
+    pub(crate) allow_new_privileges: bool,
+    /// It runs beside the command, which has the terminal, stdin and stdout for itself.
+    pub(crate) is_hook: bool,
+    /// The guard of a command removes them when no process is left.
+    pub(crate) files: FileOptions,
+    /// If this program dies, the last guard releases the lease.
+    pub(crate) lease: Option<GuardedLease>,
+}
+
+/// What happens to a process tree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TreeEvent {
+    /// The command runs.
+    Started { pid: i32 },
+    /// The command has ended. Its descendants are killed now.
+    Exited { code: u8 },
+    /// No process of the tree is left.
+    AllDead,
+}
+
+/// Dropping it kills the tree: the guard notices, and a thread kills what a guard that is gone has left.
+#[derive(Debug)]
+pub(crate) struct ProcessTree {
+    guard: Child,
+    _registered: Registered,
+    tree: Option<Arc<Tree>>,
+    messages: Lines<BufReader<OwnedReadHalf>>,
+    socket: OwnedWriteHalf,
+    kill_at: Duration,
+    /// Children that this process had before. A shell starts some, and then replaces itself by this program.
+    others: BTreeSet<i32>,
+    /// Becomes readable when the guard is dead. Its orphans are children of this process then.
+    guard_ended: Arc<OwnedFd>,
+    /// Kills what the guard has left. Callers of [`next`](Self::next) may stop waiting for it, and ask again.
+    rest: Option<JoinHandle<()>>,
+    /// When everything is dead: how long to wait for the guard.
+    end: Option<Instant>,
+    /// Whether the command's group got the terminal from this program.
+    has_terminal: bool,
+}
+
+impl ProcessTree {
+    /// Starts the command. It is killed at `kill_at` of `boot_time`, unless [`kill_at`](Self::kill_at) moves that time.
+    /// The guard may take long to start, so that time is asked for afterwards.
+    pub(crate) async fn start(
+        command: &CommandLine,
+        environment: &[(&str, OsString)],
+        kill_at: impl Fn() -> Duration,
+    ) -> anyhow::Result<Self> {
+        let name = format!("dynamo-elector-{}", uuid::Uuid::new_v4());
+        let listener = StdListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+        listener.set_nonblocking(true)?;
+        let listener = UnixListener::from_std(listener)?;
+        // In another PID namespace, the guard would look for descendants of a foreign process.
+        let is_own_proc =
+            std::fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == getpid().to_string().as_str());
+        ensure!(
+            is_own_proc,
+            "/proc is missing, or shows another PID namespace: mount it, as `unshare --mount-proc` does"
+        );
+        let others = children();
+        // The command has the terminal for itself.
+        let job = Job::current().filter(|_| !command.is_hook);
+        let files = command.files.paths().filter(|_| !command.is_hook);
+        // Before the guard starts, so that no other one overlooks this tree.
+        let tree = command.lease.as_ref().map(GuardedLease::register).transpose()?.map(Arc::new);
+        let guard = Guard {
+            socket: name,
+            remove: files.map(|path| path.as_os_str().to_owned()).collect(),
+            job,
+            allow_new_privileges: command.allow_new_privileges,
+            lease: tree.as_deref().map(Tree::options),
+        };
+        let mut guard = Command::from(guard.start());
+        // Inside another command of this program, it would be the token of the outer term.
+        guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE");
+        guard.args(&command.words).envs(environment.iter().map(|(name, value)| (name, value)));
+        // If the guard is killed, its orphans become children of this process, which kills them.
+        set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
+        if command.is_hook {
+            guard.stdin(Stdio::null()).stdout(std::io::stderr());
+        }
+        // Ctrl-C and Ctrl-Z at the terminal are for the command.
+        guard.process_group(0);
+        let (mut guard, registered) = {
+            let mut guards = guards();
+            let guard = guard.spawn().context("can't start the guard")?;
+            let pid = guard.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
+            guards.insert(pid);
+            (guard, Registered(pid))
+        };
+        let guard_ended = Pid::from_raw(registered.0).context("the guard has ended")?;
+        let guard_ended = Arc::new(pidfd_open(guard_ended, PidfdFlags::empty())?);
+        let connected = tokio::time::timeout(START, connection_of(&listener, guard.id()));
+        let stream = tokio::select! { biased;
+            status = guard.wait() => bail!("the guard has ended before it could start the command: {}", status?),
+            connected = connected => connected.context("the guard did not start in time")??,
+        };
+        tree.iter().try_for_each(|tree| tree.start(&stream))?;
+        let (reader, socket) = stream.into_split();
+        let mut tree = Self {
+            guard,
+            _registered: registered,
+            tree,
+            messages: BufReader::new(reader).lines(),
+            socket,
+            kill_at: Duration::MAX,
+            others,
+            guard_ended,
+            rest: None,
+            end: None,
+            has_terminal: job.is_some_and(|job| !job.is_shared),
+        };
+        tree.kill_at(kill_at()).await;
+        Ok(tree)
+    }
+
+    /// Moves the time at which the guard kills everything.
+    pub(crate) async fn kill_at(&mut self, time: Duration) {
+        // Two readings of the clock differ a little, without a new deadline.
+        if self.kill_at.abs_diff(time) > Duration::from_millis(1) {
+            self.kill_at = time;
+            self.tell(ToGuard::KillAt(time)).await;
+        }
+    }
+
+    pub(crate) async fn signal(&mut self, signal: i32) {
+        self.tell(ToGuard::Signal(signal)).await;
+    }
+
+    pub(crate) async fn kill(&mut self) {
+        self.tell(ToGuard::Kill).await;
+    }
+
+    /// Kills the guard. Then the kernel kills the command, and [`next`](Self::next) kills the rest.
+    pub(crate) fn kill_guard(&mut self) {
+        // It may be gone.
+        _ = self.guard.start_kill();
+    }
+
+    /// If the guard is gone, [`next`](Self::next) notices.
+    async fn tell(&mut self, message: ToGuard) {
+        // Somebody may have stopped the guard. Waiting for it would keep this program from its own deadline.
+        if tokio::time::timeout(READ, self.socket.write_all(&line(&message))).await.is_err() {
+            self.kill_guard();
+        }
+    }
+
+    /// The next event. After [`TreeEvent::AllDead`] there is none.
+    ///
+    /// Cancel safe.
+    pub(crate) async fn next(&mut self) -> anyhow::Result<TreeEvent> {
+        let end = loop {
+            if let Some(end) = self.end {
+                break end;
+            }
+            // A guard that is gone closes the socket.
+            let Some(message) = self.messages.next_line().await.unwrap_or_default() else {
+                self.kill_rest().await?;
+                return Ok(TreeEvent::AllDead);
+            };
+            match serde_json::from_str(&message)? {
+                FromGuard::Started { pid } => return Ok(TreeEvent::Started { pid }),
+                FromGuard::Exited { code } => return Ok(TreeEvent::Exited { code }),
+                FromGuard::AllDead => self.end = Some(Instant::now() + END),
+            }
+        };
+        // It removes files now. A dead network mount must not delay the release.
+        _ = timeout_at(end, self.guard.wait()).await;
+        Ok(TreeEvent::AllDead)
+    }
+
+    /// Waits for the end of the guard in a thread, and kills what it has left.
+    fn kill_rest(&mut self) -> &mut JoinHandle<()> {
+        self.rest.get_or_insert_with(|| {
+            let (guard, others) = (Arc::clone(&self.guard_ended), std::mem::take(&mut self.others));
+            let tree = self.tree.clone();
+            tokio::task::spawn_blocking(move || {
+                let has_ended =
+                    |limit| poll(&mut [PollFd::new(&*guard, PollFlags::IN)], limit).is_ok_and(|ready| ready > 0);
+                if !has_ended(Some(&LAST_WORK)) {
+                    // Somebody may have stopped it.
+                    _ = pidfd_send_signal(&*guard, Signal::KILL);
+                }
+                while !has_ended(None) {}
+                kill_descendants(|| &others | &guards(), |_, _| {});
+                tree.iter().for_each(|tree| tree.set_dead());
+            })
+        })
+    }
+}
+
+impl Drop for ProcessTree {
+    fn drop(&mut self) {
+        // The elector drops this work at the hard limit. On a busy machine, that can be between the death of the guard and
+        // that of its orphans.
+        if self.end.is_none() && Handle::try_current().is_ok() {
+            self.kill_rest();
+        }
+        if self.has_terminal {
+            take_terminal_back();
+        }
+    }
+}
+
+/// A guard in [`GUARDS`].
+#[derive(Debug)]
+struct Registered(i32);
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        guards().remove(&self.0);
+    }
+}
+
+/// Waits for this process. Any other one of the machine can connect too.
+async fn connection_of(listener: &UnixListener, pid: Option<u32>) -> std::io::Result<UnixStream> {
+    loop {
+        let (stream, _) = listener.accept().await?;
+        if stream.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok()) == pid {
+            return Ok(stream);
+        }
+    }
+}

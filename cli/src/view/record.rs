@@ -1,0 +1,199 @@
+//! A record of the table, as this program shows it.
+
+use std::time::Duration;
+
+use dynamo_elector::{Error, ErrorKind, Instruction, LeaderInfo, LockRecord};
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::connect::StoreOptions;
+use crate::output::{ErrorText, ago, millis, span};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum State {
+    /// A process leads, as far as the record shows.
+    Held,
+    Released,
+    /// The leader has sent no heartbeat for a lease.
+    Expired,
+    /// There is no record.
+    Absent,
+    Damaged,
+}
+
+/// A record, or why there is none.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Record {
+    /// `None` if a damaged record hides it.
+    pub(crate) name: Option<String>,
+    pub(crate) state: State,
+    pub(crate) leader: Option<Leader>,
+    /// Of the latest term.
+    pub(crate) fencing_token: Option<u64>,
+    pub(crate) lease_ms: Option<u64>,
+    pub(crate) heartbeat_ms: Option<u64>,
+    /// Who has paused the election, and why. Nobody leads until it is resumed.
+    pub(crate) pause: Option<Instruction>,
+    pub(crate) error: Option<ErrorText>,
+    /// New in each write.
+    #[serde(skip)]
+    pub(crate) version: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(crate) struct Leader {
+    pub(crate) owner: String,
+    /// For `transfer`. `None` for locks, which can't be handed off.
+    pub(crate) candidate_name: Option<String>,
+    /// `None` also for data that is no text.
+    pub(crate) advertised: Option<String>,
+    pub(crate) fencing_token: Option<u64>,
+    /// By the wall clocks of two machines: for people alone.
+    pub(crate) acquired_ms_ago: Option<u64>,
+}
+
+impl Leader {
+    fn new(record: &LockRecord) -> Self {
+        let text = |data: &[u8]| std::str::from_utf8(data).ok().map(str::to_owned);
+        Self {
+            owner: record.owner().to_owned(),
+            candidate_name: record.candidate_name().map(str::to_owned),
+            advertised: record.data().and_then(text),
+            fencing_token: record.fencing_token(),
+            acquired_ms_ago: record.acquired_at().and_then(ms_since),
+        }
+    }
+
+    pub(crate) fn acquired(&self) -> String {
+        self.acquired_ms_ago.map_or_else(|| "unknown".to_owned(), |ms| ago(Duration::from_millis(ms)))
+    }
+}
+
+impl From<&LeaderInfo> for Leader {
+    fn from(leader: &LeaderInfo) -> Self {
+        Self {
+            owner: leader.owner.clone(),
+            candidate_name: leader.candidate_name.clone(),
+            advertised: leader.advertised_text().map(str::to_owned),
+            fencing_token: leader.fencing_token,
+            acquired_ms_ago: leader.acquired_at.as_deref().and_then(ms_since),
+        }
+    }
+}
+
+/// Who has written an instruction. Of a damaged one, nobody knows.
+pub(crate) fn author(instruction: &Instruction) -> &str {
+    if instruction.by.is_empty() { "an operator" } else { &instruction.by }
+}
+
+/// For the end of a sentence.
+pub(crate) fn reason(instruction: &Instruction) -> String {
+    instruction.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
+}
+
+impl Record {
+    pub(crate) fn new(record: &LockRecord, store: &StoreOptions) -> Self {
+        let state = match record {
+            _ if record.is_released() => State::Released,
+            _ if record.is_expired() => State::Expired,
+            _ => State::Held,
+        };
+        Self {
+            name: Some(name(record, store)),
+            leader: (state == State::Held).then(|| Leader::new(record)),
+            fencing_token: record.fencing_token(),
+            lease_ms: Some(millis(record.lease())),
+            heartbeat_ms: record.heartbeat().map(millis),
+            pause: record.pause().cloned(),
+            version: Some(record.version().to_owned()),
+            ..Self::blank(state)
+        }
+    }
+
+    pub(crate) fn absent(name: &str) -> Self {
+        Self { name: Some(name.to_owned()), ..Self::blank(State::Absent) }
+    }
+
+    /// `None` if the error concerns more than one record.
+    pub(crate) fn damaged(error: &Error) -> Option<Self> {
+        if error.kind() != ErrorKind::MalformedRecord {
+            return None;
+        }
+        // Its error has the name in the text alone.
+        let text = error.to_string();
+        let name = text.strip_prefix("the record under ").and_then(|text| text.rsplit_once(" is not a lock record"));
+        let name = name.map(|(name, _)| name.to_owned());
+        Some(Self { name, error: Some(error.into()), ..Self::blank(State::Damaged) })
+    }
+
+    fn blank(state: State) -> Self {
+        Self {
+            name: None,
+            state,
+            leader: None,
+            fencing_token: None,
+            lease_ms: None,
+            heartbeat_ms: None,
+            pause: None,
+            error: None,
+            version: None,
+        }
+    }
+
+    pub(crate) fn state_text(&self) -> &'static str {
+        match self.state {
+            State::Held => "held",
+            State::Released => "released",
+            State::Expired => "expired",
+            State::Absent => "no record",
+            State::Damaged => "damaged",
+        }
+    }
+
+    /// Who has paused the election, and why.
+    pub(crate) fn pause_text(&self) -> Option<String> {
+        let pause = self.pause.as_ref()?;
+        Some(format!("paused by {}{}", author(pause), reason(pause)))
+    }
+
+    pub(crate) fn token_text(&self) -> String {
+        self.fencing_token.map_or_else(|| "-".to_owned(), |token| token.to_string())
+    }
+
+    /// One line for each property.
+    pub(crate) fn details(&self) -> Vec<[String; 2]> {
+        let mut lines = vec![("name", self.name.clone().unwrap_or_default()), ("state", self.state_text().to_owned())];
+        if let Some(leader) = &self.leader {
+            lines.push(("owner", leader.owner.clone()));
+            lines.extend(leader.candidate_name.iter().map(|name| ("candidate", name.clone())));
+            lines.push(("acquired", leader.acquired()));
+            lines.extend(leader.advertised.iter().map(|text| ("advertised", text.clone())));
+        }
+        lines.extend(self.fencing_token.map(|token| ("fencing token", token.to_string())));
+        lines.extend(self.pause.as_ref().map(|pause| ("paused by", pause.by.clone())));
+        let reason = self.pause.as_ref().and_then(|pause| pause.reason.clone());
+        lines.extend(reason.map(|reason| ("reason", reason)));
+        lines.extend(self.lease_ms.map(|ms| ("lease", span(Duration::from_millis(ms)))));
+        lines.into_iter().map(|(title, text)| [title.to_owned(), text]).collect()
+    }
+}
+
+/// As it is given to commands. The sort key follows if it is another one than that of the settings.
+pub(crate) fn name(record: &LockRecord, store: &StoreOptions) -> String {
+    let key = record.key();
+    match key.sort_value() {
+        Some(sort) if Some(sort) != store.sort_value.as_deref() => format!("{}/{sort}", key.partition()),
+        _ => key.partition().to_owned(),
+    }
+}
+
+/// By the wall clocks of two machines: for people alone.
+pub(crate) fn ms_since(time: &str) -> Option<u64> {
+    Some(ms_between(time.parse().ok()?, Timestamp::now()))
+}
+
+pub(crate) fn ms_between(from: Timestamp, until: Timestamp) -> u64 {
+    // One of the clocks may be ahead.
+    until.duration_since(from).as_millis().max(0).try_into().unwrap_or(u64::MAX)
+}
