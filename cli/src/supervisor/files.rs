@@ -61,7 +61,9 @@ impl Files {
             for (request, done) in requests {
                 // It may wait no longer.
                 _ = done.send(match request {
-                    Request::Check => options.paths().try_for_each(|path| check(path).with_context(|| problem(path))),
+                    Request::Check => {
+                        options.paths().try_for_each(|path| check(path, &options).with_context(|| problem(path)))
+                    }
                     Request::Write { token } => options.write(token, &mut written),
                     Request::Remove => remove_all(&written),
                 });
@@ -161,10 +163,10 @@ fn replace(path: &Path, text: &str) -> io::Result<File> {
     Ok(file)
 }
 
-/// It must be in the same folder.
+/// It must be in the same folder, and have a name that no file of the user has.
 fn new_file(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}", std::process::id()));
+    name.push(format!(".dynamo-elector-{}", std::process::id()));
     name.into()
 }
 
@@ -172,7 +174,7 @@ fn remove(path: &Path) -> io::Result<()> {
     fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-fn check(path: &Path) -> anyhow::Result<()> {
+fn check(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
     // The folder must exist, and this user must be allowed to write there.
     let new = new_file(path);
     remove(&new)?;
@@ -180,7 +182,9 @@ fn check(path: &Path) -> anyhow::Result<()> {
     remove(&new)?;
     let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
     // Nobody wants to lose another file, or `/dev/null`.
-    let is_ours = metadata.is_file() && fs::read(path)?.iter().all(|byte| byte.is_ascii_digit() || *byte == b'\n');
+    let is_token = |text: String| text.strip_suffix('\n').is_some_and(|number| number.parse::<u64>().is_ok());
+    let has_token = || options.token_file.as_deref() == Some(path) && fs::read_to_string(path).is_ok_and(is_token);
+    let is_ours = metadata.is_file() && (metadata.len() == 0 || has_token());
     ensure!(is_ours, "it exists, and dynamo-elector has not written it; choose another path");
     // The process that has written it may be alive, and lead.
     if !matches!(File::open(path)?.try_lock(), Err(TryLockError::WouldBlock)) {
