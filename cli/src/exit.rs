@@ -10,7 +10,7 @@ pub(crate) const UNCHANGED: u8 = 1;
 pub(crate) const UNKNOWN: u8 = 2;
 /// The command failed too often in a short time.
 pub(crate) const TOO_MANY_RESTARTS: u8 = 122;
-/// The lock was lost, and the command was stopped.
+/// The lock was lost or the term has ended, and a command that runs once was stopped.
 pub(crate) const LOST: u8 = 123;
 /// The lock was not free in time.
 pub(crate) const NOT_ACQUIRED: u8 = 124;
@@ -22,3 +22,13 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 /// Plus the number of the signal that has ended the command.
 pub(crate) const SIGNAL: u8 = 128;
+
+/// As shells report a process that this signal has ended.
+pub(crate) fn of_signal(signal: i32) -> u8 {
+    u8::try_from(signal).map_or(FAILED, |signal| SIGNAL.saturating_add(signal))
+}
+
+/// As shells report a program that can't be executed.
+pub(crate) fn of_exec(error: &std::io::Error) -> u8 {
+    if error.kind() == std::io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
+}

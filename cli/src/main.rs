@@ -41,6 +41,7 @@ fn main() -> ExitCode {
     if let Some(code) = supervisor::run_role() {
         return code;
     }
+    supervisor::hold_signals();
     let Options { store, log, output, command } = match Options::try_parse() {
         Ok(options) => options,
         Err(error) => return usage(error),
@@ -64,11 +65,14 @@ fn main() -> ExitCode {
         Command::Manual(manual) => return answer(output, async { manual::run(manual, Options::command()) }),
         Command::Serve(options) => on_runtime(log, 1, serve::run(&store, options)),
     };
-    ExitCode::from(output.finish(done, exit::FAILED))
+    let cannot_run = done.as_ref().err().and_then(|error| error.downcast_ref());
+    let failed = cannot_run.map_or(exit::FAILED, supervisor::CannotRun::exit_code);
+    ExitCode::from(output.finish(done, failed))
 }
 
 /// Prints help, or what is wrong with an option. Codes below 122 are those of the command that `run` and `lock` run.
 fn usage(mut error: clap::Error) -> ExitCode {
+    supervisor::release_signals();
     // Fails for `--help`, which must not be printed twice.
     let words = Options::command().ignore_errors(true).try_get_matches().ok();
     let name = words.as_ref().and_then(ArgMatches::subcommand_name);
@@ -89,6 +93,7 @@ fn usage(mut error: clap::Error) -> ExitCode {
 
 /// Runs a command that ends by itself. It has no log, since its errors are its output.
 fn answer(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> ExitCode {
+    supervisor::release_signals();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let done = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(work));
     ExitCode::from(output.finish(done, exit::UNKNOWN))
@@ -96,12 +101,11 @@ fn answer(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> Exi
 
 /// `usual`: as many `-v` the command has by default.
 fn on_runtime<T>(log: LogOptions, usual: u8, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    supervisor::allow_background_output()?;
     let written = Log::start()?;
     let writer = written.clone();
     let lines = tracing_subscriber::fmt().with_writer(move || writer.clone()).with_max_level(log.level(usual));
     // They would go to stderr too, with a panic if its reader is gone.
-    let lines = lines.log_internal_errors(false);
+    let lines = lines.log_internal_errors(false).with_ansi(false);
     match log.log_format {
         LogFormat::Text => lines.with_target(false).init(),
         // Each event has the name of its election.
@@ -111,7 +115,10 @@ fn on_runtime<T>(log: LogOptions, usual: u8, work: impl Future<Output = anyhow::
         tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(Duration::MAX).build()?;
     // This thread kills what a dead guard has left. There may be no other one if the command has used up all processes.
     runtime.spawn_blocking(|| {});
-    let done = runtime.block_on(work);
+    let done = runtime.block_on(async {
+        supervisor::reap_orphans()?;
+        work.await
+    });
     // A thread may still wait for a process that can't be killed.
     runtime.shutdown_timeout(LAST_THREADS);
     written.finish();

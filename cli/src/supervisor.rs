@@ -1,17 +1,37 @@
 //! Runs commands while a lease is held, and stops them before another process can have the lease.
+//!
+//! | question | answered by |
+//! | --- | --- |
+//! | What is signalled and killed when? What follows a term, with which exit code? | [`decide`] |
+//! | Who performs that? | [`driver`] |
+//! | What kills a command if this program can't? | [`process`] |
+//! | What does a command depend on, and can it start? | [`lease`], [`command_line`] |
+//! | What else happens in a term? | [`hooks`], [`files`], [`health`] |
+//! | Which signals stop this program? | [`signals`] |
 
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "no process is started"))]
+
+mod command_line;
+mod decide;
 mod driver;
 mod files;
 mod health;
 mod hooks;
+mod lease;
 mod options;
+#[cfg_attr(not(target_os = "linux"), path = "supervisor/unsupported.rs")]
 mod process;
 mod signals;
+mod waiting;
 
-pub(crate) use driver::{RunningCommand, Supervisor, Until};
+pub(crate) use command_line::CannotRun;
+pub(crate) use decide::{Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock};
+pub(crate) use driver::Supervisor;
 pub(crate) use files::Files;
 pub(crate) use health::CheckOptions;
 pub(crate) use hooks::{HookOptions, Terms};
+pub(crate) use lease::Until;
 pub(crate) use options::StopOptions;
-pub(crate) use process::{GuardedLease, run_role};
-pub(crate) use signals::{StopSignals, allow_background_output};
+pub(crate) use process::{GuardedLease, reap_orphans, run_role};
+pub(crate) use signals::{StopSignals, hold_signals, release_signals};
+pub(crate) use waiting::log_waiting;

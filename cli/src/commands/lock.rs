@@ -8,7 +8,7 @@ use dynamo_elector::{ErrorKind, Lock, LockClient};
 
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::supervisor::{StopOptions, StopSignals, Supervisor, Until};
+use crate::supervisor::{StopOptions, StopSignals, Supervisor, Until, exit_of_lock};
 
 #[derive(Debug, Args)]
 pub(crate) struct LockOptions {
@@ -31,24 +31,30 @@ pub(crate) struct LockOptions {
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::Result<u8> {
-    let locks = store.connect(options.stop.grace).await?;
-    let stop = StopSignals::listen()?;
+    let stop = StopSignals::listen(options.stop.stop_signal)?;
+    let locks = match stop.unless_received(store.connect(options.stop.grace)).await {
+        Ok(locks) => locks?,
+        Err(signal) => return Ok(exit::of_signal(signal)),
+    };
+    let supervisor = Supervisor::new(options.command.clone(), &options.stop, &options.key, locks.owner(), &stop);
+    supervisor.check()?;
     let lock = tokio::select! { biased;
         signal = stop.received() => {
             locks.shutdown().await;
-            return Ok(exit::SIGNAL + signal);
+            return Ok(exit::of_signal(signal));
         }
         lock = acquire(&locks, &options) => lock?,
     };
     let Some(lock) = lock else { return Ok(options.conflict_exit_code) };
-    let supervisor = Supervisor::new(options.command, &options.stop, &options.key, locks.owner(), &stop);
-    let stopped = async move { _ = stop.received().await };
-    let code = supervisor.run(&Until::new(&lock, stopped)).await;
+    let done = supervisor.run(&Until::new(&lock, async move { _ = stop.received().await })).await;
     supervisor.settle(&lock).await;
-    let is_lost = lock.end_reason().is_some_and(|reason| reason.is_forced());
+    let outcome = done.map_err(|error| format!("{error:#}"));
+    let end = supervisor.term_end(&lock, outcome);
     // All processes are dead.
     lock.release().await.ok();
-    if is_lost { Ok(exit::LOST) } else { code }
+    let exit = exit_of_lock(end).map_err(anyhow::Error::msg)?;
+    exit.why.iter().for_each(|why| tracing::error!("{why}"));
+    Ok(exit.code)
 }
 
 /// `None`: it was not free in time.

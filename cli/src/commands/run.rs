@@ -1,19 +1,22 @@
 //! `run`: a command that runs whenever this process leads.
 
-use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
-use dynamo_elector::{Elector, LockClient};
+use anyhow::anyhow;
+use clap::Args;
+use dynamo_elector::{Elector, Leadership, LockClient};
+use tokio_util::sync::CancellationToken;
 
 use crate::connect::StoreOptions;
 use crate::exit;
 use crate::http::{Election, HttpOptions};
 use crate::metrics::MetricsOptions;
-use crate::supervisor::{CheckOptions, Files, GuardedLease, HookOptions, StopOptions, StopSignals, Supervisor, Terms};
+use crate::supervisor::{
+    Campaign, CheckOptions, Files, GuardedLease, HookOptions, Next, OnSuccess, Outcome, Restart, RestartLimit,
+    StopOptions, StopSignals, Supervisor, Terms, log_waiting,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct RunOptions {
@@ -57,56 +60,11 @@ pub(crate) struct RunOptions {
     stop: StopOptions,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-enum Restart {
-    /// Releases leadership, so that another process can try. Then campaigns again.
-    #[default]
-    Resign,
-    /// Runs the command again at once, in a new term.
-    InPlace,
-    /// Ends with the exit code of the command.
-    Never,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-enum OnSuccess {
-    /// Campaigns again.
-    #[default]
-    Campaign,
-    /// Ends with code 0.
-    Exit,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct RestartLimit {
-    number: usize,
-    within: Duration,
-}
-
-impl FromStr for RestartLimit {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('/').and_then(|(number, within)| {
-            Some(Self { number: number.parse().ok()?, within: humantime::parse_duration(within).ok()? })
-        });
-        parts.filter(|limit| limit.number > 0).ok_or_else(|| "use a form such as 5/60s".to_owned())
-    }
-}
-
-impl RestartLimit {
-    /// A command has failed now. Are these too many?
-    fn is_exceeded(self, failures: &mut VecDeque<Instant>, now: Instant) -> bool {
-        failures.push_back(now);
-        failures.retain(|at| now.duration_since(*at) < self.within);
-        failures.len() >= self.number
-    }
-}
-
 fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease>) -> anyhow::Result<Elector> {
     let mut builder = Elector::builder(locks, &options.name)
         // The supervisor kills in time. The lease stays held as long as a process can't be killed.
         .drain_timeout(Duration::MAX)
+        // The campaign ends in these cases. Without them, a claim could overtake the shutdown.
         .stop_after_success(options.on_success == OnSuccess::Exit)
         .stop_after_failure(options.restart == Restart::Never)
         .restart_in_place(options.restart == Restart::InPlace)
@@ -127,89 +85,85 @@ fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Result<u8> {
-    let sidecar = options.http.bind().await?;
-    let metrics = Arc::new(options.metrics.record(sidecar.is_some())?);
-    let files = Files::prepare(&options.hooks.files).await?;
-    let locks = store.connect(options.stop.grace).await?;
+    let stop = StopSignals::listen(options.stop.stop_signal)?;
+    let start = async {
+        let sidecar = options.http.bind().await?;
+        let metrics = Arc::new(options.metrics.record(sidecar.is_some())?);
+        let files = Files::prepare(&options.hooks.files).await?;
+        anyhow::Ok((sidecar, metrics, files, store.connect(options.stop.grace).await?))
+    };
+    let (sidecar, metrics, files, locks) = match stop.unless_received(start).await {
+        Ok(started) => started?,
+        Err(signal) => return Ok(exit::of_signal(signal)),
+    };
     let lease = GuardedLease::new(store, options.stop.settle);
     let elector = elector(&locks, &options, lease.as_ref())?;
-    let stop = StopSignals::listen()?;
     let supervisor = Supervisor::new(options.command, &options.stop, &options.name, locks.owner(), &stop)
         .with_files(&options.hooks.files)
         .with_lease(lease);
-    let terms = Terms::new(files, &options.hooks, &supervisor);
+    options.hooks.check_command(&supervisor)?;
+    let terms = Terms::new(files, &options.hooks, &supervisor)?;
+    let check = options.check.hook(&supervisor)?;
     let election = Election::of_command(&elector, &locks, supervisor.running.subscribe());
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
-    let (mut last, mut failures, mut is_over) = (None, VecDeque::new(), false);
-    let shutdown = {
-        let (elector, stop) = (elector.clone(), stop.clone());
-        tokio::spawn(async move {
-            stop.received().await;
-            elector.shutdown().await;
-        })
-    };
-    let result = elector
-        .run(async |leadership| {
-            let view = leadership.view();
-            let done = terms.run(&view, options.check.run(&supervisor, &view)).await;
-            let code = done.as_ref().ok().copied();
-            let has_ended = view.end_reason().is_none();
-            let ends = match code {
-                Some(0) => options.on_success == OnSuccess::Exit,
-                _ => options.restart == Restart::Never,
-            };
-            // Else it campaigns again, and this code is history.
-            last = code.filter(|_| stop.signal().is_some() || has_ended && ends);
-            // Ctrl-C ends the command too, and it need not know why.
-            if code == Some(0) || !has_ended || stop.signal().is_some() {
+    log_waiting(&elector, locks.owner());
+
+    let mut campaign = Campaign::new(options.restart, options.on_success, options.restart_limit);
+    let (epoch, over) = (Instant::now(), CancellationToken::new());
+    let lead = async {
+        let _over = over.drop_guard_ref();
+        let work = async |leadership: Leadership| {
+            // A claim may have been in flight.
+            if over.is_cancelled() {
                 return Ok(());
             }
-            if options.restart_limit.is_exceeded(&mut failures, Instant::now()) {
-                is_over = true;
-                // It waits for this work to end.
-                tokio::spawn({
-                    let elector = elector.clone();
-                    async move { elector.shutdown().await }
-                });
-            }
-            let why = done.map_or_else(
-                |error| format!("{error:#}"),
-                |code| format!("the command has ended with exit code {code}"),
-            );
-            Err(why.into())
-        })
-        .await;
-    let signal = stop.signal();
-    if signal.is_some() {
-        // The release may not be confirmed yet.
-        shutdown.await?;
-    }
+            let view = leadership.view();
+            let mut report = Report(Some(|outcome| {
+                let end = supervisor.term_end(&view, outcome);
+                let result = campaign.handle(end, epoch.elapsed());
+                if *campaign.next() != Next::Campaign {
+                    over.cancel();
+                }
+                result
+            }));
+            let done = terms.run(&view, options.check.run(check.as_ref(), &supervisor, &view)).await;
+            Ok(report.send(done.map_err(|error| format!("{error:#}")))?)
+        };
+        elector.run(work).await
+    };
+    let shut_down = async {
+        _ = stop.unless_received(over.cancelled()).await;
+        elector.shutdown().await;
+    };
+    let (result, ()) = tokio::join!(biased; lead, shut_down);
     terms.close(stop.insisted()).await;
     if let Some(server) = server {
         server.close().await;
     }
-    match (last, signal) {
-        _ if is_over => Ok(exit::TOO_MANY_RESTARTS),
-        (Some(code), _) => Ok(code),
+    match (campaign.next(), stop.signal()) {
+        (Next::Exit(exit), _) => {
+            exit.why.iter().for_each(|why| tracing::error!("{why}"));
+            Ok(exit.code)
+        }
         // It was waiting for its turn.
-        (None, Some(signal)) => Ok(exit::SIGNAL + signal),
-        (None, None) => result.map(|()| 0).map_err(Into::into),
+        (Next::Campaign, Some(signal)) => Ok(exit::of_signal(signal)),
+        (Next::Campaign | Next::Fail, _) => {
+            Err(result.map_or_else(Into::into, |()| anyhow!("the election has stopped")))
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Reports the end of a term once, also if the elector drops the work of a lost lease.
+struct Report<F: FnOnce(Result<Outcome, String>) -> Result<(), String>>(Option<F>);
 
-    #[test]
-    fn restart_limit_counts_failures_of_its_window() {
-        let limit: RestartLimit = "3/10s".parse().unwrap();
-        let (mut failures, start) = (VecDeque::new(), Instant::now());
-        let exceeded =
-            [0, 4, 11, 13, 30].map(|second| limit.is_exceeded(&mut failures, start + Duration::from_secs(second)));
-        assert_eq!(exceeded, [false, false, false, true, false]);
-        for wrong in ["", "5", "0/1s", "5/", "x/1s", "5/1 parsec"] {
-            assert!(wrong.parse::<RestartLimit>().is_err(), "{wrong}");
-        }
+impl<F: FnOnce(Result<Outcome, String>) -> Result<(), String>> Report<F> {
+    fn send(&mut self, outcome: Result<Outcome, String>) -> Result<(), String> {
+        self.0.take().map_or(Ok(()), |report| report(outcome))
+    }
+}
+
+impl<F: FnOnce(Result<Outcome, String>) -> Result<(), String>> Drop for Report<F> {
+    fn drop(&mut self) {
+        _ = self.send(Err("the command was killed".to_owned()));
     }
 }

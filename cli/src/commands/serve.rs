@@ -12,9 +12,10 @@ use futures::FutureExt;
 use futures::future::{join_all, select_all};
 
 use crate::connect::StoreOptions;
+use crate::exit;
 use crate::http::{Address, Election, Sidecar};
 use crate::metrics::MetricsOptions;
-use crate::supervisor::{Files, HookOptions, StopOptions, StopSignals, Supervisor, Terms};
+use crate::supervisor::{Files, HookOptions, StopOptions, StopSignals, Supervisor, Terms, log_waiting};
 
 /// How much longer than the clients this process may take before it releases the lease.
 const RELEASE_MARGIN: Duration = Duration::from_secs(2);
@@ -57,11 +58,15 @@ pub(crate) async fn run(store: &StoreOptions, options: ServeOptions) -> anyhow::
         options.names.len() == 1 || options.hooks.files.paths().next().is_none(),
         "--token-file and --leader-file are for one election: start a process for each --name"
     );
-    let sidecar = Sidecar::bind(&options.listen, options.api_token_file).await?;
-    let metrics = Arc::new(options.metrics.record(true)?);
-    let files = Files::prepare(&options.hooks.files).await?;
-    let locks = store.connect(None).await?;
-    let stop = StopSignals::listen()?;
+    let stop = StopSignals::listen(None)?;
+    let start = async {
+        let sidecar = Sidecar::bind(&options.listen, options.api_token_file).await?;
+        let metrics = Arc::new(options.metrics.record(true)?);
+        let files = Files::prepare(&options.hooks.files).await?;
+        anyhow::Ok((sidecar, metrics, files, store.connect(None).await?))
+    };
+    let Ok(started) = stop.unless_received(start).await else { return Ok(0) };
+    let (sidecar, metrics, files, locks) = started?;
     let mut electors = Vec::new();
     for name in &options.names {
         let mut builder = Elector::builder(&locks, name).drain_timeout(options.drain + RELEASE_MARGIN);
@@ -76,42 +81,44 @@ pub(crate) async fn run(store: &StoreOptions, options: ServeOptions) -> anyhow::
     let elections = electors.iter().map(|elector| Election::of_clients(elector, &locks, options.drain));
     let server = sidecar.serve(&locks, elections.collect(), metrics);
     // There is no command. Only the hooks have to be stopped.
-    let stopping = StopOptions {
-        stop_signal: 15,
-        stop_timeout: Duration::ZERO,
-        grace: None,
-        settle: Duration::ZERO,
-        allow_new_privileges: false,
-    };
+    let stopping = StopOptions::default();
     let terms: Vec<_> = electors
         .iter()
         .map(|elector| {
             let supervisor = Supervisor::new(Vec::new(), &stopping, elector.name(), locks.owner(), &stop)
                 .with_files(&options.hooks.files);
-            Arc::new(Terms::new(files.clone(), &options.hooks, &supervisor))
+            Terms::new(files.clone(), &options.hooks, &supervisor).map(Arc::new)
         })
-        .collect();
+        .collect::<anyhow::Result<_>>()?;
     for (elector, terms) in electors.iter().zip(&terms) {
+        log_waiting(elector, locks.owner());
         let terms = Arc::clone(terms);
         elector.run_in_background(move |leadership| lead(leadership, options.drain, Arc::clone(&terms)))?;
     }
     until_stopped(&electors, stop.received(), LAST_PROBES).await?;
     // Clients can ask until the last lease is released.
-    tokio::select! {
-        _ = join_all(electors.iter().map(Elector::shutdown)) => server.close().await,
-        () = stop.insisted() => {}
-    }
+    let code = tokio::select! {
+        _ = join_all(electors.iter().map(Elector::shutdown)) => {
+            server.close().await;
+            0
+        }
+        () = stop.insisted() => {
+            tracing::error!("stopped by a second signal: a lease that is not released runs out");
+            exit::of_signal(stop.received().await)
+        }
+    };
     join_all(terms.iter().map(|terms| terms.close(stop.insisted()))).await;
-    Ok(0)
+    Ok(code)
 }
 
 /// Waits for `stop`. An election that ends before is an error, which probes can see for some time.
-async fn until_stopped(electors: &[Elector], stop: impl Future<Output = u8>, probes: Duration) -> anyhow::Result<()> {
+async fn until_stopped(electors: &[Elector], stop: impl Future<Output = i32>, probes: Duration) -> anyhow::Result<()> {
     let failed = select_all(electors.iter().map(|elector| elector.stopped().boxed()));
+    let mut stop = std::pin::pin!(stop);
     tokio::select! { biased;
-        _ = stop => Ok(()),
+        _ = &mut stop => Ok(()),
         (reason, ..) = failed => {
-            tokio::time::sleep(probes).await;
+            _ = tokio::time::timeout(probes, stop).await;
             bail!("an election has stopped: {reason}")
         }
     }
@@ -142,5 +149,15 @@ mod tests {
         locks.fail_keeper();
         let ended = until_stopped(&[elector], std::future::pending(), Duration::ZERO).await;
         assert_eq!(ended.unwrap_err().to_string(), "an election has stopped: keeper_failed");
+    }
+
+    #[tokio::test]
+    async fn signal_ends_the_wait_for_probes() {
+        let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").build().await.unwrap();
+        let electors = [Elector::builder(&locks, "jobs").start().unwrap().into_elector()];
+        locks.fail_keeper();
+        electors[0].stopped().await;
+        let ended = until_stopped(&electors, tokio::task::yield_now().map(|()| 15), LAST_PROBES);
+        assert!(tokio::time::timeout(LAST_PROBES / 2, ended).await.unwrap().is_err());
     }
 }

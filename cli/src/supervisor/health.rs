@@ -7,15 +7,16 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::{Lease, Supervisor, Until};
+use super::decide::Outcome;
+use super::driver::Supervisor;
 use super::hooks::Hook;
-use crate::exit;
+use super::lease::{Lease, Until};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Health checks")]
 pub(crate) struct CheckOptions {
     /// A shell runs this beside the command. If it fails several times in a row, the command is stopped, and counts as
-    /// failed.
+    /// failed. Until then, `/leader` of `--http` responds with 200, also before the first check.
     #[arg(long, value_name = "COMMAND")]
     check: Option<String>,
     /// The time before each check.
@@ -33,24 +34,31 @@ pub(crate) struct CheckOptions {
 }
 
 impl CheckOptions {
+    /// `None` without `--check`.
+    pub(crate) fn hook(&self, command: &Supervisor) -> anyhow::Result<Option<Hook>> {
+        self.check.as_ref().map(|line| Hook::new("--check", line, self.check_timeout, command)).transpose()
+    }
+
     /// Runs the command like [`Supervisor::run`], and stops it when it is unhealthy.
-    pub(crate) async fn run(&self, command: &Supervisor, lease: &impl Lease) -> anyhow::Result<u8> {
-        let Some(line) = &self.check else { return command.run(lease).await };
-        let check = Hook::new("--check", line, self.check_timeout, command);
+    pub(crate) async fn run(
+        &self,
+        check: Option<&Hook>,
+        command: &Supervisor,
+        lease: &impl Lease,
+    ) -> anyhow::Result<Outcome> {
+        let Some(check) = check else { return command.run(lease).await };
         let (unhealthy, ended) = (CancellationToken::new(), CancellationToken::new());
         let run = async {
-            let code = command.run(&Until::new(lease, unhealthy.clone().cancelled_owned())).await;
+            let outcome = command.run(&Until::new(lease, unhealthy.clone().cancelled_owned())).await;
             ended.cancel();
-            code
+            outcome
         };
         let watch = async {
-            if self.finds_unhealthy(command, &check, &Until::new(lease, ended.clone().cancelled_owned())).await {
+            if self.finds_unhealthy(command, check, &Until::new(lease, ended.clone().cancelled_owned())).await {
                 unhealthy.cancel();
             }
         };
-        let (code, ()) = tokio::join!(run, watch);
-        // It may end well after the signal.
-        code.map(|code| if code == 0 && unhealthy.is_cancelled() { exit::SIGNAL + 15 } else { code })
+        tokio::join!(run, watch).0
     }
 
     /// `false`: the command has ended, or must stop for another reason.

@@ -10,8 +10,11 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use tokio::sync::{Mutex, oneshot};
 
-use super::driver::{Lease, Supervisor, Until, either};
+use super::command_line::{CannotRun, shell_words};
+use super::decide::StopPolicy;
+use super::driver::Supervisor;
 use super::files::{FileOptions, Files, RemoveOnDrop};
+use super::lease::{Lease, Until, either};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Files and hooks")]
@@ -30,6 +33,21 @@ pub(crate) struct HookOptions {
     hook_timeout: Duration,
 }
 
+impl HookOptions {
+    /// Like [`Supervisor::check`], but `--on-elected` may still install the program, or mount its folder.
+    pub(crate) fn check_command(&self, command: &Supervisor) -> anyhow::Result<()> {
+        let program = command.program();
+        let may_come = self.on_elected.as_ref().is_some_and(|line| program.contains('/') || line.contains(&program));
+        match command.check() {
+            Err(error) if may_come && error.is::<CannotRun>() => {
+                tracing::warn!("{error}; --on-elected must provide it")
+            }
+            checked => checked?,
+        }
+        Ok(())
+    }
+}
+
 /// A line for the shell, with a limit of time.
 #[derive(Debug, Clone)]
 pub(crate) struct Hook {
@@ -40,15 +58,22 @@ pub(crate) struct Hook {
 }
 
 impl Hook {
-    pub(crate) fn new(option: &'static str, line: &str, timeout: Duration, supervisor: &Supervisor) -> Self {
-        Self { option, supervisor: supervisor.hook(line), timeout }
+    pub(crate) fn new(
+        option: &'static str,
+        line: &str,
+        timeout: Duration,
+        supervisor: &Supervisor,
+    ) -> anyhow::Result<Self> {
+        let supervisor = supervisor.beside(shell_words(line).context(option)?, StopPolicy::default());
+        supervisor.check().context(option)?;
+        Ok(Self { option, supervisor, timeout })
     }
 
     /// Succeeds if the hook does. No process of it is left then.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<()> {
         let (option, timeout) = (self.option, self.timeout);
         let limit = tokio::time::sleep(timeout).shared();
-        let code = self.supervisor.run(&Until::new(lease, limit.clone())).await.context(option)?;
+        let code = self.supervisor.run(&Until::new(lease, limit.clone())).await.context(option)?.code();
         ensure!(limit.now_or_never().is_none(), "{option} has not ended within {timeout:?}");
         ensure!(code == 0, "{option} has ended with exit code {code}");
         Ok(())
@@ -69,17 +94,17 @@ pub(crate) struct Terms {
 
 impl Terms {
     /// `supervisor` is that of the command, if there is one.
-    pub(crate) fn new(files: Files, options: &HookOptions, supervisor: &Supervisor) -> Self {
+    pub(crate) fn new(files: Files, options: &HookOptions, supervisor: &Supervisor) -> anyhow::Result<Self> {
         let hook = |option, line: &Option<String>| {
-            line.as_ref().map(|line| Hook::new(option, line, options.hook_timeout, supervisor))
+            line.as_ref().map(|line| Hook::new(option, line, options.hook_timeout, supervisor)).transpose()
         };
-        Self {
+        Ok(Self {
             command: supervisor.clone(),
             files,
-            on_elected: hook("--on-elected", &options.on_elected),
-            on_lost: hook("--on-lost", &options.on_lost),
+            on_elected: hook("--on-elected", &options.on_elected)?,
+            on_lost: hook("--on-lost", &options.on_lost)?,
             current: Arc::default(),
-        }
+        })
     }
 
     /// Does the work of a term, with the files and hooks around it.

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use clap::Args;
+use nix::sys::signal::Signal;
 
 /// How a command is stopped.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Stopping the command")]
 pub(crate) struct StopOptions {
-    /// The signal that asks the command to stop. After Ctrl-C, it is sent when half of `--stop-timeout` has passed.
-    #[arg(long, value_name = "SIGNAL", default_value = "TERM", value_parser = signal)]
-    pub(crate) stop_signal: i32,
+    /// The signal that asks the command to stop, by name or number. By default TERM, or QUIT if this program has got QUIT.
+    /// After Ctrl-C, it is sent when half of `--stop-timeout` has passed.
+    #[arg(long, value_name = "SIGNAL", value_parser = signal)]
+    pub(crate) stop_signal: Option<i32>,
     /// How long it may take to stop after a handoff, or when this program is stopped. Then it is killed.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
     pub(crate) stop_timeout: Duration,
@@ -26,17 +28,18 @@ pub(crate) struct StopOptions {
     pub(crate) allow_new_privileges: bool,
 }
 
-fn signal(name: &str) -> Result<i32, String> {
-    use rustix::process::Signal;
-    let signal = match name.trim_start_matches("SIG") {
-        "TERM" => Signal::TERM,
-        "INT" => Signal::INT,
-        "QUIT" => Signal::QUIT,
-        "HUP" => Signal::HUP,
-        "USR1" => Signal::USR1,
-        "USR2" => Signal::USR2,
-        "KILL" => Signal::KILL,
-        _ => return Err("use TERM, INT, QUIT, HUP, USR1, USR2 or KILL".to_owned()),
+/// As `kill` and Docker read it.
+fn signal(text: &str) -> Result<i32, String> {
+    let text = text.trim().to_ascii_uppercase();
+    let signal = match text.parse::<i32>() {
+        Ok(number) => Signal::try_from(number),
+        Err(_) => format!("SIG{}", text.trim_start_matches("SIG")).parse(),
     };
-    Ok(signal.as_raw())
+    match signal {
+        Ok(Signal::SIGSTOP | Signal::SIGTSTP | Signal::SIGTTIN | Signal::SIGTTOU | Signal::SIGCONT) => {
+            Err("this signal suspends or resumes a process: use one that ends it, such as TERM".to_owned())
+        }
+        Ok(signal) => Ok(signal as i32),
+        Err(_) => Err("use a name such as TERM, INT or QUIT, or a number from 1 to 31".to_owned()),
+    }
 }

@@ -14,6 +14,7 @@
 mod guard;
 mod kill;
 mod message;
+mod orphans;
 mod release;
 mod role;
 mod shim;
@@ -23,10 +24,10 @@ mod tree;
 use std::process::ExitCode;
 
 pub(crate) use message::boot_time;
+pub(crate) use orphans::reap_orphans;
 pub(crate) use release::GuardedLease;
 use role::Role;
-pub(crate) use terminal::is_in_foreground;
-pub(crate) use tree::{CommandLine, ProcessTree, TreeEvent};
+pub(crate) use tree::{ProcessTree, check_system};
 
 /// Runs this process if it is one beside a command.
 pub(crate) fn run_role() -> Option<ExitCode> {

@@ -17,17 +17,17 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, pidfd_open,
-    set_child_subreaper, setpgid, setpriority_process, setsid, waitpid,
+    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, set_child_subreaper, setpgid,
+    setpriority_process, setsid, test_kill_process_group, wait,
 };
 use rustix::thread::set_name;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
+use signal_hook::consts::SIGCHLD;
 
-use super::kill::{kill_descendants, open_proc};
+use super::kill::{kill_descendants, open_proc, signal_descendants};
 use super::message::{FromGuard, ToGuard, boot_time, line};
 use super::release::{InheritedLease, LeaseOptions};
 use super::role::Role;
@@ -36,7 +36,12 @@ use super::terminal::{Job, end_leader, start_leader};
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::files::remover;
-use crate::supervisor::signals::is_ignored;
+use crate::supervisor::signals::handled;
+
+/// How many children are reaped before the deadline is read again.
+const BATCH: usize = 256;
+/// How often a group is probed after its first process has ended. Once it is empty, a stranger may get its id.
+const PROBE: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 
 /// The program that campaigns starts it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,10 +86,9 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
     open_proc().context("can't open /proc")?;
     // A service manager may send them to all processes at once. The command still gets its time to stop.
-    let signals = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGTSTP, SIGUSR1, SIGUSR2];
-    for signal in signals.into_iter().filter(|signal| !is_ignored(*signal)) {
-        signal_hook::flag::register(signal, Arc::default())?;
-    }
+    handled().for_each(|signal| _ = signal_hook::flag::register(signal, Arc::default()));
+    let (child_ended, wake) = UnixStream::pair()?;
+    signal_hook::low_level::pipe::register(SIGCHLD, wake)?;
     let address = SocketAddr::from_abstract_name(&options.socket)?;
     let mut supervisor = Supervisor::connect(&address)?;
     if let Some(options) = &options.lease {
@@ -112,49 +116,91 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     leave_session(group)?;
     // Ctrl-Z may have stopped it before.
     _ = kill_process(command, Signal::CONT);
-    let ended = pidfd_open(command, PidfdFlags::empty())?;
     supervisor.tell(FromGuard::Started { pid: command.as_raw_nonzero().get() });
     // On a busy machine, this process must wake up in time, and kill faster than others fork. Only some users may do this.
     _ = setpriority_process(None, -20);
-    loop {
-        let mut events = [
-            PollFd::new(&supervisor.socket, PollFlags::IN),
-            PollFd::new(&timer, PollFlags::IN),
-            PollFd::new(&ended, PollFlags::IN),
-        ];
-        match poll(&mut events, None) {
-            Err(rustix::io::Errno::INTR) => continue,
-            result => _ = result?,
-        }
-        let [message, deadline, ended] = events.map(|event| !event.revents().is_empty());
-        // The deadline first: a flood of messages must not delay it.
-        if deadline {
-            break;
-        }
-        if ended {
-            _ = leader.map(|leader| end_leader(leader, &timer));
-            break;
-        }
-        if message && !supervisor.obey(&timer, command)? {
-            break;
-        }
-    }
+    let group = Some(group).filter(|_| options.job.is_none_or(|job| !job.is_shared));
+    let mut tree = Tree { command: Some(command), group, leader };
+    tree.watch(&mut supervisor, &timer, &child_ended)?;
     // On a busy machine, it takes long to find all descendants.
-    if options.job.is_none_or(|job| !job.is_shared) {
-        _ = kill_process_group(group, Signal::KILL);
-    }
-    if let Some((_, status)) = waitpid(Some(command), WaitOptions::NOHANG)? {
-        supervisor.tell(FromGuard::Exited { code: exit_code(status) });
-    }
+    _ = tree.group.map(|group| kill_process_group(group, Signal::KILL));
     kill_descendants(BTreeSet::new, |pid, status| {
-        if pid == command {
-            supervisor.tell(FromGuard::Exited { code: exit_code(status) });
+        if tree.command.take_if(|command| *command == pid).is_some() {
+            supervisor.tell(FromGuard::Exited { code: exit_code(status), has_rest: false });
         }
     });
     // The other program may start the next tree as soon as it knows.
     lease.get().into_iter().for_each(InheritedLease::set_dead);
     supervisor.tell(FromGuard::AllDead);
     Ok(())
+}
+
+/// The ids that may be signalled. Each is forgotten as soon as the kernel may reuse it.
+struct Tree {
+    command: Option<Pid>,
+    /// That of the command, unless other programs share it.
+    group: Option<Pid>,
+    /// The process that forwards the terminal's signals.
+    leader: Option<Pid>,
+}
+
+/// Which children are left after reaping.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Left {
+    Nothing,
+    Living,
+    /// The batch was full.
+    Unknown,
+}
+
+impl Tree {
+    /// Reaps and obeys, until no process is left or all must be killed.
+    fn watch(&mut self, supervisor: &mut Supervisor, timer: &OwnedFd, mut ended: &UnixStream) -> anyhow::Result<()> {
+        let mut left = Left::Living;
+        while left != Left::Nothing {
+            let files = [supervisor.socket.as_fd(), timer.as_fd(), ended.as_fd()];
+            let mut events = files.map(|file| PollFd::from_borrowed_fd(file, PollFlags::IN));
+            let probe = self.command.is_none().then_some(PROBE);
+            let limit = if left == Left::Unknown { Some(Timespec::default()) } else { probe };
+            match poll(&mut events, limit.as_ref()) {
+                Err(rustix::io::Errno::INTR) => continue,
+                result => _ = result?,
+            }
+            let [message, deadline, has_ended] = events.map(|event| !event.revents().is_empty());
+            // The deadline first: a flood of messages must not delay it.
+            if deadline || message && !supervisor.obey(timer, self.command)? {
+                break;
+            }
+            if has_ended {
+                _ = ended.read(&mut [0; 1_024]);
+            }
+            let mut code = None;
+            left = self.reap(&mut code);
+            if let Some(code) = code {
+                _ = self.leader.map(|leader| end_leader(leader, timer));
+                left = self.reap(&mut None);
+                supervisor.tell(FromGuard::Exited { code, has_rest: left != Left::Nothing });
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets `code` if the command is among the dead.
+    fn reap(&mut self, code: &mut Option<u8>) -> Left {
+        let left = (0..BATCH).find_map(|_| match wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) => {
+                self.leader.take_if(|leader| *leader == pid);
+                if self.command.take_if(|command| *command == pid).is_some() {
+                    *code = Some(exit_code(status));
+                }
+                None
+            }
+            Ok(None) => Some(Left::Living),
+            Err(_) => Some(Left::Nothing),
+        });
+        self.group.take_if(|group| test_kill_process_group(*group) == Err(rustix::io::Errno::SRCH));
+        left.unwrap_or(Left::Unknown)
+    }
 }
 
 /// Leaves the session of the command, so that the command's process group is orphaned: it has no parent in its session.
@@ -169,9 +215,8 @@ fn leave_session(group: Pid) -> anyhow::Result<()> {
 
 /// As shells report it.
 fn exit_code(status: WaitStatus) -> u8 {
-    let signal = status.terminating_signal().and_then(|signal| u8::try_from(signal).ok());
     let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
-    signal.map(|signal| exit::SIGNAL.saturating_add(signal)).or(code).unwrap_or(exit::FAILED)
+    status.terminating_signal().map(exit::of_signal).or(code).unwrap_or(exit::FAILED)
 }
 
 /// The program that campaigns.
@@ -206,7 +251,7 @@ impl Supervisor {
     }
 
     /// Does what has arrived. `false` if everything must be killed.
-    fn obey(&mut self, timer: &OwnedFd, command: Pid) -> anyhow::Result<bool> {
+    fn obey(&mut self, timer: &OwnedFd, command: Option<Pid>) -> anyhow::Result<bool> {
         let mut buffer = [0; 1_024];
         loop {
             match self.socket.read(&mut buffer) {
@@ -224,8 +269,11 @@ impl Supervisor {
                 ToGuard::KillAt(time) => set(timer, time)?,
                 ToGuard::Signal(signal) => {
                     // It may have ended.
-                    _ = Signal::from_named_raw(signal).map(|signal| kill_process(command, signal));
+                    _ = command
+                        .zip(Signal::from_named_raw(signal))
+                        .map(|(command, signal)| kill_process(command, signal));
                 }
+                ToGuard::SignalRest(signal) => Signal::from_named_raw(signal).into_iter().for_each(signal_descendants),
                 ToGuard::Kill => return Ok(false),
             }
         }

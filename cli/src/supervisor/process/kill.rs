@@ -116,6 +116,19 @@ pub(super) fn children() -> BTreeSet<i32> {
     processes.filter(|process| process.parent == parent && process.pid != UNKNOWN).map(|process| process.pid).collect()
 }
 
+/// Signals each descendant of this process once. One that is forked meanwhile may be missed.
+pub(super) fn signal_descendants(signal: Signal) {
+    let this = getpid().as_raw_nonzero().get();
+    let found = SOURCES.into_iter().map(|source| descendants(&source(), this)).find(|found| !found.is_empty());
+    found.into_iter().flatten().filter_map(Pid::from_raw).for_each(|pid| _ = kill_process(pid, signal));
+}
+
+/// Whether a process is in the process group of this one. In a PID namespace, the group may have no number.
+pub(super) fn is_in_own_group(pid: i32) -> bool {
+    let group = |pid| process(pid).map(|process| process.group);
+    group(pid) == group(getpid().as_raw_nonzero().get())
+}
+
 /// How many processes a group has.
 pub(super) fn members(group: Pid) -> usize {
     processes().iter().filter(|process| Pid::from_raw(process.group) == Some(group)).count()

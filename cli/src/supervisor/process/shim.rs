@@ -1,7 +1,6 @@
 //! Becomes the command, after it has set what a child must set itself.
 
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
@@ -33,7 +32,7 @@ impl Role for Shim {
 
 fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     let Some((program, arguments)) = command.split_first() else { return ExitCode::from(exit::FAILED) };
-    // See `allow_background_output`. The command must not inherit it.
+    // See `StopSignals::listen`. The command must not inherit it.
     if SigSet::from(SIGTTOU).thread_unblock().is_err() {
         return ExitCode::from(exit::FAILED);
     }
@@ -47,5 +46,5 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     }
     let error = Command::new(program).args(arguments).exec();
     report(format_args!("can't run {}: {error}", program.display()));
-    ExitCode::from(if error.kind() == ErrorKind::NotFound { exit::NOT_FOUND } else { exit::NOT_EXECUTABLE })
+    ExitCode::from(exit::of_exec(&error))
 }

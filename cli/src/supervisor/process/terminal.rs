@@ -55,9 +55,9 @@ impl Role for GroupLeader {
     }
 }
 
-/// Whether Ctrl-C at the terminal reaches this process, or the calling one.
-pub(crate) fn is_in_foreground(pid: Option<Pid>) -> bool {
-    foreground_group().is_some_and(|group| getpgid(pid) == Ok(group))
+/// Whether Ctrl-C at the terminal reaches this process.
+fn is_in_foreground() -> bool {
+    foreground_group().is_some_and(|group| getpgid(None) == Ok(group))
 }
 
 fn foreground_group() -> Option<Pid> {
@@ -76,8 +76,7 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn current() -> Option<Self> {
         // In another PID namespace, there may be no number for the group.
-        is_in_foreground(None)
-            .then(|| Self { group: getpgrp().as_raw_nonzero().get(), is_shared: members(getpgrp()) > 1 })
+        is_in_foreground().then(|| Self { group: getpgrp().as_raw_nonzero().get(), is_shared: members(getpgrp()) > 1 })
     }
 }
 
@@ -107,7 +106,8 @@ pub(super) fn start_leader(job: i32) -> anyhow::Result<Pid> {
 pub(super) fn end_leader(leader: Pid, timer: &OwnedFd) {
     let Ok(ended) = pidfd_open(leader, PidfdFlags::empty()) else { return };
     if Signal::from_named_raw(END).is_some_and(|end| kill_process(leader, end).is_ok()) {
-        _ = poll(&mut [PollFd::new(&ended, PollFlags::IN), PollFd::new(timer, PollFlags::IN)], Some(&LAST_SIGNALS));
+        let mut events = [PollFd::new(&ended, PollFlags::IN), PollFd::new(timer, PollFlags::IN)];
+        _ = rustix::io::retry_on_intr(|| poll(&mut events, Some(&LAST_SIGNALS)));
     }
 }
 

@@ -1,17 +1,16 @@
 //! A command with its guard, as the program that campaigns sees them.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener as StdListener};
-use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper};
+use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -26,7 +25,8 @@ use super::message::{FromGuard, ToGuard, line};
 use super::release::{GuardedLease, Tree};
 use super::role::Role;
 use super::terminal::{Job, take_terminal_back};
-use crate::supervisor::files::FileOptions;
+use crate::supervisor::command_line::CommandLine;
+use crate::supervisor::decide::Event;
 
 /// How long the guard may take to start.
 const START: Duration = Duration::from_secs(10);
@@ -40,34 +40,23 @@ const READ: Duration = Duration::from_millis(100);
 /// The guards of all trees. What kills the rest of one tree may take for ever, and must spare the others.
 static GUARDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
-fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
+pub(super) fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
     GUARDS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What is run, as the user has given it.
-#[derive(Debug, Clone)]
-pub(crate) struct CommandLine {
-    /// The program, and its arguments. No shell reads them.
-    pub(crate) words: Vec<OsString>,
-    /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
-    pub(crate) allow_new_privileges: bool,
-    /// It runs beside the command, which has the terminal, stdin and stdout for itself.
-    pub(crate) is_hook: bool,
-    /// The guard of a command removes them when no process is left.
-    pub(crate) files: FileOptions,
-    /// If this program dies, the last guard releases the lease.
-    pub(crate) lease: Option<GuardedLease>,
-}
-
-/// What happens to a process tree.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TreeEvent {
-    /// The command runs.
-    Started { pid: i32 },
-    /// The command has ended. Its descendants are killed now.
-    Exited { code: u8 },
-    /// No process of the tree is left.
-    AllDead,
+/// Whether this system has what a guard needs. Makes this process a subreaper.
+pub(crate) fn check_system() -> anyhow::Result<()> {
+    // In another PID namespace, the guard would look for descendants of a foreign process.
+    let is_own_proc =
+        std::fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == getpid().to_string().as_str());
+    ensure!(is_own_proc, "/proc is missing, or shows another PID namespace: mount it, as `unshare --mount-proc` does");
+    // If the guard is killed, its orphans become children of this process, which kills them.
+    set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
+    pidfd_open(getpid(), PidfdFlags::empty())
+        .context("the kernel or a sandbox refuses pidfd_open: use Linux 5.4 or later, and permit that call")?;
+    timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)
+        .context("the kernel or a sandbox refuses timerfd_create")?;
+    Ok(())
 }
 
 /// Dropping it kills the tree: the guard notices, and a thread kills what a guard that is gone has left.
@@ -87,8 +76,8 @@ pub(crate) struct ProcessTree {
     rest: Option<JoinHandle<()>>,
     /// When everything is dead: how long to wait for the guard.
     end: Option<Instant>,
-    /// Whether the command's group got the terminal from this program.
-    has_terminal: bool,
+    /// The job whose terminal the command has got, or shares.
+    job: Option<Job>,
 }
 
 impl ProcessTree {
@@ -96,26 +85,20 @@ impl ProcessTree {
     /// The guard may take long to start, so that time is asked for afterwards.
     pub(crate) async fn start(
         command: &CommandLine,
-        environment: &[(&str, OsString)],
+        lease: Option<&GuardedLease>,
         kill_at: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {
         let name = format!("dynamo-elector-{}", uuid::Uuid::new_v4());
         let listener = StdListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
-        // In another PID namespace, the guard would look for descendants of a foreign process.
-        let is_own_proc =
-            std::fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == getpid().to_string().as_str());
-        ensure!(
-            is_own_proc,
-            "/proc is missing, or shows another PID namespace: mount it, as `unshare --mount-proc` does"
-        );
+        check_system()?;
         let others = children();
         // The command has the terminal for itself.
-        let job = Job::current().filter(|_| !command.is_hook);
-        let files = command.files.paths().filter(|_| !command.is_hook);
+        let job = Job::current().filter(|_| !command.is_beside);
+        let files = command.files.paths().filter(|_| !command.is_beside);
         // Before the guard starts, so that no other one overlooks this tree.
-        let tree = command.lease.as_ref().map(GuardedLease::register).transpose()?.map(Arc::new);
+        let tree = lease.map(GuardedLease::register).transpose()?.map(Arc::new);
         let guard = Guard {
             socket: name,
             remove: files.map(|path| path.as_os_str().to_owned()).collect(),
@@ -126,11 +109,10 @@ impl ProcessTree {
         let mut guard = Command::from(guard.start());
         // Inside another command of this program, it would be the token of the outer term.
         guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE");
-        guard.args(&command.words).envs(environment.iter().map(|(name, value)| (name, value)));
-        // If the guard is killed, its orphans become children of this process, which kills them.
-        set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
-        if command.is_hook {
-            guard.stdin(Stdio::null()).stdout(std::io::stderr());
+        guard.args(&command.words).envs(command.variables.iter().cloned());
+        if command.is_beside {
+            // An empty input, for which no /dev/null is needed.
+            guard.stdin(std::io::pipe()?.0).stdout(std::io::stderr());
         }
         // Ctrl-C and Ctrl-Z at the terminal are for the command.
         guard.process_group(0);
@@ -161,7 +143,7 @@ impl ProcessTree {
             guard_ended,
             rest: None,
             end: None,
-            has_terminal: job.is_some_and(|job| !job.is_shared),
+            job,
         };
         tree.kill_at(kill_at()).await;
         Ok(tree)
@@ -180,6 +162,10 @@ impl ProcessTree {
         self.tell(ToGuard::Signal(signal)).await;
     }
 
+    pub(crate) async fn signal_rest(&mut self, signal: i32) {
+        self.tell(ToGuard::SignalRest(signal)).await;
+    }
+
     pub(crate) async fn kill(&mut self) {
         self.tell(ToGuard::Kill).await;
     }
@@ -187,7 +173,7 @@ impl ProcessTree {
     /// Kills the guard. Then the kernel kills the command, and [`next`](Self::next) kills the rest.
     pub(crate) fn kill_guard(&mut self) {
         // It may be gone.
-        _ = self.guard.start_kill();
+        _ = pidfd_send_signal(&*self.guard_ended, Signal::KILL);
     }
 
     /// If the guard is gone, [`next`](Self::next) notices.
@@ -198,10 +184,10 @@ impl ProcessTree {
         }
     }
 
-    /// The next event. After [`TreeEvent::AllDead`] there is none.
+    /// The next event. After [`Event::AllDead`] there is none.
     ///
     /// Cancel safe.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<TreeEvent> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Event> {
         let end = loop {
             if let Some(end) = self.end {
                 break end;
@@ -209,17 +195,17 @@ impl ProcessTree {
             // A guard that is gone closes the socket.
             let Some(message) = self.messages.next_line().await.unwrap_or_default() else {
                 self.kill_rest().await?;
-                return Ok(TreeEvent::AllDead);
+                return Ok(Event::AllDead);
             };
             match serde_json::from_str(&message)? {
-                FromGuard::Started { pid } => return Ok(TreeEvent::Started { pid }),
-                FromGuard::Exited { code } => return Ok(TreeEvent::Exited { code }),
+                FromGuard::Started { pid } => return Ok(Event::Started { pid, has_terminal: self.job.is_some() }),
+                FromGuard::Exited { code, has_rest } => return Ok(Event::Exited { code, has_rest }),
                 FromGuard::AllDead => self.end = Some(Instant::now() + END),
             }
         };
         // It removes files now. A dead network mount must not delay the release.
         _ = timeout_at(end, self.guard.wait()).await;
-        Ok(TreeEvent::AllDead)
+        Ok(Event::AllDead)
     }
 
     /// Waits for the end of the guard in a thread, and kills what it has left.
@@ -249,7 +235,7 @@ impl Drop for ProcessTree {
         if self.end.is_none() && Handle::try_current().is_ok() {
             self.kill_rest();
         }
-        if self.has_terminal {
+        if self.job.is_some_and(|job| !job.is_shared) {
             take_terminal_back();
         }
     }

@@ -1,0 +1,100 @@
+//! What is run, and whether it can be. A candidate that can't start its command would win and fail term after term.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use rustix::fs::{Access, access};
+
+use super::files::FileOptions;
+
+/// Where the C libraries search without `PATH`.
+const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
+/// How much of a script the kernel reads to find its interpreter.
+const HEAD: u64 = 256;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CommandLine {
+    /// The program, and its arguments. No shell reads them.
+    pub(crate) words: Vec<OsString>,
+    /// What is added to the environment.
+    pub(crate) variables: Vec<(&'static str, OsString)>,
+    /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
+    pub(crate) allow_new_privileges: bool,
+    /// It runs beside the main command, which has the terminal, stdin, stdout and the signals for itself.
+    pub(crate) is_beside: bool,
+    /// The guard of the main command removes them when no process is left.
+    pub(crate) files: FileOptions,
+}
+
+/// Why a program can't be executed.
+#[derive(Debug)]
+pub(crate) struct CannotRun {
+    program: OsString,
+    cause: io::Error,
+}
+
+impl CannotRun {
+    pub(crate) fn exit_code(&self) -> u8 {
+        crate::exit::of_exec(&self.cause)
+    }
+}
+
+impl std::fmt::Display for CannotRun {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "can't run {}: {}", self.program.display(), self.cause)?;
+        if self.cause.kind() == ErrorKind::NotFound && self.program.as_bytes().contains(&b' ') {
+            f.write_str("; no shell reads the command: for a line of the shell, write -- sh -c 'LINE'")?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for CannotRun {}
+
+/// The words that make a shell run this line. Small images have only `busybox`, or a shell in another place.
+pub(super) fn shell_words(line: &str) -> anyhow::Result<Vec<OsString>> {
+    let shells: [&[&str]; 4] = [&["/bin/sh"], &["sh"], &["/bin/busybox", "sh"], &["busybox", "sh"]];
+    let shell = shells.into_iter().find(|shell| find_program(shell[0].as_ref()).is_ok());
+    let shell = shell.context("it needs a shell: there is no /bin/sh, and neither sh nor busybox is in PATH")?;
+    Ok(shell.iter().chain(&["-c", line]).map(OsString::from).collect())
+}
+
+/// Searches as `execvp` does.
+pub(super) fn find_program(program: &OsStr) -> Result<(), CannotRun> {
+    let found = if program.as_bytes().contains(&b'/') { check_program(program.as_ref()) } else { search(program) };
+    found.map_err(|cause| CannotRun { program: program.to_owned(), cause })
+}
+
+fn search(name: &OsStr) -> io::Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    let files = std::env::split_paths(&path).map(|folder| folder.join(name)).filter(|file| file.is_file());
+    let best = files.map(|file| check_program(&file)).min_by_key(Result::is_err);
+    best.unwrap_or_else(|| Err(io::Error::new(ErrorKind::NotFound, format!("it is not in PATH ({})", path.display()))))
+}
+
+fn check_program(file: &Path) -> io::Result<()> {
+    check_executable(file)?;
+    let Some(interpreter) = interpreter_of(file) else { return Ok(()) };
+    // The quotes show the carriage return of a script with Windows line ends.
+    check_executable(&interpreter)
+        .map_err(|error| io::Error::new(error.kind(), format!("its interpreter {interpreter:?}: {error}")))
+}
+
+fn check_executable(file: &Path) -> io::Result<()> {
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a file"));
+    }
+    Ok(access(file, Access::EXEC_OK)?)
+}
+
+fn interpreter_of(script: &Path) -> Option<PathBuf> {
+    let mut head = Vec::new();
+    File::open(script).ok()?.take(HEAD).read_to_end(&mut head).ok()?;
+    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    let word = line.split(|byte| b" \t".contains(byte)).find(|word| !word.is_empty())?;
+    Some(OsStr::from_bytes(word).into())
+}

@@ -1,0 +1,103 @@
+//! What a command depends on: a term, a lock, or a part of one. Any number of commands can share a lease.
+
+use std::time::Duration;
+
+use dynamo_elector::{EndReason, LeadershipView, Lock};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+
+/// What the command depends on.
+pub(crate) trait Lease: Sync {
+    fn fencing_token(&self) -> Option<u64>;
+    /// `false` if it is lost. It stays valid while the command stops on request.
+    fn is_valid(&self) -> bool;
+    /// How long until another process may have it.
+    fn hard_limit_in(&self) -> Duration;
+    fn ended(&self) -> BoxFuture<'static, ()>;
+    fn end_reason(&self) -> Option<EndReason>;
+}
+
+impl Lease for LeadershipView {
+    fn fencing_token(&self) -> Option<u64> {
+        Some(Self::fencing_token(self))
+    }
+
+    fn is_valid(&self) -> bool {
+        Self::is_valid(self)
+    }
+
+    fn hard_limit_in(&self) -> Duration {
+        Self::hard_limit_in(self)
+    }
+
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        self.cancelled().boxed()
+    }
+
+    fn end_reason(&self) -> Option<EndReason> {
+        Self::end_reason(self)
+    }
+}
+
+impl Lease for Lock {
+    fn fencing_token(&self) -> Option<u64> {
+        Self::fencing_token(self).ok()
+    }
+
+    fn is_valid(&self) -> bool {
+        Self::is_valid(self)
+    }
+
+    fn hard_limit_in(&self) -> Duration {
+        Self::hard_limit_in(self)
+    }
+
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        self.cancelled().boxed()
+    }
+
+    fn end_reason(&self) -> Option<EndReason> {
+        Self::end_reason(self)
+    }
+}
+
+/// A lease for work that must also stop when something else happens.
+pub(crate) struct Until<'a, L> {
+    lease: &'a L,
+    end: Shared<BoxFuture<'static, ()>>,
+}
+
+impl<'a, L: Lease> Until<'a, L> {
+    pub(crate) fn new(lease: &'a L, end: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { lease, end: end.boxed().shared() }
+    }
+}
+
+impl<L: Lease> Lease for Until<'_, L> {
+    fn fencing_token(&self) -> Option<u64> {
+        self.lease.fencing_token()
+    }
+
+    fn is_valid(&self) -> bool {
+        self.lease.is_valid()
+    }
+
+    fn hard_limit_in(&self) -> Duration {
+        self.lease.hard_limit_in()
+    }
+
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        either(self.lease.ended(), self.end.clone()).boxed()
+    }
+
+    fn end_reason(&self) -> Option<EndReason> {
+        self.lease.end_reason()
+    }
+}
+
+pub(crate) async fn either(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
+    tokio::select! {
+        () = one => {}
+        () = other => {}
+    }
+}
