@@ -1,4 +1,4 @@
-//! Which file of `src` uses which other file, read from the sources: layers, circles, lengths.
+//! Which file of `src` and `cli/src` uses which other file, read from the sources: layers, circles, lengths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,7 +27,8 @@ struct Crate(BTreeMap<ModulePath, Module>);
 /// The files that each file uses. A re-exported name belongs to the file that defines it.
 fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let mut modules = BTreeMap::new();
-    read(root, &root.join("lib.rs"), Vec::new(), &mut modules);
+    let top = if root.join("lib.rs").exists() { "lib.rs" } else { "main.rs" };
+    read(root, &root.join(top), Vec::new(), &mut modules);
     let all = Crate(modules);
     let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for module in all.0.values() {
@@ -318,6 +319,52 @@ fn no_files_use_each_other() {
     let seen: usize = uses.values().map(BTreeSet::len).sum();
     assert!(seen > 400, "{seen} uses: does the check still find them?");
     assert_eq!(circles(&uses), [] as [BTreeSet<String>; 0], "files that use each other, directly or not");
+}
+
+/// The layers of the command line from the bottom up. A module may use only those of lower rows.
+const CLI_LAYERS: &[&[&str]] = &[
+    &["exit"],
+    &["output"],
+    &["input", "metrics"],
+    &["connect"],
+    &["supervisor"],
+    &["view"],
+    &["http", "top"],
+    &["commands"],
+    &["main"],
+];
+
+/// Modules whose files still use each other.
+const TANGLED: [&str; 2] = ["http", "view"];
+
+fn cli_uses() -> BTreeMap<String, BTreeSet<String>> {
+    let mut uses = uses(&Path::new(env!("CARGO_MANIFEST_DIR")).join("cli/src"));
+    assert!(uses["commands/run.rs"].contains("supervisor/driver.rs"), "does the check still find uses?");
+    uses.retain(|file, _| !TANGLED.contains(&module_of(file)));
+    uses
+}
+
+#[test]
+fn command_line_uses_only_lower_layers() {
+    let layer = |file: &str| {
+        CLI_LAYERS
+            .iter()
+            .position(|row| row.contains(&module_of(file)))
+            .unwrap_or_else(|| panic!("{file} has no layer"))
+    };
+    let is_pure = |file: &str| file.starts_with("supervisor/decide") || file == "exit.rs";
+    for (file, used) in &cli_uses() {
+        for other in used {
+            let is_lower = module_of(other) == module_of(file) || layer(other) < layer(file);
+            assert!(is_lower, "{file} uses {other}, which is not a lower layer");
+            assert!(!is_pure(file) || is_pure(other), "{file} only decides, but uses {other}");
+        }
+    }
+}
+
+#[test]
+fn no_files_of_command_line_use_each_other() {
+    assert_eq!(circles(&cli_uses()), [] as [BTreeSet<String>; 0], "files that use each other, directly or not");
 }
 
 /// Tests the check: two files use each other, one of them through a name that their parent re-exports.
