@@ -5,7 +5,7 @@
 //! - `cargo run --example admin -- --file locks.db show nightly-billing` works on a file of the embedded engine.
 //! - `cargo run --example admin` tries all commands on a table in memory.
 //!
-//! `docs/observability.md` says when to use `release` and `repair`: both can end the term of a healthy leader.
+//! `docs/runbook.md` says when to use `release` and `repair`: both can end the term of a healthy leader.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-# Prometheus alerts for elections, locks and scheduled jobs. The runbook is docs/observability.md: set runbook_url to where you publish it.
+# Prometheus alerts for elections, locks and scheduled jobs. The runbook is docs/runbook.md: set runbook_url to where you publish it.
 # Thresholds and `for:` fit the default timing: 10 s lease, 8 s validity, failover after a crash in about 12.5 s at worst.
 groups:
   - name: leader-election
@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: No process has led {{ $labels.name }} for a minute.
-          runbook_url: docs/observability.md#leaderelectionnoleader
+          runbook_url: docs/runbook.md#leaderelectionnoleader
 
       # An election that nobody reports has no series, so the alert above cannot see it. It is known by its last day.
       # The last line covers a Prometheus that has never scraped an election.
@@ -24,7 +24,7 @@ groups:
           severity: critical
         annotations:
           summary: No process reports {{ with $labels.name }}{{ . }}{{ else }}any election{{ end }}.
-          runbook_url: docs/observability.md#leaderelectionnotreported
+          runbook_url: docs/runbook.md#leaderelectionnotreported
 
       # At a handoff the last sample of the old leader and the first of the new one overlap for up to one scrape interval.
       # `for:` must be longer than that, and no longer than needed.
@@ -35,7 +35,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} processes report that they lead {{ $labels.name }}."
-          runbook_url: docs/observability.md#leaderelectiontwoleaders
+          runbook_url: docs/runbook.md#leaderelectiontwoleaders
 
       - alert: LeaderElectionMarginLow
         expr: histogram_quantile(0.1, sum by (name, le) (rate(leader_election_renewal_margin_seconds_bucket[5m]))) < 1
@@ -44,7 +44,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.name }} is renewed with only {{ $value | humanizeDuration }} of validity left."
-          runbook_url: docs/observability.md#leaderelectionmarginlow
+          runbook_url: docs/runbook.md#leaderelectionmarginlow
 
       - alert: LeaderElectionRenewFailing
         expr: >-
@@ -56,7 +56,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the heartbeats of {{ $labels.name }} fail."
-          runbook_url: docs/observability.md#leaderelectionrenewfailing
+          runbook_url: docs/runbook.md#leaderelectionrenewfailing
 
       - alert: LeaderElectionFlapping
         expr: sum by (name) (increase(leader_election_transitions_total{to="leader"}[15m])) > 5
@@ -64,7 +64,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.name }} has changed leaders {{ $value | humanize }} times in 15 minutes."
-          runbook_url: docs/observability.md#leaderelectionflapping
+          runbook_url: docs/runbook.md#leaderelectionflapping
 
       - alert: LeaderElectionShortTerms
         expr: >-
@@ -74,7 +74,7 @@ groups:
           severity: warning
         annotations:
           summary: Half of the terms of {{ $labels.name }} are shorter than {{ $value | humanizeDuration }}.
-          runbook_url: docs/observability.md#leaderelectionshortterms
+          runbook_url: docs/runbook.md#leaderelectionshortterms
 
       - alert: LeaderElectionWorkFailing
         expr: sum by (name) (increase(leader_election_terms_ended_total{reason="work_failed"}[15m])) > 2
@@ -82,7 +82,7 @@ groups:
           severity: warning
         annotations:
           summary: The work of {{ $labels.name }} fails repeatedly.
-          runbook_url: docs/observability.md#leaderelectionworkfailing
+          runbook_url: docs/runbook.md#leaderelectionworkfailing
 
       - alert: LeaderElectionCallbackFailing
         expr: sum by (name, callback) (increase(leader_election_callback_failures_total[15m])) > 0
@@ -90,7 +90,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.callback }} of {{ $labels.name }} failed."
-          runbook_url: docs/observability.md#leaderelectioncallbackfailing
+          runbook_url: docs/runbook.md#leaderelectioncallbackfailing
 
       - alert: LeaderElectionUnresponsive
         expr: max by (name, instance) (leader_election_watchdog_age_seconds) > 30
@@ -99,7 +99,7 @@ groups:
           severity: critical
         annotations:
           summary: The runtime of {{ $labels.instance }}, a candidate of {{ $labels.name }}, makes no progress.
-          runbook_url: docs/observability.md#leaderelectionunresponsive
+          runbook_url: docs/runbook.md#leaderelectionunresponsive
 
       - alert: LeaderElectionReleaseNotConfirmed
         expr: sum by (name, outcome) (increase(leader_election_release_total{outcome=~"unknown|expired"}[30m])) > 0
@@ -107,7 +107,7 @@ groups:
           severity: warning
         annotations:
           summary: A leader of {{ $labels.name }} ended without a confirmed release ({{ $labels.outcome }}).
-          runbook_url: docs/observability.md#leaderelectionreleasenotconfirmed
+          runbook_url: docs/runbook.md#leaderelectionreleasenotconfirmed
 
       - alert: LeaderElectionTokenRegressed
         expr: sum by (name) (increase(leader_election_token_regressions_total[1h])) > 0
@@ -115,7 +115,7 @@ groups:
           severity: critical
         annotations:
           summary: The fencing token of {{ $labels.name }} has decreased.
-          runbook_url: docs/observability.md#leaderelectiontokenregressed
+          runbook_url: docs/runbook.md#leaderelectiontokenregressed
 
       - alert: LeaderElectionStoreErrors
         expr: sum by (name, kind) (rate(leader_election_store_failures_total{kind=~"throttled|unavailable"}[5m])) > 0.1
@@ -124,7 +124,7 @@ groups:
           severity: warning
         annotations:
           summary: "Requests of {{ $labels.name }} fail: {{ $labels.kind }}."
-          runbook_url: docs/observability.md#leaderelectionstoreerrors
+          runbook_url: docs/runbook.md#leaderelectionstoreerrors
 
       - alert: LeaderElectionRefused
         expr: sum by (name, kind) (increase(leader_election_store_failures_total{kind=~"access_denied|table_missing|table_not_ready|table_incompatible|invalid_input"}[5m])) > 0
@@ -133,7 +133,7 @@ groups:
           severity: critical
         annotations:
           summary: "DynamoDB refuses the requests of {{ $labels.name }}: {{ $labels.kind }}."
-          runbook_url: docs/observability.md#leaderelectionrefused
+          runbook_url: docs/runbook.md#leaderelectionrefused
 
       - alert: LeaderElectionCredentials
         expr: sum by (name) (increase(leader_election_store_failures_total{kind="credentials"}[5m])) > 0
@@ -142,7 +142,7 @@ groups:
           severity: critical
         annotations:
           summary: A process has no valid credentials for the requests of {{ $labels.name }}.
-          runbook_url: docs/observability.md#leaderelectioncredentials
+          runbook_url: docs/runbook.md#leaderelectioncredentials
 
       - alert: LeaderElectionRecordUnusable
         expr: sum by (name, kind) (increase(leader_election_store_failures_total{kind=~"malformed_record|newer_format|fencing_unavailable"}[5m])) > 0
@@ -151,7 +151,7 @@ groups:
           severity: critical
         annotations:
           summary: "The record of {{ $labels.name }} cannot be used: {{ $labels.kind }}."
-          runbook_url: docs/observability.md#leaderelectionrecordunusable
+          runbook_url: docs/runbook.md#leaderelectionrecordunusable
 
       - alert: LeaderElectionPausedForLong
         expr: max by (name, instance) (leader_election_paused) > 0
@@ -160,7 +160,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has been paused for an hour in election {{ $labels.name }}."
-          runbook_url: docs/observability.md#leaderelectionpausedforlong
+          runbook_url: docs/runbook.md#leaderelectionpausedforlong
 
       - alert: LeaderElectionEventsDropped
         expr: sum by (instance) (increase(leader_election_events_dropped_total[10m])) > 0
@@ -168,7 +168,7 @@ groups:
           severity: warning
         annotations:
           summary: "Metrics and log of {{ $labels.instance }} are incomplete: its recorder or subscriber is too slow."
-          runbook_url: docs/observability.md#leaderelectioneventsdropped
+          runbook_url: docs/runbook.md#leaderelectioneventsdropped
 
       - alert: LocksLost
         expr: sum by (instance, reason) (increase(dynamodb_locks_ended_total{reason=~"deadline|taken_over|record_gone|token_regressed|released_by_another|keeper_failed|clock_went_back"}[15m])) > 0
@@ -176,7 +176,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} lost locks: {{ $labels.reason }}."
-          runbook_url: docs/observability.md#lockslost
+          runbook_url: docs/runbook.md#lockslost
 
       # Alerts for jobs have no threshold that depends on the period of a job. The runbook says why.
       # The leader knows when a job is due. Without one, the latest report of the last day counts. 0: the job is paused.
@@ -192,7 +192,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job_name }} of {{ $labels.name }} was due {{ $value | humanizeDuration }} ago, and no process has started it."
-          runbook_url: docs/observability.md#scheduledjoblate
+          runbook_url: docs/runbook.md#scheduledjoblate
 
       - alert: ScheduledJobFailing
         expr: max by (name, job_name) (scheduled_job_consecutive_failures and on (name, instance) leader_election_master_status == 1) > 2
@@ -201,7 +201,7 @@ groups:
           severity: warning
         annotations:
           summary: The last {{ $value }} runs of {{ $labels.job_name }} of {{ $labels.name }} have not succeeded.
-          runbook_url: docs/observability.md#scheduledjobfailing
+          runbook_url: docs/runbook.md#scheduledjobfailing
 
       - alert: ScheduledJobMissed
         expr: >-
@@ -213,7 +213,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the occurrences of {{ $labels.job_name }} of {{ $labels.name }} were left out: {{ $labels.reason }}."
-          runbook_url: docs/observability.md#scheduledjobmissed
+          runbook_url: docs/runbook.md#scheduledjobmissed
 
       - alert: ScheduledJobRecordUnusable
         expr: sum by (name, job_name, kind) (increase(scheduled_job_store_failures_total{kind=~"access_denied|credentials|table_missing|table_not_ready|table_incompatible|invalid_input|malformed_record|newer_format"}[3m])) > 0
@@ -222,4 +222,4 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job_name }} of {{ $labels.name }} cannot run, because its record cannot be used: {{ $labels.kind }}."
-          runbook_url: docs/observability.md#scheduledjobrecordunusable
+          runbook_url: docs/runbook.md#scheduledjobrecordunusable

@@ -204,7 +204,7 @@ tests:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
               summary: "No process has led e for a minute."
-              runbook_url: docs/observability.md#leaderelectionnoleader
+              runbook_url: docs/runbook.md#leaderelectionnoleader
       - {eval_time: 2m30s, alertname: LeaderElectionTwoLeaders}
       - {eval_time: 2m30s, alertname: LeaderElectionNotReported}
   # All processes are down.
@@ -219,7 +219,7 @@ tests:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
               summary: "No process reports e."
-              runbook_url: docs/observability.md#leaderelectionnotreported
+              runbook_url: docs/runbook.md#leaderelectionnotreported
       - {eval_time: 7m, alertname: LeaderElectionNoLeader}
   # Three services share one Prometheus. All processes of two of them are down, and the third one is healthy.
   - interval: 15s
@@ -236,11 +236,11 @@ tests:
           - exp_labels: {severity: critical, name: billing}
             exp_annotations:
               summary: "No process reports billing."
-              runbook_url: docs/observability.md#leaderelectionnotreported
+              runbook_url: docs/runbook.md#leaderelectionnotreported
           - exp_labels: {severity: critical, name: reports}
             exp_annotations:
               summary: "No process reports reports."
-              runbook_url: docs/observability.md#leaderelectionnotreported
+              runbook_url: docs/runbook.md#leaderelectionnotreported
       - {eval_time: 16m, alertname: LeaderElectionNoLeader}
       # The alert of an election that was removed on purpose ends after a day.
       - {eval_time: 1455m, alertname: LeaderElectionNotReported}
@@ -255,7 +255,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: "No process reports any election."
-              runbook_url: docs/observability.md#leaderelectionnotreported
+              runbook_url: docs/runbook.md#leaderelectionnotreported
   # Two processes lead for longer than a handoff takes. Another election has one leader.
   - interval: 15s
     input_series:
@@ -270,7 +270,7 @@ tests:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
               summary: "2 processes report that they lead e."
-              runbook_url: docs/observability.md#leaderelectiontwoleaders
+              runbook_url: docs/runbook.md#leaderelectiontwoleaders
       - {eval_time: 3m, alertname: LeaderElectionNoLeader}
   # Every heartbeat succeeds with less than half a second of validity left.
   - interval: 15s
@@ -286,7 +286,7 @@ tests:
           - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "e is renewed with only 50ms of validity left."
-              runbook_url: docs/observability.md#leaderelectionmarginlow
+              runbook_url: docs/runbook.md#leaderelectionmarginlow
   # One heartbeat in four fails.
   - interval: 15s
     input_series:
@@ -301,7 +301,7 @@ tests:
           - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "25% of the heartbeats of e fail."
-              runbook_url: docs/observability.md#leaderelectionrenewfailing
+              runbook_url: docs/runbook.md#leaderelectionrenewfailing
       - {eval_time: 8m, alertname: LeaderElectionStoreErrors}
   # Two processes lead alternately, each with a new term every two minutes. Terms last longer than a minute.
   - interval: 15s
@@ -319,7 +319,7 @@ tests:
           - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "e has changed leaders 16 times in 15 minutes."
-              runbook_url: docs/observability.md#leaderelectionflapping
+              runbook_url: docs/runbook.md#leaderelectionflapping
       - {eval_time: 30m, alertname: LeaderElectionShortTerms}
       - {eval_time: 30m, alertname: LeaderElectionWorkFailing}
   # Four terms in half an hour, each shorter than half a minute.
@@ -337,7 +337,7 @@ tests:
           - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "Half of the terms of e are shorter than 15s."
-              runbook_url: docs/observability.md#leaderelectionshortterms
+              runbook_url: docs/runbook.md#leaderelectionshortterms
       - {eval_time: 30m, alertname: LeaderElectionFlapping}
   # The work fails every three minutes.
   - interval: 15s
@@ -350,7 +350,7 @@ tests:
           - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "The work of e fails repeatedly."
-              runbook_url: docs/observability.md#leaderelectionworkfailing
+              runbook_url: docs/runbook.md#leaderelectionworkfailing
   # A callback fails once.
   - interval: 15s
     input_series:
@@ -364,7 +364,7 @@ tests:
           - exp_labels: {severity: warning, name: e, callback: on_demoted}
             exp_annotations:
               summary: "on_demoted of e failed."
-              runbook_url: docs/observability.md#leaderelectioncallbackfailing
+              runbook_url: docs/runbook.md#leaderelectioncallbackfailing
   # The runtime of one of two processes hangs.
   - interval: 15s
     input_series:
@@ -378,7 +378,7 @@ tests:
           - exp_labels: {severity: critical, name: e, instance: a}
             exp_annotations:
               summary: "The runtime of a, a candidate of e, makes no progress."
-              runbook_url: docs/observability.md#leaderelectionunresponsive
+              runbook_url: docs/runbook.md#leaderelectionunresponsive
   # One of two releases is not confirmed.
   - interval: 15s
     input_series:
@@ -393,7 +393,7 @@ tests:
           - exp_labels: {severity: warning, name: e, outcome: unknown}
             exp_annotations:
               summary: "A leader of e ended without a confirmed release (unknown)."
-              runbook_url: docs/observability.md#leaderelectionreleasenotconfirmed
+              runbook_url: docs/runbook.md#leaderelectionreleasenotconfirmed
   # The table was restored from a backup.
   - interval: 15s
     input_series:
@@ -407,7 +407,7 @@ tests:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
               summary: "The fencing token of e has decreased."
-              runbook_url: docs/observability.md#leaderelectiontokenregressed
+              runbook_url: docs/runbook.md#leaderelectiontokenregressed
   # The table is throttled.
   - interval: 15s
     input_series:
@@ -430,7 +430,7 @@ tests:
           - exp_labels: {severity: warning, name: e, kind: throttled}
             exp_annotations:
               summary: "Requests of e fail: throttled."
-              runbook_url: docs/observability.md#leaderelectionstoreerrors
+              runbook_url: docs/runbook.md#leaderelectionstoreerrors
       - {eval_time: 8m, alertname: LeaderElectionRefused}
       - {eval_time: 8m, alertname: LeaderElectionRecordUnusable}
   # A policy was changed.
@@ -455,7 +455,7 @@ tests:
           - exp_labels: {severity: critical, name: e, kind: access_denied}
             exp_annotations:
               summary: "DynamoDB refuses the requests of e: access_denied."
-              runbook_url: docs/observability.md#leaderelectionrefused
+              runbook_url: docs/runbook.md#leaderelectionrefused
       - {eval_time: 9m, alertname: LeaderElectionCredentials}
       - {eval_time: 9m, alertname: LeaderElectionStoreErrors}
       - {eval_time: 9m, alertname: LeaderElectionRecordUnusable}
@@ -481,7 +481,7 @@ tests:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
               summary: "A process has no valid credentials for the requests of e."
-              runbook_url: docs/observability.md#leaderelectioncredentials
+              runbook_url: docs/runbook.md#leaderelectioncredentials
       - {eval_time: 9m, alertname: LeaderElectionRefused}
       - {eval_time: 9m, alertname: LeaderElectionStoreErrors}
       - {eval_time: 9m, alertname: LeaderElectionRecordUnusable}
@@ -507,7 +507,7 @@ tests:
           - exp_labels: {severity: critical, name: e, kind: malformed_record}
             exp_annotations:
               summary: "The record of e cannot be used: malformed_record."
-              runbook_url: docs/observability.md#leaderelectionrecordunusable
+              runbook_url: docs/runbook.md#leaderelectionrecordunusable
       - {eval_time: 9m, alertname: LeaderElectionStoreErrors}
       - {eval_time: 9m, alertname: LeaderElectionRefused}
   # A process was paused and forgotten.
@@ -523,7 +523,7 @@ tests:
           - exp_labels: {severity: warning, name: e, instance: a}
             exp_annotations:
               summary: "a has been paused for an hour in election e."
-              runbook_url: docs/observability.md#leaderelectionpausedforlong
+              runbook_url: docs/runbook.md#leaderelectionpausedforlong
   # A subscriber is too slow.
   - interval: 15s
     input_series:
@@ -537,7 +537,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: "Metrics and log of a are incomplete: its recorder or subscriber is too slow."
-              runbook_url: docs/observability.md#leaderelectioneventsdropped
+              runbook_url: docs/runbook.md#leaderelectioneventsdropped
   # One lock expires, the others are released.
   - interval: 15s
     input_series:
@@ -551,7 +551,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, reason: deadline}
             exp_annotations:
               summary: "a lost locks: deadline."
-              runbook_url: docs/observability.md#lockslost
+              runbook_url: docs/runbook.md#lockslost
   # The leader does not start `stuck`. The process that led `crashed` is gone, and the other one does not lead.
   # An operator has paused `paused` since a handoff, and the leader has a version without `removed`.
   - interval: 15s
@@ -576,11 +576,11 @@ tests:
           - exp_labels: {severity: critical, name: one, job_name: stuck}
             exp_annotations:
               summary: "stuck of one was due 7m 0s ago, and no process has started it."
-              runbook_url: docs/observability.md#scheduledjoblate
+              runbook_url: docs/runbook.md#scheduledjoblate
           - exp_labels: {severity: critical, name: two, job_name: crashed}
             exp_annotations:
               summary: "crashed of two was due 7m 0s ago, and no process has started it."
-              runbook_url: docs/observability.md#scheduledjoblate
+              runbook_url: docs/runbook.md#scheduledjoblate
   # The third run in a row fails. Another job works again since the last handoff.
   - interval: 15s
     input_series:
@@ -597,7 +597,7 @@ tests:
           - exp_labels: {severity: warning, name: e, job_name: broken}
             exp_annotations:
               summary: "The last 3 runs of broken of e have not succeeded."
-              runbook_url: docs/observability.md#scheduledjobfailing
+              runbook_url: docs/runbook.md#scheduledjobfailing
   # `nightly` does not run once. `secondly` misses ten occurrences at a handoff. A run of `minutely` takes ten minutes.
   - interval: 15s
     input_series:
@@ -616,11 +616,11 @@ tests:
           - exp_labels: {severity: warning, name: e, job_name: nightly, reason: late}
             exp_annotations:
               summary: "100% of the occurrences of nightly of e were left out: late."
-              runbook_url: docs/observability.md#scheduledjobmissed
+              runbook_url: docs/runbook.md#scheduledjobmissed
           - exp_labels: {severity: warning, name: e, job_name: minutely, reason: overlap}
             exp_annotations:
               summary: "90% of the occurrences of minutely of e were left out: overlap."
-              runbook_url: docs/observability.md#scheduledjobmissed
+              runbook_url: docs/runbook.md#scheduledjobmissed
       - {eval_time: 75m, alertname: ScheduledJobMissed}
   # The record of `damaged` is read again and again. Requests for the other one fail once, or are throttled.
   - interval: 15s
@@ -636,4 +636,4 @@ tests:
           - exp_labels: {severity: critical, name: e, job_name: damaged, kind: malformed_record}
             exp_annotations:
               summary: "damaged of e cannot run, because its record cannot be used: malformed_record."
-              runbook_url: docs/observability.md#scheduledjobrecordunusable
+              runbook_url: docs/runbook.md#scheduledjobrecordunusable

@@ -48,7 +48,16 @@
 //! - A resource that has seen a newer fencing token refuses the late writes of a deposed leader.
 //!
 //! They assume that clocks run within 1 % of true time without stopping, and that only this protocol writes the record.
-//! [Theorem, assumptions and limits](https://github.com/dynamo-elector/dynamo-elector/blob/main/docs/guarantees.md)
+//! `docs/guarantees.md` in [the manual](#the-manual) has the theorem and all assumptions. Nothing has run on AWS yet.
+//!
+//! # The manual
+//!
+//! The other pages of the manual are in the folder `docs` of this crate's source, and its README lists them all.
+//!
+//! - `deploying.md`: the table, policies, probes and the grace period
+//! - `observability.md` and `runbook.md`: metrics, alerts and errors
+//! - `scheduling.md`: cron jobs
+//! - `capacity.md`: cost and load
 //!
 //! # Features
 //!
@@ -63,6 +72,24 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+// The guide links to files, which rustdoc does not have. The first definition of a link wins.
+/// [`Elector::run`]: crate::Elector::run
+/// [`Elector::campaign`]: crate::Elector::campaign
+/// [`Elector::leadership`]: crate::Elector::leadership
+/// [`ElectorBuilder::start`]: crate::ElectorBuilder::start
+/// [`Service`]: crate::Service
+/// [`LeaderOnly`]: crate::web::LeaderOnly
+/// [`Observer`]: crate::Observer
+/// [`LockClient::acquire`]: crate::LockClient::acquire
+/// [`ElectorSet`]: crate::ElectorSet
+/// [`ScriptedElection`]: crate::testing::ScriptedElection
+/// [`Fence`]: crate::Fence
+/// [scheduled jobs]: crate::schedule
+/// [guarantees]: crate::Leadership#guarantee
+/// [deploying]: crate#the-manual
+/// [observability]: crate#the-manual
+/// [capacity]: crate#the-manual
+///
 #[cfg(doc)]
 #[doc = include_str!("../docs/guide.md")]
 pub mod guide {}
@@ -72,16 +99,10 @@ pub mod guide {}
 mod documents {
     #[doc = include_str!("../README.md")]
     mod readme {}
-    #[doc = include_str!("../docs/migrating-from-dynamolock.md")]
-    mod migrating_from_dynamolock {}
-    #[doc = include_str!("../docs/migrating-from-java.md")]
-    mod migrating_from_java {}
+    #[doc = include_str!("../docs/migrating.md")]
+    mod migrating {}
     #[doc = include_str!("../docs/scheduling.md")]
     mod scheduling {}
-    #[doc = include_str!("../docs/migrating-from-schedulers.md")]
-    mod migrating_from_schedulers {}
-    #[doc = include_str!("../docs/observability.md")]
-    mod observability {}
 }
 
 mod clock;

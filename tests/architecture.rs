@@ -109,24 +109,37 @@ fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
 
-/// A migration guide mentions every name that the other client exports. The lists come from the sources of these
+/// The migration guide mentions every name that the other clients export. The lists come from the sources of these
 /// versions.
 #[test]
-fn migration_guides_cover_all_exported_symbols() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for (guide, symbols, all) in [
-        ("migrating-from-dynamolock.md", "dynamolock-v5.0.0.txt", 61),
-        ("migrating-from-java.md", "dynamodb-lock-client-1.4.0.txt", 103),
-    ] {
-        let text = fs::read_to_string(root.join("docs").join(guide)).unwrap();
-        let words: Vec<&str> =
-            quoted(&text).iter().flat_map(|code| code.split(|c: char| !c.is_alphanumeric())).collect();
-        let symbols = fs::read_to_string(root.join("tests/interop/symbols").join(symbols)).unwrap();
-        assert_eq!(symbols.lines().count(), all, "{guide}");
-        let missing: Vec<&str> =
-            symbols.lines().filter(|symbol| !words.contains(&symbol.rsplit('.').next().unwrap())).collect();
-        assert!(missing.is_empty(), "{guide} does not mention {missing:?}");
-    }
+fn migration_guide_covers_all_exported_symbols() {
+    let code = quoted(include_str!("../docs/migrating.md"));
+    let words: Vec<&str> = code.iter().flat_map(|code| code.split(|c: char| !c.is_alphanumeric())).collect();
+    let go = include_str!("interop/symbols/dynamolock-v5.0.0.txt").lines();
+    let symbols = go.chain(include_str!("interop/symbols/dynamodb-lock-client-1.4.0.txt").lines());
+    let missing: Vec<&str> = symbols.filter(|symbol| !words.contains(&symbol.rsplit('.').next().unwrap())).collect();
+    assert!(missing.is_empty(), "docs/migrating.md does not mention {missing:?}");
+}
+
+/// Rust items are the paths in the guide's text, and all names in its columns "here".
+#[test]
+fn migration_guide_names_only_public_items() {
+    let guide = include_str!("../docs/migrating.md");
+    let tables = guide.split("\n\n").filter(|block| block.contains("| here |\n"));
+    let cells = tables.flat_map(str::lines).map(|row| row.rsplit('|').nth(1).unwrap());
+    let paths = guide.split("```").step_by(2).flat_map(quoted).filter(|code| code.contains("::"));
+    let named: Vec<&str> = cells.flat_map(quoted).chain(paths).collect();
+    assert!(named.contains(&"LockClientBuilder"), "the columns were not found");
+
+    // The first path of a line is the item that it declares.
+    let declared = include_str!("../docs/public-api.txt").lines().filter_map(|line| {
+        let (_, path) = line.split_once("pub ")?.1.split_once("dynamo_elector::")?;
+        let path = path.trim_start_matches("schedule::").replace("<'_>", "").replace("<'a>", "");
+        path.split(['(', '<', ' ']).next().map(|path| path.trim_end_matches(':').to_owned())
+    });
+    let public: Vec<String> = declared.collect();
+    let unknown: Vec<_> = named.iter().filter(|name| !public.iter().any(|item| item == *name)).collect();
+    assert!(unknown.is_empty(), "docs/migrating.md names {unknown:?}, which docs/public-api.txt does not list");
 }
 
 /// `tests/behaviour/losses.rs` has a test for each reason, named after it, which checks who is notified and when.
@@ -173,7 +186,6 @@ fn documented_grace_periods_match_code() {
     let builder = sources().into_iter().find(|(file, _)| file == "elector/builder.rs").unwrap().1;
     let drain = builder.split("const DRAIN_TIMEOUT: Duration = Duration::from_secs(").nth(1).unwrap();
     let drain = Duration::from_secs(drain.split(')').next().unwrap().parse().unwrap());
-    let docker = Duration::from_secs(10);
     let seconds = |time: Duration| format!("{} s", time.as_secs_f64());
     let rows = rows("deploying.md");
     for (profile, timing) in profiles() {
@@ -185,18 +197,8 @@ fn documented_grace_periods_match_code() {
         let tenths = u64::try_from(notice.min(default_limit).as_millis().div_ceil(100)).unwrap();
         let notice = Duration::from_millis(tenths * 100);
         let grace = notice + drain + timing.operation_timeout();
-        let spare = docker.checked_sub(grace).map(|spare| format!("{} to spare", seconds(spare)));
-        let spare = spare.unwrap_or_else(|| "too long: shorten the notice or the drain".to_owned());
-        let expected = [
-            profile.to_owned(),
-            seconds(notice),
-            seconds(drain),
-            seconds(timing.operation_timeout()),
-            seconds(grace),
-            spare,
-            // Followers read the last heartbeat after a poll or a heartbeat, and after 5 s at most.
-            seconds(timing.lease() + timing.poll().max(timing.heartbeat().min(Duration::from_secs(5)))),
-        ];
+        let expected =
+            [profile.to_owned(), seconds(notice), seconds(drain), seconds(timing.operation_timeout()), seconds(grace)];
         assert_eq!(row.as_slice(), expected);
     }
 }

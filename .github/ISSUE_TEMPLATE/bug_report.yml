@@ -6,7 +6,7 @@ body:
     attributes:
       value: |
         Two leaders at once, or a fencing token that repeats or goes back, is a vulnerability: please
-        [report it privately](https://github.com/dynamo-elector/dynamo-elector/security/advisories/new).
+        report it privately, as SECURITY.md describes.
   - type: input
     id: version
     attributes:

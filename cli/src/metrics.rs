@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use metrics_cloudwatch_embedded::{Builder, Collector};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-/// The buckets of `docs/observability.md`.
+/// The buckets of `docs/guide.md`.
 const SECONDS: &[f64] = &[
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 60.0,
     300.0, 900.0, 3_600.0, 21_600.0, 86_400.0,

@@ -20,36 +20,27 @@ fn rounded(number: f64) -> String {
     grouped(number.round_ties_even() as u64)
 }
 
-/// What one election costs in a month.
-fn one_election() -> Vec<String> {
-    let row = |name, timing, candidates| {
-        let month = typical(timing, candidates).per_month();
-        let (writes, reads) = (rounded(month.write_units()), rounded(month.read_units()));
-        format!("| `{name}()` | {candidates} | {writes} | {reads} | ${:.2} |", month.price(WRITES, READS))
-    };
-    let rows = |(name, timing)| [2, 3, 5].map(|candidates| row(name, timing, candidates));
-    profiles().into_iter().flat_map(rows).collect()
+/// What one election of three candidates costs in a month.
+fn one_election((name, timing): (&str, Timing)) -> String {
+    let month = typical(timing, 3).per_month();
+    let (writes, reads, price) =
+        (rounded(month.write_units()), rounded(month.read_units()), month.price(WRITES, READS));
+    let further = typical(timing, 4).per_month().price(WRITES, READS) - price;
+    format!("| `{name}()` | {writes} | {reads} | ${price:.2} | ${further:.2} |")
 }
 
-/// What a fleet of elections costs, with three candidates each.
-fn fleets() -> Vec<String> {
-    let row = |name, timing, elections: u32| {
-        let fleet = typical(timing, 3).elections(elections);
-        let (second, month) = (fleet.over(Duration::from_secs(1)), fleet.per_month());
-        let (writes, reads) = (rounded(second.write_units()), rounded(second.read_units()));
-        let (elections, price) = (grouped(elections.into()), rounded(month.price(WRITES, READS)));
-        format!("| `{name}()` | {elections} | {writes} | {reads} | ${price} |")
-    };
-    let rows = |(name, timing)| [1_000, 100_000, 1_000_000].map(|elections| row(name, timing, elections));
-    profiles().into_iter().flat_map(rows).collect()
+/// The load of 1,000 such elections.
+fn fleet((name, timing): (&str, Timing)) -> String {
+    let second = typical(timing, 3).elections(1_000).over(Duration::from_secs(1));
+    format!("| `{name}()` | {} | {} |", rounded(second.write_units()), rounded(second.read_units()))
 }
 
 pub(crate) fn text() -> String {
     format!(
-        "| profile | candidates | write units | read units | a month |\n| --- | ---: | ---: | ---: | ---: |\n{}\n\n\
-         | profile | elections | write units a second | read units a second | a month |\n| --- | ---: | ---: | ---: | ---: |\n{}\n",
-        one_election().join("\n"),
-        fleets().join("\n")
+        "| profile | write units | read units | a month | each further candidate |\n| --- | ---: | ---: | ---: | ---: |\n{}\n\n\
+         | profile | write units a second | read units a second |\n| --- | ---: | ---: |\n{}\n",
+        profiles().map(one_election).join("\n"),
+        profiles().map(fleet).join("\n")
     )
 }
 

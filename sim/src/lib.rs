@@ -3,6 +3,9 @@
 //! The protocol is included by path, so that this package builds in seconds, without the SDK and a runtime. With the
 //! feature `mutants` a copy of it is included instead, in which each rule can be broken: see `build.rs`.
 
+// `cargo test --doc` ignores `doctest = false`. The examples of the included modules need the published crate.
+#![cfg(not(doctest))]
+
 #[cfg(not(feature = "mutants"))]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../src/protocol/mod.rs"]

@@ -26,7 +26,7 @@ use crate::protocol::{EndReason, ReleaseOutcome};
 /// - Each clock runs within [`Timing::max_drift`](crate::Timing::max_drift) of true time, and neither stops nor goes
 ///   back.
 /// - Only this protocol writes the record.
-/// - The [others](https://github.com/dynamo-elector/dynamo-elector/blob/main/docs/guarantees.md#assumptions) hold too.
+/// - The others in `docs/guarantees.md` of [the manual](crate#the-manual) hold too.
 ///
 /// Three signals promise three things:
 ///

@@ -1,4 +1,4 @@
-//! The text of each kind of error, as `docs/errors.md` lists it.
+//! The message of each kind of error, and its row in `docs/runbook.md`.
 
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, Error, ErrorKind};
@@ -69,7 +69,7 @@ async fn elector_and_client_errors() -> Vec<Error> {
 
 #[tokio::test(start_paused = true)]
 async fn error_messages_match_documentation() {
-    let documented = include_str!("../../docs/errors.md");
+    let messages = include_str!("error_messages.txt");
     let kinds = include_str!("../../src/error.rs").split("pub fn as_str(self)").nth(1).unwrap();
     let kinds = kinds.lines().take_while(|line| *line != "    }").filter(|line| line.contains("=> \"")).count();
     let mut all = store_errors().await;
@@ -77,9 +77,13 @@ async fn error_messages_match_documentation() {
     all.extend(elector_and_client_errors().await);
     let mut seen: Vec<ErrorKind> = all.iter().map(Error::kind).collect();
     let rows: Vec<String> = all.iter().map(|error| format!("| `{}` | {error} |", error.kind().as_str())).collect();
-    let missing = rows.iter().filter(|row| !documented.lines().any(|line| line.starts_with(row.as_str()))).count();
-    assert_eq!(missing, 0, "docs/errors.md should have rows that begin with:\n{}", rows.join("\n"));
+    let missing = rows.iter().filter(|row| !messages.lines().any(|line| line.starts_with(row.as_str()))).count();
+    assert_eq!(missing, 0, "error_messages.txt should have rows that begin with:\n{}", rows.join("\n"));
     seen.sort_by_key(|kind| kind.as_str());
     seen.dedup();
     assert_eq!(seen.len(), kinds, "each kind has its example: {seen:?}");
+    for kind in seen {
+        let row = format!("\n| `{}` | {} |", kind.as_str(), if kind.is_transient() { "yes" } else { "no" });
+        assert!(include_str!("../../docs/runbook.md").contains(&row), "docs/runbook.md lacks {row}");
+    }
 }

@@ -1,5 +1,5 @@
 //! Faults of the network, the store and the record, with a real elector and the real SDK. Some come at random from a
-//! seed, and each has its own test. `docs/verification.md` lists all of them.
+//! seed, and each has its own test. `docs/verification.md` summarises them.
 
 mod denied;
 mod herd;

@@ -43,7 +43,7 @@ async fn documented_metrics_match_scraped_metrics() {
             let name = row[0][0].clone();
             let line = document.lines().find(|line| line.starts_with(&format!("| `{name}` |"))).unwrap();
             let kind = line.split(" | ").nth(1).unwrap().to_owned();
-            (name, kind, row[3].iter().cloned().collect())
+            (name, kind, row[2].iter().cloned().collect())
         })
         .collect();
     let only = |these: &BTreeSet<_>, those: &BTreeSet<_>| these.difference(those).cloned().collect::<Vec<_>>();

@@ -1,5 +1,4 @@
-//! Defects of other lock clients. Each test shows that this crate does not have one of them. The table is in
-//! `docs/upstream-defects.md`.
+//! Defects of other lock clients. Each test shows that this crate does not have one of them.
 
 mod acquiring;
 mod closing;

@@ -13,9 +13,9 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::server::Server;
 
-/// The buckets that `docs/observability.md` recommends.
+/// The buckets that `docs/guide.md` recommends.
 fn seconds() -> Vec<f64> {
-    let document = include_str!("../../docs/observability.md");
+    let document = include_str!("../../docs/guide.md");
     let bounds = document.split("const SECONDS: &[f64] = &[").nth(1).unwrap().split("];").next().unwrap();
     bounds
         .split(',')

@@ -1,78 +1,66 @@
-//! Tables with one column for each client that was measured.
+//! The main figures of each scenario, with one column for each client.
 
-use crate::network::Cost;
-use crate::results::{Client, Results};
-use crate::statistics::Summary;
+use std::iter::once;
 
-pub(crate) struct Table<'a, M> {
-    /// Clients and their measurements.
-    columns: Vec<(&'a str, &'a M)>,
-    rows: Vec<(String, Vec<String>)>,
+use crate::results::Client;
+use crate::scenario::{cut, many::Round};
+
+/// A client's figure, if its scenario has run.
+type Figure = fn(&Client) -> Option<String>;
+
+const ROWS: &[(&str, Figure)] = &[
+    ("follower: read / write units an hour", |client| {
+        let cost = client.cost.as_ref()?;
+        let hours = cost.follower_seconds / 3_600.0;
+        Some(format!("{:.0} / {:.0}", cost.follower.read_units / hours, cost.follower.write_units / hours))
+    }),
+    ("crash: end of lease to takeover, mean ms", |client| {
+        Some(format!("{:.0}", client.failover.as_ref()?.delay.mean * 1_000.0))
+    }),
+    ("handoff: call to release, p50 ms", |client| Some(format!("{:.0}", client.handoff.as_ref()?.notice_ms.p50))),
+    ("handoff: release to next holder, p50 ms", |client| Some(format!("{:.0}", client.handoff.as_ref()?.gap_ms.p50))),
+    ("5 % loss: needless losses per lock and hour", |client| {
+        Some(format!("{:.1}", client.loss.as_ref()?.lost_per_lock_hour))
+    }),
+    ("5 % loss: locks that expired unnoticed", |client| {
+        client.loss.as_ref().map(|loss| format!("{} of {}", loss.expired_unnoticed, loss.locks))
+    }),
+    ("cut off: taken over before the holder knew", |client| client.cut.as_ref().map(overlaps)),
+    ("the same on a busy host", |client| client.cut_busy.as_ref().map(overlaps)),
+    ("cut off: deadline to cancellation, longest ms", |client| {
+        Some(format!("{:.1}", client.cut.as_ref()?.promise.as_ref()?.token_delay_ms.max))
+    }),
+    ("after a pause: trusted a lost lock", |client| {
+        client.pause.as_ref().map(|pause| format!("{} of {}", pause.claimed_at_first_check, pause.repetitions))
+    }),
+    ("1,000 locks: lost", |client| thousand(client).map(|round| (round.lost + round.expired_unnoticed).to_string())),
+    ("1,000 locks: % of one CPU", |client| Some(format!("{:.0}", thousand(client)?.cpu_percent))),
+    ("1,000 locks: MiB", |client| Some(format!("{:.0}", thousand(client)?.resident_mib))),
+    ("most locks on schedule", |client| {
+        let steps = &client.ladder.as_ref()?.steps;
+        match steps.iter().rfind(|step| step.round.keeps_up()) {
+            Some(step) => Some(step.round.locks.to_string()),
+            None => Some(format!("under {}", steps.first()?.round.locks)),
+        }
+    }),
+    ("limited by", |client| Some(client.ladder.as_ref()?.steps.last()?.limit?.as_str().to_owned())),
+];
+
+fn overlaps(cut: &cut::Measurement) -> String {
+    format!("{} of {}", cut.overlaps, cut.locks)
 }
 
-impl<'a, M> Table<'a, M> {
-    pub(crate) fn new(results: &'a Results, measured: impl Fn(&'a Client) -> Option<&'a M>) -> Self {
-        let column = |client: &'a Client| Some((client.name.as_str(), measured(client)?));
-        Self { columns: results.clients.iter().filter_map(column).collect(), rows: Vec::new() }
-    }
+fn thousand(client: &Client) -> Option<&Round> {
+    client.many.as_ref()?.rounds.iter().find(|round| round.locks == 1_000)
+}
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.columns.is_empty()
-    }
-
-    pub(crate) fn first(&self) -> Option<&'a M> {
-        self.columns.first().map(|(_, measured)| *measured)
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&'a str, &'a M)> {
-        self.columns.iter().copied()
-    }
-
-    pub(crate) fn row(&mut self, name: &str, cell: impl Fn(&M) -> String) {
-        self.rows.push((name.into(), self.columns.iter().map(|(_, measured)| cell(measured)).collect()));
-    }
-
-    /// A row that also shows the ratio to the first client.
-    pub(crate) fn ratio_row(&mut self, name: &str, value: impl Fn(&M) -> f64) {
-        let first = self.first().map_or(0.0, &value);
-        self.row(name, |measured| {
-            let value = value(measured);
-            let digits = if value.abs() < 10.0 { 2 } else { 0 };
-            let figure = format!("{value:.digits$}");
-            if first > 0.0 { format!("{figure} (×{:.1})", value / first) } else { figure }
-        });
-    }
-
-    /// The clients for which `condition` holds: `a, b`.
-    pub(crate) fn names(&self, condition: impl Fn(&M) -> bool) -> String {
-        let names: Vec<&str> = self.iter().filter(|(_, measured)| condition(measured)).map(|(name, _)| name).collect();
-        if names.is_empty() { "none".into() } else { names.join(", ") }
-    }
-
-    /// The figure of each client: `100 (a), 20 (b)`.
-    pub(crate) fn list(&self, figure: impl Fn(&M) -> String) -> String {
-        let figures: Vec<String> =
-            self.iter().map(|(name, measured)| format!("{} ({name})", figure(measured))).collect();
-        figures.join(", ")
-    }
-
-    /// The smallest and the largest value: `0.5 s (a) to 2.0 s (b, c)`.
-    pub(crate) fn range(&self, unit: &str, digits: usize, value: impl Fn(&M) -> f64) -> String {
-        let figure = |value: f64| format!("{value:.digits$}{unit}");
-        let values: Vec<f64> = self.iter().map(|(_, measured)| value(measured)).collect();
-        let Summary { min, max, .. } = Summary::of(&values);
-        let with_names = |end: f64| {
-            let end = figure(end);
-            format!("{end} ({})", self.names(|measured| figure(value(measured)) == end))
-        };
-        if figure(min) == figure(max) { figure(min) } else { format!("{} to {}", with_names(min), with_names(max)) }
-    }
-
-    pub(crate) fn markdown(&self) -> String {
-        let head: Vec<&str> = std::iter::once("").chain(self.columns.iter().map(|(name, _)| *name)).collect();
-        let row = |(name, cells): &(String, Vec<String>)| std::iter::once(name.clone()).chain(cells.clone()).collect();
-        grid(&head, &self.rows.iter().map(row).collect::<Vec<_>>())
-    }
+pub(super) fn of(clients: &[Client]) -> String {
+    let head: Vec<&str> = once("").chain(clients.iter().map(|client| client.name.as_str())).collect();
+    let measured = ROWS.iter().filter(|(_, figure)| clients.iter().any(|client| figure(client).is_some()));
+    let rows = measured.map(|(name, figure)| {
+        once((*name).to_owned()).chain(clients.iter().map(|client| figure(client).unwrap_or_default())).collect()
+    });
+    grid(&head, &rows.collect::<Vec<_>>())
 }
 
 /// A Markdown table. Each row has as many cells as the head.
@@ -83,62 +71,4 @@ pub(crate) fn grid(head: &[&str], rows: &[Vec<String>]) -> String {
         text += &line(&cells.iter().map(String::as_str).collect::<Vec<_>>());
     }
     text
-}
-
-/// `1 read + 1 write (0.5 R + 1 W)`.
-pub(crate) fn cost(cost: Cost) -> String {
-    let plural = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-    let (mut requests, mut units) = (Vec::new(), Vec::new());
-    if cost.reads > 0 {
-        requests.push(plural(cost.reads, "read"));
-        units.push(format!("{} R", cost.read_units));
-    }
-    if cost.writes > 0 {
-        requests.push(plural(cost.writes, "write"));
-        units.push(format!("{} W", cost.write_units));
-    }
-    if requests.is_empty() { "none".into() } else { format!("{} ({})", requests.join(" + "), units.join(" + ")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::scenario::cut;
-
-    fn client(name: &str, informed_after: Option<f64>) -> Client {
-        let measured =
-            |seconds| cut::Measurement { informed_after: Summary::of(&[seconds]), ..cut::Measurement::default() };
-        Client { name: name.into(), cut: informed_after.map(measured), ..Client::default() }
-    }
-
-    #[test]
-    fn table_omits_unmeasured_clients_and_shows_ratios() {
-        let clients = vec![client("a", Some(2.0)), client("b", None), client("c", Some(30.0))];
-        let results = Results { clients, ..Results::default() };
-        let mut table = Table::new(&results, |client| client.cut.as_ref());
-        table.ratio_row("informed", |measured| measured.informed_after.mean);
-        assert_eq!(table.markdown(), "|  | a | c |\n| --- | --- | --- |\n| informed | 2.00 (×1.0) | 30 (×15.0) |\n");
-    }
-
-    #[test]
-    fn findings_name_clients_with_their_figures() {
-        let clients = vec![client("a", Some(2.0)), client("b", Some(0.5)), client("c", Some(2.0))];
-        let results = Results { clients, ..Results::default() };
-        let table = Table::new(&results, |client| client.cut.as_ref());
-        let mean = |measured: &cut::Measurement| measured.informed_after.mean;
-        assert_eq!(table.range(" s", 1, mean), "0.5 s (b) to 2.0 s (a, c)");
-        assert_eq!(table.range(" s", 1, |_| 3.0), "3.0 s");
-        assert_eq!(table.list(|measured| mean(measured).to_string()), "2 (a), 0.5 (b), 2 (c)");
-        assert_eq!(
-            (table.names(|measured| mean(measured) > 1.0), table.names(|_| false)),
-            ("a, c".into(), "none".into())
-        );
-    }
-
-    #[test]
-    fn cost_shows_requests_and_capacity_units() {
-        let text = cost(Cost { reads: 1, read_units: 0.5, writes: 2, write_units: 2.0 });
-        assert_eq!(text, "1 read + 2 writes (0.5 R + 2 W)");
-        assert_eq!(cost(Cost::default()), "none");
-    }
 }

@@ -63,11 +63,6 @@ impl Round {
         let is_on_schedule = self.off_schedule_percent.count > 0 && self.off_schedule_percent.p99 <= 10.0;
         self.lost == 0 && self.expired_unnoticed == 0 && is_on_schedule && self.missing <= self.locks as f64
     }
-
-    /// Milliseconds of processor time for each lock and minute.
-    pub(crate) fn cpu_ms_per_lock_minute(&self) -> f64 {
-        self.cpu_percent / 100.0 * 60_000.0 / self.locks as f64
-    }
 }
 
 /// This crate's `economy` profile.
@@ -210,7 +205,6 @@ mod tests {
             ..Round::default()
         };
         assert!(good().keeps_up());
-        assert_eq!(good().cpu_ms_per_lock_minute(), 3_000.0);
         for bad in [
             Round { lost: 1, ..good() },
             Round { expired_unnoticed: 1, ..good() },

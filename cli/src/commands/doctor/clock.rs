@@ -98,7 +98,7 @@ mod tests {
     fn rate_is_compared_with_the_timing() {
         let timings = [Timing::economy(), Timing::default(), Timing::fast(), Timing::aggressive()];
         let tolerances = timings.map(|timing| format!("{:.1}", tolerance(&timing) * 1e2));
-        assert_eq!(tolerances, ["9.9", "9.6", "8.1", "6.2"], "as docs/deploying.md has them");
+        assert_eq!(tolerances, ["9.9", "9.6", "8.1", "6.2"], "as docs/guarantees.md has them");
         for (error, expected) in [(0.0, 0), (-0.05, 0), (0.07, 1), (-0.07, 1)] {
             assert_eq!(code(|findings| judge(error, &Timing::aggressive(), findings)), expected, "{error}");
         }

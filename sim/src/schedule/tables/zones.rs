@@ -1,4 +1,4 @@
-//! Time zones. All instants follow from the rule by hand: a time that does not exist runs at the first instant after the
+//! Time zones. All instants are model-derived from the rule: a time that does not exist runs at the end of the
 //! gap, and a time that exists twice runs at the first. Expressions with `*` or a step in their hours or minutes run
 //! whenever the clock on the wall shows a matching time.
 
