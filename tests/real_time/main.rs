@@ -2,78 +2,20 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
-#[cfg(target_os = "linux")]
-mod chaos;
-mod conformance;
-mod connections;
-mod credentials;
 mod hostile;
-mod interop;
-mod keeper_isolation;
-mod latency;
-mod load;
 mod observability;
-mod server;
 mod services;
 mod stopping;
+#[path = "../support/mod.rs"]
+mod support;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use aws_credential_types::Credentials;
-use aws_credential_types::provider::{ProvideCredentials, future};
-use aws_sdk_dynamodb::Client;
-use aws_sdk_dynamodb::config::{BehaviorVersion, Region};
 use dynamo_elector::{Elector, Embedded, ErrorKind, Leadership, LockClient, Role, Timing};
-use server::Server;
+use support::server::{self, Server};
+use support::{ShortLived, clock, config, sdk};
 use tokio::runtime::Runtime;
-
-/// Held by tests that load the machine and by tests that measure it, so that one of them runs at a time.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Credentials that expire after two seconds.
-#[derive(Debug, Clone, Default)]
-struct ShortLived {
-    provided: Arc<AtomicUsize>,
-}
-
-impl ProvideCredentials for ShortLived {
-    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
-    where
-        Self: 'a,
-    {
-        self.provided.fetch_add(1, Ordering::SeqCst);
-        let expiry = now() + Duration::from_secs(2);
-        future::ProvideCredentials::ready(Ok(Credentials::new("id", "secret", None, Some(expiry), "test")))
-    }
-}
-
-#[allow(clippy::disallowed_methods, reason = "credentials expire by the wall clock")]
-fn now() -> SystemTime {
-    SystemTime::now()
-}
-
-#[allow(clippy::disallowed_methods, reason = "the test measures real time")]
-fn clock() -> Instant {
-    Instant::now()
-}
-
-/// The configuration of a client for a server on this host.
-fn config(endpoint: &str, credentials: impl ProvideCredentials + 'static) -> aws_sdk_dynamodb::config::Builder {
-    aws_sdk_dynamodb::Config::builder()
-        .behavior_version(BehaviorVersion::latest())
-        .region(Region::from_static("eu-central-1"))
-        .endpoint_url(endpoint)
-        .credentials_provider(credentials)
-}
-
-fn sdk(endpoint: &str, credentials: &ShortLived) -> Client {
-    Client::from_conf(config(endpoint, credentials.clone()).build())
-}
 
 /// A user's runtime that has already used the same SDK client, and a leadership that was won in it.
 fn lead(server: &Server, credentials: &ShortLived) -> (Runtime, Elector, Leadership) {

@@ -4,11 +4,15 @@
 //! `ministack`, `dynalite`, `moto` or `aws` uses other emulators and DynamoDB itself. The cases assert DynamoDB's
 //! documented behaviour. Known differences of an engine are listed in [`quirks::Quirk`], and asserted instead.
 
+#![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
+
 mod engine;
 mod listing;
 mod locks;
 mod quirks;
 mod reads;
+#[path = "../support/mod.rs"]
+mod support;
 mod table;
 mod tables;
 mod transactions;
@@ -18,6 +22,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use engine::{Engine, Kind};
 use futures::FutureExt;
+use support::server;
 
 /// Runs a case, and deletes its tables in any event. A case that is known to fail on this engine must fail.
 fn run(kind: Kind, name: &str, case: impl AsyncFnOnce(&Engine)) {

@@ -1,5 +1,10 @@
 //! Many locks on one client, each with its own heartbeat schedule, and many jobs of one schedule.
 
+#![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
+
+#[path = "../tests/support/mod.rs"]
+mod support;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -9,7 +14,7 @@ use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
 use futures::StreamExt;
 
-use crate::{clock, now};
+use support::{clock, now};
 
 /// The latency in each direction.
 const ONE_WAY: Duration = Duration::from_millis(10);

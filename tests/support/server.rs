@@ -13,7 +13,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 
-use crate::clock;
+use super::clock;
 
 /// Serves until the test process ends.
 #[derive(Clone)]

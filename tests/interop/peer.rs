@@ -51,7 +51,7 @@ impl Kind {
     fn command(&self) -> Command {
         let own = |kind: &str| {
             let mut command = Command::new(std::env::current_exe().unwrap());
-            command.args(["--exact", "interop::peer_process", "--ignored", "--nocapture", "-q"]);
+            command.args(["--exact", "peer_process", "--ignored", "--nocapture", "-q"]);
             command.env("PEER_KIND", kind);
             command
         };

@@ -3,16 +3,21 @@
 //! The Go client is simulated with its captured requests. `just interop` builds and runs the real Java client. Any
 //! other client can be tested with `INTEROP_PEER`, see `tests/interop/PROTOCOL.md`.
 
+#![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
+
 mod contest;
 mod go;
 mod journal;
 mod ours;
 mod peer;
 mod scenarios;
+#[path = "../support/mod.rs"]
+mod support;
 
 use std::time::Duration;
 
 use peer::Kind;
+use support::{ShortLived, clock, sdk, server};
 
 /// The entry point of peer processes: this crate's client and the scripted Go client. Not a test itself, [`peer::Peer`]
 /// starts it.
