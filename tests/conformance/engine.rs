@@ -28,6 +28,20 @@ pub(super) enum Kind {
     Aws,
 }
 
+impl Kind {
+    pub(super) fn chosen() -> Self {
+        match std::env::var("CONFORMANCE_ENGINE").as_deref().unwrap_or("embedded") {
+            "embedded" => Self::Embedded,
+            "http" => Self::Http,
+            "ministack" => Self::Ministack,
+            "dynalite" => Self::Dynalite,
+            "moto" => Self::Moto,
+            "aws" => Self::Aws,
+            other => panic!("CONFORMANCE_ENGINE is {other:?}: use embedded, http, ministack, dynalite, moto or aws"),
+        }
+    }
+}
+
 /// An engine for one case. Cases do not share tables.
 pub(super) struct Engine {
     pub(super) kind: Kind,

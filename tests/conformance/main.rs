@@ -1,8 +1,8 @@
 //! The behaviour of DynamoDB on which this crate relies, checked on every engine.
 //!
-//! Each case runs on each engine. `cargo test` uses the embedded engine, directly and over HTTP. `.ci/conformance` with
-//! `ministack`, `dynalite`, `moto` or `aws` uses other emulators and DynamoDB itself. The cases assert DynamoDB's
-//! documented behaviour. Known differences of an engine are listed in [`quirks::Quirk`], and asserted instead.
+//! `CONFORMANCE_ENGINE` chooses the engine, by default the embedded one. `.ci/conformance ENGINE` also starts it. The
+//! cases assert DynamoDB's documented behaviour. Known differences of an engine are listed in [`quirks::Quirk`], and
+//! asserted instead.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
@@ -25,7 +25,8 @@ use futures::FutureExt;
 use support::server;
 
 /// Runs a case, and deletes its tables in any event. A case that is known to fail on this engine must fail.
-fn run(kind: Kind, name: &str, case: impl AsyncFnOnce(&Engine)) {
+fn run(name: &str, case: impl AsyncFnOnce(&Engine)) {
+    let kind = Kind::chosen();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let engine = Engine::open(kind).await;
         let outcome = AssertUnwindSafe(case(&engine)).catch_unwind().await;
@@ -39,29 +40,15 @@ fn run(kind: Kind, name: &str, case: impl AsyncFnOnce(&Engine)) {
     });
 }
 
-/// Defines each case once for each engine. A case that is missing here is unused code, which the compiler reports.
+/// Defines a test for each case. A case that is missing here is unused code, which the compiler reports.
 macro_rules! suite {
     ($($module:ident { $($case:ident,)+ })+) => {
-        suite!(@engine embedded Embedded [] $($module { $($case,)+ })+);
-        suite!(@engine http Http [] $($module { $($case,)+ })+);
-        suite!(@engine ministack Ministack
-            [#[ignore = "needs MiniStack: .ci/conformance ministack"]] $($module { $($case,)+ })+);
-        suite!(@engine dynalite Dynalite
-            [#[ignore = "needs dynalite: .ci/conformance dynalite"]] $($module { $($case,)+ })+);
-        suite!(@engine moto Moto [#[ignore = "needs moto: .ci/conformance moto"]] $($module { $($case,)+ })+);
-        suite!(@engine aws Aws [#[ignore = "needs an AWS account: .ci/conformance aws"]] $($module { $($case,)+ })+);
-    };
-    (@engine $name:ident $kind:ident $ignored:tt $($module:ident { $($case:ident,)+ })+) => {
-        mod $name {
-            $($(suite!(@case $kind $ignored $module $case);)+)+
-        }
-    };
-    (@case $kind:ident [$($ignored:tt)*] $module:ident $case:ident) => {
-        #[test]
-        $($ignored)*
-        fn $case() {
-            super::run(super::Kind::$kind, stringify!($case), super::$module::$case);
-        }
+        $($(
+            #[test]
+            fn $case() {
+                run(stringify!($case), $module::$case);
+            }
+        )+)+
     };
 }
 

@@ -26,16 +26,20 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The real Java client.
-    pub(crate) fn java() -> Self {
+    fn java() -> Self {
         let jar = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop/java/target/peer.jar");
         assert!(jar.exists(), "build the Java peer first: mvn -q -B -DskipTests package in tests/interop/java");
         Self::Command { command: format!("java -jar {}", jar.display()), java: true }
     }
 
     /// The client in `INTEROP_PEER`. Set `INTEROP_PEER_TEXT=java` if it writes leases as milliseconds.
-    pub(crate) fn plugged_in() -> Self {
-        let command = std::env::var("INTEROP_PEER").expect("INTEROP_PEER is the command of a peer");
-        Self::Command { command, java: std::env::var("INTEROP_PEER_TEXT").is_ok_and(|text| text == "java") }
+    pub(crate) fn chosen() -> Self {
+        let java = std::env::var("INTEROP_PEER_TEXT").is_ok_and(|text| text == "java");
+        match std::env::var("INTEROP_PEER").as_deref().unwrap_or("go") {
+            "go" => Self::ScriptedGo,
+            "java" => Self::java(),
+            command => Self::Command { command: command.to_owned(), java },
+        }
     }
 
     /// Whether it writes leases as milliseconds.

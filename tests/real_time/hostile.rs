@@ -246,7 +246,6 @@ fn response_announcing_a_terabyte_is_not_read() {
 }
 
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn trickling_responses_and_endless_headers_time_out() {
     survive(Mode::Trickle);
     survive(Mode::Headers);
@@ -259,7 +258,6 @@ fn header_flood_uses_bounded_memory() {
 }
 
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn garbage_and_truncated_responses_are_rejected() {
     for mode in [Mode::Noise, Mode::Short, Mode::ZipBomb, Mode::HangUp] {
         survive(mode);

@@ -166,7 +166,6 @@ impl<S: tracing::Subscriber> Layer<S> for BlockingLayer {
 /// The keeper does not wait for a blocking subscriber. The leadership continues, and health reports that nothing is
 /// recorded.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn blocking_subscriber_is_reported_only_in_health() {
     use std::sync::atomic::{AtomicBool, Ordering};
     let blocked = Arc::new(AtomicBool::new(true));

@@ -231,7 +231,6 @@ async fn leaves_nothing(endpoint: &str, network: &str) {
 }
 
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn release_waits_for_guarded_blocking_work() {
     let runtime = Runtime::new().unwrap();
     runtime.block_on(async {
@@ -273,7 +272,6 @@ fn release_waits_for_guarded_blocking_work() {
 
 /// Work blocks its thread before it has fed the watchdog even once. The watchdog must still trip.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn work_that_blocks_immediately_trips_watchdog() {
     let blocked = Duration::from_secs(6);
     let start_blocked_work = |elector: Elector, campaigned: bool| {

@@ -83,7 +83,6 @@ fn run_plans(replicas: usize, plans: &[Plan]) -> Verdict {
 /// R9, I4: a process was frozen for two leases. Its very first check shows that it no longer leads, and its token fires
 /// within the guard time.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn frozen_leader_notices_loss_at_first_check() {
     let stop = Plan::at_leader(Kind::StopTwoLeases, Duration::from_secs(1), Timing::aggressive().lease() * 2);
     let verdict = run_plans(2, &[stop]);
@@ -94,7 +93,6 @@ fn frozen_leader_notices_loss_at_first_check() {
 /// An owner name identifies no process. While the leader is frozen, another process is started with the same name. Then
 /// both campaign.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn woken_leader_yields_to_successor_with_same_name() {
     let double = Plan::at_leader(Kind::Double, Duration::from_secs(1), Timing::aggressive().lease().mul_f64(1.5));
     let verdict = run_plans(1, &[double]);
@@ -104,7 +102,6 @@ fn woken_leader_yields_to_successor_with_same_name() {
 
 /// I1, with processes. `just chaos` runs longer and with more kinds of faults.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn killed_stopped_or_disconnected_leaders_never_overlap() {
     let (lease, pause) = (Timing::aggressive().lease(), Duration::from_secs(1));
     let faults = [
@@ -124,8 +121,8 @@ fn killed_stopped_or_disconnected_leaders_never_overlap() {
 
 /// `CHAOS_MINUTES`, `CHAOS_SEED` and `CHAOS_OUT` set the duration, the faults, and the folder for the report.
 #[test]
-#[ignore = "takes minutes: `just chaos` runs it"]
 fn killed_frozen_or_starved_replicas_never_overlap() {
+    let _alone = crate::alone();
     let set = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
     let minutes: f64 = set("CHAOS_MINUTES").map_or(3.0, |text| text.parse().unwrap());
     let seed: u64 = set("CHAOS_SEED").map_or_else(now, |text| text.parse().unwrap());

@@ -148,7 +148,6 @@ async fn wait_for_steady_leader(elector: &Elector, time: Duration) {
 
 /// Connections of earlier bursts are idle and broken. However many there are, the leader must keep its lease.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn dead_idle_connections_do_not_end_leadership() {
     let _alone = crate::alone();
     tokio::runtime::Runtime::new().unwrap().block_on(break_idle_connections());
@@ -216,7 +215,6 @@ async fn terminate_tls(upstream: SocketAddr, trust: &Path) -> SocketAddr {
 
 /// A process reads its trusted certificates once, from the environment. So this test runs in its own process.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn leader_is_elected_over_slow_tls_connections() {
     let _alone = crate::alone();
     let folder = tempfile::tempdir().unwrap();

@@ -328,14 +328,12 @@ fn run_all(time: Duration, minutes: bool) {
     assert_eq!(results.len(), 17);
 }
 
+/// `CREDENTIALS_MINUTES=2` runs it with credentials that live longer.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn faulty_credential_chains_end_no_term() {
-    run_all(Duration::from_secs(8), false);
-}
-
-#[test]
-#[ignore = "two minutes"]
-fn credential_chains_end_no_term_in_two_minutes() {
-    run_all(Duration::from_secs(120), true);
+    let _alone = crate::alone();
+    match std::env::var("CREDENTIALS_MINUTES") {
+        Ok(minutes) => run_all(Duration::from_mins(minutes.parse().unwrap()), true),
+        Err(_) => run_all(Duration::from_secs(8), false),
+    }
 }

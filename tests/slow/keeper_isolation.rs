@@ -116,7 +116,6 @@ fn panicking_predicate(elector: &Elector, time: Duration) {
 
 /// A tokio watch channel would let each of these block the keeper: no heartbeats, and no cancellation at the deadline.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn held_status_does_not_delay_heartbeats_or_cancellation() {
     let _alone = crate::alone();
     let holds: [Hold; 6] =
@@ -187,7 +186,6 @@ fn run_in_threads<F: Fn() + Send + Sync + 'static>(threads: usize, time: Duratio
 
 /// Reads of the status in a loop, from many threads, must not delay the keeper.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn concurrent_status_reads_do_not_delay_heartbeats() {
     let _alone = crate::alone();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -210,7 +208,6 @@ fn concurrent_status_reads_do_not_delay_heartbeats() {
 
 /// Calls of `advertise` in a loop must not queue up ahead of the heartbeats.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn advertising_in_a_loop_does_not_end_leadership() {
     let _alone = crate::alone();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -236,7 +233,6 @@ fn advertising_in_a_loop_does_not_end_leadership() {
 
 /// Calls to the client, its lock and its elector in a loop, mostly without waiting for the results.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn request_loops_neither_delay_heartbeats_nor_leak_memory() {
     let _alone = crate::alone();
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -277,7 +273,6 @@ fn resident() -> u64 {
 
 /// The end reason must be set before the token fires, so that work can read it.
 #[test]
-#[ignore = "real seconds: `just real-time` runs it"]
 fn end_reason_is_set_before_cancellation() {
     let _alone = crate::alone();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();

@@ -64,8 +64,8 @@ fn watch(events: &Receiver<String>, elections: usize, watched: Duration) -> Vec<
 
 /// Ten elections and one minute for each profile. `LATENCY_ELECTIONS` and `LATENCY_SECONDS` change that.
 #[test]
-#[ignore = "takes minutes: `just latency` runs it"]
 fn late_responses_do_not_end_leadership_between_processes() {
+    let _alone = crate::alone();
     for profile in ["default", "short"] {
         contest(profile, elections(), Duration::from_secs(setting("LATENCY_SECONDS", 60)));
     }

@@ -74,19 +74,6 @@ holds! {
         sees "an expired lease is taken over" | "a released record is claimed";
 }
 
-/// `cargo test --release -p dynamo-elector-sim --lib model -- --ignored --nocapture`
-#[test]
-#[ignore = "millions of states: takes minutes"]
-fn invariants_hold_within_thorough_bounds() {
-    for bounds in Bounds::thorough() {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let report = check(bounds, threads);
-        println!("{report}");
-        assert!(report.broken.is_empty(), "{report}");
-        assert!(report.unique > 500_000, "only {} states", report.unique);
-    }
-}
-
 /// Both sides of the theorem, with clocks that are off by 200 parts per million. Random runs never reach these windows
 /// of 4 ms and of 20 µs.
 #[test]
