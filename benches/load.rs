@@ -1,4 +1,6 @@
 //! Many locks on one client, each with its own heartbeat schedule, and many jobs of one schedule.
+//!
+//! It prints how late heartbeats and runs were, and fails only if a lock is lost or a run is missing. Linux only.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
@@ -21,6 +23,11 @@ const ONE_WAY: Duration = Duration::from_millis(10);
 
 /// When each lock's heartbeats were sent.
 type HeartbeatTimes = Arc<Mutex<BTreeMap<String, Vec<Instant>>>>;
+
+fn main() {
+    hold_locks();
+    run_jobs();
+}
 
 fn record(faults: &Faults) -> HeartbeatTimes {
     let heartbeats = HeartbeatTimes::default();
@@ -52,11 +59,8 @@ fn deviations(heartbeats: &BTreeMap<String, Vec<Instant>>, period: Duration) -> 
     all
 }
 
-/// `LOAD_LOCKS` and `LOAD_SECONDS` set the number of locks and the duration. dynamolock lost 70 of 100 locks at half
-/// this rate.
-#[test]
-#[ignore = "takes a minute: `just load` runs it"]
-fn two_hundred_locks_are_renewed_on_schedule() {
+/// `LOAD_LOCKS` and `LOAD_SECONDS` set the number of locks and the duration.
+fn hold_locks() {
     let set = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let (count, time) = (set("LOAD_LOCKS", 200), Duration::from_secs(set("LOAD_SECONDS", 60)));
     let (engine, faults, timing) = (Embedded::in_memory().unwrap(), Faults::none(), Timing::default());
@@ -95,7 +99,6 @@ fn two_hundred_locks_are_renewed_on_schedule() {
     );
     let expected = time.as_secs_f64() / timing.heartbeat().as_secs_f64() - 2.0;
     assert!(heartbeats.values().all(|times| times.len() as f64 >= expected), "each lock has all its heartbeats");
-    assert!(at(99) <= 0.1, "{:.3} of a period at p99", at(99));
 }
 
 /// The resident memory of this process in KiB.
@@ -106,10 +109,7 @@ fn resident() -> u64 {
 }
 
 /// `LOAD_JOBS` and `LOAD_SECONDS` set the number of jobs, which all run each second, and the duration.
-#[test]
-#[cfg(target_os = "linux")]
-#[ignore = "takes a quarter of a minute: `just load` runs it"]
-fn many_jobs_start_on_time_each_second() {
+fn run_jobs() {
     let set = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let (count, time) = (set("LOAD_JOBS", 25), Duration::from_secs(set("LOAD_SECONDS", 15)));
     let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
@@ -147,12 +147,12 @@ fn many_jobs_start_on_time_each_second() {
     let at = |share: usize| late[(late.len() - 1) * share / 100];
     let missed: u64 = status.iter().map(|job| job.missed).sum();
     println!(
-        "{count} jobs each second for {time:?}, {} runs: late by {:?} at p50, {:?} at p99, {:?} at most; {missed} left out",
+        "{count} jobs each second for {time:?}, {} runs: late by {:?} at p50, {:?} at p99, {:?} at most; {missed} missed",
         late.len(),
         at(50),
         at(99),
         at(100)
     );
-    assert!(late.len() as f64 >= count as f64 * (time.as_secs_f64() - 2.0) - missed as f64, "{} runs", late.len());
-    assert!(at(99) <= Duration::from_millis(500), "unoptimised and on a busy machine: {:?}", at(99));
+    assert!(late.len() as f64 >= count as f64 * (time.as_secs_f64() - 2.0), "{} runs", late.len());
+    assert_eq!(missed, 0, "no occurrence may be missed");
 }

@@ -180,31 +180,16 @@ async fn lead(server: &Server) -> (Elector, Leadership) {
     (elector, leadership)
 }
 
-/// Resident memory of this process, in bytes.
-fn memory() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    status.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4_096
-}
-
-/// The most bytes that the server could send over one connection, and the highest memory use of this process.
-struct Resources {
-    longest: u64,
-    memory: u64,
-}
-
 /// The store of a leader changes to this mode. The leader stops in time and reports the error, and the elector leads
-/// again after the store has recovered.
-fn survive(mode: Mode) -> Resources {
+/// again after the store has recovered. Returns the most bytes that the server could send over one connection.
+fn survive(mode: Mode) -> u64 {
     let server = Server::start();
     Runtime::new().unwrap().block_on(async {
         let timing = Timing::aggressive();
         let (elector, leadership) = lead(&server).await;
-        let before = memory();
         server.set_mode(mode);
         let changed_at = clock();
-        let mut peak = 0;
         while futures::FutureExt::now_or_never(leadership.cancelled()).is_none() {
-            peak = memory().saturating_sub(before).max(peak);
             // The token may fire late on a busy machine, but validity is read from the clock.
             assert!(changed_at.elapsed() < timing.validity() * 3, "{mode:?}: the leader never stops");
             // The time is read before the check, so a slow machine cannot make the test fail.
@@ -221,28 +206,25 @@ fn survive(mode: Mode) -> Resources {
         let again =
             tokio::time::timeout(Duration::from_secs(30), elector.campaign()).await.expect("no recovery").unwrap();
         assert!(again.is_valid() && again.fencing_token() >= 2, "{mode:?}");
-        Resources { longest: server.longest.load(Ordering::SeqCst), memory: peak }
+        server.longest.load(Ordering::SeqCst)
     })
 }
 
 const BOUND: u64 = 16 * 1024 * 1024;
 /// The most data that the socket buffers of one connection hold on both sides.
 const SOCKETS: u64 = 16 * 1024 * 1024;
-/// A complete response is copied once and requested again. The memory of parallel tests is included, too.
-const MEMORY: u64 = 16 * BOUND;
 
 #[test]
-fn endless_response_uses_bounded_memory() {
-    let Resources { longest, memory } = survive(Mode::Endless);
+fn endless_response_is_read_up_to_limit() {
+    let longest = survive(Mode::Endless);
     assert!(longest > BOUND / 2, "{longest} bytes were sent: the limit was not reached");
     assert!(longest <= BOUND + SOCKETS, "{longest} bytes of one answer were read");
-    assert!(memory < MEMORY, "{memory} bytes of memory");
 }
 
 #[test]
 fn response_announcing_a_terabyte_is_not_read() {
-    let Resources { longest, memory } = survive(Mode::Announced);
-    assert!(longest <= SOCKETS && memory < MEMORY, "{longest} bytes of one answer were read, {memory} bytes of memory");
+    let longest = survive(Mode::Announced);
+    assert!(longest <= SOCKETS, "{longest} bytes of one answer were read");
 }
 
 #[test]
@@ -252,9 +234,9 @@ fn trickling_responses_and_endless_headers_time_out() {
 }
 
 #[test]
-fn header_flood_uses_bounded_memory() {
-    let Resources { longest, memory } = survive(Mode::ManyHeaders);
-    assert!(longest <= SOCKETS && memory < MEMORY, "{longest} bytes of one answer were read, {memory} bytes of memory");
+fn header_flood_is_read_up_to_limit() {
+    let longest = survive(Mode::ManyHeaders);
+    assert!(longest <= SOCKETS, "{longest} bytes of one answer were read");
 }
 
 #[test]

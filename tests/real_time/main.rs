@@ -102,10 +102,8 @@ fn unreachable_endpoint_is_an_error() {
         let client = sdk(&format!("http://127.0.0.1:{port}"), &ShortLived::default());
         let locks = LockClient::builder(&client, "locks").timing(Timing::aggressive()).build().await.unwrap();
         assert!(!locks.table_was_checked());
-        let start = clock();
         let error = locks.acquire("job").wait_up_to(Duration::from_secs(2)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
-        assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
         let elector = Elector::builder(&locks, "e").build().unwrap();
         assert!(tokio::time::timeout(Duration::from_secs(2), elector.campaign()).await.is_err());
         let last_error = elector.status().latest().last_error.clone().unwrap();

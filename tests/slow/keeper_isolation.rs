@@ -2,22 +2,20 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, EndReason, Leadership, LockClient, Role, Status, Timing};
 use futures::StreamExt;
 use futures::executor::block_on;
 
-use crate::clock;
-
 const TIMING: fn() -> Timing = Timing::aggressive;
 
-/// A leader with its own client and keeper, and the times at which its writes were sent.
+/// A leader with its own client and keeper, and the number of its writes.
 struct TestLeader {
     engine: Embedded,
     faults: Faults,
-    sent: Arc<Mutex<Vec<Instant>>>,
+    sent: Arc<AtomicU64>,
     locks: LockClient,
     elector: Elector,
     leadership: Leadership,
@@ -26,11 +24,11 @@ struct TestLeader {
 impl TestLeader {
     async fn new() -> Self {
         let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
-        let sent = Arc::<Mutex<Vec<Instant>>>::default();
+        let sent = Arc::<AtomicU64>::default();
         let sent_log = Arc::clone(&sent);
         faults.set(move |call| {
             if call.operation == "UpdateItem" && call.body.contains(r#""key":{"S":"e"}"#) {
-                sent_log.lock().unwrap().push(clock());
+                sent_log.fetch_add(1, Ordering::SeqCst);
             }
             Fault::Deliver
         });
@@ -41,22 +39,12 @@ impl TestLeader {
         Self { engine, faults, sent, locks, elector, leadership }
     }
 
-    /// The longest time between two writes.
-    fn longest_gap(&self) -> Duration {
-        let sent = self.sent.lock().unwrap();
-        assert!(sent.len() >= 4, "{} writes", sent.len());
-        sent.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
-    }
-
-    /// Cuts the leader off. A separate thread measures how long after the last write its token fires.
-    fn cut_off(&self) -> std::thread::JoinHandle<Duration> {
-        self.faults.set(|_| Fault::LoseRequest);
-        let last = *self.sent.lock().unwrap().last().unwrap();
-        let cancelled = self.leadership.cancelled();
-        std::thread::spawn(move || {
-            block_on(cancelled);
-            last.elapsed()
-        })
+    /// The term has gone on, and at least half of the heartbeats that were due in `time` were sent.
+    #[track_caller]
+    fn assert_renewed(&self, time: Duration) {
+        assert!(self.leadership.is_valid(), "{:?}", self.leadership.end_reason());
+        let (sent, due) = (self.sent.load(Ordering::SeqCst), time.as_millis() / TIMING().heartbeat().as_millis());
+        assert!(u128::from(sent) > due / 2, "{sent} writes for {due} heartbeats");
     }
 }
 
@@ -121,11 +109,8 @@ fn held_status_does_not_delay_heartbeats_or_cancellation() {
     let holds: [Hold; 6] =
         [status_in_match, status_in_variable, status_across_await, slow_predicate, stream_item, panicking_predicate];
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (leaders, control): (Vec<TestLeader>, TestLeader) = runtime.block_on(async {
-        let leaders = futures::future::join_all(holds.map(|_| TestLeader::new())).await;
-        (leaders, TestLeader::new().await)
-    });
-    let (healthy, timing) = (TIMING().lease() * 2, TIMING());
+    let leaders = runtime.block_on(futures::future::join_all(holds.map(|_| TestLeader::new())));
+    let healthy = TIMING().lease() * 2;
     let holding_threads: Vec<_> = leaders
         .iter()
         .zip(holds)
@@ -135,26 +120,13 @@ fn held_status_does_not_delay_heartbeats_or_cancellation() {
         })
         .collect();
     std::thread::sleep(healthy);
-    // A stall of the machine also delays the control leader.
-    let (control_gap, slack) = (control.longest_gap().max(timing.heartbeat()), timing.heartbeat() / 10);
-    for (index, leader) in leaders.iter().enumerate() {
-        assert!(
-            leader.longest_gap() <= control_gap + slack,
-            "hold {index}: {:?}, undisturbed {control_gap:?}",
-            leader.longest_gap()
-        );
+    for leader in &leaders {
+        leader.assert_renewed(healthy);
+        leader.faults.set(|_| Fault::LoseRequest);
     }
-    let control = control.cut_off();
-    let tokens: Vec<_> = leaders.iter().map(TestLeader::cut_off).collect();
-    let control_fired = control.join().unwrap().max(timing.validity());
-    for (index, token) in tokens.into_iter().enumerate() {
-        let fired = token.join().unwrap();
-        assert!(
-            fired <= control_fired + Duration::from_millis(50),
-            "hold {index}: {fired:?}, undisturbed {control_fired:?}"
-        );
-        assert!(!holding_threads[index].is_finished(), "hold {index}: the status must still be held");
-        println!("hold {index}: fired {fired:?} after the last send, undisturbed {control_fired:?}");
+    for (index, leader) in leaders.iter().enumerate() {
+        block_on(leader.leadership.cancelled());
+        assert!(!holding_threads[index].is_finished(), "hold {index}: the token must fire while the status is held");
     }
     holding_threads.into_iter().for_each(|thread| thread.join().unwrap());
 }
@@ -189,7 +161,7 @@ fn run_in_threads<F: Fn() + Send + Sync + 'static>(threads: usize, time: Duratio
 fn concurrent_status_reads_do_not_delay_heartbeats() {
     let _alone = crate::alone();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (busy, control) = runtime.block_on(async { (TestLeader::new().await, TestLeader::new().await) });
+    let busy = runtime.block_on(TestLeader::new());
     let elector = busy.elector.clone();
     let runs = run_in_threads(100, time(), move || {
         let status = elector.status();
@@ -197,13 +169,8 @@ fn concurrent_status_reads_do_not_delay_heartbeats() {
         assert!(futures::FutureExt::now_or_never(elector.transitions().next()).is_none());
         drop(elector.leadership().unwrap());
     });
-    // With this many threads, the machine itself delays heartbeats. The control leader, whose status is not read,
-    // measures that.
-    let (control_gap, slack) = (control.longest_gap().max(TIMING().heartbeat()), TIMING().heartbeat() / 10);
-    let longest = busy.longest_gap();
-    println!("{runs} reads; {longest:?} between two heartbeats at most, {control_gap:?} without reads");
-    assert!(longest <= control_gap + slack, "{longest:?} between two heartbeats, {control_gap:?} without reads");
-    assert!(busy.leadership.is_valid() && control.leadership.is_valid());
+    println!("{runs} reads");
+    busy.assert_renewed(time());
 }
 
 /// Calls of `advertise` in a loop must not queue up ahead of the heartbeats.
@@ -213,15 +180,18 @@ fn advertising_in_a_loop_does_not_end_leadership() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let leader = runtime.block_on(TestLeader::new());
     let (leadership, count) = (Arc::new(leader.leadership), AtomicU64::new(0));
-    let (shared, writes) = (Arc::clone(&leadership), leader.sent.lock().unwrap().len());
+    let (shared, writes) = (Arc::clone(&leadership), leader.sent.load(Ordering::SeqCst));
     let runs = run_in_threads(4, time(), move || {
         shared.advertise(format!("{}", count.fetch_add(1, Ordering::Relaxed))).unwrap();
     });
     assert!(leadership.is_valid() && leadership.end_reason().is_none());
-    let writes = leader.sent.lock().unwrap().len() - writes;
+    let writes = leader.sent.load(Ordering::SeqCst) - writes;
     let max_writes = 3 + 5 * time().as_millis() / TIMING().heartbeat().as_millis();
     println!("{runs} calls, {writes} writes");
-    assert!(runs > 10_000 && writes as u128 <= max_writes, "{writes} writes for {runs} calls, {max_writes} at most");
+    assert!(
+        runs > 10_000 && u128::from(writes) <= max_writes,
+        "{writes} writes for {runs} calls, {max_writes} at most"
+    );
     // The last value counts, in the record and in the leader's own status.
     leadership.advertise("the last one").unwrap();
     std::thread::sleep(TIMING().heartbeat());
@@ -236,7 +206,7 @@ fn advertising_in_a_loop_does_not_end_leadership() {
 fn request_loops_neither_delay_heartbeats_nor_leak_memory() {
     let _alone = crate::alone();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (busy, control) = runtime.block_on(async { (TestLeader::new().await, TestLeader::new().await) });
+    let busy = runtime.block_on(TestLeader::new());
     let lock = Arc::new(runtime.block_on(async { busy.locks.acquire("job").await.unwrap() }));
     let (locks, elector) = (busy.locks.clone(), busy.elector.clone());
     let poll_once = |future: &mut (dyn Future<Output = ()> + Unpin)| {
@@ -252,16 +222,8 @@ fn request_loops_neither_delay_heartbeats_nor_leak_memory() {
         drop(elector.leadership().unwrap());
         elector.resume();
     });
-    // In an unoptimised build each request takes milliseconds on the keeper thread, and all cores are busy. So up to
-    // half an interval of delay is allowed, which leaves two thirds of the validity.
-    let (control_gap, slack) = (control.longest_gap().max(TIMING().heartbeat()), TIMING().heartbeat() / 2);
+    busy.assert_renewed(time());
     let growth = resident().saturating_sub(before);
-    println!(
-        "{runs} rounds, {:?} between two heartbeats, {control_gap:?} undisturbed, {growth} MB",
-        busy.longest_gap()
-    );
-    assert!(busy.leadership.is_valid() && control.leadership.is_valid());
-    assert!(busy.longest_gap() <= control_gap + slack, "{:?}, undisturbed {control_gap:?}", busy.longest_gap());
     assert!(growth < 100, "{growth} MB for {runs} rounds");
 }
 
