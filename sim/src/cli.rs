@@ -64,11 +64,6 @@ enum Command {
         #[arg(long, default_value_t = simulator::threads())]
         threads: usize,
     },
-    /// Compares it with other schedulers under the same faults.
-    SchedulePeers {
-        #[arg(default_value_t = 3_000)]
-        days: u64,
-    },
     /// Prints everything that happens to the scheduled jobs of one seed.
     ScheduleOne { seed: u64 },
     /// Prints what elections cost: the tables of docs/capacity.md.
@@ -94,10 +89,6 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Command::Schedule { days, threads } => schedule_days(days, threads),
-        Command::SchedulePeers { days } => {
-            print!("{}", schedule::peers::table(days));
-            ExitCode::SUCCESS
-        }
         Command::ScheduleOne { seed } => {
             let (result, log) = schedule::one(seed, true);
             println!("{}", log.join("\n"));

@@ -8,7 +8,6 @@ mod audit;
 mod checks;
 #[cfg(feature = "mutants")]
 pub(crate) mod mutants;
-pub(crate) mod peers;
 mod scenario;
 mod store;
 #[cfg(test)]
@@ -43,13 +42,5 @@ mod tests {
         let counts =
             search(40, crate::simulator::threads()).unwrap_or_else(|(seed, broken)| panic!("{seed}: {broken}"));
         println!("{}", counts.text());
-    }
-
-    #[test]
-    fn plain_occurrences_run_once_or_are_reported() {
-        for seed in 0..20 {
-            let peers::Tally([repeated, left_out, reported]) = World::plain(seed, true).tally();
-            assert_eq!((repeated, left_out), (0, reported), "seed {seed}");
-        }
     }
 }

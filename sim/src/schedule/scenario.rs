@@ -84,6 +84,7 @@ pub(super) fn first_release(rng: &mut Rng) -> Release {
 }
 
 /// Five at-most-once jobs with the defaults of the crate. Their runs end before the next ones are due.
+#[cfg(test)]
 pub(super) fn plain_release(rng: &mut Rng) -> Release {
     let mut jobs = first_release(rng);
     let (delivery, catch_up, overlap) = (Delivery::AtMostOnce, CatchUp::default(), Overlap::default());

@@ -12,10 +12,9 @@ use jiff::Timestamp;
 use super::DAYS;
 use super::audit::Decision;
 use super::checks::{AliveRun, Counts, Truth};
-use super::peers::Tally;
-use super::scenario::{DAY, MINUTE, Release, SECOND, first_release, plain_release, start};
+use super::scenario::{DAY, MINUTE, Release, SECOND, first_release, start};
 use super::store::{Request, StoredJob};
-use crate::plan::{Control, JobTerm, Missed};
+use crate::plan::{Control, JobTerm};
 use crate::simulator::Queue;
 
 /// How long a leader may not notice what operators ask for, and that its clock was set.
@@ -140,13 +139,6 @@ impl World {
         world
     }
 
-    /// Five plain jobs, which nobody changes, to compare with other schedulers.
-    pub(super) fn plain(seed: u64, may_be_wrong: bool) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let jobs = plain_release(&mut rng);
-        Self::with_jobs(jobs, rng, may_be_wrong, false)
-    }
-
     fn with_jobs(jobs: Release, mut rng: Rng, may_be_wrong: bool, logging: bool) -> Self {
         let start = start(&mut rng);
         let truth = Truth::new(jobs.len());
@@ -179,20 +171,6 @@ impl World {
         let end = self.time(self.now);
         let result = self.truth.finish(&self.records, end);
         (result, self.log.unwrap_or_default())
-    }
-
-    /// What has become of all occurrences.
-    pub(super) fn tally(mut self) -> Tally {
-        self.pass();
-        let (start, end) = (self.time(0), self.time(self.now));
-        let totals = self.records.iter().filter_map(|record| Some(record.state.as_ref()?.totals));
-        // Of the runs that were started, some have never begun. They count as interrupted.
-        let recorded =
-            totals.map(|totals| totals.scheduled + Missed::ALL.map(|why| totals.missed(why)).iter().sum::<u64>());
-        let reported = recorded.sum::<u64>() - self.truth.begun();
-        let Tally([repeated, left_out, _]) =
-            Tally::of(&self.releases[0], &(start..end), |job, at| self.truth.attempts(job, at));
-        Tally([repeated, left_out, reported])
     }
 
     fn pass(&mut self) {
@@ -310,5 +288,34 @@ impl World {
     fn local_time(&self, token: u64) -> Timestamp {
         let ahead = self.terms.get(&token).map_or(0, |term| self.ahead[term.replica]);
         self.time(self.now + ahead)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Missed;
+    use crate::schedule::scenario::plain_release;
+
+    #[test]
+    fn plain_occurrences_run_once_or_are_reported() {
+        for seed in 0..20 {
+            let mut rng = Rng::with_seed(seed);
+            let mut world = World::with_jobs(plain_release(&mut rng), rng, true, false);
+            world.pass();
+            // What is due at the very end does not count.
+            let (start, end) = (world.time(0), world.time(world.now) - jiff::SignedDuration::from_millis(1));
+            let mut due = 0;
+            for (index, job) in world.releases[0].iter().enumerate() {
+                for at in job.timetable.between(start, end) {
+                    assert!(world.truth.attempts(index, at) <= 1, "seed {seed}: job {index} repeats {at}");
+                    due += 1;
+                }
+            }
+            let totals = world.records.iter().filter_map(|record| Some(record.state.as_ref()?.totals));
+            let recorded =
+                totals.map(|totals| totals.scheduled + Missed::ALL.map(|why| totals.missed(why)).iter().sum::<u64>());
+            assert_eq!(recorded.sum::<u64>(), due, "seed {seed}");
+        }
     }
 }
