@@ -106,6 +106,7 @@ mod documents {
 }
 
 mod clock;
+mod deprecated;
 mod elector;
 #[cfg(feature = "embedded")]
 mod embedded;
@@ -131,6 +132,8 @@ pub mod web;
 /// The SDK in the version whose types this API uses.
 pub use aws_sdk_dynamodb;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use elector::{
     Demoted, ElectionTransition, Elector, ElectorBuilder, ElectorSet, Fence, FenceCondition, Fenced, FencedRequest,
     FencedWrite, Health, Leadership, LeadershipView, MergedTransitions, Observer, ObserverBuilder, Service,

@@ -26,6 +26,9 @@ pub struct LeaderInfo {
     pub candidate_name: Option<String>,
     /// The data that it advertises, such as its address.
     pub advertised: Option<Vec<u8>>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `advertised`")]
+    pub data: Option<Vec<u8>>,
     /// Its fencing token, if the leader's client writes one.
     pub fencing_token: Option<u64>,
     /// When it acquired the lease, by its own wall clock. For people: never compare it.
@@ -78,6 +81,9 @@ pub struct Status {
     pub last_release: Option<ReleaseOutcome>,
     /// The current error of the store. `None` while it responds and the record is usable.
     pub last_error: Option<StoreError>,
+    #[doc(hidden)]
+    #[deprecated(note = "use `last_error`")]
+    pub trouble: Option<StoreError>,
     /// Whether this candidate is paused: it follows, but does not claim the lease.
     pub is_paused: bool,
     /// Who has paused the whole election, and why: no candidate claims the lease. `None` unless an operator has. A leader
@@ -102,6 +108,8 @@ impl Status {
             last_end: None,
             last_release: None,
             last_error: None,
+            #[allow(deprecated, reason = "a former field is kept equal")]
+            trouble: None,
             is_paused: false,
             election_pause: None,
             change: 0,

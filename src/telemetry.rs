@@ -3,6 +3,7 @@
 
 mod catalog;
 mod event;
+mod former_names;
 mod gauge_state;
 mod meter;
 mod progress;
@@ -18,6 +19,7 @@ use crate::error::{Error, ErrorKind};
 use crate::panics::catch_panic;
 use crate::store::Op;
 use crate::wake::Completion;
+pub(crate) use catalog::MetricSource;
 pub(crate) use event::{ElectionLabels, Event, LockEvent, Name};
 #[cfg(feature = "schedule")]
 pub(crate) use event::{JobEvent, JobGauges};
@@ -46,7 +48,7 @@ impl Telemetry {
     /// Starts the telemetry thread. In simulated time it is a task on the current runtime.
     pub(crate) fn start(
         own_thread: bool,
-        table: &str,
+        source: MetricSource,
         election_labels: ElectionLabels,
         clock: Clock,
     ) -> Result<Self, Error> {
@@ -54,7 +56,7 @@ impl Telemetry {
         let progress = Arc::new(Progress::new(clock));
         let gauges = Arc::new(GaugeState::default());
         let record_events =
-            record_events(received, Arc::clone(&progress), table.into(), Arc::clone(&gauges), election_labels);
+            record_events(received, Arc::clone(&progress), source, Arc::clone(&gauges), election_labels);
         if own_thread {
             // Threads inherit no scoped subscriber: pass on the one that is current where the client is built.
             let subscriber = tracing::dispatcher::get_default(Clone::clone);
@@ -135,11 +137,12 @@ impl Telemetry {
 async fn record_events(
     mut events: mpsc::Receiver<Event>,
     progress: Arc<Progress>,
-    table: Name,
+    source: MetricSource,
     gauges: Arc<GaugeState>,
     election_labels: ElectionLabels,
 ) {
-    let mut meter = Meter::new(Name::clone(&table), gauges, election_labels);
+    let table = Name::clone(&source.table);
+    let mut meter = Meter::new(source, gauges, election_labels);
     let mut tracer = Tracer::new(table);
     catch_panic(|| meter.register());
     while let Some(event) = events.recv().await {

@@ -12,7 +12,7 @@ const READS: f64 = 0.125;
 
 /// One deployment a day, and one crash a month.
 fn typical(timing: Timing, candidates: u32) -> Workload {
-    Workload::new(timing, candidates).handoffs(30).crashes(1)
+    Workload::new(timing, candidates).hand_overs(30).crashes(1)
 }
 
 fn rounded(number: f64) -> String {
@@ -23,8 +23,7 @@ fn rounded(number: f64) -> String {
 /// What one election of three candidates costs in a month.
 fn one_election((name, timing): (&str, Timing)) -> String {
     let month = typical(timing, 3).per_month();
-    let (writes, reads, price) =
-        (rounded(month.write_units()), rounded(month.read_units()), month.price(WRITES, READS));
+    let (writes, reads, price) = (rounded(month.write_units), rounded(month.read_units), month.price(WRITES, READS));
     let further = typical(timing, 4).per_month().price(WRITES, READS) - price;
     format!("| `{name}()` | {writes} | {reads} | ${price:.2} | ${further:.2} |")
 }
@@ -32,7 +31,7 @@ fn one_election((name, timing): (&str, Timing)) -> String {
 /// The load of 1,000 such elections.
 fn fleet((name, timing): (&str, Timing)) -> String {
     let second = typical(timing, 3).elections(1_000).over(Duration::from_secs(1));
-    format!("| `{name}()` | {} | {} |", rounded(second.write_units()), rounded(second.read_units()))
+    format!("| `{name}()` | {} | {} |", rounded(second.write_units), rounded(second.read_units))
 }
 
 pub(crate) fn text() -> String {
@@ -55,10 +54,5 @@ mod tests {
         for table in text().split("\n\n") {
             assert!(document.contains(table.trim()), "docs/capacity.md does not have this table:\n{table}");
         }
-    }
-
-    #[test]
-    fn longest_pause_is_that_of_the_protocol() {
-        assert_eq!(crate::capacity::MOST_PAUSE, crate::protocol::MOST_PAUSE);
     }
 }

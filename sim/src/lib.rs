@@ -22,6 +22,8 @@ include!(concat!(env!("OUT_DIR"), "/plan.rs"));
 #[path = "../../src/timing.rs"]
 mod timing;
 
+#[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
+#[path = "../../src/deprecated/cost.rs"]
 mod capacity;
 mod capacity_tables;
 pub mod cli;

@@ -272,11 +272,15 @@ impl Leadership {
     pub fn advertise(&self, data: impl Into<Vec<u8>>) -> Result<(), Error> {
         let data = data.into();
         check_advertised(&data)?;
+        self.set_advertised(data);
+        Ok(())
+    }
+
+    pub(crate) fn set_advertised(&self, data: Vec<u8>) {
         if let Some(lock) = &self.lock {
             self.publisher.advertise(data.clone());
             lock.set_data(Some(data));
         }
-        Ok(())
     }
 
     /// Gives leadership up: the token fires, views drain, the lease is released. Waits for the outcome.

@@ -145,6 +145,8 @@ impl StatusPublisher {
                 owner: record.owner().to_owned(),
                 candidate_name: record.candidate_name().map(str::to_owned),
                 advertised: record.data().map(<[u8]>::to_vec),
+                #[allow(deprecated, reason = "a former field is kept equal")]
+                data: record.data().map(<[u8]>::to_vec),
                 fencing_token: record.fencing_token(),
                 acquired_at: record.acquired_at().map(str::to_owned),
             })),
@@ -222,6 +224,8 @@ impl StatusPublisher {
             owner: self.owner.to_string(),
             candidate_name: self.candidate_name.clone(),
             advertised: self.advertised.clone(),
+            #[allow(deprecated, reason = "a former field is kept equal")]
+            data: self.advertised.clone(),
             fencing_token: Some(token),
             acquired_at: Some(acquired.acquired_at.to_owned()),
         });

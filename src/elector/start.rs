@@ -76,11 +76,14 @@ impl Elector {
 
     async fn released<S: Service>(&self, service: &mut S, term: &TermControl, outcome: ReleaseOutcome) {
         let state = term.state();
+        let held_for = state.held_for();
         let ended = TermEnded {
             fencing_token: state.token(),
             reason: state.reason().unwrap_or(EndReason::Resigned),
             outcome,
-            held_for: state.held_for(),
+            held_for,
+            #[allow(deprecated, reason = "a former field is kept equal")]
+            held: held_for,
         };
         // This process does not campaign meanwhile, so the callback gets no more time than work has to drain.
         let timeout = tokio::time::sleep(self.inner.settings.drain_timeout);

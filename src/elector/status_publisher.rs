@@ -190,7 +190,9 @@ impl StatusPublisher {
             return;
         };
         let token = leader.fencing_token;
-        let changed = Arc::new(LeaderInfo { advertised: Some(data), ..LeaderInfo::clone(leader) });
+        #[allow(deprecated, reason = "a former field is kept equal")]
+        let changed =
+            Arc::new(LeaderInfo { data: Some(data.clone()), advertised: Some(data), ..LeaderInfo::clone(leader) });
         self.update(|status| {
             let leads =
                 status.role == Role::Leader && status.leader.as_ref().is_some_and(|now| now.fencing_token == token);

@@ -51,6 +51,13 @@ impl StatusWatch {
         self.source.latest()
     }
 
+    /// The same, and `changed` waits for a later one.
+    pub(crate) fn see_latest(&mut self) -> Arc<Status> {
+        let now = self.latest();
+        self.seen = now.change;
+        now
+    }
+
     /// Waits for a change, and returns the new status. A change counts if it came after the last status that this
     /// returned, or after this watch was made.
     ///
@@ -116,13 +123,7 @@ impl StatusWatch {
     /// The status now, and then each change that is seen. Ends after the last status.
     pub fn into_stream(self) -> impl Stream<Item = Arc<Status>> + Send + Unpin + 'static {
         Box::pin(stream::unfold((self, true), |(mut watch, first)| async move {
-            let status = if first {
-                let now = watch.latest();
-                watch.seen = now.change;
-                now
-            } else {
-                watch.changed().await.ok()?
-            };
+            let status = if first { watch.see_latest() } else { watch.changed().await.ok()? };
             Some((status, (watch, false)))
         }))
     }
@@ -209,6 +210,8 @@ impl StatusSource {
             return (false, None);
         }
         let is_news = change(&mut status);
+        #[allow(deprecated, reason = "a former field is kept equal")]
+        status.trouble.clone_from(&status.last_error);
         status.change += u64::from(is_news);
         (is_news, Some(self.latest.swap(Arc::new(status))))
     }

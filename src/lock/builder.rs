@@ -53,6 +53,7 @@ pub struct LockClientBuilder {
     create_table: Option<TableOptions>,
     allow_mrec: bool,
     election_labels: ElectionLabels,
+    deprecated_metrics: bool,
     transport: Transport,
     share_identity_cache: bool,
     keeper_runtime: KeeperRuntime,
@@ -106,6 +107,7 @@ impl LockClientBuilder {
             create_table: None,
             allow_mrec: false,
             election_labels: ElectionLabels::Each,
+            deprecated_metrics: true,
             transport: Transport::Own,
             share_identity_cache: false,
             keeper_runtime: KeeperRuntime::Thread,
@@ -224,6 +226,13 @@ impl LockClientBuilder {
     /// `leader_election_fencing_token`. Trace events keep the name.
     pub fn election_labels(mut self, each: bool) -> Self {
         self.election_labels = if each { ElectionLabels::Each } else { ElectionLabels::Together };
+        self
+    }
+
+    /// Whether ten metrics are also recorded under their deprecated names. Default: `true`, so that existing alerts go on
+    /// working. `false` saves their series, among them three histograms for each election.
+    pub fn deprecated_metrics(mut self, record: bool) -> Self {
+        self.deprecated_metrics = record;
         self
     }
 

@@ -1,8 +1,11 @@
 //! All metrics: kind, name, labels, unit and meaning. A test compares them with `docs/observability.md`.
 
+use std::sync::Arc;
+
 use metrics::{Counter, Gauge, Histogram, Label, SharedString, Unit};
 
 use super::event::{CALLBACKS, MISSED, Name, RUN_OUTCOMES};
+use super::former_names::{self, Both};
 use crate::error::ErrorKind;
 use crate::protocol::{EndReason, ReleaseOutcome};
 use crate::store::Op;
@@ -136,10 +139,18 @@ catalog! {
     JOB_NEXT_RUN: Gauge "scheduled_job_next_run_timestamp_seconds" [job_name] Seconds, "When the job is due next, as this process knew it when it led last; 0 if it was paused";
 }
 
+/// The lock client that records a value.
+#[derive(Debug, Clone)]
+pub(crate) struct MetricSource {
+    pub(crate) table: Name,
+    /// Whether it also records under deprecated names.
+    pub(crate) former_names: bool,
+}
+
 /// The labels of a value. `name` is absent for metrics of the client, and where elections have no labels.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MetricLabels<'a> {
-    pub(super) table: &'a Name,
+    pub(super) source: &'a MetricSource,
     pub(super) name: Option<&'a Name>,
     pub(super) job: Option<&'a Name>,
 }
@@ -151,27 +162,41 @@ impl Metric {
         let job = labels.job.filter(|_| self.scope == Scope::Job).map(|job| shared("job_name", job));
         let own = self.label.zip(value).map(|((label, _), value)| Label::from_static_parts(label, value));
         // Elections with the same name in two tables are unrelated.
-        name.into_iter().chain(job).chain(own).chain([shared("table", labels.table)]).collect()
+        name.into_iter().chain(job).chain(own).chain([shared("table", &labels.source.table)]).collect()
+    }
+
+    fn former_name(self, labels: MetricLabels<'_>) -> Option<&'static str> {
+        former_names::of_metric(self.name).filter(|_| labels.source.former_names)
     }
 
     /// Looked up at each use, since a handle taken before a recorder is installed records nothing.
     pub(super) fn counter(self, labels: MetricLabels<'_>, value: Option<&'static str>) -> Counter {
-        metrics::counter!(self.name, self.labels(labels, value))
+        let counter = metrics::counter!(self.name, self.labels(labels, value));
+        let Some(former) = self.former_name(labels) else { return counter };
+        let former = metrics::counter!(former, self.labels(labels, value.map(former_names::of_value)));
+        Counter::from_arc(Arc::new(Both([counter, former])))
     }
 
     pub(super) fn gauge(self, labels: MetricLabels<'_>, value: Option<&'static str>) -> Gauge {
-        metrics::gauge!(self.name, self.labels(labels, value))
+        let gauge = metrics::gauge!(self.name, self.labels(labels, value));
+        let Some(former) = self.former_name(labels) else { return gauge };
+        Gauge::from_arc(Arc::new(Both([gauge, metrics::gauge!(former, self.labels(labels, value))])))
     }
 
     pub(super) fn histogram(self, labels: MetricLabels<'_>) -> Histogram {
-        metrics::histogram!(self.name, self.labels(labels, None))
+        let histogram = metrics::histogram!(self.name, self.labels(labels, None));
+        let Some(former) = self.former_name(labels) else { return histogram };
+        Histogram::from_arc(Arc::new(Both([histogram, metrics::histogram!(former, self.labels(labels, None))])))
     }
 
-    fn describe(self) {
-        match self.kind {
-            Kind::Counter => metrics::describe_counter!(self.name, self.unit, self.help),
-            Kind::Gauge => metrics::describe_gauge!(self.name, self.unit, self.help),
-            Kind::Histogram => metrics::describe_histogram!(self.name, self.unit, self.help),
+    fn describe(self, labels: MetricLabels<'_>) {
+        let former = self.former_name(labels).map(|name| (name, format!("Deprecated: use {}", self.name).into()));
+        for (name, help) in [(self.name, SharedString::from(self.help))].into_iter().chain(former) {
+            match self.kind {
+                Kind::Counter => metrics::describe_counter!(name, self.unit, help),
+                Kind::Gauge => metrics::describe_gauge!(name, self.unit, help),
+                Kind::Histogram => metrics::describe_histogram!(name, self.unit, help),
+            }
         }
     }
 
@@ -192,9 +217,9 @@ impl Metric {
 }
 
 /// Describes all metrics, and creates the series of a client.
-pub(super) fn register_client(table: &Name) {
-    ALL.iter().for_each(|metric| metric.describe());
-    let labels = MetricLabels { table, name: None, job: None };
+pub(super) fn register_client(source: &MetricSource) {
+    let labels = MetricLabels { source, name: None, job: None };
+    ALL.iter().for_each(|metric| metric.describe(labels));
     ALL.iter().filter(|metric| metric.scope == Scope::Client).for_each(|metric| metric.register(labels));
 }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use metrics::Gauge;
 
-use super::catalog::{self, MetricLabels};
+use super::catalog::{self, MetricLabels, MetricSource};
 use super::event::{ElectionLabels, Event, JobEvent, JobGauges, LockEvent, Name};
 use super::gauge_state::{ElectionState, GaugeState};
 
 /// Belongs to the telemetry thread.
 pub(super) struct Meter {
-    table: Name,
+    source: MetricSource,
     gauges: Arc<GaugeState>,
     election_labels: ElectionLabels,
     /// The address of the recorder that has `reported` and `locks_held`.
@@ -49,9 +49,9 @@ impl WatchdogAges {
 }
 
 impl Meter {
-    pub(super) fn new(table: Name, gauges: Arc<GaugeState>, election_labels: ElectionLabels) -> Self {
+    pub(super) fn new(source: MetricSource, gauges: Arc<GaugeState>, election_labels: ElectionLabels) -> Self {
         Self {
-            table,
+            source,
             gauges,
             election_labels,
             recorder: None,
@@ -72,7 +72,7 @@ impl Meter {
             self.reported.clear();
             self.jobs.clear();
             self.locks_held = 0;
-            catalog::register_client(&self.table);
+            catalog::register_client(&self.source);
             self.update_gauges();
         }
     }
@@ -80,7 +80,7 @@ impl Meter {
     /// Counts lost events. The gauges get what those events had changed.
     pub(super) fn lost(&mut self, events: u64) {
         self.register();
-        catalog::EVENTS_DROPPED.counter(client(&self.table), None).increment(events);
+        catalog::EVENTS_DROPPED.counter(client(&self.source), None).increment(events);
         self.update_gauges();
     }
 
@@ -109,8 +109,8 @@ impl Meter {
 
     fn update_election(&mut self, name: &Name) {
         let current = self.gauges.election(name);
-        let table = Name::clone(&self.table);
-        let labels = labels(&table, self.election_labels, name);
+        let source = self.source.clone();
+        let labels = labels(&source, self.election_labels, name);
         if !self.reported.contains_key(name) {
             if current.is_none() {
                 return;
@@ -130,8 +130,8 @@ impl Meter {
 
     fn update_job(&mut self, name: &Name, job: &Name) {
         let Some(current) = self.gauges.job(name, job) else { return };
-        let table = Name::clone(&self.table);
-        let labels = MetricLabels { job: Some(job), ..labels(&table, self.election_labels, name) };
+        let source = self.source.clone();
+        let labels = MetricLabels { job: Some(job), ..labels(&source, self.election_labels, name) };
         let jobs = self.jobs.entry(Name::clone(name)).or_default();
         if !jobs.contains_key(job) {
             catalog::register_job(labels);
@@ -147,22 +147,22 @@ impl Meter {
 
     fn update_locks(&mut self) {
         let current = self.gauges.locks_held();
-        update(&mut self.locks_held, current, || catalog::LOCKS_HELD.gauge(client(&self.table), None));
+        update(&mut self.locks_held, current, || catalog::LOCKS_HELD.gauge(client(&self.source), None));
     }
 
     /// Elections without labels share one gauge. It shows the highest age, so that one blocked runtime is not hidden by
     /// many others.
     fn watchdog(&mut self, name: &Name, age: Option<Duration>) {
-        let labels = labels(&self.table, self.election_labels, name);
+        let labels = labels(&self.source, self.election_labels, name);
         self.watchdog_ages.set(name, age);
         let age = if labels.name.is_some() { age.unwrap_or_default() } else { self.watchdog_ages.highest() };
         catalog::WATCHDOG_AGE.gauge(labels, None).set(age.as_secs_f64());
     }
 
     fn count(&mut self, event: &Event) {
-        let (table, election_labels) = (Name::clone(&self.table), self.election_labels);
-        let labels = |name| labels(&table, election_labels, name);
-        let client = client(&table);
+        let (source, election_labels) = (self.source.clone(), self.election_labels);
+        let labels = |name| labels(&source, election_labels, name);
+        let client = client(&source);
         match event {
             Event::Request { op, units } => {
                 catalog::REQUESTS.counter(client, Some(op.as_str())).increment(1);
@@ -237,7 +237,7 @@ impl Meter {
     /// Locks have no label for their key: there may be as many keys as orders or files.
     fn count_lock(&mut self, what: &LockEvent) {
         self.update_locks();
-        let client = client(&self.table);
+        let client = client(&self.source);
         match what {
             LockEvent::Acquired { .. } => catalog::LOCKS_ACQUIRED.counter(client, None).increment(1),
             LockEvent::Ended { reason, .. } => {
@@ -290,12 +290,12 @@ fn update<T: Copy + PartialEq + Into<f64>>(reported: &mut T, current: T, gauge: 
     }
 }
 
-fn client(table: &Name) -> MetricLabels<'_> {
-    MetricLabels { table, name: None, job: None }
+fn client(source: &MetricSource) -> MetricLabels<'_> {
+    MetricLabels { source, name: None, job: None }
 }
 
-fn labels<'a>(table: &'a Name, election_labels: ElectionLabels, name: &'a Name) -> MetricLabels<'a> {
-    MetricLabels { table, name: Some(name).filter(|_| election_labels == ElectionLabels::Each), job: None }
+fn labels<'a>(source: &'a MetricSource, election_labels: ElectionLabels, name: &'a Name) -> MetricLabels<'a> {
+    MetricLabels { source, name: Some(name).filter(|_| election_labels == ElectionLabels::Each), job: None }
 }
 
 #[cfg(test)]

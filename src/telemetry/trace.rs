@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::Span;
 
 use super::event::{Event, JobEvent, LockEvent, Name};
-use crate::protocol::ReleaseOutcome;
+use crate::protocol::{EndReason, ReleaseOutcome};
 
 /// Belongs to the telemetry thread.
 pub(super) struct Tracer {
@@ -39,14 +39,7 @@ impl Tracer {
                 span.in_scope(|| tracing::info!(%name, token, "elected"));
                 self.terms.insert(Arc::clone(name), span);
             }
-            Event::Ended { name, reason, length } => self.in_term(name, || {
-                let term_seconds = length.as_secs_f64();
-                if reason.is_forced() {
-                    tracing::warn!(%name, %reason, term_seconds, "leadership lost");
-                } else {
-                    tracing::info!(%name, %reason, term_seconds, "leadership ends");
-                }
-            }),
+            Event::Ended { name, reason, length } => self.in_term(name, || ended(name, *reason, *length)),
             Event::Released { name, outcome, drain } => self.released(name, *outcome, *drain),
             Event::Failed { name, kind, why, first, renewal } => self.in_term(name, || {
                 let kind = kind.as_str();
@@ -231,5 +224,15 @@ impl RunSpan {
 
     pub(crate) fn around<F: Future>(self, run: F) -> impl Future<Output = F::Output> {
         tracing::Instrument::instrument(run, self.0)
+    }
+}
+
+fn ended(name: &str, reason: EndReason, length: Duration) {
+    let term_seconds = length.as_secs_f64();
+    let tenure_seconds = term_seconds; // deprecated
+    if reason.is_forced() {
+        tracing::warn!(%name, %reason, term_seconds, tenure_seconds, "leadership lost");
+    } else {
+        tracing::info!(%name, %reason, term_seconds, tenure_seconds, "leadership ends");
     }
 }

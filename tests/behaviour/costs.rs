@@ -1,16 +1,13 @@
 //! The cost model of `docs/capacity.md` against the requests of real runs: steady operation, handoffs and crashes, with
 //! every profile.
 
-#[path = "../../sim/src/capacity.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the simulator uses the rest")]
-mod capacity;
+#![allow(deprecated, reason = "the model is public only for earlier programs")]
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, Embedded, Timing};
+use dynamo_elector::{Elector, Embedded, Timing, Usage, Workload};
 use tokio::time::Instant;
 
-use self::capacity::{Usage, Workload};
 use crate::fixture::{TestClient, candidate};
 use crate::support::{Idle, raw, simulated, slow, within};
 
@@ -118,7 +115,7 @@ async fn compare(timing: Timing, what: &str, predicted: impl Fn(Workload, u32) -
 
 fn each(timing: Timing) {
     simulated(1, async |_| compare(timing, "nothing", |workload, _| workload).await);
-    simulated(42, async |_| compare(timing, "handoffs", Workload::handoffs).await);
+    simulated(42, async |_| compare(timing, "handoffs", Workload::hand_overs).await);
     simulated(3, async |_| compare(timing, "crashes", Workload::crashes).await);
 }
 

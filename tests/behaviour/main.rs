@@ -61,11 +61,6 @@ mod work_limits;
 
 use dynamo_elector::testing::Faults;
 
-/// `sim/src/capacity.rs` is included below and imports the crate's `timing`.
-mod timing {
-    pub(crate) use dynamo_elector::Timing;
-}
-
 fn operations(faults: &Faults, from: usize) -> Vec<String> {
     faults.calls()[from..].iter().map(|(call, _)| call.operation.clone()).collect()
 }

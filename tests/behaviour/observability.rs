@@ -2,7 +2,7 @@
 //! appear in them.
 
 mod jobs;
-mod life;
+pub(crate) mod life;
 pub(crate) mod scrape;
 pub(crate) mod traced;
 
@@ -34,8 +34,12 @@ async fn documented_metrics_match_scraped_metrics() {
     sleep(1).await;
     let scrape = Scrape::of(&recorder);
     let labels = scrape.labels();
-    let scraped: BTreeSet<_> =
-        scrape.types.iter().map(|(name, kind)| (name.clone(), kind.clone(), labels[name].clone())).collect();
+    let scraped: BTreeSet<_> = scrape
+        .types
+        .iter()
+        .filter(|(name, _)| !scrape.helps[*name].starts_with("Deprecated"))
+        .map(|(name, kind)| (name.clone(), kind.clone(), labels[name].clone()))
+        .collect();
     let document = include_str!("../../docs/observability.md");
     let documented: BTreeSet<_> = table("Metrics")
         .into_iter()

@@ -173,14 +173,9 @@ impl Truth {
     }
 
     /// How often the occurrence of this time has begun.
+    #[cfg(test)]
     pub(super) fn attempts(&self, job: usize, at: Timestamp) -> usize {
         self.runs[job].get(&Occurrence::Scheduled(at)).map_or(0, Vec::len)
-    }
-
-    /// How many occurrences of timetables have begun.
-    pub(super) fn begun(&self) -> u64 {
-        let runs = self.runs.iter().flat_map(BTreeMap::keys);
-        runs.filter(|occurrence| matches!(occurrence, Occurrence::Scheduled(_))).count() as u64
     }
 
     /// An operator has deleted the record of a job: what ran may run again.

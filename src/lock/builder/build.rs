@@ -13,7 +13,7 @@ use crate::lock::client::LockClient;
 use crate::lock::owner::{check_owner, default_owner};
 use crate::lock::start::{Start, prepare, sdk_panicked};
 use crate::store::Schema;
-use crate::telemetry::Telemetry;
+use crate::telemetry::{MetricSource, Telemetry};
 
 impl LockClientBuilder {
     /// Checks the settings, starts the keeper, and checks the table if that is permitted.
@@ -71,7 +71,7 @@ impl LockClientBuilder {
         let (config, factory, transport) = (self.config, self.factory, self.transport);
         let telemetry = Telemetry::start(
             matches!(self.keeper_runtime, KeeperRuntime::Thread),
-            &self.table,
+            MetricSource { table: self.table.into(), former_names: self.deprecated_metrics },
             self.election_labels,
             clock,
         )?;

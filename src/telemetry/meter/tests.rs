@@ -16,9 +16,8 @@ struct Harness {
 impl Harness {
     fn new(election_labels: ElectionLabels) -> Self {
         let (recorder, gauges) = (PrometheusBuilder::new().build_recorder(), Arc::new(GaugeState::default()));
-        let meter = metrics::with_local_recorder(&recorder, || {
-            Meter::new("locks".into(), Arc::clone(&gauges), election_labels)
-        });
+        let meter =
+            metrics::with_local_recorder(&recorder, || Meter::new(source(), Arc::clone(&gauges), election_labels));
         Self { recorder, meter, gauges }
     }
 
@@ -104,7 +103,7 @@ fn gauges_add_up_across_clients_of_a_process() {
     harness.send(&registered("a"));
     harness.send(&elected("a"));
     metrics::with_local_recorder(&harness.recorder, || {
-        let mut meter = Meter::new("locks".into(), Arc::clone(&other), ElectionLabels::Each);
+        let mut meter = Meter::new(source(), Arc::clone(&other), ElectionLabels::Each);
         other.apply(&registered("a"));
         meter.record(&registered("a"));
     });
@@ -134,7 +133,7 @@ fn gauges_recover_after_dropped_events() {
 #[test]
 fn late_recorder_receives_all_metrics() {
     let gauges = Arc::new(GaugeState::default());
-    let mut meter = Meter::new("locks".into(), Arc::clone(&gauges), ElectionLabels::Each);
+    let mut meter = Meter::new(source(), Arc::clone(&gauges), ElectionLabels::Each);
     for event in [registered("a"), elected("a")] {
         gauges.apply(&event);
         meter.record(&event);
@@ -225,7 +224,7 @@ fn job_gauges_recover_after_dropped_events() {
 #[test]
 fn late_recorder_receives_series_of_jobs() {
     let gauges = Arc::new(GaugeState::default());
-    let mut meter = Meter::new("locks".into(), Arc::clone(&gauges), ElectionLabels::Each);
+    let mut meter = Meter::new(source(), Arc::clone(&gauges), ElectionLabels::Each);
     for event in [registered("a"), job_event(JobEvent::Registered), recorded(60.0, 0.0)] {
         gauges.apply(&event);
         meter.record(&event);
@@ -246,4 +245,8 @@ fn jobs_of_elections_without_labels_have_no_gauges() {
     for gauge in ["next_run", "last_success", "consecutive_failures"] {
         assert!(harness.values(&format!("scheduled_job_{gauge}")).is_empty(), "{gauge}");
     }
+}
+
+fn source() -> MetricSource {
+    MetricSource { table: "locks".into(), former_names: false }
 }

@@ -17,7 +17,7 @@ pub(super) async fn restore(engine: &Embedded, item: Item) {
     engine.client().put_item().table_name("locks").set_item(Some(item)).send().await.unwrap();
 }
 
-pub(super) struct Scenario {
+pub(crate) struct Scenario {
     pub(super) locks: TestClient,
     pub(super) elector: Elector,
     /// Its job, `tick`, fails after each of its runs has kept the next one from starting.
@@ -25,7 +25,7 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    pub(super) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let ttl = r#"{"TimeToLiveDescription": {"TimeToLiveStatus": "ENABLED", "AttributeName": "expires_at"}}"#;
         let with_ttl = Faults::script(move |call| match call.operation.as_str() {
             "DescribeTimeToLive" => Fault::Respond { status: 200, body: ttl.into() },

@@ -1,12 +1,11 @@
-//! What elections cost: requests and capacity units. Tests compare the formulas with counted requests, here and in
-//! `tests/behaviour/costs.rs`, which includes this file.
+//! What elections cost: requests and capacity units. The simulator includes this file for `docs/capacity.md`, and
+//! `tests/behaviour/costs.rs` compares the formulas with counted requests.
 
 use std::time::Duration;
 
+use crate::protocol::MOST_PAUSE;
 use crate::timing::Timing;
 
-/// The longest pause between two reads of a follower: `protocol::MOST_PAUSE`, which a test compares.
-pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(5);
 /// A month, as AWS counts it: 730 hours.
 const MONTH: Duration = Duration::from_secs(730 * 60 * 60);
 /// Reads per heartbeat that come too early. A follower needs them to stay close behind the heartbeats.
@@ -39,44 +38,52 @@ const POLLED: f64 = 2.0;
 /// for locks, and storage.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[must_use]
-pub(crate) struct Workload {
+pub struct Workload {
     timing: Timing,
     candidates: u32,
     elections: u32,
     handoffs: u32,
     crashes: u32,
+    record_bytes: u32,
 }
 
 impl Workload {
     /// One election in which nothing happens. `candidates` includes the leader.
-    pub(crate) fn new(timing: Timing, candidates: u32) -> Self {
-        Self { timing, candidates, elections: 1, handoffs: 0, crashes: 0 }
+    pub fn new(timing: Timing, candidates: u32) -> Self {
+        Self { timing, candidates, elections: 1, handoffs: 0, crashes: 0, record_bytes: 0 }
     }
 
-    pub(crate) fn elections(mut self, elections: u32) -> Self {
+    /// How many such elections there are.
+    pub fn elections(mut self, elections: u32) -> Self {
         self.elections = elections;
         self
     }
 
     /// How often a month each leader hands off: mostly at deployments.
-    pub(crate) fn handoffs(mut self, a_month: u32) -> Self {
+    pub fn hand_overs(mut self, a_month: u32) -> Self {
         self.handoffs = a_month;
         self
     }
 
     /// How often a month each leader crashes and is back before its lease is over.
-    pub(crate) fn crashes(mut self, a_month: u32) -> Self {
+    pub fn crashes(mut self, a_month: u32) -> Self {
         self.crashes = a_month;
         self
     }
 
+    /// The size of a record with its data. It changes the cost only above 1 KB.
+    pub fn record_bytes(mut self, bytes: u32) -> Self {
+        self.record_bytes = bytes;
+        self
+    }
+
     /// What the elections cost in a month of 730 hours.
-    pub(crate) fn per_month(&self) -> Usage {
+    pub fn per_month(&self) -> Usage {
         self.over(MONTH)
     }
 
     /// What the elections cost in any other time, for instance in a second to compare it with the limits of a table.
-    pub(crate) fn over(&self, time: Duration) -> Usage {
+    pub fn over(&self, time: Duration) -> Usage {
         if self.candidates == 0 {
             return Usage::default();
         }
@@ -100,35 +107,35 @@ impl Workload {
         let polled = (lease - heartbeat) * (1.0 / poll - reads);
         let reads = changes + followers * (seconds * reads + handoffs * search + crashes * (search + polled));
         let elections = f64::from(self.elections);
+        let (write_requests, read_requests) = (writes.max(0.0) * elections, reads * elections);
+        let histories = changes * elections;
+        let units = |bytes: u32| f64::from(self.record_bytes.div_ceil(bytes).max(1));
         Usage {
-            write_requests: writes.max(0.0) * elections,
-            read_requests: reads * elections,
-            histories: changes * elections,
+            write_requests,
+            read_requests,
+            write_units: (write_requests - histories) * units(1_024) + histories * HISTORY_UNITS,
+            read_units: ((read_requests - histories) * units(4_096) + histories) / 2.0,
         }
     }
 }
 
-/// Conditional writes, and eventually consistent reads.
+/// Requests, and the capacity units that DynamoDB bills for them.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(crate) struct Usage {
-    pub(crate) write_requests: f64,
-    pub(crate) read_requests: f64,
-    /// How many of the writes are to histories of terms.
-    pub(crate) histories: f64,
+#[non_exhaustive]
+pub struct Usage {
+    /// Conditional writes.
+    pub write_requests: f64,
+    /// Eventually consistent reads.
+    pub read_requests: f64,
+    /// Write capacity units.
+    pub write_units: f64,
+    /// Read capacity units.
+    pub read_units: f64,
 }
 
 impl Usage {
-    /// The capacity units that DynamoDB bills.
-    pub(crate) fn write_units(&self) -> f64 {
-        self.write_requests + (HISTORY_UNITS - 1.0) * self.histories
-    }
-
-    pub(crate) fn read_units(&self) -> f64 {
-        self.read_requests / 2.0
-    }
-
     /// What that costs at these prices, in their currency.
-    pub(crate) fn price(&self, per_million_write_units: f64, per_million_read_units: f64) -> f64 {
-        (self.write_units() * per_million_write_units + self.read_units() * per_million_read_units) / 1e6
+    pub fn price(&self, per_million_write_units: f64, per_million_read_units: f64) -> f64 {
+        (self.write_units * per_million_write_units + self.read_units * per_million_read_units) / 1e6
     }
 }

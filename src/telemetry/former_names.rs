@@ -1,0 +1,64 @@
+//! Deprecated names of metrics. Each value is recorded under both names, so that existing alerts go on working.
+
+use metrics::{Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn};
+
+/// The former name of a metric, if it had one.
+pub(super) fn of_metric(name: &'static str) -> Option<&'static str> {
+    Some(match name {
+        "leader_election_watchdog_age_seconds" => "leader_election_beacon_age_seconds",
+        "leader_election_no_leader_seconds" => "leader_election_leaderless_seconds",
+        "leader_election_terms_ended_total" => "leader_election_lost_total",
+        "leader_election_renewal_margin_seconds" => "leader_election_margin_seconds",
+        "leader_election_term_duration_seconds" => "leader_election_tenure_seconds",
+        "dynamodb_locks_held" => "locks_held",
+        "dynamodb_locks_acquired_total" => "locks_acquired_total",
+        "dynamodb_locks_ended_total" => "locks_ended_total",
+        "dynamodb_locks_released_total" => "locks_released_total",
+        "dynamodb_locks_renew_failures_total" => "locks_renew_failures_total",
+        _ => return None,
+    })
+}
+
+/// The value of a label, as the former metrics have it.
+pub(super) fn of_value(value: &'static str) -> &'static str {
+    match value {
+        "handed_off" => "handed_over",
+        "max_term" => "max_tenure",
+        "unresponsive" => "silent",
+        "table_incompatible" => "table_unfit",
+        same => same,
+    }
+}
+
+/// One series under both its names.
+pub(super) struct Both<T>(pub(super) [T; 2]);
+
+impl CounterFn for Both<Counter> {
+    fn increment(&self, value: u64) {
+        self.0.iter().for_each(|counter| counter.increment(value));
+    }
+
+    fn absolute(&self, value: u64) {
+        self.0.iter().for_each(|counter| counter.absolute(value));
+    }
+}
+
+impl GaugeFn for Both<Gauge> {
+    fn increment(&self, value: f64) {
+        self.0.iter().for_each(|gauge| gauge.increment(value));
+    }
+
+    fn decrement(&self, value: f64) {
+        self.0.iter().for_each(|gauge| gauge.decrement(value));
+    }
+
+    fn set(&self, value: f64) {
+        self.0.iter().for_each(|gauge| gauge.set(value));
+    }
+}
+
+impl HistogramFn for Both<Histogram> {
+    fn record(&self, value: f64) {
+        self.0.iter().for_each(|histogram| histogram.record(value));
+    }
+}
