@@ -38,6 +38,7 @@ mod privileges;
 mod random_ends;
 mod reading;
 mod release_file;
+mod released;
 mod requests;
 mod schedule;
 mod scripted;

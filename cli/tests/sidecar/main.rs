@@ -11,5 +11,6 @@ mod pages;
 mod paths;
 #[path = "../shared/program.rs"]
 mod program;
+mod released;
 mod replica;
 mod verbs;

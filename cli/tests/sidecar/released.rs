@@ -1,0 +1,199 @@
+//! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
+//!
+//! Each test uses the program and lists what it finds. The lists in `cli/tests/fixtures` are what these tests found in
+//! 1c65297. A new release copies its lists from `target/tmp`, without the lines that depend on timing.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use crate::client::Server;
+use crate::program::{Running, program, wait_for, wait_until};
+use crate::replica::Replica;
+
+#[derive(Default)]
+struct Found(BTreeSet<String>);
+
+impl Found {
+    /// Adds the path of each field, and the type of each value but `null`.
+    fn json(&mut self, path: &str, value: &Value) {
+        let kind = match value {
+            Value::Object(fields) => {
+                return fields.iter().for_each(|(name, value)| self.json(&format!("{path}.{name}"), value));
+            }
+            Value::Array(values) => return values.iter().for_each(|value| self.json(&format!("{path}[]"), value)),
+            Value::Null => "",
+            Value::Bool(_) => " boolean",
+            Value::Number(_) => " number",
+            Value::String(_) => " text",
+        };
+        self.0.insert(format!("{path}{kind}"));
+    }
+
+    fn command(&mut self, folder: &Path, line: &str) {
+        let output = command(folder, line).output().unwrap();
+        self.0.insert(format!("{line}: {}", output.status));
+        for text in [&output.stdout, &output.stderr] {
+            let values = serde_json::Deserializer::from_slice(text).into_iter().map_while(Result::ok);
+            values.for_each(|value| self.json(&format!("{line}: "), &value));
+        }
+    }
+
+    fn request(&mut self, server: &Server, request: &str) {
+        let response = server.send(request, "").unwrap();
+        self.0.insert(format!("{request}: {}", response.status));
+        if let Ok(value) = serde_json::from_str(&response.body) {
+            self.json(&format!("{request}: "), &value);
+        }
+    }
+
+    /// Adds the flags of a command and of those below it, with their variables, defaults and values.
+    fn help(&mut self, words: &str) {
+        let output = program().args(words.split_whitespace()).arg("-h").output().unwrap();
+        let help = String::from_utf8(output.stdout).unwrap();
+        // A line that is indented further continues the one before.
+        let help = help.replace("\n        ", " ");
+        let mut section = "";
+        for line in help.lines() {
+            let entry: Vec<&str> = line.split_whitespace().collect();
+            match entry[..] {
+                _ if !line.starts_with(' ') => section = line,
+                [] | ["help", ..] => {}
+                [name, ..] if section == "Commands:" => {
+                    self.0.insert(format!("{words}{name}"));
+                    self.help(&format!("{words}{name} "));
+                }
+                _ => self.flag(words, &entry),
+            }
+        }
+    }
+
+    fn flag(&mut self, words: &str, entry: &[&str]) {
+        let flags = entry.iter().take_while(|word| word.starts_with('-')).map(|flag| flag.trim_end_matches([',', '.']));
+        let mut facts: Vec<String> = flags.map(str::to_owned).collect();
+        let name = facts.last().map_or("ARGUMENT", String::as_str).to_owned();
+        let text = entry.join(" ");
+        for (kind, values) in text.split('[').skip(1).filter_map(|note| note.split([']', '=']).next()?.split_once(": "))
+        {
+            facts.extend(values.split(", ").map(|value| format!("{name} {kind}: {value}")));
+        }
+        self.0.extend(facts.iter().map(|fact| format!("{words}{fact}")));
+    }
+
+    fn assert_has_released(&self, list: &str) {
+        // Global flags stand once.
+        let repeats = |line: &str| line.find(" -").is_some_and(|at| self.0.contains(&line[at + 1..]));
+        let today: String = self.0.iter().filter(|line| !repeats(line)).map(|line| line.clone() + "\n").collect();
+        std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join(list), today).unwrap();
+        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(list);
+        let released = std::fs::read_to_string(released).unwrap();
+        // A field that was `null` may have any value.
+        let is_in = |line: &str, found: &String| {
+            found.strip_prefix(line).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '.', '[']))
+        };
+        let global = released.lines().filter(|line| line.starts_with('-') && !["-V", "--version"].contains(line));
+        let lines = released.lines().map(str::to_owned).chain(global.map(|line| format!("status {line}")));
+        let missing: Vec<_> = lines.filter(|line| !self.0.iter().any(|found| is_in(line, found))).collect();
+        assert!(!released.is_empty() && missing.is_empty(), "released, and now gone or changed: {missing:#?}");
+    }
+}
+
+fn command(folder: &Path, line: &str) -> Command {
+    let mut command = program();
+    command.current_dir(folder).env("DYNAMO_ELECTOR_EMBEDDED", "locks.db").env("DYNAMO_ELECTOR_JSON", "true");
+    command.args(line.split(' '));
+    command
+}
+
+#[test]
+fn released_flags_exist() {
+    let mut found = Found::default();
+    found.help("");
+    found.assert_has_released("flags.txt");
+}
+
+#[test]
+fn released_commands_work_on_released_data() {
+    let (folder, mut found) = (tempfile::tempdir().unwrap(), Found::default());
+    std::fs::write(folder.path().join("locks.db"), include_bytes!("../../../tests/fixtures/1c65297.db")).unwrap();
+    for line in [
+        "status paused",
+        "status absent",
+        "list",
+        "history election",
+        "doctor --name released",
+        "table check",
+        "table create",
+        "table policy candidate --name e --account 123456789012",
+        "jobs jobs list",
+        "jobs jobs pause fails --reason test",
+        "jobs jobs resume fails",
+        "jobs jobs trigger fails",
+        "jobs jobs trigger absent",
+        "jobs jobs backfill fails 1970-01-01T00:01:00Z 1970-01-01T00:02:00Z",
+        "resume paused",
+        "pause paused --reason test --yes",
+        "unlock held --yes",
+        "repair election --yes --above 7",
+        "retire released --yes",
+    ] {
+        found.command(folder.path(), line);
+    }
+    for line in ["lock k -- env", "run --name e --on-success exit --token-file token -- env"] {
+        let output = String::from_utf8(command(folder.path(), line).output().unwrap().stdout).unwrap();
+        let variables = output.lines().filter_map(|line| line.strip_prefix("ELECTION_")?.split_once('='));
+        found.0.extend(variables.map(|(name, _)| format!("{line}: ELECTION_{name}")));
+    }
+    found.assert_has_released("commands.txt");
+}
+
+#[test]
+fn released_routes_work() {
+    let (folder, mut found) = (tempfile::tempdir().unwrap(), Found::default());
+    let folder = folder.path();
+    let serve =
+        |name| Replica::serve(folder, name, &["--name", "e", "--drain", "100ms", "--advertise", "http://localhost"]);
+    let one = serve("one");
+    one.wait_for_status("/leader", 200);
+    let two = serve("two");
+    let mut events = one.server.events("/v1/events", None);
+    let snapshot = events.next().unwrap();
+    found.json("event snapshot: ", &snapshot.data);
+    for line in ["status e", "is-leader e --owner one", "hand-off e", "resign e", "transfer e --to two"] {
+        found.command(folder, line);
+    }
+    let mut kinds = BTreeSet::from(["demoted", "released", "leader_changed", "elected"]);
+    while !kinds.is_empty() {
+        let event = events.next().unwrap();
+        kinds.remove(event.kind.as_str());
+        found.json(&format!("event {}: ", event.kind), &event.data);
+    }
+    found.json("changes: ", &one.server.get(&format!("/v1/changes?after={}&wait=1s", snapshot.id)).json());
+    let mut watch = Running(command(folder, "watch e").stdout(Stdio::piped()).spawn().unwrap());
+    let change = BufReader::new(watch.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    found.json("watch: ", &serde_json::from_str(&change).unwrap());
+
+    two.wait_for_status("/leader", 200);
+    let paths = "/ /leader /primary /follower /replica /livez /healthz /readyz /startupz /metrics /v1/status /v1/elections \
+        /v1/elections/e /v1/elections/absent /v1/history/e /v1/token /v1/leader/address /ui /ui/ /ui/election?name=e \
+        /ui/live.js /ui/style.css /ui/icon.svg";
+    paths.split(' ').for_each(|path| found.request(&two.server, &format!("GET {path}")));
+    let metrics = two.server.get("/metrics").body;
+    found.0.extend(metrics.lines().filter_map(|line| Some(format!("metric {}", line.strip_prefix("# TYPE ")?))));
+
+    for action in ["transfer?to=one&", "hand-off?", "pause?", "resume?"] {
+        let accepted = two.server.post(&format!("/v1/operator/{action}name=e&by=operator&reason=test"));
+        assert_eq!(accepted.status, 202, "{accepted:?}");
+        let request = || Some(two.server.get(accepted.header("location")?).json());
+        let ended = wait_for(action, || request().filter(|request| request["ended_ms_ago"].is_number()));
+        found.json("operator's request: ", &ended);
+    }
+    found.request(&one.server, "POST /v1/pause");
+    for path in ["/v1/hand-off", "/v1/resign", "/v1/resume"] {
+        wait_until(path, || two.server.post(path).status == 202);
+    }
+    found.assert_has_released("routes.txt");
+}

@@ -1,0 +1,168 @@
+//! The files of `tests/fixtures`, which earlier releases have written.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use dynamo_elector::schedule::{RunState, Schedule, ScheduleAdmin};
+use dynamo_elector::{Elector, Embedded, EndReason, FencingTokens, LockClient, ReleaseOutcome};
+use futures::TryStreamExt;
+use serde_json::Value;
+
+use super::write;
+use crate::schedule::Log;
+use crate::support::{delete, drop_after, sleep, text, within};
+
+const RELEASES: [&str; 2] = ["9c778bd", "1c65297"];
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+}
+
+/// Opens a copy of the file of a release.
+fn open(release: &str) -> (Embedded, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let copy = folder.path().join("locks.db");
+    std::fs::write(&copy, std::fs::read(fixture(&format!("{release}.db"))).unwrap()).unwrap();
+    (Embedded::open(copy).unwrap(), folder)
+}
+
+/// An engine in memory with these items, a client, and one with fence records.
+async fn clients(items: Vec<Value>) -> (Embedded, LockClient, LockClient) {
+    let engine = Embedded::in_memory().unwrap();
+    let builder = |seed| LockClient::embedded(&engine, "locks").simulated(seed);
+    let locks = builder(11).build().await.unwrap();
+    let fenced = builder(12).fencing_tokens(FencingTokens::FenceRecord).build().await.unwrap();
+    write::put(&engine, items).await;
+    (engine, locks, fenced)
+}
+
+async fn items_of(release: &str) -> Vec<Value> {
+    let (engine, _folder) = open(release);
+    write::items(&engine).await
+}
+
+#[tokio::test]
+async fn files_are_read_and_written() {
+    for (release, records) in RELEASES.into_iter().zip([4, 7]) {
+        let (engine, _folder) = open(release);
+        let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
+        let listed: Vec<_> = locks.list().try_collect().await.unwrap();
+        let own = listed.iter().filter(|record| !record.key().partition().starts_with("jobs#"));
+        assert_eq!(own.count(), records, "{release}: {listed:?}");
+        let lock = locks.acquire("released").await.unwrap();
+        assert_eq!((lock.fencing_token().unwrap(), lock.data()), (3, Some(b"kept".to_vec())), "{release}");
+        assert_eq!(lock.release().await.unwrap(), ReleaseOutcome::Released);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_are_respected_and_tokens_rise() {
+    for release in RELEASES {
+        let (engine, locks, fenced) = clients(items_of(release).await).await;
+        assert!(drop_after(9_900, locks.acquire("held")).await.is_none(), "{release}");
+        let lock = within(1_000, locks.acquire("held")).await.unwrap();
+        assert_eq!((lock.fencing_token().unwrap(), lock.data()), (2, Some(vec![0, 255])), "{release}");
+        assert_eq!(lock.attributes()["team"], text("blue"));
+
+        let record = locks.get("election").await.unwrap().unwrap();
+        assert_eq!((record.owner(), record.data()), ("writer", Some(&b"10.0.0.1:80"[..])));
+        let elector = Elector::builder(&locks, "election").build().unwrap();
+        assert_eq!(within(11_000, elector.campaign()).await.unwrap().fencing_token(), 4, "{release}");
+
+        // Then only the fence record knows the token.
+        delete(&engine, "fenced").await;
+        assert_eq!(within(20_000, fenced.acquire("fenced")).await.unwrap().fencing_token().unwrap(), 3, "{release}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_instructions_and_release_file_hold() {
+    let (_, locks, _) = clients(items_of("1c65297").await).await;
+    let elector = Elector::builder(&locks, "election").build().unwrap();
+    let _leadership = elector.campaign().await.unwrap();
+    sleep(1_000).await;
+    let terms = elector.past_terms().await.unwrap();
+    let mut terms: Vec<_> = terms.iter().map(|term| (term.fencing_token.unwrap(), term.end_reason)).collect();
+    terms.sort_by_key(|(token, _)| *token);
+    assert_eq!(terms, [(1, Some(EndReason::Resigned)), (2, Some(EndReason::Resigned)), (3, None)]);
+
+    let paused = Elector::builder(&locks, "paused").build().unwrap();
+    assert!(drop_after(60_000, paused.campaign()).await.is_none());
+    let record = locks.get("paused").await.unwrap().unwrap();
+    assert_eq!(record.pause().unwrap().reason.as_deref(), Some("maintenance"));
+    locks.operator("operator").resume("paused").await.unwrap();
+    assert_eq!(within(10_000, paused.campaign()).await.unwrap().fencing_token(), 2);
+
+    assert_eq!(locks.get("asked").await.unwrap().unwrap().step_down_request().unwrap().by, "operator");
+    let file = File::open(fixture("1c65297.release")).unwrap();
+    assert_eq!(locks.release_from_file(&file).await.unwrap(), ReleaseOutcome::Released);
+    assert!(locks.get("asked").await.unwrap().unwrap().is_released());
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_go_on_where_they_stood() {
+    let (_, locks, _) = clients(items_of("1c65297").await).await;
+    let jobs = ScheduleAdmin::new(&locks, "jobs").unwrap().jobs().await.unwrap();
+    let counts: Vec<_> =
+        jobs.iter().map(|job| (&*job.name, job.runs, job.past.len(), job.failures, job.missed)).collect();
+    assert_eq!(
+        counts,
+        [("fails", 3, 3, 3, 0), ("hangs", 0, 0, 0, 2), ("paused", 2, 2, 0, 0), ("succeeds", 4, 4, 0, 0)]
+    );
+    assert_eq!((jobs[0].past[0].state, jobs[1].open[0].state), (RunState::Failed, RunState::Running));
+    assert_eq!(jobs[2].paused.as_ref().unwrap().reason, "maintenance");
+
+    // The writer crashed at 00:03:36.
+    sleep(216_000).await;
+    let (elector, log) = (Elector::builder(&locks, "jobs").build().unwrap(), Log::default());
+    let schedule = write::jobs().into_iter().fold(Schedule::builder(&elector), |all, job| all.job(job, log.work()));
+    let _service = schedule.build().unwrap().start().unwrap();
+    sleep(60_000).await;
+    let mut runs: Vec<_> = log.ids().iter().map(|id| id.replace("1970-01-01T", "").replace("jobs/", "")).collect();
+    runs.sort();
+    let expected = [
+        "fails@00:04:00Z",
+        "fails@trigger-00:03:35.701Z",
+        "hangs@00:01:00Z", // was interrupted
+        "hangs@00:02:00Z", // a backfill that had to wait
+        "hangs@00:04:00Z",
+        "succeeds@00:02:00Z", // a backfill that was not read yet
+        "succeeds@00:04:00Z",
+    ];
+    assert_eq!(runs, expected);
+}
+
+/// Adds the path and type of each value, also within texts of JSON. Numbers keep their value: some name a format.
+fn describe(path: &str, value: &Value, found: &mut BTreeSet<String>) {
+    match value {
+        Value::Object(fields) => {
+            fields.iter().for_each(|(name, value)| describe(&format!("{path}.{name}"), value, found))
+        }
+        Value::Array(values) => {
+            found.insert(format!("{path}: {} values", values.len()));
+            values.iter().enumerate().for_each(|(index, value)| describe(&format!("{path}.{index}"), value, found));
+        }
+        Value::String(text) if text.starts_with('{') => describe(path, &serde_json::from_str(text).unwrap(), found),
+        Value::String(_) => drop(found.insert(format!("{path}: text"))),
+        other => drop(found.insert(format!("{path}: {other}"))),
+    }
+}
+
+/// In a rolling deploy, earlier releases read what this one writes.
+#[tokio::test(start_paused = true)]
+async fn records_are_written_with_all_released_fields() {
+    let fields = |items: Vec<Value>| {
+        let mut found = BTreeSet::new();
+        items.iter().for_each(|item| describe(item["key"]["S"].as_str().unwrap(), item, &mut found));
+        found
+    };
+    let (engine, locks, fenced) = clients(Vec::new()).await;
+    write::locks_and_elections(&locks, &fenced).await;
+    write::jobs_and_instructions(&locks, tempfile::tempfile().unwrap()).await;
+    let today = fields(write::items(&engine).await);
+    for release in RELEASES {
+        let missing = &fields(items_of(release).await) - &today;
+        assert!(missing.is_empty(), "{release} wrote {missing:#?}");
+    }
+}
