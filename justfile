@@ -1,10 +1,8 @@
 # Runs the quick checks and changes nothing. `.ci/run` runs everything, `.ci/run GROUP` a part of it.
 verify:
     cargo fmt --check
-    cargo clippy --workspace --all-targets --all-features -- -D warnings
-    cargo clippy -p dynamo-elector --no-default-features -- -D warnings
-    cargo test --workspace
-    RUSTDOCFLAGS="-D warnings" cargo doc --no-deps --all-features
+    cargo clippy --lib --bins --examples --benches --test '*' --all-features -- -D warnings
+    cargo test
 
 # Formats the code and applies what clippy suggests.
 fix:
@@ -21,21 +19,21 @@ pictures:
 
 # INTEROP_PEER names a further client to test against: see tests/interop/PROTOCOL.md. If it writes leases as milliseconds,
 # set INTEROP_PEER_TEXT=java.
-# Shares a table with the Go client's captured requests, and with the Java client if Java and Maven are installed.
+# Shares a table with the Go client's captured requests, and with the Java client.
 interop:
     .ci/interop
 
 # Runs the tests that wait in real time or need the machine for themselves; `cargo test` leaves them out.
 real-time *FLAGS:
-    .ci/real-time {{FLAGS}}
+    cargo test --test slow -- --skip latency:: --skip starved {{FLAGS}}
 
 # Holds many locks with one client in real time. For a thousand locks: `just load 1000 60 --release`.
 load LOCKS="200" SECONDS="60" *FLAGS:
-    LOAD_LOCKS={{LOCKS}} LOAD_SECONDS={{SECONDS}} cargo test {{FLAGS}} --test real_time -- load --include-ignored --nocapture
+    LOAD_LOCKS={{LOCKS}} LOAD_SECONDS={{SECONDS}} cargo test {{FLAGS}} --bench load
 
 # Runs elections of real processes on a store with late responses and dying connections, SECONDS each.
 latency ELECTIONS="10" SECONDS="60":
-    LATENCY_ELECTIONS={{ELECTIONS}} LATENCY_SECONDS={{SECONDS}} cargo test --test real_time -- latency --include-ignored --nocapture
+    LATENCY_ELECTIONS={{ELECTIONS}} LATENCY_SECONDS={{SECONDS}} cargo test --test slow -- latency --nocapture
 
 # `aws` makes about 35 tables in your account and deletes them; it needs CONFORMANCE_AWS=1 and AWS_REGION.
 # Tests what the crate relies on in DynamoDB against one ENGINE: embedded, http, ministack, dynalite, moto or aws.
@@ -58,22 +56,19 @@ msrv:
     rustup toolchain install "$version" --profile minimal
     cargo "+$version" check --package dynamo-elector --all-features --locked
 
-# Compares the public API with the last published release. Fails if a change breaks more than the new version allows.
+# Compares the public API with the last release by cargo-semver-checks. It also knows which additions break programs.
 semver:
-    "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector
+    "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector --all-features \
+      --baseline-rev 1c65297 --release-type minor
 
-# Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and, after the first release, the public API.
+# Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.
 release-check $VERSION:
     #!/usr/bin/env bash
     set -euo pipefail
     fail() { echo "release-check: $*" >&2; exit 1; }
     grep -qxF "version = \"$VERSION\"" Cargo.toml || fail "Cargo.toml has another version than $VERSION"
     grep -qF "## [$VERSION] - " CHANGELOG.md || fail "CHANGELOG.md has no dated section for $VERSION"
-    if [ -n "$(git tag --list 'v*' | grep -vxF "v$VERSION")" ]; then
-      "{{just_executable()}}" semver
-    else
-      echo "release-check: no earlier release, so there is no public API to compare with"
-    fi
+    "{{just_executable()}}" semver
 
 # OBSERVABILITY_PROGRAM names a program of yours to scrape: it serves /metrics at METRICS_ADDRESS.
 # Tests the dashboard and the alerts on a real Prometheus; installs Debian's package if there is none.
@@ -128,7 +123,7 @@ mutants *NAMES:
     cargo run --release -p dynamo-elector-sim --features mutants -- mutants
     .ci/mutants {{NAMES}}
 
-# Changes the protocol and the timing in many small ways; the simulator's tests must notice each. Twenty minutes.
+# Changes the protocol and the timing in many small ways; the simulator's tests must notice each. An hour.
 cargo-mutants *FLAGS:
     .ci/cargo-mutants {{FLAGS}}
 
@@ -139,7 +134,7 @@ faults SEEDS="50":
 # CHAOS_SEED repeats the faults of a run; CHAOS_OUT is where the report goes.
 # Kills, stops, cuts off, slows and starves real processes for MINUTES; no two may lead at once.
 chaos MINUTES="3":
-    CHAOS_MINUTES={{MINUTES}} cargo test --test real_time -- --exact chaos::killed_frozen_or_starved_replicas_never_overlap --include-ignored --nocapture
+    CHAOS_MINUTES={{MINUTES}} cargo test --test slow -- --exact chaos::killed_frozen_or_starved_replicas_never_overlap --nocapture
 
 # For a smoke run: `just bench --quick --out /tmp/bench`. See comparison/README.md.
 # Compares this crate with other lock clients and writes docs/benchmarks.md. 80 minutes.

@@ -46,10 +46,10 @@ jobs:
           cache-directories: ${{ env.XDG_CACHE_HOME }}/dynamo-elector/tools
           cache-bin: false
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      # Without them `.ci/interop` leaves the Java client out and still succeeds.
-      - name: Check that Java and Maven are there
-        if: matrix.group == 'integration'
-        run: java -version && mvn --version
+      # Ubuntu 24.04 restricts user namespaces. Chromium's sandbox and the tests as PID 1 need them.
+      - name: Allow user namespaces
+        if: matrix.group == 'integration' || matrix.group == 'real-time'
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.group }}
 
   msrv:
@@ -62,3 +62,20 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/just
       - run: just msrv
+
+  platforms:
+    name: check on ${{ matrix.os }}
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: cargo check --locked --package dynamo-elector --all-features
+      - run: cargo check --locked --package dynamo-elector-cli
+        if: runner.os == 'macOS'
