@@ -3,6 +3,7 @@
 mod build;
 
 use std::future::Future;
+use std::sync::Arc;
 
 use aws_sdk_dynamodb::Config;
 use futures::FutureExt;
@@ -55,6 +56,7 @@ pub struct LockClientBuilder {
     election_labels: ElectionLabels,
     deprecated_metrics: bool,
     transport: Transport,
+    roots: Option<Arc<[u8]>>,
     share_identity_cache: bool,
     keeper_runtime: KeeperRuntime,
     #[cfg(feature = "test-util")]
@@ -109,6 +111,7 @@ impl LockClientBuilder {
             election_labels: ElectionLabels::Each,
             deprecated_metrics: true,
             transport: Transport::Own,
+            roots: None,
             share_identity_cache: false,
             keeper_runtime: KeeperRuntime::Thread,
             #[cfg(feature = "test-util")]
@@ -208,6 +211,16 @@ impl LockClientBuilder {
     /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) for names that a table or a key can't have.
     pub fn table(&self) -> Result<LockTable, Error> {
         Ok(LockTable::new(&self.config, self.schema()?, self.share_identity_cache, self.allow_mrec))
+    }
+
+    /// The certificate authorities that the keeper's connections trust instead of the system's, in PEM format. With a
+    /// certificate that can't be parsed, [`build`](Self::build) fails.
+    ///
+    /// The keeper then ignores the `http_client` of your configuration, unless you [share](Self::share_http_client) it.
+    /// Credentials providers and [`table`](Self::table) still use that one, so give it the same authorities.
+    pub fn root_certificates(mut self, pem: impl Into<Arc<[u8]>>) -> Self {
+        self.roots = Some(pem.into());
+        self
     }
 
     /// Accepts a global table with eventual consistency between Regions. **Such a table does not guarantee mutual

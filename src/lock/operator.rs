@@ -154,7 +154,8 @@ impl Operator {
     /// Pauses an election: nobody becomes its leader until it is [resumed](Self::resume). The present leader hands off,
     /// which this does not wait for. Returns the record as it is then.
     ///
-    /// If it was paused before, nothing changes: see [`LockRecord::pause`]. Third-party clients ignore a pause.
+    /// An earlier [pause](LockRecord::pause) stays, and a leader that it has kept hands off. Third-party clients, and
+    /// versions without operators, ignore a pause.
     ///
     /// # Errors
     ///
@@ -231,8 +232,8 @@ impl Operator {
         match record.fencing_token().filter(|_| record.candidate_name().is_some()) {
             Some(token) => Ok((record, token)),
             None => Err(refused(format!(
-                "{} holds {key} as a plain lock or with a third-party client, and hears no requests: stop it, or release \
-                 the record by force",
+                "{} holds {key} as a plain lock, with an older version or with a third-party client, and hears no \
+                 requests: stop it, or release the record by force",
                 record.owner()
             ))),
         }
@@ -356,11 +357,8 @@ impl Operator {
             let record = self.read(&key).await?;
             let is_asked = record.is_released() || record.step_down_request().is_some();
             let step_down = record.fencing_token().filter(|_| asks && !is_asked);
-            if record.pause().is_some_and(|paused| paused.id != pause.id) {
-                return Ok(record);
-            }
             let instruct = match (record.pause(), step_down) {
-                // A candidate has claimed the record just before it was paused.
+                // A candidate has claimed the record just before it was paused, or an earlier pause has let it stay.
                 (Some(_), Some(token)) => Instruct::StepDown { token, request: pause.clone() },
                 (Some(_), None) => return Ok(record),
                 (None, step_down) => Instruct::Pause { pauses: record.pauses(), pause: pause.clone(), step_down },

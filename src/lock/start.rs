@@ -30,6 +30,7 @@ pub(super) struct Start {
     pub(super) allow_mrec: bool,
     /// Whether the connections belong to the keeper alone, which may then replace them.
     pub(super) own_connections: bool,
+    pub(super) roots: Option<Arc<[u8]>>,
     pub(super) share_identity_cache: bool,
 }
 
@@ -68,7 +69,7 @@ pub(super) async fn prepare(
     let timeouts = RequestTimeouts::of(&timing);
     let host = Host::default();
     let config = sdk_config(&config, timeouts.answer, timeouts.resend, &partition, used, Host::clone(&host));
-    let (client, reconnect) = connections(config, start.own_connections);
+    let (client, reconnect) = connections(config, &start);
     let meter = telemetry.clone();
     let table_state = Arc::new(TableState::default());
     let answered = Arc::clone(&table_state.answered);
@@ -141,9 +142,13 @@ pub(super) fn sdk_panicked(panic: Box<dyn std::any::Any + Send>) -> Error {
 }
 
 /// The SDK client, and how to build another one when its connections are no longer reliable.
-fn connections(config: aws_sdk_dynamodb::config::Builder, own: bool) -> (aws_sdk_dynamodb::Client, Option<Connect>) {
-    if own {
-        (own_client(&config), Some(Box::new(move || own_client(&config))))
+fn connections(
+    config: aws_sdk_dynamodb::config::Builder,
+    start: &Start,
+) -> (aws_sdk_dynamodb::Client, Option<Connect>) {
+    if start.own_connections {
+        let roots = start.roots.clone();
+        (own_client(&config, roots.clone()), Some(Box::new(move || own_client(&config, roots.clone()))))
     } else {
         (aws_sdk_dynamodb::Client::from_conf(config.build()), None)
     }

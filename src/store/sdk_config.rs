@@ -1,6 +1,7 @@
 //! The settings of the SDK client that safety depends on (R10, R11: user code and slow requests must not delay
 //! renewals).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_sdk_dynamodb::config::retry::{RetryConfig, RetryPartition};
@@ -71,11 +72,17 @@ pub(crate) fn sdk_config(
 }
 
 /// A client with a new, empty pool of connections: the SDK's default stack with limits for idle connections.
-pub(crate) fn own_client(config: &Builder) -> Client {
-    let http = aws_smithy_http_client::Builder::new().build_with_connector_fn(|settings, components| {
+/// It trusts the certificates of `roots`, or else those of the system.
+pub(crate) fn own_client(config: &Builder, roots: Option<Arc<[u8]>>) -> Client {
+    let http = aws_smithy_http_client::Builder::new().build_with_connector_fn(move |settings, components| {
         let provider = tls::Provider::Rustls(tls::rustls_provider::CryptoMode::AwsLc);
         let mut connector =
             ConnectorBuilder::default().pool_idle_timeout(IDLE).pool_max_idle_per_host(MAX_IDLE).tls_provider(provider);
+        if let Some(pem) = &roots {
+            let trusted = tls::TrustStore::empty().with_pem_certificate(&**pem);
+            let context = tls::TlsContext::builder().with_trust_store(trusted).build();
+            connector = connector.tls_context(context.expect("a trust store alone is a valid context"));
+        }
         connector.set_connector_settings(settings.cloned());
         connector.set_sleep_impl(components.and_then(RuntimeComponents::sleep_impl));
         // As in the SDK's default client: HTTPS_PROXY and similar variables apply.

@@ -35,7 +35,8 @@ impl LockClientBuilder {
         let (clock, random) = self.sources();
         let schema = self.schema()?;
         let fencing = self.effective_fencing()?;
-        if self.transport == Transport::Own && self.factory.is_none() && self.config.http_client().is_some() {
+        let has_http_client = self.config.http_client().is_some() && self.roots.is_none();
+        if self.transport == Transport::Own && self.factory.is_none() && has_http_client {
             return Err(Error::new(
                 ErrorKind::InvalidInput,
                 "the SDK configuration sets an http_client: its connections would hang when your runtime is blocked. \
@@ -66,6 +67,7 @@ impl LockClientBuilder {
             create_table: self.create_table,
             allow_mrec: self.allow_mrec,
             own_connections: true,
+            roots: self.roots,
             share_identity_cache: self.share_identity_cache,
         };
         let (config, factory, transport) = (self.config, self.factory, self.transport);
@@ -81,7 +83,7 @@ impl LockClientBuilder {
                     Some(factory) => factory().await,
                     None => config,
                 };
-                let own = transport == Transport::Own && config.http_client().is_none();
+                let own = transport == Transport::Own && (config.http_client().is_none() || start.roots.is_some());
                 let start = Start { own_connections: own, ..start };
                 prepare(config, schema, settings, start, clock, random, telemetry).await
             };
