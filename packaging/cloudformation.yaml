@@ -1,4 +1,4 @@
-# The lock table, the policies of `iam/`, and a role for the processes that campaign.
+# The lock table, the policies of `iam/`, a role for the processes that campaign, and their log group.
 #
 #     aws cloudformation deploy --stack-name locks --template-file packaging/cloudformation.yaml \
 #       --capabilities CAPABILITY_NAMED_IAM
@@ -30,6 +30,12 @@ Resources:
       KeySchema: [{ AttributeName: key, KeyType: HASH }]
       DeletionProtectionEnabled: true
       PointInTimeRecoverySpecification: { PointInTimeRecoveryEnabled: true }
+
+  LogGroup:
+    Type: AWS::Logs::LogGroup
+    Properties:
+      LogGroupName: !Sub "/dynamo-elector/${TableName}"
+      RetentionInDays: 30
 
   CandidateRole:
     Type: AWS::IAM::Role
@@ -80,7 +86,8 @@ Resources:
             Resource: !GetAtt LockTable.Arn
             Condition:
               ForAllValues:StringEquals:
-                dynamodb:LeadingKeys: [!Ref Election, !Sub "${Election}#fence", !Sub "${Election}#terms"]
+                dynamodb:LeadingKeys:
+                  [!Ref Election, !Sub "${Election}#fence", !Sub "${Election}#terms", !Sub "${Election}#self-test"]
               "Null": { dynamodb:LeadingKeys: "false" }
           - Sid: StartUpCheck
             Effect: Allow
@@ -187,3 +194,19 @@ Resources:
             Condition:
               ForAllValues:StringLike: { dynamodb:LeadingKeys: [!Sub "${Election}#schedule", !Sub "${Election}#job#*"] }
               "Null": { dynamodb:LeadingKeys: "false" }
+
+  ViewerPolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Properties:
+      ManagedPolicyName: !Sub "${TableName}-viewer"
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Sid: ListAndRead
+            Effect: Allow
+            Action: [dynamodb:GetItem, dynamodb:Scan]
+            Resource: !GetAtt LockTable.Arn
+          - Sid: StartUpCheck
+            Effect: Allow
+            Action: [dynamodb:DescribeTable, dynamodb:DescribeTimeToLive]
+            Resource: !GetAtt LockTable.Arn

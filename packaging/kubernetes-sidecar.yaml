@@ -26,7 +26,11 @@ spec:
         - name: elector
           image: dynamo-elector
           restartPolicy: Always             # a sidecar
-          args: [serve, --name, nightly-billing, --listen, "0.0.0.0:4040"]
+          args: [serve, --name, nightly-billing, --listen, ":4040"]
+          env:                              # `GET /` then names the leader's pod
+            - { name: DYNAMO_ELECTOR_OWNER, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+          # Not /startupz: an outage of the table must neither restart this container nor hold up the pod.
+          startupProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 1, failureThreshold: 150 }
           livenessProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 5, failureThreshold: 3 }
           readinessProbe: { httpGet: { path: /readyz, port: 4040 }, periodSeconds: 2, failureThreshold: 2 }
       containers:

@@ -29,9 +29,13 @@ spec:
       containers:
         - name: worker
           image: nightly-billing
-          command: [/tools/dynamo-elector, run, --name, nightly-billing, --stop-timeout, 15s, --http, "0.0.0.0:4040"]
+          command: [/tools/dynamo-elector, run, --name, nightly-billing, --stop-timeout, 15s, --http, ":4040"]
           args: [--, /app/worker, --verbose]
           volumeMounts: [{ name: tools, mountPath: /tools, readOnly: true }]
+          env:                              # `GET /` then names the leader's pod
+            - { name: DYNAMO_ELECTOR_OWNER, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+          # Not /startupz: an outage of the table must neither restart this container nor hold up the pod.
+          startupProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 1, failureThreshold: 150 }
           livenessProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 5, failureThreshold: 3 }
           readinessProbe: { httpGet: { path: /readyz, port: 4040 }, periodSeconds: 2, failureThreshold: 2 }
       volumes: [{ name: tools, emptyDir: {} }]

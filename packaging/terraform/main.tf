@@ -1,4 +1,4 @@
-# The lock table, a policy for each file of `iam/`, and a role for the processes that campaign.
+# The lock table, a policy for each file of `iam/`, a role for the processes that campaign, and their log group.
 
 terraform {
   required_version = ">= 1.3"
@@ -50,6 +50,11 @@ resource "aws_dynamodb_table" "locks" {
   }
 }
 
+resource "aws_cloudwatch_log_group" "tasks" {
+  name              = "/dynamo-elector/${var.table}"
+  retention_in_days = 30
+}
+
 locals {
   iam   = "${path.module}/../../iam"
   roles = toset([for name in fileset(local.iam, "*.json") : trimsuffix(name, ".json")])
@@ -67,10 +72,11 @@ locals {
 resource "aws_iam_policy" "policies" {
   for_each = local.roles
   name     = "${var.table}-${each.key}"
-  policy = replace(replace(replace(file("${local.iam}/${each.key}.json"),
-    local.table, aws_dynamodb_table.locks.arn),
-    "nightly-billing", var.election),
-  "reports/*", var.lock_keys)
+  # No text is searched after it was inserted: a name may contain one of the examples.
+  policy = join(aws_dynamodb_table.locks.arn, [
+    for part in split(local.table, file("${local.iam}/${each.key}.json")) :
+    each.key == "lock-user" ? replace(part, "reports/*", var.lock_keys) : replace(part, "nightly-billing", var.election)
+  ])
 }
 
 resource "aws_iam_role" "candidate" {

@@ -89,7 +89,7 @@ impl Role {
 
 #[tokio::test(start_paused = true)]
 async fn candidate_policy_matches_sent_requests() {
-    CANDIDATE.check_scenario(&[candidate::leads_with_fence_record().await]);
+    CANDIDATE.check_scenario(&[candidate::leads_with_fence_record().await, candidate::tests_itself().await]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +109,7 @@ async fn lock_user_policy_matches_sent_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn scheduler_policy_matches_sent_requests() {
-    SCHEDULER.check_scenario(&[schedule::runs_jobs().await]);
+    SCHEDULER.check_scenario(&[schedule::runs_jobs().await, candidate::tests_itself().await]);
 }
 
 #[tokio::test(start_paused = true)]

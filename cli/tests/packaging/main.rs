@@ -187,6 +187,19 @@ fn cloudformation() -> Value {
 }
 
 #[test]
+fn each_container_logs_to_a_group_that_the_templates_create() {
+    let group = cloudformation()["LogGroup"]["Properties"]["LogGroupName"].as_str().unwrap().to_owned();
+    assert!(read("packaging/terraform/main.tf").contains(&group.replace("TableName", "var.table")));
+    for file in ["packaging/ecs-task.json", "packaging/ecs-sidecar.json"] {
+        let task: Value = serde_json::from_str(&read(file)).unwrap();
+        for container in task["containerDefinitions"].as_array().unwrap() {
+            let used = &container["logConfiguration"]["options"]["awslogs-group"];
+            assert_eq!(*used, group.replace("${TableName}", "locks"), "{file}");
+        }
+    }
+}
+
+#[test]
 fn policies_are_those_of_iam() {
     let resources = cloudformation();
     let resources = resources.as_object().unwrap();

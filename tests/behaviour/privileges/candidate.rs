@@ -23,3 +23,11 @@ pub(super) async fn leads_with_fence_record() -> Faults {
     assert!(sent[2..].iter().all(|operation| ["GetItem", "UpdateItem"].contains(&operation.as_str())), "{sent:?}");
     faults
 }
+
+/// The scratch key of `doctor --self-test`. The tests of the command line run all of it under this policy.
+pub(super) async fn tests_itself() -> Faults {
+    let (engine, faults) = (table().await, Faults::none());
+    let locks = plain(&engine, &faults).build().await.unwrap();
+    locks.acquire("nightly-billing#self-test").await.unwrap().release().await.unwrap();
+    faults
+}
