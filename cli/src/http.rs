@@ -6,7 +6,6 @@
 //! | Which paths are there? | [`routes`] |
 //! | Does this process lead now? | [`election`], at each request |
 //! | What has changed since? | [`journal`], [`events`] |
-//! | Who led before? | [`history`] |
 //! | Who may change something? | [`access`] |
 //! | What can they do with this process, and with a whole election? | [`verbs`], [`operator`] |
 //! | What do people see? | [`pages`] |
@@ -16,7 +15,8 @@ mod address;
 mod connection;
 mod election;
 mod events;
-mod history;
+mod app;
+mod request;
 mod journal;
 mod operator;
 mod pages;
@@ -32,7 +32,6 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use dynamo_elector::LockClient;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -40,15 +39,12 @@ use access::Access;
 pub(crate) use address::Address;
 use address::Listener;
 pub(crate) use election::Election;
-pub(crate) use history::{History, TermReport};
-use journal::Journal;
+use app::App;
 
 use crate::metrics::Metrics;
 use crate::output::report;
 use crate::view::View;
 
-/// How many clients may wait for news at a time.
-const MAX_STREAMS: usize = 256;
 /// How long responses may take after the elections have ended.
 const LAST_RESPONSES: Duration = Duration::from_millis(500);
 
@@ -96,7 +92,7 @@ impl Sidecar {
         let electors = elections.iter().map(|election| election.elector.clone());
         let (view, follower) = View::of_process(locks, electors.collect());
         let app = App::new(elections, view, self.access, metrics, closing.clone());
-        server.tasks.spawn(journal::record(Arc::clone(&app)));
+        server.tasks.spawn(app::record(Arc::clone(&app)));
         let upkeep = Arc::clone(&app);
         server.tasks.spawn(async move { upkeep.metrics.upkeep().await });
         server.tasks.spawn(follower);
@@ -134,30 +130,3 @@ impl Server {
     }
 }
 
-/// What all requests share.
-#[derive(Debug)]
-struct App {
-    elections: Vec<Election>,
-    journal: Journal,
-    /// What people see of them.
-    view: Arc<View>,
-    metrics: Arc<Metrics>,
-    access: Access,
-    /// A permit for each client that waits for news.
-    streams: Arc<Semaphore>,
-    closing: CancellationToken,
-}
-
-impl App {
-    fn new(
-        elections: Vec<Election>,
-        view: Arc<View>,
-        access: Access,
-        metrics: Arc<Metrics>,
-        closing: CancellationToken,
-    ) -> Arc<Self> {
-        let journal = Journal::new(elections.len());
-        let streams = Arc::new(Semaphore::new(MAX_STREAMS));
-        Arc::new(Self { elections, journal, view, metrics, access, streams, closing })
-    }
-}

@@ -15,6 +15,7 @@ mod requests;
 pub(crate) mod scan;
 mod snapshot;
 mod table;
+pub(crate) mod terms;
 #[cfg(test)]
 mod tests;
 pub(crate) mod verify;
@@ -23,8 +24,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Elector, Key, LockClient, PastTerm};
-use futures::StreamExt;
+use dynamo_elector::{Elector, Error, ErrorKind, Key, LockClient, PastTerm};
+use futures::{FutureExt, StreamExt};
+use uuid::Uuid;
 use futures::stream::{BoxStream, SelectAll};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -32,10 +34,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use followed::{Event, Followed};
 #[cfg(test)]
 pub(crate) use memory::End;
-pub(crate) use memory::{Renewal, Term};
+pub(crate) use memory::{Lease, Renewal, Term};
 use requests::Requests;
 pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};
-pub(crate) use snapshot::{Lease, Snapshot, State, headline};
+pub(crate) use snapshot::{Snapshot, State, headline};
 pub(crate) use table::{TableOptions, TableView};
 
 /// How often leases are looked at. Shorter than the shortest heartbeat, so that none is missed. Costs no request.
@@ -97,12 +99,12 @@ impl View {
     /// Sorted by name.
     pub(crate) fn elections(&self) -> Vec<Snapshot> {
         let elections: Vec<_> = self.lock().values().cloned().collect();
-        elections.iter().map(|election| election.snapshot()).collect()
+        elections.iter().map(|election| Snapshot::new(election)).collect()
     }
 
     pub(crate) fn election(&self, name: &str) -> Option<Snapshot> {
         let election = self.lock().get(name).cloned();
-        election.map(|election| election.snapshot())
+        election.map(|election| Snapshot::new(&election))
     }
 
     /// The terms of an election, latest first. This is the only source of the history that people see.
@@ -158,6 +160,51 @@ impl View {
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
+    }
+
+    /// Reads whether a process leads an election of the table. `None` if none ever has.
+    pub(crate) async fn is_led(&self, name: &str) -> Result<Option<bool>, Error> {
+        Ok(self.locks.get(self.key(name)).await?.map(|record| !record.is_released()))
+    }
+
+    fn key(&self, name: &str) -> Key {
+        self.lock().get(name).and_then(|election| election.key.clone()).unwrap_or_else(|| Key::new(name))
+    }
+
+    /// Instructs an election of the table, also one that is not followed here. Returns before that is over.
+    pub(crate) fn instruct(self: &Arc<Self>, name: &str, order: Order) -> Result<Request, Unacceptable> {
+        let key = self.key(name);
+        let mut work = order.clone().carry_out(self.locks.clone(), key).boxed();
+        // It checks the texts before it sends anything.
+        if let Some(result) = (&mut work).now_or_never() {
+            if let Err(error) = &result
+                && error.kind() == ErrorKind::InvalidInput
+            {
+                return Err(Unacceptable::Invalid(error.into()));
+            }
+            work = std::future::ready(result).boxed();
+        }
+        let (id, began) = (Uuid::new_v4(), Instant::now());
+        let outcome = Outcome::InProgress;
+        let request = Request { id, name: name.to_owned(), order, began, ended: None, outcome };
+        self.requests.add(request.clone())?;
+        self.notify();
+        let view = Arc::clone(self);
+        tokio::spawn(async move {
+            view.requests.end(id, work.await.unwrap_or_else(Outcome::from));
+            view.notify();
+        });
+        Ok(request)
+    }
+
+    pub(crate) fn request(&self, id: Uuid) -> Option<Request> {
+        self.requests.lock().iter().find(|request| request.id == id).cloned()
+    }
+
+    /// The requests for an election that people should know of, latest first.
+    pub(crate) fn recent_requests(&self, name: &str) -> Vec<Request> {
+        let known = self.requests.lock();
+        known.iter().rev().filter(|request| request.name == name && request.is_recent()).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Followed>>> {

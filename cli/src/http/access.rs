@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use subtle::ConstantTimeEq;
 
 use super::address::Peer;
-use super::routes::Refusal;
+use super::request::Refusal;
 
 /// Whoever knows the token in a file. Without a file, only processes of the same user.
 #[derive(Debug, Clone)]

@@ -19,7 +19,7 @@ use tower::ServiceExt;
 use super::address::{Listener, Peer, Stream};
 
 /// Streams can take half of them, so probes always find one.
-const MAX_CONNECTIONS: usize = 2 * super::MAX_STREAMS;
+const MAX_CONNECTIONS: usize = 2 * super::app::MAX_STREAMS;
 /// How long a client may take to send the header of a request. An idle connection ends after this time, too.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a request's header, and of its body.

@@ -14,10 +14,10 @@ use futures::stream;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::App;
+use super::app::App;
 use super::election::SCHEMA;
 use super::journal::{Batch, Change, Filter, Kind};
-use super::routes::{Query, Refusal, unavailable};
+use super::request::{Query, Refusal, unavailable};
 
 /// How long a long poll waits by default, and at most.
 const WAIT: Duration = Duration::from_secs(30);

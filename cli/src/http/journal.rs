@@ -6,14 +6,12 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dynamo_elector::{LeaderInfo, Transition};
-use futures::{StreamExt, stream};
 use tokio::sync::watch;
 
-use super::App;
-use super::history::History;
+use crate::view::terms::History;
 
 /// How many changes are kept.
 const CAPACITY: usize = 4_096;
@@ -143,23 +141,6 @@ impl Journal {
         let (number, process) = position.split_once('-').unwrap_or((position, &self.process));
         let number = number.parse().ok()?;
         (process == self.process && number <= self.latest(filter)).then_some(number)
-    }
-}
-
-/// Follows all elections until they have stopped. It misses nothing that happens after this call.
-pub(super) fn record(app: Arc<App>) -> impl Future<Output = ()> + Send + 'static {
-    let elections = app.elections.iter().enumerate();
-    let streams: Vec<_> = elections
-        .map(|(index, election)| election.elector.transitions().map(move |transition| (index, transition)))
-        .collect();
-    async move {
-        let mut changes = stream::select_all(streams);
-        while let Some((election, transition)) = changes.next().await {
-            let source = &app.elections[election];
-            let leader = source.elector.status().latest().leader.clone();
-            app.journal.add(election, source.owner(), leader.as_deref(), transition);
-        }
-        app.journal.changed.send_replace(true);
     }
 }
 

@@ -12,10 +12,10 @@ use dynamo_elector::ErrorKind;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::App;
+use super::app::App;
 use super::address::Peer;
 use super::election::SCHEMA;
-use super::routes::{Query, Refusal, unavailable};
+use super::request::{Query, Refusal, unavailable};
 use crate::output::millis;
 use crate::view::{Change, Order, Outcome, Request, Unacceptable};
 

@@ -14,6 +14,7 @@ mod election;
 mod layout;
 mod operate;
 mod overview;
+mod shared;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -21,34 +22,22 @@ mod tests;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{Redirect, Response};
 use axum::routing::{MethodRouter, get};
-use maud::{Markup, html};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::App;
+use super::app::App;
 use super::access::Access;
-use super::routes::{Query, Refusal};
-use crate::view::{Snapshot, View};
+use crate::view::View;
+use shared::{Pages, Problem};
 
 /// How many pages may follow changes. Others still work, by reloading.
 const MAX_STREAMS: usize = 64;
 /// The pages use nothing but the files of this server, and have no inline script or style. No page can frame them.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
-
-/// What all pages share.
-struct Pages {
-    view: Arc<View>,
-    access: Access,
-    /// The elections that this process takes part in.
-    app: Option<Arc<App>>,
-    streams: Arc<Semaphore>,
-    closing: CancellationToken,
-}
 
 pub(super) fn routes(view: &Arc<View>, access: Access, app: Option<Arc<App>>, closing: CancellationToken) -> Router {
     let has_other_paths = app.is_some();
@@ -85,46 +74,3 @@ async fn protect(mut response: Response) -> Response {
     response
 }
 
-impl Pages {
-    fn election(&self, query: &Query) -> Result<Snapshot, Problem> {
-        let election = query.get("name").and_then(|name| self.view.election(name));
-        election.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
-    }
-}
-
-/// A page that says why there is no other.
-struct Problem(StatusCode, String);
-
-impl From<Refusal> for Problem {
-    fn from(Refusal(status, why): Refusal) -> Self {
-        Self::new(status, why)
-    }
-}
-
-impl Problem {
-    /// Makes a sentence of an error.
-    fn new(status: StatusCode, why: &str) -> Self {
-        let mut letters = why.chars();
-        let first = letters.next().map(|first| first.to_ascii_uppercase());
-        Self(status, first.into_iter().chain(letters).chain(['.']).collect())
-    }
-}
-
-impl IntoResponse for Problem {
-    fn into_response(self) -> Response {
-        let content = html! {
-            h1 { (self.1) }
-            p { a href="./" { "All elections" } }
-        };
-        (self.0, respond(layout::page(&self.1, None, "", &content))).into_response()
-    }
-}
-
-/// A record of another program can have characters that turn the direction of all text after them. No election can have
-/// them in its name.
-fn respond(page: Markup) -> Html<String> {
-    let turns_text = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    Html(page.into_string().replace(turns_text, "\u{fffd}"))
-}
-
-type Shared = State<Arc<Pages>>;

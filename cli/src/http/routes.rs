@@ -2,12 +2,9 @@
 //!
 //! With several elections, `?name=` says which one is meant.
 
-use std::borrow::Cow;
-use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts, Path, State};
-use axum::http::request::Parts;
+use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -15,9 +12,9 @@ use axum::{Json, Router};
 use dynamo_elector::Health;
 use serde_json::{Map, Value, json};
 
-use super::App;
+use super::app::App;
 use super::election::{Election, Report, SCHEMA};
-use super::journal::Filter;
+use super::request::{Query, Refusal, unavailable};
 use super::{events, operator, verbs};
 
 pub(super) fn routes(app: Arc<App>) -> Router {
@@ -49,71 +46,6 @@ pub(super) fn routes(app: Arc<App>) -> Router {
         .merge(operator::routes())
         .fallback(async || Refusal(StatusCode::NOT_FOUND, "there is no such path"))
         .with_state(app)
-}
-
-/// The parameters after `?`.
-#[derive(Debug)]
-pub(super) struct Query(Vec<(String, String)>);
-
-impl Query {
-    pub(super) fn parse(text: &[u8]) -> Self {
-        let pairs = form_urlencoded::parse(text);
-        Self(pairs.map(|(key, value)| (Cow::into_owned(key), Cow::into_owned(value))).collect())
-    }
-
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for Query {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(request: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Self::parse(request.uri.query().unwrap_or_default().as_bytes()))
-    }
-}
-
-impl App {
-    fn named(&self, name: &str) -> Result<usize, Refusal> {
-        let found = self.elections.iter().position(|election| election.name() == name);
-        found.ok_or(Refusal(StatusCode::NOT_FOUND, "this process takes no part in such an election"))
-    }
-
-    /// The elections that a request is about.
-    pub(super) fn filter(&self, query: &Query) -> Result<Filter, Refusal> {
-        query.get("name").map(|name| self.named(name)).transpose()
-    }
-
-    /// The election that a request is about.
-    pub(super) fn election(&self, query: &Query) -> Result<&Election, Refusal> {
-        match self.filter(query)? {
-            Some(index) => Ok(&self.elections[index]),
-            None if self.elections.len() == 1 => Ok(&self.elections[0]),
-            None => Err(Refusal(StatusCode::BAD_REQUEST, "there are several elections: add ?name=")),
-        }
-    }
-}
-
-/// Why a request has no other response.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Refusal(pub(super) StatusCode, pub(super) &'static str);
-
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        let mut response = (self.0, Json(json!({ "schema": SCHEMA, "error": self.1 }))).into_response();
-        let header = match self.0 {
-            StatusCode::SERVICE_UNAVAILABLE => Some((header::RETRY_AFTER, "1")),
-            StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Bearer")),
-            _ => None,
-        };
-        response.headers_mut().extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));
-        response
-    }
-}
-
-pub(super) const fn unavailable(why: &'static str) -> Refusal {
-    Refusal(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
 fn role(has_role: bool, report: &Report) -> Response {

@@ -9,6 +9,7 @@ use dynamo_elector::{Elector, Embedded, LockClient, Timing, Transition};
 use futures::StreamExt;
 use tower::ServiceExt;
 
+use super::app::MAX_STREAMS;
 use super::*;
 
 async fn leading() -> (LockClient, Arc<App>, Router) {

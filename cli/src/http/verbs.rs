@@ -8,10 +8,10 @@ use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json, Router};
 
-use super::App;
+use super::app::App;
 use super::address::Peer;
 use super::election::{Election, Report};
-use super::routes::{Query, Refusal};
+use super::request::{Query, Refusal};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verb {

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::memory::{Memory, Renewal, Term};
 use super::record::Record;
 use super::recorded::Recorded;
-use super::snapshot::Snapshot;
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -115,10 +114,6 @@ impl Followed {
     /// Whether it was free when the table was listed, and is so no longer.
     pub(super) fn has_woken(&self) -> bool {
         matches!(self.source, Source::Record { .. }) && self.recorded.is_active()
-    }
-
-    pub(super) fn snapshot(&self) -> Snapshot {
-        Snapshot::new(self, &self.memory())
     }
 
     pub(super) fn renewals(&self) -> Vec<Renewal> {

@@ -7,8 +7,7 @@ use dynamo_elector::{EndReason, PastTerm, ReleaseOutcome, Role, Status, Transiti
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::snapshot::Lease;
-use crate::http::{History, TermReport};
+use super::terms::{History, TermReport};
 
 /// How many heartbeats are kept: ten minutes of the default timing.
 const MAX_RENEWALS: usize = 240;
@@ -52,6 +51,25 @@ impl End {
             Self::LeaseExpired => "lease expired".to_owned(),
             Self::Released => "released".to_owned(),
         }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lease {
+    pub(crate) left: Duration,
+    /// What is left just after a heartbeat.
+    pub(crate) full: Duration,
+}
+
+impl Lease {
+    /// The age of the last heartbeat.
+    pub(crate) fn age(self) -> Duration {
+        self.full.saturating_sub(self.left)
+    }
+
+    /// What is left, from 0 to 1.
+    pub(crate) fn share(self) -> f64 {
+        (self.left.as_secs_f64() / self.full.as_secs_f64().max(0.001)).min(1.0)
     }
 }
 

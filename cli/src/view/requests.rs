@@ -1,16 +1,14 @@
 //! What operators have asked for here, and what has become of it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Error, ErrorKind, Handoff, Key, LockClient, LockRecord};
-use futures::FutureExt;
 use serde::Serialize;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::View;
 use crate::output::ErrorText;
 
 /// How many requests are known. The oldest that has ended is forgotten first.
@@ -98,7 +96,7 @@ pub(crate) enum Unacceptable {
 }
 
 impl Order {
-    async fn carry_out(self, locks: LockClient, key: Key) -> Result<Outcome, Error> {
+    pub(super) async fn carry_out(self, locks: LockClient, key: Key) -> Result<Outcome, Error> {
         let mut operator = locks.operator(self.by).wait(WAIT);
         if let Some(reason) = self.reason {
             operator = operator.reason(reason);
@@ -130,7 +128,7 @@ impl From<Error> for Outcome {
 }
 
 impl Request {
-    fn is_recent(&self) -> bool {
+    pub(super) fn is_recent(&self) -> bool {
         self.ended.is_none_or(|ended| ended.elapsed() < RECENT)
     }
 
@@ -171,11 +169,11 @@ impl Request {
 pub(super) struct Requests(Mutex<VecDeque<Request>>);
 
 impl Requests {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Request>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, VecDeque<Request>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, request: Request) -> Result<(), Unacceptable> {
+    pub(super) fn add(&self, request: Request) -> Result<(), Unacceptable> {
         let mut known = self.lock();
         if known.len() >= CAPACITY {
             let ended = known.iter().position(|request| request.ended.is_some()).ok_or(Unacceptable::Busy)?;
@@ -185,57 +183,10 @@ impl Requests {
         Ok(())
     }
 
-    fn end(&self, id: Uuid, outcome: Outcome) {
+    pub(super) fn end(&self, id: Uuid, outcome: Outcome) {
         if let Some(request) = self.lock().iter_mut().find(|request| request.id == id) {
             (request.outcome, request.ended) = (outcome, Some(Instant::now()));
         }
-    }
-}
-
-impl View {
-    /// Reads whether a process leads an election of the table. `None` if none ever has.
-    pub(crate) async fn is_led(&self, name: &str) -> Result<Option<bool>, Error> {
-        Ok(self.locks.get(self.key(name)).await?.map(|record| !record.is_released()))
-    }
-
-    fn key(&self, name: &str) -> Key {
-        self.lock().get(name).and_then(|election| election.key.clone()).unwrap_or_else(|| Key::new(name))
-    }
-
-    /// Instructs an election of the table, also one that is not followed here. Returns before that is over.
-    pub(crate) fn instruct(self: &Arc<Self>, name: &str, order: Order) -> Result<Request, Unacceptable> {
-        let key = self.key(name);
-        let mut work = order.clone().carry_out(self.locks.clone(), key).boxed();
-        // It checks the texts before it sends anything.
-        if let Some(result) = (&mut work).now_or_never() {
-            if let Err(error) = &result
-                && error.kind() == ErrorKind::InvalidInput
-            {
-                return Err(Unacceptable::Invalid(error.into()));
-            }
-            work = std::future::ready(result).boxed();
-        }
-        let (id, began) = (Uuid::new_v4(), Instant::now());
-        let outcome = Outcome::InProgress;
-        let request = Request { id, name: name.to_owned(), order, began, ended: None, outcome };
-        self.requests.add(request.clone())?;
-        self.notify();
-        let view = Arc::clone(self);
-        tokio::spawn(async move {
-            view.requests.end(id, work.await.unwrap_or_else(Outcome::from));
-            view.notify();
-        });
-        Ok(request)
-    }
-
-    pub(crate) fn request(&self, id: Uuid) -> Option<Request> {
-        self.requests.lock().iter().find(|request| request.id == id).cloned()
-    }
-
-    /// The requests for an election that people should know of, latest first.
-    pub(crate) fn recent_requests(&self, name: &str) -> Vec<Request> {
-        let known = self.requests.lock();
-        known.iter().rev().filter(|request| request.name == name && request.is_recent()).cloned().collect()
     }
 }
 

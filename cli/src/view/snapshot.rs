@@ -6,7 +6,7 @@ use std::time::Duration;
 use dynamo_elector::{Instruction, LeaderInfo, Role, Status};
 
 use super::followed::{Followed, Source};
-use super::memory::Memory;
+use super::memory::{Lease, Memory};
 use super::record::{self, Record, author, ms_since, reason};
 use super::recorded::Asked;
 use crate::output::{ago, steady};
@@ -40,25 +40,6 @@ impl State {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Lease {
-    pub(crate) left: Duration,
-    /// What is left just after a heartbeat.
-    pub(crate) full: Duration,
-}
-
-impl Lease {
-    /// The age of the last heartbeat.
-    pub(crate) fn age(self) -> Duration {
-        self.full.saturating_sub(self.left)
-    }
-
-    /// What is left, from 0 to 1.
-    pub(crate) fn share(self) -> f64 {
-        (self.left.as_secs_f64() / self.full.as_secs_f64().max(0.001)).min(1.0)
-    }
-}
-
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
     pub(crate) name: String,
@@ -86,7 +67,8 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn new(election: &Followed, memory: &Memory) -> Self {
+    pub(super) fn new(election: &Followed) -> Self {
+let memory = &*election.memory();
         let mut snapshot = match &election.source {
             Source::Elector { elector, .. } => {
                 let status = elector.status().latest();

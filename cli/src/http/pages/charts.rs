@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use super::election::owner_class;
 use super::layout::{clock, percent};
 use crate::output::span;
 use crate::view::{Renewal, Term};
@@ -90,3 +89,8 @@ pub(super) fn margins(renewals: &[Renewal]) -> Markup {
         }
     }
 }
+
+pub(super) fn owner_class(colour: usize) -> String {
+    format!("owner{colour}")
+}
+

@@ -6,10 +6,11 @@ use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
-use super::charts::{colours, margins, timeline};
+use super::charts::{colours, margins, owner_class, timeline};
 use super::layout::{advertised, clock, encoded, lease, mark, page as layout, time_ago, time_so_far};
 use super::operate;
-use super::{Problem, Query, Shared, respond};
+use crate::http::request::Query;
+use super::shared::{Problem, Shared, respond};
 use crate::output::span;
 use crate::view::{Renewal, Snapshot, Term};
 
@@ -136,10 +137,6 @@ fn row(term: &Term, colour: usize, gap: Option<Duration>) -> Markup {
             td.number { @if let Some(gap) = gap { (span(gap)) } @else { "–" } }
         }
     }
-}
-
-pub(super) fn owner_class(colour: usize) -> String {
-    format!("owner{colour}")
 }
 
 /// The time without a leader after each term. `None` if it still goes on.

@@ -14,11 +14,11 @@ use maud::{Markup, html};
 
 use super::super::access::check_host;
 use super::super::address::Peer;
-use super::super::routes::unavailable;
+use super::super::request::{Query, unavailable};
 use super::super::verbs::{self, Verb};
 use super::layout::{encoded, page as layout, time_ago};
 use super::overview::link;
-use super::{Pages, Problem, Query, Shared, respond};
+use super::shared::{Pages, Problem, Shared, respond};
 use crate::view::{Change, Order, Outcome, Request, Snapshot, Unacceptable};
 
 /// The size of a form, and how long a browser may take to send it.

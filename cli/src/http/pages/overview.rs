@@ -5,7 +5,8 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::layout::{advertised, encoded, lease, mark, page as layout, time_ago};
-use super::{Query, Shared, respond};
+use crate::http::request::Query;
+use super::shared::{Shared, respond};
 use crate::view::{self, Snapshot};
 
 /// How many elections one page has. A search finds the others.

@@ -12,8 +12,8 @@ use futures::stream;
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::super::routes::unavailable;
-use super::{Problem, Query, Shared};
+use super::super::request::{Query, unavailable};
+use super::shared::{Problem, Shared};
 use crate::output::millis;
 use crate::view::Snapshot;
 

@@ -6,7 +6,7 @@ use maud::html;
 
 use super::charts::{colours, timeline};
 use super::layout::advertised;
-use super::respond;
+use super::shared::respond;
 use crate::view::{End, Term};
 
 fn term(owner: &str, began: u64, ended: Option<u64>) -> Term {

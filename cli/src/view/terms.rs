@@ -120,7 +120,7 @@ impl History {
             let began = terms[next - 1].seen_ms_ago;
             terms[next].ended_ms_ago.get_or_insert(began);
         }
-        Report { schema: super::election::SCHEMA, name: name.to_owned(), has_gaps: self.has_gaps, terms }
+        Report { schema: 1, name: name.to_owned(), has_gaps: self.has_gaps, terms }
     }
 }
 

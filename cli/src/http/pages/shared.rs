@@ -1,0 +1,69 @@
+//! What the handlers of all pages share.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse, Response};
+use maud::{Markup, html};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::layout;
+use crate::http::access::Access;
+use crate::http::app::App;
+use crate::http::request::{Query, Refusal};
+use crate::view::{Snapshot, View};
+
+pub(super) struct Pages {
+    pub(super) view: Arc<View>,
+    pub(super) access: Access,
+    /// The elections that this process takes part in.
+    pub(super) app: Option<Arc<App>>,
+    pub(super) streams: Arc<Semaphore>,
+    pub(super) closing: CancellationToken,
+}
+
+impl Pages {
+    pub(super) fn election(&self, query: &Query) -> Result<Snapshot, Problem> {
+        let election = query.get("name").and_then(|name| self.view.election(name));
+        election.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
+    }
+}
+
+/// A page that says why there is no other.
+pub(super) struct Problem(pub(super) StatusCode, pub(super) String);
+
+impl From<Refusal> for Problem {
+    fn from(Refusal(status, why): Refusal) -> Self {
+        Self::new(status, why)
+    }
+}
+
+impl Problem {
+    /// Makes a sentence of an error.
+    pub(super) fn new(status: StatusCode, why: &str) -> Self {
+        let mut letters = why.chars();
+        let first = letters.next().map(|first| first.to_ascii_uppercase());
+        Self(status, first.into_iter().chain(letters).chain(['.']).collect())
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let content = html! {
+            h1 { (self.1) }
+            p { a href="./" { "All elections" } }
+        };
+        (self.0, respond(layout::page(&self.1, None, "", &content))).into_response()
+    }
+}
+
+/// A record of another program can have characters that turn the direction of all text after them. No election can have
+/// them in its name.
+pub(super) fn respond(page: Markup) -> Html<String> {
+    let turns_text = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    Html(page.into_string().replace(turns_text, "\u{fffd}"))
+}
+
+pub(super) type Shared = State<Arc<Pages>>;
