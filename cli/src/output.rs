@@ -22,7 +22,7 @@ use crate::exit;
 pub(crate) use escape::escape;
 use escape::escape_json;
 pub(crate) use log::{LogFormat, LogOptions};
-pub(crate) use units::{ago, millis, span, steady, time_until};
+pub(crate) use units::{ago, millis, ms_between, ms_since, span, steady, time_until};
 
 /// The version of all JSON documents. A field never changes its meaning in one version.
 const SCHEMA: u32 = 1;

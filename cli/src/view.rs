@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | Which elections are there? | [`table`], or the process that takes part in them |
 //! | Who leads, and what is wrong? | [`snapshot`] |
-//! | How was it before? | [`memory`], [`recorded`] |
+//! | How was it before? | [`terms`], [`memory`], [`recorded`] |
 //! | What have operators asked for? | [`requests`] |
 
 mod followed;
@@ -15,7 +15,7 @@ mod requests;
 pub(crate) mod scan;
 mod snapshot;
 mod table;
-pub(crate) mod terms;
+mod terms;
 #[cfg(test)]
 mod tests;
 pub(crate) mod verify;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Elector, Error, ErrorKind, Key, LockClient, PastTerm};
+use dynamo_elector::{Elector, Error, ErrorKind, Key, LockClient};
 use futures::{FutureExt, StreamExt};
 use uuid::Uuid;
 use futures::stream::{BoxStream, SelectAll};
@@ -33,8 +33,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use followed::{Event, Followed};
 #[cfg(test)]
-pub(crate) use memory::End;
-pub(crate) use memory::{Lease, Renewal, Term};
+pub(crate) use terms::End;
+pub(crate) use memory::{Lease, Renewal};
+pub(crate) use terms::Term;
 use requests::Requests;
 pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};
 pub(crate) use snapshot::{Snapshot, State, headline};
@@ -113,13 +114,15 @@ impl View {
         election.map(|election| election.terms()).unwrap_or_default()
     }
 
-    /// The ended terms of an election in the table, the newest one last. Waits for the table if they are old.
-    pub(crate) async fn past_terms(&self, name: &str) -> Arc<[PastTerm]> {
-        let Some((election, key)) = self.readable(name) else { return Arc::default() };
+    /// The same with the times at which they were seen, and whether some may be missing. Waits for the table if its terms
+    /// are old.
+    pub(crate) async fn seen_terms(&self, name: &str) -> (Vec<Term>, bool) {
+        let Some((election, key)) = self.readable(name) else { return (Vec::new(), false) };
         if election.recorded.read_terms(&self.locks, &key).await {
             self.notify();
         }
-        election.recorded.terms()
+        let history = &election.memory().history;
+        (history.terms(&election.recorded.terms()), history.has_gaps)
     }
 
     /// Reads what the status of an election lacks, for the next [`snapshot`](Self::election) and [`terms`](Self::terms).

@@ -2,124 +2,80 @@
 
 use std::time::Duration;
 
-use dynamo_elector::{EndReason, LockRecord, PastTerm};
+use dynamo_elector::{LockRecord, ReleaseOutcome};
 use jiff::Timestamp;
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::status::{RecordOptions, find};
 use crate::connect::{StoreOptions, connect};
-use crate::output::{Output, ago, span};
-use crate::view::record::{Record, ms_between, ms_since};
-
-#[derive(Serialize)]
-struct History<'a> {
-    name: &'a str,
-    /// The newest one first. That of the present leader has no end.
-    terms: Vec<Term>,
-}
-
-#[derive(Serialize)]
-struct Term {
-    fencing_token: Option<u64>,
-    owner: String,
-    acquired_at: Option<String>,
-    ended_at: Option<String>,
-    is_leader: bool,
-    is_released: bool,
-    end_reason: Option<EndReason>,
-    /// Until now for the present leader.
-    led_ms: Option<u64>,
-    /// How long nobody led after this term: until the next one, or until now.
-    no_leader_ms: Option<u64>,
-}
+use crate::output::{Output, ago, ms_between, ms_since, span};
+use crate::view::Term;
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
     let locks = connect(store).await?;
-    let (record, past) = (find(&locks, options).await?, locks.past_terms(&options.name).await?);
+    let (record, past) = (find(&locks, options).await?, locks.past_terms(options.name.as_str()).await?);
     // The next leader will record it, and may have done so just now.
     let second = |time: Option<&str>| time.and_then(|time| time.get(..19).map(str::to_owned));
     let is_past = |record: &LockRecord| {
         let latest = past.last().map(|term| (term.fencing_token, second(term.acquired_at.as_deref())));
         latest == Some((record.fencing_token(), second(record.acquired_at())))
     };
-    let latest = record.filter(|record| !record.is_released() && !is_past(record)).map(|record| {
-        let is_leader = Record::new(&record, store).leader.is_some();
-        Term::latest(&record, is_leader)
+    let latest = record.filter(|record| !record.is_released() && !is_past(record)).map(|record| Term {
+        ended: record.is_expired().then(|| record.unchanged_for()),
+        ..Term::new(record.owner(), record.fencing_token(), record.acquired_at().map(str::to_owned))
     });
-    let mut terms: Vec<Term> = latest.into_iter().chain(past.into_iter().rev().map(Term::past)).collect();
-    measure(&mut terms);
+    let terms: Vec<Term> = latest.into_iter().chain(past.iter().rev().map(Term::recorded)).collect();
     if output.json {
-        output.document(&History { name: &options.name, terms })?;
+        let terms: Value = measured(&terms).map(document).collect();
+        output.document(&json!({ "name": options.name.as_str(), "terms": terms }))?;
     } else if terms.is_empty() {
-        output.note(&format!("no process has led {}", options.name));
+        output.note(&format!("no process has led {}", options.name.as_str()));
     } else {
         let header = ["TOKEN", "LEADER", "ELECTED", "LED FOR", "END", "THEN NO LEADER FOR"];
-        output.table(header, terms.iter().map(Term::row).collect())?;
+        output.table(header, measured(&terms).map(row).collect())?;
     }
     Ok(0)
 }
 
-/// Adds what depends on the next term.
-fn measure(terms: &mut [Term]) {
+/// A term, for how many milliseconds it lasted, and for how many no process led after it.
+type Measured<'a> = (&'a Term, Option<u64>, Option<u64>);
+
+fn measured(terms: &[Term]) -> impl Iterator<Item = Measured<'_>> {
     let time = |text: &Option<String>| text.as_deref().and_then(|text| text.parse::<Timestamp>().ok());
     let between = |from: Option<Timestamp>, until: Option<Timestamp>| Some(ms_between(from?, until?));
-    let now = Some(Timestamp::now());
-    let mut next = now;
-    for term in terms {
-        let began = time(&term.acquired_at);
-        let ended = if term.is_leader { now } else { time(&term.ended_at) };
-        term.led_ms = between(began, ended);
-        term.no_leader_ms = between(ended, next).filter(|_| !term.is_leader);
-        next = began;
-    }
+    let mut next = Some(Timestamp::now());
+    terms.iter().map(move |term| {
+        let (began, ended) = (time(&term.acquired_at), time(&term.ended_at));
+        let next = std::mem::replace(&mut next, began);
+        (term, between(began, if term.ended.is_some() { ended } else { next }), between(ended, next))
+    })
 }
 
-impl Term {
-    fn past(term: PastTerm) -> Self {
-        Self {
-            fencing_token: term.fencing_token,
-            owner: term.owner,
-            acquired_at: term.acquired_at,
-            ended_at: term.ended_at,
-            is_leader: false,
-            is_released: term.is_released,
-            end_reason: term.end_reason,
-            led_ms: None,
-            no_leader_ms: None,
-        }
-    }
+fn document((term, led_ms, no_leader_ms): Measured<'_>) -> Value {
+    json!({
+        "fencing_token": term.fencing_token, "owner": term.owner, "acquired_at": term.acquired_at,
+        "ended_at": term.ended_at, "is_leader": term.ended.is_none(),
+        "is_released": term.release == Some(ReleaseOutcome::Released), "end_reason": term.end_reason,
+        "led_ms": led_ms, "no_leader_ms": no_leader_ms,
+    })
+}
 
-    fn latest(record: &LockRecord, is_leader: bool) -> Self {
-        Self {
-            fencing_token: record.fencing_token(),
-            owner: record.owner().to_owned(),
-            acquired_at: record.acquired_at().map(str::to_owned),
-            ended_at: None,
-            is_leader,
-            is_released: false,
-            end_reason: None,
-            led_ms: None,
-            no_leader_ms: None,
-        }
-    }
-
-    fn row(&self) -> [String; 6] {
-        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let time = |ms: Option<u64>| or_dash(ms.map(|ms| span(Duration::from_millis(ms))));
-        let elected = self.acquired_at.as_deref().and_then(ms_since);
-        let end = match self.end_reason {
-            _ if self.is_leader => "leads".to_owned(),
-            Some(reason) => reason.as_str().replace('_', " "),
-            None if self.is_released => "released by another".to_owned(),
-            None => "crashed or cut off".to_owned(),
-        };
-        [
-            or_dash(self.fencing_token.map(|token| token.to_string())),
-            self.owner.clone(),
-            or_dash(elected.map(|ms| ago(Duration::from_millis(ms)))),
-            time(self.led_ms),
-            end,
-            time(self.no_leader_ms),
-        ]
-    }
+fn row((term, led_ms, no_leader_ms): Measured<'_>) -> [String; 6] {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let time = |ms: Option<u64>| or_dash(ms.map(|ms| span(Duration::from_millis(ms))));
+    let elected = term.acquired_at.as_deref().and_then(ms_since);
+    let end = match term.end_reason {
+        _ if term.ended.is_none() => "leads".to_owned(),
+        Some(reason) => reason.as_str().replace('_', " "),
+        None if term.release == Some(ReleaseOutcome::Released) => "released by another".to_owned(),
+        None => "crashed or cut off".to_owned(),
+    };
+    [
+        or_dash(term.fencing_token.map(|token| token.to_string())),
+        term.owner.clone(),
+        or_dash(elected.map(|ms| ago(Duration::from_millis(ms)))),
+        time(led_ms),
+        end,
+        time(no_leader_ms),
+    ]
 }

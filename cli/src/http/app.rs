@@ -72,9 +72,7 @@ pub(super) fn record(app: Arc<App>) -> impl Future<Output = ()> + Send + 'static
     async move {
         let mut changes = stream::select_all(streams);
         while let Some((election, transition)) = changes.next().await {
-            let source = &app.elections[election];
-            let leader = source.elector.status().latest().leader.clone();
-            app.journal.add(election, source.owner(), leader.as_deref(), transition);
+app.journal.add(election, transition);
         }
         app.journal.changed.send_replace(true);
     }

@@ -8,10 +8,9 @@ use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dynamo_elector::{LeaderInfo, Transition};
+use dynamo_elector::Transition;
 use tokio::sync::watch;
 
-use crate::view::terms::History;
 
 /// How many changes are kept.
 const CAPACITY: usize = 4_096;
@@ -55,7 +54,6 @@ struct Kept {
     latest: Epochs,
     /// The epochs of the latest changes that were dropped.
     dropped: Epochs,
-    histories: Vec<History>,
 }
 
 /// The epoch of each election.
@@ -78,8 +76,7 @@ impl Change {
 impl Journal {
     pub(super) fn new(elections: usize) -> Self {
         let epochs = Epochs(vec![0; elections]);
-        let histories = (0..elections).map(|_| History::default()).collect();
-        let kept = Kept { changes: VecDeque::new(), latest: epochs.clone(), dropped: epochs, histories };
+        let kept = Kept { changes: VecDeque::new(), latest: epochs.clone(), dropped: epochs };
         // The standard library seeds it at random.
         let process = format!("{:016x}", RandomState::new().hash_one(()));
         Self { process, kept: Mutex::new(kept), changed: watch::Sender::new(false) }
@@ -89,15 +86,13 @@ impl Journal {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `owner` is this process, and `leader` the leader by now.
-    pub(super) fn add(&self, election: usize, owner: &str, leader: Option<&LeaderInfo>, transition: Transition) {
+    pub(super) fn add(&self, election: usize, transition: Transition) {
         let mut kept = self.kept();
         let epoch = match &transition {
             Transition::Missed(missed) => kept.latest.0[election] + missed,
             transition => epoch(transition).unwrap_or(kept.latest.0[election] + 1),
         };
         kept.latest.0[election] = epoch;
-        kept.histories[election].add(owner, leader, &transition);
         let sum = kept.latest.of(None);
         kept.changes.push_back(Change { election, epoch, sum, transition });
         if kept.changes.len() > CAPACITY
@@ -125,10 +120,6 @@ impl Journal {
             missed: kept.dropped.of(filter).saturating_sub(number),
             changes: kept.changes.range(start..).filter(is_next).take(BATCH).cloned().collect(),
         }
-    }
-
-    pub(super) fn history(&self, election: usize) -> History {
-        self.kept().histories[election].clone()
     }
 
     /// The position after a change, as a text for clients.
@@ -180,7 +171,7 @@ mod tests {
     fn journal(changes: u64) -> Journal {
         let journal = Journal::new(2);
         for number in 0..changes {
-            journal.add((number % 2) as usize, "a", None, Transition::Missed(1));
+            journal.add((number % 2) as usize, Transition::Missed(1));
         }
         journal
     }

@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 use super::app::App;
 use super::election::{Election, Report, SCHEMA};
 use super::request::{Query, Refusal, unavailable};
+use crate::output::millis;
 use super::{events, operator, verbs};
 
 pub(super) fn routes(app: Arc<App>) -> Router {
@@ -71,7 +72,10 @@ async fn follower(State(app): State<Arc<App>>, query: Query) -> Result<Response,
 
 /// The document of Kubernetes' retired leader elector, which its clients still read.
 async fn name(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
-    let leader = app.election(&query)?.report().leader.map(|leader| leader.info);
+    let election = app.election(&query)?;
+    let report = election.report();
+    // After a restart with the same `--owner`, the record still has the name that clients compare with their own.
+    let leader = report.leader.map(|leader| leader.info).filter(|it| report.is_leader || it.owner != election.owner());
     let name = leader.as_ref().map_or("", |leader| &leader.owner);
     let last_update = leader.as_ref().and_then(|leader| leader.acquired_at.as_deref());
     Ok(Json(json!({ "name": name, "last_update": last_update })).into_response())
@@ -91,9 +95,17 @@ async fn election(State(app): State<Arc<App>>, Path(name): Path<String>) -> Resu
 }
 
 async fn history(State(app): State<Arc<App>>, Path(name): Path<String>) -> Result<Response, Refusal> {
-    let index = app.named(&name)?;
-    let recorded = app.view.past_terms(&name).await;
-    Ok(Json(app.journal.history(index).report(&name, &recorded)).into_response())
+    app.named(&name)?;
+    let (terms, has_gaps) = app.view.seen_terms(&name).await;
+    let terms = terms.iter().map(|term| {
+        json!({
+            "owner": term.owner, "fencing_token": term.fencing_token, "acquired_at": term.acquired_at,
+            "seen_ms_ago": millis(term.began), "ended_ms_ago": term.ended.map(millis),
+            "end_reason": term.end_reason, "release": term.release,
+        })
+    });
+    let terms: Value = terms.collect();
+    Ok(Json(json!({ "schema": SCHEMA, "name": name, "has_gaps": has_gaps, "terms": terms })).into_response())
 }
 
 async fn token(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {

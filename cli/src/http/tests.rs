@@ -56,7 +56,7 @@ async fn slow_stream_reports_what_it_missed() {
     let mut next = async || String::from_utf8(events.next().await.unwrap().unwrap().to_vec()).unwrap();
     assert!(next().await.contains("event: snapshot"));
     for _ in 0..5_000 {
-        app.journal.add(0, "a", None, Transition::Missed(1));
+        app.journal.add(0, Transition::Missed(1));
     }
     let missed = next().await;
     assert!(missed.contains("event: missed") && missed.contains("\"missed\":904"), "{missed}");

@@ -38,6 +38,16 @@ pub(crate) fn time_until(time: SystemTime) -> jiff::SignedDuration {
     Timestamp::try_from(time).unwrap_or(Timestamp::MAX).duration_since(Timestamp::now())
 }
 
+/// By the wall clocks of two machines: for people alone.
+pub(crate) fn ms_since(time: &str) -> Option<u64> {
+    Some(ms_between(time.parse().ok()?, Timestamp::now()))
+}
+
+pub(crate) fn ms_between(from: Timestamp, until: Timestamp) -> u64 {
+    // One of the clocks may be ahead.
+    until.duration_since(from).as_millis().max(0).try_into().unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

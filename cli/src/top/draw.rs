@@ -8,7 +8,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Axis, Block, Borders, Cell, Chart, Dataset, GraphType, Paragraph, Row, Table, TableState};
 
 use super::screen::Screen;
-use crate::output::{ago, escape, span, steady};
+use crate::output::{ago, escape, steady};
 use crate::view::{Change, Lease, Snapshot, State, Term, headline};
 
 /// The height of the lower part. Low terminals have the table alone.
@@ -166,9 +166,9 @@ fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
 
 fn term(term: &Term) -> Line<'static> {
     let token = term.fencing_token.map(|token| format!(", token {token}")).unwrap_or_default();
-    let time = span(term.began.saturating_sub(term.ended.unwrap_or_default()));
+    let time = term.length();
     let owner = escape(&term.owner);
-    match (term.ended, term.end) {
+    match (term.ended, term.end()) {
         (None, _) => Line::from(format!(" {owner} leads for {time}{token}")),
         (Some(ended), end) => {
             let end = end.map(|end| format!(": {}", end.text())).unwrap_or_default();

@@ -10,7 +10,8 @@ use futures::StreamExt;
 use futures::stream::{BoxStream, select};
 use tokio::time::Instant;
 
-use super::memory::{Memory, Renewal, Term};
+use super::memory::{Memory, Renewal};
+use super::terms::Term;
 use super::record::Record;
 use super::recorded::Recorded;
 

@@ -3,56 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dynamo_elector::{EndReason, PastTerm, ReleaseOutcome, Role, Status, Transition};
-use jiff::Timestamp;
+use dynamo_elector::{PastTerm, ReleaseOutcome, Role, Status, Transition};
 use tokio::time::Instant;
 
-use super::terms::{History, TermReport};
+use super::terms::{History, Term, age};
 
 /// How many heartbeats are kept: ten minutes of the default timing.
 const MAX_RENEWALS: usize = 240;
 const MAX_EXPIRED: usize = 50;
 /// A lease that ends this much later than before was renewed. Clocks are read at slightly different times.
 const JITTER: Duration = Duration::from_millis(50);
-
-/// A term, for people.
-#[derive(Debug, Clone)]
-pub(crate) struct Term {
-    pub(crate) owner: String,
-    pub(crate) fencing_token: Option<u64>,
-    /// How long ago it began and ended.
-    pub(crate) began: Duration,
-    pub(crate) ended: Option<Duration>,
-    pub(crate) end: Option<End>,
-}
-
-/// Why a term has ended, as far as this process knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
-    Reason(EndReason),
-    Released,
-    /// The leader sent no more heartbeats.
-    LeaseExpired,
-}
-
-impl End {
-    /// Whether the leader did not choose it.
-    pub(crate) fn is_forced(self) -> bool {
-        match self {
-            Self::Reason(reason) => reason.is_forced(),
-            Self::LeaseExpired => true,
-            Self::Released => false,
-        }
-    }
-
-    pub(crate) fn text(self) -> String {
-        match self {
-            Self::Reason(reason) => reason.as_str().replace('_', " "),
-            Self::LeaseExpired => "lease expired".to_owned(),
-            Self::Released => "released".to_owned(),
-        }
-    }
-}
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lease {
@@ -89,6 +49,8 @@ struct Seen {
     until: Instant,
     /// When the last heartbeat was seen.
     beat: Instant,
+    /// `false`: the first read has found that heartbeat, which may be much older.
+    is_beat_known: bool,
 }
 
 /// An election without a leader.
@@ -97,13 +59,15 @@ pub(super) struct Vacancy {
     /// Who has led last.
     pub(super) owner: Option<String>,
     pub(super) since: Instant,
+    /// `false`: it may have begun before this process followed the election.
+    pub(super) is_since_known: bool,
     /// The last leader has released its lease. Otherwise, it has run out.
     pub(super) is_released: bool,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Memory {
-    history: History,
+    pub(super) history: History,
     renewals: VecDeque<Renewal>,
     /// How many heartbeats and changes of leaders were seen.
     pub(super) beats: u64,
@@ -134,11 +98,11 @@ impl Memory {
             if let Some(seen) = self.seen.take() {
                 let is_released = seen.until > now + JITTER;
                 let since = if is_released { now } else { seen.beat };
-                self.vacancy = Some(Vacancy { owner: Some(seen.owner.clone()), since, is_released });
+                self.vacancy = Some(Vacancy { owner: Some(seen.owner.clone()), since, is_since_known: is_released || seen.is_beat_known, is_released });
                 self.note_end(seen, now);
             }
             if matches!(status.role, Role::Follower | Role::Leader) {
-                _ = self.vacancy.get_or_insert(Vacancy { owner: None, since: now, is_released: false });
+                _ = self.vacancy.get_or_insert(Vacancy { owner: None, since: now, is_since_known: false, is_released: false });
             }
             return;
         };
@@ -148,6 +112,10 @@ impl Memory {
             fencing_token: leader.fencing_token,
             until,
             beat: until.checked_sub(full).unwrap_or(now),
+            is_beat_known: match &self.seen {
+                Some(before) => before.is_beat_known || until > before.until + JITTER,
+                None => self.vacancy.is_some(),
+            },
         };
         (self.vacancy, self.fencing_token) = (None, leader.fencing_token);
         let Some(before) = self.seen.replace(seen) else {
@@ -179,33 +147,20 @@ impl Memory {
 
     /// Latest first. `recorded`: the ended terms in the table.
     pub(super) fn terms(&self, recorded: &[PastTerm]) -> Vec<Term> {
-        let terms = self.history.report("", recorded).terms;
-        let first_seen = terms.iter().rposition(|term| term.is_seen);
-        let terms = terms.into_iter().enumerate();
-        let last_beat = |term: &Term| {
+        let mut terms = self.history.terms(recorded);
+        // The first one may have begun long before it was seen. Only the clock of its leader can tell.
+        if let Some(first) = terms.iter_mut().rfind(|term| term.is_seen) {
+            first.began = first.began.max(age(first.acquired_at.as_deref()).unwrap_or_default());
+        }
+        for term in terms.iter_mut().filter(|term| term.end_reason.is_none()) {
             let is_same = |seen: &&Seen| (&seen.owner, seen.fencing_token) == (&term.owner, term.fencing_token);
-            self.expired.iter().rfind(is_same).map(|seen| seen.beat.elapsed())
-        };
+            if let Some((seen, ended)) = self.expired.iter().rfind(is_same).zip(term.ended) {
+                // Nobody knows how long it has led after its last heartbeat.
+                term.ended = Some(seen.beat.elapsed().min(term.began).max(ended));
+                (term.release, term.is_end_known) = (Some(ReleaseOutcome::Expired), seen.is_beat_known);
+            }
+        }
         terms
-            .map(|(number, term)| {
-                let (reason, has_expired) = (term.end_reason, term.release == Some(ReleaseOutcome::Expired));
-                let mut term = Term::new(term, Some(number) == first_seen);
-                term.end = match (term.ended, reason) {
-                    (None, _) => None,
-                    (_, Some(reason)) => Some(End::Reason(reason)),
-                    (Some(ended), None) => Some(match last_beat(&term) {
-                        Some(beat) => {
-                            // Nobody knows how long it has led after that.
-                            term.ended = Some(beat.min(term.began).max(ended));
-                            End::LeaseExpired
-                        }
-                        None if has_expired => End::LeaseExpired,
-                        None => End::Released,
-                    }),
-                };
-                term
-            })
-            .collect()
     }
 }
 
@@ -216,17 +171,3 @@ fn keep<T>(latest: &mut VecDeque<T>, item: T, capacity: usize) {
     latest.push_back(item);
 }
 
-impl Term {
-    /// The first one may have begun long before it was seen. Only the clock of its leader can tell.
-    fn new(term: TermReport, is_first_seen: bool) -> Self {
-        let acquired = term.acquired_at.filter(|_| is_first_seen).and_then(|time| time.parse::<Timestamp>().ok());
-        let acquired = acquired.and_then(|time| Timestamp::now().duration_since(time).try_into().ok());
-        Self {
-            owner: term.owner,
-            fencing_token: term.fencing_token,
-            began: Duration::from_millis(term.seen_ms_ago).max(acquired.unwrap_or_default()),
-            ended: term.ended_ms_ago.map(Duration::from_millis),
-            end: None,
-        }
-    }
-}

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use dynamo_elector::{Error, ErrorKind, Instruction, LeaderInfo, LockRecord};
-use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::connect::StoreOptions;
-use crate::output::{ErrorText, ago, millis, span};
+use crate::output::{ErrorText, ago, millis, ms_since, span};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -188,12 +187,3 @@ pub(crate) fn name(record: &LockRecord, store: &StoreOptions) -> String {
     }
 }
 
-/// By the wall clocks of two machines: for people alone.
-pub(crate) fn ms_since(time: &str) -> Option<u64> {
-    Some(ms_between(time.parse().ok()?, Timestamp::now()))
-}
-
-pub(crate) fn ms_between(from: Timestamp, until: Timestamp) -> u64 {
-    // One of the clocks may be ahead.
-    until.duration_since(from).as_millis().max(0).try_into().unwrap_or(u64::MAX)
-}

@@ -7,9 +7,9 @@ use dynamo_elector::{Instruction, LeaderInfo, Role, Status};
 
 use super::followed::{Followed, Source};
 use super::memory::{Lease, Memory};
-use super::record::{self, Record, author, ms_since, reason};
+use super::record::{self, Record, author, reason};
 use super::recorded::Asked;
-use crate::output::{ago, steady};
+use crate::output::{ago, ms_since, steady};
 
 /// A lease with less than this share left has missed heartbeats. With each profile, more is left before a heartbeat.
 const LATE: f64 = 0.45;

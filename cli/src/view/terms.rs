@@ -1,41 +1,109 @@
 //! The terms of an election: those that this process has seen, and those that the table has.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use dynamo_elector::{EndReason, LeaderInfo, PastTerm, ReleaseOutcome, Transition};
-use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::output::millis;
-use crate::view::record::ms_since;
+use crate::output::{ms_since, span};
 
 /// How many terms are kept.
 const CAPACITY: usize = 50;
 
+/// A term, as `history`, the server, the pages and `top` show it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct History {
-    terms: VecDeque<Term>,
-    /// Whether terms may be missing, because this process was too slow.
-    has_gaps: bool,
-}
-
-#[derive(Debug, Clone)]
-struct Term {
-    owner: String,
-    fencing_token: Option<u64>,
-    acquired_at: Option<String>,
-    seen: Instant,
-    ended: Option<Instant>,
-    /// Known for the terms of this process.
-    end_reason: Option<EndReason>,
-    release: Option<ReleaseOutcome>,
+pub(crate) struct Term {
+    pub(crate) owner: String,
+    pub(crate) fencing_token: Option<u64>,
+    /// By the wall clocks of leaders.
+    pub(crate) acquired_at: Option<String>,
+    pub(crate) ended_at: Option<String>,
+    /// How long ago it began and ended: as this process saw it if `is_seen`, else by those clocks.
+    pub(crate) began: Duration,
+    pub(crate) ended: Option<Duration>,
+    pub(crate) is_seen: bool,
+    /// `false`: it may have ended before `ended`.
+    pub(crate) is_end_known: bool,
+    pub(crate) end_reason: Option<EndReason>,
+    pub(crate) release: Option<ReleaseOutcome>,
 }
 
 impl Term {
-    fn new(owner: &str, fencing_token: Option<u64>, acquired_at: Option<String>) -> Self {
-        let (ended, end_reason, release) = (None, None, None);
-        Self { owner: owner.to_owned(), fencing_token, acquired_at, seen: Instant::now(), ended, end_reason, release }
+    /// One that lasts, and is seen now.
+    pub(crate) fn new(owner: &str, fencing_token: Option<u64>, acquired_at: Option<String>) -> Self {
+        Self { owner: owner.to_owned(), fencing_token, acquired_at, is_seen: true, is_end_known: true, ..Self::default() }
     }
+
+    pub(crate) fn recorded(past: &PastTerm) -> Self {
+        let ended = age(past.ended_at.as_deref());
+        Self {
+            ended_at: past.ended_at.clone(),
+            began: age(past.acquired_at.as_deref()).or(ended).unwrap_or_default(),
+            ended: Some(ended.unwrap_or_default()),
+            is_seen: false,
+            is_end_known: ended.is_some(),
+            end_reason: past.end_reason,
+            release: Some(if past.is_released { ReleaseOutcome::Released } else { ReleaseOutcome::Expired }),
+            ..Self::new(&past.owner, past.fencing_token, past.acquired_at.clone())
+        }
+    }
+
+    pub(crate) fn end(&self) -> Option<End> {
+        self.ended.map(|_| match (self.end_reason, self.release) {
+            (Some(reason), _) => End::Reason(reason),
+            (None, Some(ReleaseOutcome::Expired)) => End::LeaseExpired,
+            (None, _) => End::Released,
+        })
+    }
+
+    /// Such as `at most 3.2 s`.
+    pub(crate) fn length(&self) -> String {
+        let bound = if self.is_end_known { "" } else { "at most " };
+        format!("{bound}{}", span(self.began.saturating_sub(self.ended.unwrap_or_default())))
+    }
+}
+
+pub(super) fn age(time: Option<&str>) -> Option<Duration> {
+    time.and_then(ms_since).map(Duration::from_millis)
+}
+
+/// Why a term has ended, as far as this process knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum End {
+    Reason(EndReason),
+    Released,
+    /// The leader sent no more heartbeats.
+    LeaseExpired,
+}
+
+impl End {
+    /// Whether the leader did not choose it.
+    pub(crate) fn is_forced(self) -> bool {
+        match self {
+            Self::Reason(reason) => reason.is_forced(),
+            Self::LeaseExpired => true,
+            Self::Released => false,
+        }
+    }
+
+    pub(crate) fn text(self) -> String {
+        match self {
+            Self::Reason(reason) => reason.as_str().replace('_', " "),
+            Self::LeaseExpired => "lease expired".to_owned(),
+            Self::Released => "released".to_owned(),
+        }
+    }
+}
+
+/// The terms that this process has seen.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct History {
+    terms: VecDeque<Term>,
+    /// The moment from which their ages count.
+    at: Option<Instant>,
+    /// Whether terms may be missing, because this process was too slow.
+    pub(crate) has_gaps: bool,
 }
 
 impl History {
@@ -84,7 +152,15 @@ impl History {
     }
 
     fn end(&mut self) {
-        self.with_latest(|term| _ = term.ended.get_or_insert_with(Instant::now));
+        (self.terms, self.at) = (self.aged().collect(), Some(Instant::now()));
+        self.with_latest(|term| _ = term.ended.get_or_insert_default());
+    }
+
+    /// With their ages by now.
+    fn aged(&self) -> impl DoubleEndedIterator<Item = Term> {
+        let passed = self.at.map(|at| at.elapsed()).unwrap_or_default();
+        let older = move |age| age + passed;
+        self.terms.iter().map(move |term| Term { began: older(term.began), ended: term.ended.map(older), ..term.clone() })
     }
 
     fn with_latest(&mut self, change: impl FnOnce(&mut Term)) {
@@ -94,78 +170,27 @@ impl History {
     }
 
     /// Latest first. `recorded`: the ended terms in the table.
-    pub(crate) fn report(&self, name: &str, recorded: &[PastTerm]) -> Report {
-        let is_same = |term: &Term, past: &PastTerm| {
-            (term.fencing_token, &term.owner) == (past.fencing_token, &past.owner) && term.fencing_token.is_some()
-        };
-        let seen = self.terms.iter().map(|term| {
-            let past = recorded.iter().rfind(|past| is_same(term, past));
-            TermReport {
-                owner: term.owner.clone(),
-                fencing_token: term.fencing_token,
-                acquired_at: term.acquired_at.clone(),
-                seen_ms_ago: millis(term.seen.elapsed()),
-                ended_ms_ago: term.ended.map(|ended| millis(ended.elapsed())),
-                end_reason: term.end_reason.or_else(|| past?.end_reason),
-                release: term.release.or_else(|| past.map(release)),
-                is_seen: true,
+    pub(crate) fn terms(&self, recorded: &[PastTerm]) -> Vec<Term> {
+        let mut terms: Vec<Term> = self.aged().rev().collect();
+        for past in recorded.iter().rev().map(Term::recorded) {
+            let is_same = |term: &&mut Term| (term.fencing_token, &term.owner) == (past.fencing_token, &past.owner);
+            match terms.iter_mut().filter(|term| term.is_seen && term.fencing_token.is_some()).find(is_same) {
+                Some(term) => {
+                    (term.end_reason, term.release) = (term.end_reason.or(past.end_reason), term.release.or(past.release));
+                }
+                None if past.acquired_at.is_some() || past.is_end_known => terms.push(past),
+                // Nobody knows when it was.
+                None => {}
             }
-        });
-        let missed = recorded.iter().filter(|past| !self.terms.iter().any(|term| is_same(term, past)));
-        let mut terms: Vec<TermReport> = missed.filter_map(TermReport::recorded).chain(seen).collect();
-        terms.sort_by_key(|term| term.seen_ms_ago);
+        }
+        terms.sort_by_key(|term| term.began);
         terms.truncate(CAPACITY);
         for next in 1..terms.len() {
             // Nobody saw its end, but another term has followed.
-            let began = terms[next - 1].seen_ms_ago;
-            terms[next].ended_ms_ago.get_or_insert(began);
+            if terms[next].ended.is_none() || !terms[next].is_end_known {
+                (terms[next].ended, terms[next].is_end_known) = (Some(terms[next - 1].began), false);
+            }
         }
-        Report { schema: 1, name: name.to_owned(), has_gaps: self.has_gaps, terms }
-    }
-}
-
-fn release(past: &PastTerm) -> ReleaseOutcome {
-    if past.is_released { ReleaseOutcome::Released } else { ReleaseOutcome::Expired }
-}
-
-/// The document of `/v1/history/{name}`.
-#[derive(Debug, Serialize)]
-pub(crate) struct Report {
-    schema: u32,
-    name: String,
-    has_gaps: bool,
-    pub(crate) terms: Vec<TermReport>,
-}
-
-#[derive(Debug, Serialize)]
-pub(crate) struct TermReport {
-    pub(crate) owner: String,
-    pub(crate) fencing_token: Option<u64>,
-    /// By the clock of the leader.
-    pub(crate) acquired_at: Option<String>,
-    /// When this process saw it for the first time. Before that, when it began by the clock of its leader.
-    pub(crate) seen_ms_ago: u64,
-    pub(crate) ended_ms_ago: Option<u64>,
-    pub(crate) end_reason: Option<EndReason>,
-    pub(crate) release: Option<ReleaseOutcome>,
-    /// Whether this process has followed the election then.
-    #[serde(skip)]
-    pub(crate) is_seen: bool,
-}
-
-impl TermReport {
-    /// `None` if nobody knows when it was.
-    fn recorded(past: &PastTerm) -> Option<Self> {
-        let ended_ms_ago = past.ended_at.as_deref().and_then(ms_since);
-        Some(Self {
-            owner: past.owner.clone(),
-            fencing_token: past.fencing_token,
-            acquired_at: past.acquired_at.clone(),
-            seen_ms_ago: past.acquired_at.as_deref().and_then(ms_since).or(ended_ms_ago)?,
-            ended_ms_ago,
-            end_reason: past.end_reason,
-            release: Some(release(past)),
-            is_seen: false,
-        })
+        terms
     }
 }

@@ -84,7 +84,7 @@ async fn crash_is_a_forced_end_and_a_gap() {
             let terms = view.terms("jobs");
             let owners: Vec<_> = terms.iter().map(|term| (term.owner.as_str(), term.fencing_token)).collect();
             assert_eq!(owners, [("b", Some(2)), ("a", Some(1))]);
-            assert!(terms[1].end.is_some_and(End::is_forced) && terms[0].end.is_none(), "{terms:?}");
+            assert!(terms[1].end().is_some_and(End::is_forced) && terms[0].end().is_none(), "{terms:?}");
             assert!(terms[1].ended.unwrap() > terms[0].began, "{terms:?}");
         } => {}
     }
@@ -125,7 +125,7 @@ async fn own_term_has_its_reason_and_is_there_once() {
     // It ends with the elections.
     follower.await.unwrap();
     let terms = view.terms("jobs");
-    assert_eq!(terms.iter().map(|term| term.end.unwrap().text()).collect::<Vec<_>>(), ["resigned"]);
+    assert_eq!(terms.iter().map(|term| term.end().unwrap().text()).collect::<Vec<_>>(), ["resigned"]);
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn terms_before_this_process_have_their_reasons() {
             let terms = view.terms("jobs");
             assert_eq!(terms.iter().map(|term| term.owner.as_str()).collect::<Vec<_>>(), ["b", "a"]);
             // An observer can't see the reason.
-            assert!(matches!((terms[0].end, terms[1].end), (None, Some(End::Reason(_)))), "{terms:?}");
+            assert!(matches!((terms[0].end(), terms[1].end()), (None, Some(End::Reason(_)))), "{terms:?}");
         } => {}
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use maud::{Markup, html};
 
 use super::layout::{clock, percent};
-use crate::output::span;
 use crate::view::{Renewal, Term};
 
 /// The style sheet has this many colours for owners.
@@ -39,7 +38,7 @@ pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
     let Some(whole) = terms.last().map(|term| term.began).filter(|time| !time.is_zero()) else { return html! {} };
     let at = |ago: Duration| 1.0 - ago.as_secs_f64() / whole.as_secs_f64();
     let forced = terms.iter().filter_map(|term| {
-        let end = term.end.filter(|end| end.is_forced())?;
+        let end = term.end().filter(|end| end.is_forced())?;
         Some((at(term.ended?), format!("{}: {}", term.owner, end.text())))
     });
     html! {
@@ -50,7 +49,7 @@ pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
                     @let (start, end) = (at(term.began), at(term.ended.unwrap_or_default()));
                     @let width = percent((end - start).max(0.002));
                     rect.(owner_class(*colour)) x=(percent(start)) y="6" width=(width) height="24" {
-                        title { (term.owner) ", " (span(term.began.saturating_sub(term.ended.unwrap_or_default()))) }
+                        title { (term.owner) ", " (term.length()) }
                     }
                 }
                 @for (place, text) in forced {

@@ -90,7 +90,9 @@ fn history(terms: &[Term]) -> Markup {
     html! {
         h2 { "Terms" }
         p {
-            @if without.is_zero() { "A leader at all times" } @else { "Without a leader for " (span(without)) }
+            @if terms.iter().any(|term| !term.is_end_known) { "Without a leader for at least " (span(without)) }
+            @else if without.is_zero() { "A leader at all times" }
+            @else { "Without a leader for " (span(without)) }
             " since " (clock(oldest.began)) "."
         }
         (timeline(terms, &colours))
@@ -110,7 +112,7 @@ fn history(terms: &[Term]) -> Markup {
 }
 
 fn row(term: &Term, colour: usize, gap: Option<Duration>) -> Markup {
-    let end = term.end.map(|end| (end.is_forced(), end.text()));
+    let end = term.end().map(|end| (end.is_forced(), end.text()));
     html! {
         tr {
             th scope="row" {
@@ -123,7 +125,7 @@ fn row(term: &Term, colour: usize, gap: Option<Duration>) -> Markup {
             td { (clock(term.began)) }
             td.number {
                 @match term.ended {
-                    Some(ended) => (span(term.began.saturating_sub(ended))),
+                    Some(_) => (term.length()),
                     None => (time_so_far(term.began)),
                 }
             }
@@ -134,7 +136,7 @@ fn row(term: &Term, colour: usize, gap: Option<Duration>) -> Markup {
                     (_, None) => "leads",
                 }
             }
-            td.number { @if let Some(gap) = gap { (span(gap)) } @else { "–" } }
+            td.number { @if let Some(gap) = gap { @if !term.is_end_known { "at least " } (span(gap)) } @else { "–" } }
         }
     }
 }

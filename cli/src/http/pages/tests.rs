@@ -7,12 +7,11 @@ use maud::html;
 use super::charts::{colours, timeline};
 use super::layout::advertised;
 use super::shared::respond;
-use crate::view::{End, Term};
+use crate::view::Term;
 
 fn term(owner: &str, began: u64, ended: Option<u64>) -> Term {
-    let end = ended.map(|_| End::LeaseExpired);
     let (began, ended) = (Duration::from_secs(began), ended.map(Duration::from_secs));
-    Term { owner: owner.to_owned(), fencing_token: None, began, ended, end }
+    Term { began, ended, release: Some(dynamo_elector::ReleaseOutcome::Expired), ..Term::new(owner, None, None) }
 }
 
 #[test]
