@@ -1,11 +1,14 @@
 //! Where the metrics of this process go: to clients of its HTTP server, or into its log.
 
+use std::collections::BTreeMap;
 use std::io::Write;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use metrics_cloudwatch_embedded::{Builder, Collector};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use serde_json::Value;
 
 /// The buckets of `docs/guide.md`.
 const SECONDS: &[f64] = &[
@@ -106,9 +109,42 @@ impl Drop for Metrics {
 }
 
 fn print(collector: &Collector) {
-    let mut lines = Vec::new();
-    // The collector is locked only while it writes into memory. Nobody may read stderr.
+    // A process has one collector.
+    static PRINTED: Mutex<BTreeMap<String, f64>> = Mutex::new(BTreeMap::new());
+    let (mut printed, mut lines) = (PRINTED.lock().unwrap_or_else(PoisonError::into_inner), Vec::new());
     if collector.flush(&mut lines).is_ok() {
-        _ = std::io::stderr().write_all(&lines);
+        let lines = with_increases(&lines, &mut printed);
+        // Nothing stays locked, since nobody may read stderr.
+        drop(printed);
+        _ = std::io::stderr().write_all(lines.as_bytes());
+    }
+}
+
+/// CloudWatch sums values, so counters are flushed as increases. Capacity units have fractions and are a rising gauge,
+/// which needs the same. `printed` has the totals so far, by their labels.
+fn with_increases(lines: &[u8], printed: &mut BTreeMap<String, f64>) -> String {
+    const UNITS: &str = "leader_election_capacity_units_total";
+    let documents = serde_json::Deserializer::from_slice(lines).into_iter::<BTreeMap<String, Value>>();
+    let line = |mut document: BTreeMap<String, Value>| {
+        if let Some(total) = document.get(UNITS).and_then(Value::as_f64) {
+            let labels = document.values().filter(|value| value.is_string()).map(Value::to_string).collect();
+            document.insert(UNITS.to_owned(), (total - printed.insert(labels, total).unwrap_or(0.0)).into());
+        }
+        Value::from_iter(document).to_string() + "\n"
+    };
+    documents.map_while(Result::ok).map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn capacity_units_of_each_operation_sum_up_to_its_total() {
+        let line = |op, units: f64| format!("{{\"leader_election_capacity_units_total\":{units:?},\"op\":\"{op}\"}}\n");
+        let mut printed = BTreeMap::new();
+        for (op, total, increase) in [("get", 1.5, 1.5), ("put", 4.0, 4.0), ("get", 2.0, 0.5), ("put", 4.0, 0.0)] {
+            assert_eq!(with_increases(line(op, total).as_bytes(), &mut printed), line(op, increase));
+        }
     }
 }

@@ -6,7 +6,7 @@ use dynamo_elector::Embedded;
 use dynamo_elector::aws_sdk_dynamodb::types::TimeToLiveSpecification;
 use serde_json::{Value, json};
 
-use crate::fixture::Table;
+use crate::fixture::{Table, finish};
 
 #[test]
 fn table_is_created_once() {
@@ -42,7 +42,9 @@ async fn check_finds_what_is_wrong_with_the_table() {
 fn policy_is_that_of_the_repository() {
     let table = Table::missing();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("iam");
-    for role in ["candidate", "lock-user", "observer", "admin", "scheduler", "schedule-operator", "fenced-writer"] {
+    for role in
+        ["candidate", "lock-user", "observer", "viewer", "admin", "scheduler", "schedule-operator", "fenced-writer"]
+    {
         let policy = std::fs::read_to_string(folder.join(format!("{role}.json"))).unwrap();
         let printed = table.run(&format!("table policy {role}")).ok();
         assert_eq!(printed.stdout, policy);
@@ -53,6 +55,28 @@ fn policy_is_that_of_the_repository() {
     let statement = &serde_json::from_str::<Value>(&filled.stdout).unwrap()["Statement"][0];
     assert_eq!(statement["Resource"], "arn:aws:dynamodb:REGION:123456789012:table/elections");
     let keys = &statement["Condition"]["ForAllValues:StringEquals"]["dynamodb:LeadingKeys"];
-    assert_eq!(keys, &json!(["a\"b", "a\"b#fence", "a\"b#terms"]));
+    assert_eq!(keys, &json!(["a\"b", "a\"b#fence", "a\"b#terms", "a\"b#self-test"]));
     assert!(!filled.stderr.contains("ACCOUNT"), "{filled:?}");
+}
+
+#[test]
+fn policy_is_right_for_any_name_and_partition() {
+    for (region, partition) in [
+        ("eu-west-1", "aws"),
+        ("cn-north-1", "aws-cn"),
+        ("us-gov-west-1", "aws-us-gov"),
+        ("us-iso-east-1", "aws-iso"),
+        ("us-isob-east-1", "aws-iso-b"),
+        ("eu-isoe-west-1", "aws-iso-e"),
+        ("us-isof-south-1", "aws-iso-f"),
+        ("eusc-de-east-1", "aws-eusc"),
+    ] {
+        let line = format!("--table nightly-billing-locks --region {region} table policy scheduler --name z*${{a}}");
+        let mut command = Table::missing().command(&line);
+        command.env_remove("DYNAMO_ELECTOR_EMBEDDED").args(["--account", "1234-5678-9012"]);
+        let statement = &serde_json::from_str::<Value>(&finish(command).ok().stdout).unwrap()["Statement"][0];
+        let table = format!("arn:{partition}:dynamodb:{region}:123456789012:table/nightly-billing-locks");
+        assert_eq!(statement["Resource"], table);
+        assert_eq!(statement["Condition"]["ForAllValues:StringLike"]["dynamodb:LeadingKeys"][1], "z${*}${$}{a}#job#*");
+    }
 }

@@ -7,6 +7,16 @@ use crate::output::report;
 
 /// What all policies of the repository name.
 const RESOURCE: &str = "arn:aws:dynamodb:REGION:ACCOUNT:table/locks";
+/// How the Regions of each partition but `aws` begin.
+const PARTITIONS: [(&str, &str); 7] = [
+    ("cn-", "aws-cn"),
+    ("eu-isoe-", "aws-iso-e"),
+    ("eusc-", "aws-eusc"),
+    ("us-gov-", "aws-us-gov"),
+    ("us-iso-", "aws-iso"),
+    ("us-isob-", "aws-iso-b"),
+    ("us-isof-", "aws-iso-f"),
+];
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicyOptions {
@@ -26,8 +36,10 @@ enum Role {
     Candidate,
     /// Takes locks.
     LockUser,
-    /// Only reads.
+    /// Reads one election.
     Observer,
+    /// Lists and reads all elections, as `ui` and `top` do.
+    Viewer,
     /// Creates the table, lists and repairs records.
     Admin,
     /// Runs scheduled jobs, besides `candidate`.
@@ -45,6 +57,7 @@ impl Role {
             Self::Candidate => include_str!("../../../iam/candidate.json"),
             Self::LockUser => include_str!("../../../iam/lock-user.json"),
             Self::Observer => include_str!("../../../iam/observer.json"),
+            Self::Viewer => include_str!("../../../iam/viewer.json"),
             Self::Admin => include_str!("../../../iam/admin.json"),
             Self::Scheduler => include_str!("../../../iam/scheduler.json"),
             Self::ScheduleOperator => include_str!("../../../iam/schedule-operator.json"),
@@ -78,20 +91,24 @@ pub(super) fn print(store: &StoreOptions, options: &PolicyOptions) -> anyhow::Re
 
 fn fill_in(options: &PolicyOptions, table: &str, region: Option<&str>) -> anyhow::Result<String> {
     let region = region.unwrap_or("REGION");
-    let partition = match region {
-        _ if region.starts_with("cn-") => "aws-cn",
-        _ if region.starts_with("us-gov-") => "aws-us-gov",
-        _ => "aws",
-    };
+    let partition = PARTITIONS.iter().find(|(start, _)| region.starts_with(start)).map_or("aws", |(_, name)| name);
     let account = options.account.as_deref().unwrap_or("ACCOUNT");
+    // The console shows it in groups of four digits.
+    let account = if account.chars().any(char::is_alphabetic) { account } else { &account.replace(['-', ' '], "") };
     let resource = if table.starts_with("arn:") {
         table.to_owned()
     } else {
         format!("arn:{partition}:dynamodb:{region}:{account}:table/{table}")
     };
-    let policy = options.role.policy().replace(RESOURCE, &in_json(&resource)?);
-    let name = options.name.as_deref().unwrap_or(options.role.example());
-    Ok(policy.replace(options.role.example(), &in_json(name)?))
+    let example = options.role.example();
+    let name = options.name.as_deref().unwrap_or(example);
+    // IAM would read these characters as wildcards or variables. The keys of locks are meant as a pattern.
+    let is_special = |c| options.role != Role::LockUser && matches!(c, '*' | '?' | '$');
+    let name: String = name.chars().map(|c| if is_special(c) { format!("${{{c}}}") } else { c.into() }).collect();
+    let name = in_json(&name)?;
+    // No text is searched after it was inserted: it may contain the example.
+    let parts: Vec<_> = options.role.policy().split(RESOURCE).map(|part| part.replace(example, &name)).collect();
+    Ok(parts.join(&in_json(&resource)?))
 }
 
 /// As it stands between quotation marks.
