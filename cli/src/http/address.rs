@@ -2,17 +2,20 @@
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
 /// An address of this machine. Other machines reach it only if it is not a loopback address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Address {
     Tcp(SocketAddr),
+    /// A port for IPv4 and, where the machine has it, IPv6.
+    AllInterfaces(u16),
     Unix(PathBuf),
 }
 
@@ -23,11 +26,21 @@ impl FromStr for Address {
         match text.strip_prefix("unix:") {
             Some("") => Err("the path of the socket is missing".to_owned()),
             Some(path) => Ok(Self::Unix(path.into())),
-            None => text
-                .parse()
-                .map(Self::Tcp)
-                .map_err(|_| "use a form such as 127.0.0.1:4040 or unix:/run/x.sock".to_owned()),
+            None => Self::tcp(&text.trim().to_lowercase()).ok_or_else(|| {
+                "use a form such as localhost:4040, 10.0.0.7:4040, :4040 or unix:/run/x.sock".to_owned()
+            }),
         }
+    }
+}
+
+impl Address {
+    fn tcp(text: &str) -> Option<Self> {
+        let text = text.trim_start_matches("http://").trim_end_matches('/');
+        Some(match text.rsplit_once(':').unwrap_or(("localhost", text)) {
+            ("", port) => Self::AllInterfaces(port.parse().ok()?),
+            ("localhost", port) => Self::Tcp((Ipv4Addr::LOCALHOST, port.parse().ok()?).into()),
+            _ => Self::Tcp(text.parse().ok()?),
+        })
     }
 }
 
@@ -35,6 +48,7 @@ impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => write!(f, "http://{address}"),
+            Self::AllInterfaces(port) => write!(f, ":{port}"),
             Self::Unix(path) => write!(f, "unix:{}", path.display()),
         }
     }
@@ -66,8 +80,8 @@ pub(super) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // It may be gone already.
-        let _ = std::fs::remove_file(&self.0);
+        // It may be gone already, or have been replaced.
+        let _ = remove_socket(&self.0);
     }
 }
 
@@ -75,6 +89,12 @@ impl Listener {
     pub(super) async fn bind(address: &Address) -> io::Result<Self> {
         match address {
             Address::Tcp(address) => TcpListener::bind(address).await.map(Self::Tcp),
+            Address::AllInterfaces(port) => match bind_dual_stack(*port) {
+                Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+                    TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).await.map(Self::Tcp)
+                }
+                bound => bound.map(Self::Tcp),
+            },
             Address::Unix(path) => {
                 remove_stale(path).await?;
                 Ok(Self::Unix(UnixListener::bind(path)?, SocketFile(path.clone())))
@@ -99,11 +119,28 @@ impl Listener {
     }
 }
 
+fn bind_dual_stack(port: u16) -> io::Result<TcpListener> {
+    const BACKLOG: u32 = 1_024;
+    let socket = TcpSocket::new_v6()?;
+    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(BACKLOG)
+}
+
+/// Any other file refuses connections too.
+fn remove_socket(path: &Path) -> io::Result<()> {
+    if !std::fs::symlink_metadata(path)?.file_type().is_socket() {
+        return Err(io::Error::other("it exists, and is not a socket; choose another path"));
+    }
+    std::fs::remove_file(path)
+}
+
 /// Removes the socket of a process that was killed.
 async fn remove_stale(path: &Path) -> io::Result<()> {
     match UnixStream::connect(path).await {
         Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens there")),
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => remove_socket(path),
         // Whatever else is wrong with it, binding reports.
         Err(_) => Ok(()),
     }

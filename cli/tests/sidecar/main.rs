@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+mod addresses;
 mod changes;
 mod client;
 mod exclusion;

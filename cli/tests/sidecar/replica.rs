@@ -32,7 +32,7 @@ impl Replica {
         let address = wait_for("the address of the server", || {
             let log = std::fs::read_to_string(directory.join(format!("{name}.log"))).unwrap();
             let (_, address) = log.split_once("HTTP on http://")?;
-            Some(address.split_once('\n')?.0.to_owned())
+            Some(address.split_once('\n')?.0.replace("[::]", "127.0.0.1"))
         });
         Self { process, server: Server::Tcp(address) }.ready()
     }
