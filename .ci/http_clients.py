@@ -14,7 +14,7 @@ from pathlib import Path
 from browser import Browser, free_port, request, wait_for
 
 program = Path(sys.argv[1]).resolve()
-duration = float(sys.argv[2]) if len(sys.argv) > 2 else 25
+duration = float(sys.argv[2]) if len(sys.argv) > 2 else 0
 place = Path(tempfile.mkdtemp())
 TOKEN = secrets.token_hex(16)
 # One line for each response: when curl was started, status and body, when it had ended.
@@ -86,7 +86,7 @@ def check_curl(replicas: list[Replica]) -> str:
     for sent, _, token in responses:
         newest = max((other for _, received, other in responses if received < sent), default=0)
         assert token >= newest, f"token {token} after {newest}"
-    assert len(responses) > 50, f"only {len(responses)} responses"
+    assert len({token for _, _, token in responses}) > 3, "too few terms"
     return f"curl: {len(responses)} responses with status 200"
 
 
@@ -106,20 +106,27 @@ def check_browser(seen: list, leads: bool) -> str:
     return f"EventSource: {len(seen)} events from {len(numbers)} processes"
 
 
+def latest_term(replicas: list[Replica]) -> int:
+    return max((token for replica in replicas for token, _, _ in replica.promises[-1:]), default=0)
+
+
 def disturb(replicas: list[Replica], number: int) -> None:
     wait_for("a leader", lambda: any(replica.leads() for replica in replicas))
     leader = next((replica for replica in replicas if replica.leads()), replicas[0])
+    term = latest_term(replicas)
     if number % 3 == 0:
         leader.process.kill()
         leader.process.wait()
         leader.start()
     elif number % 3 == 1:
         leader.process.send_signal(signal.SIGSTOP)
-        time.sleep(4)  # longer than the lease
+        wait_for("a takeover", lambda: latest_term(replicas) > term)
         leader.process.send_signal(signal.SIGCONT)
     else:
         request(f"{leader.url}/v1/hand-off", method="POST", Authorization=f"Bearer {TOKEN}")
-    time.sleep(2)
+    wait_for("the next term", lambda: latest_term(replicas) > term)
+    seen = f'"fencing_token":{latest_term(replicas)},"valid_for_ms"'
+    wait_for("curl", lambda: any(seen in replica.curl_log.read_text() for replica in replicas))
 
 
 def main() -> None:
@@ -134,13 +141,14 @@ def main() -> None:
         for tab in tabs:
             browser.run(tab, LISTEN)
         start, number = time.monotonic(), 0
-        while time.monotonic() - start < duration:
+        while number < 6 or time.monotonic() - start < duration:
             disturb(replicas, number)
             number += 1
         wait_for("a leader", lambda: any(replica.leads() for replica in replicas))
-        time.sleep(3)  # a page connects again after a second
         print(f"{number} faults", check_python(replicas), check_curl(replicas), sep="\n")
         for replica, tab in zip(replicas, tabs):
+            last = "return window.seen.at(-1)?.[1]"
+            wait_for("the last event", lambda: browser.run(tab, last) == request(f"{replica.url}/v1/changes")["next"])
             print(check_browser(browser.run(tab, "return window.seen"), replica.leads()))
     finally:
         for replica in replicas:

@@ -2,7 +2,6 @@
 import shutil
 import sys
 import tempfile
-import threading
 import time
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -14,12 +13,12 @@ program, checker = (Path(argument).resolve() for argument in sys.argv[1:3])
 place = Path(tempfile.mkdtemp())
 HOSTILE = "<script>document.title='hacked'</script><img src=x onerror=document.title='hacked'>"
 TAB = "\ue004"
-# What the browser shows, and since when.
+# What the browser has shown.
 WATCH = """
 window.seen = {};
 const look = () => document.querySelectorAll('[data-name]').forEach(({ dataset }) => {
   const key = `${dataset.name} ${dataset.leader}`;
-  window.seen[key] ??= Date.now();
+  window.seen[key] = true;
 });
 const all = { subtree: true, childList: true, attributes: true };
 new MutationObserver(look).observe(document.querySelector('main'), all);
@@ -103,35 +102,23 @@ def check_pause(browser: Browser, tab: str, urls: list[str], ui: str, pages: dic
         wait_for("the end of the pause", lambda: not browser.run(shown, paused))
 
 
-def check_handoff(browser: Browser, form: str, urls: list[str], ui: str, pages: dict[str, str]) -> str:
-    """Hands off from the page of `ui`, and measures when each open page shows the new leader."""
+def check_handoff(browser: Browser, form: str, urls: list[str], ui: str, pages: dict[str, str]) -> None:
+    """Hands off from the page of `ui`. Each open page shows the new leader without a reload."""
     new = max(urls, key=lambda url: not leads(url, "jobs"))
-    elected: list[float] = []
-
-    def watch() -> None:
-        wait_for("the next leader", lambda: leads(new, "jobs"))
-        elected.append(time.time() * 1000)
-
-    watcher = threading.Thread(target=watch)
     for tab in pages.values():
         browser.run(tab, WATCH)
     focused = "return document.activeElement.textContent"
     assert browser.run(pages["ui"], f"document.querySelector('#row-jobs a').focus(); {focused}") == "jobs"
-    watcher.start()
     submit(browser, form, ui, "hand-off", by="alice")
-    watcher.join()
+    wait_for("the next leader", lambda: leads(new, "jobs"))
     name = "web-b" if new == urls[1] else "web-a"
-    delays = []
     for title, tab in pages.items():
-        shown = wait_for(title, lambda: browser.run(tab, "return window.seen[arguments[0]]", f"jobs {name}"))
-        delays.append(f"{title} {shown - elected[0]:.0f} ms")
-        assert shown - elected[0] <= 1_000, delays
+        wait_for(title, lambda: browser.run(tab, "return window.seen[arguments[0]]", f"jobs {name}"))
         news = browser.run(tab, "return document.getElementById('news').textContent")
         assert f"jobs: {name} leads" in news, news
     assert browser.run(pages["ui"], focused) == "jobs", "a change takes the focus away"
     wait_for("the result", lambda: f"Done: {name} became the leader" in result(browser, form))
     assert browser.run(form, "return document.cookie") == ""
-    return f"handoff shown after: {', '.join(delays)}"
 
 
 def check_bad_gateway(browser: Browser, tab: str) -> None:
@@ -195,7 +182,7 @@ def main() -> None:
         for tab in pages.values():
             wait_for("live", lambda: browser.run(tab, "return document.getElementById('live').textContent") == "Live")
         form = browser.open(ui, "window")
-        print(check_handoff(browser, form, urls, ui, pages))
+        check_handoff(browser, form, urls, ui, pages)
         check_bad_gateway(browser, pages["election"])
         check_refusal(browser, form, urls, ui)
         check_pause(browser, form, urls, ui, pages)

@@ -1,15 +1,18 @@
 //! A table in a file, and processes that use it.
 
 use std::collections::HashMap;
+use std::fs::File;
+use std::io::{Read, Write};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use dynamo_elector::Embedded;
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
+use nix::pty::{Winsize, openpty};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::program::{Running, program, wait_until};
+use crate::program::{Running, program, wait_for, wait_until};
 
 /// A table of its own.
 pub(crate) struct Table {
@@ -83,14 +86,35 @@ pub(crate) fn finish(mut command: Command) -> Done {
     Done { code: output.status.code().unwrap(), stdout: text(output.stdout), stderr: text(output.stderr) }
 }
 
+/// Starts a command on a terminal of the usual size. The file is its keyboard and its screen.
+pub(crate) fn start_on_terminal(mut command: Command) -> (Running, File) {
+    let terminal = openpty(&Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 }, None).unwrap();
+    let end = || terminal.slave.try_clone().unwrap();
+    command.env("TERM", "xterm").stdin(end()).stdout(end()).stderr(end());
+    // Processes of other tests may inherit the other end, so a read would not return when this one has ended.
+    rustix::io::ioctl_fionbio(&terminal.master, true).unwrap();
+    (Running::start(command), terminal.master.into())
+}
+
+/// Reads the screen until the process has ended.
+pub(crate) fn finish_on_terminal(mut process: Running, mut terminal: &File) -> Done {
+    let mut screen = Vec::new();
+    let status = wait_for("the end", || {
+        let status = process.0.try_wait().unwrap();
+        _ = terminal.read_to_end(&mut screen);
+        status
+    });
+    Done { code: status.code().unwrap(), stdout: String::from_utf8_lossy(&screen).into(), stderr: String::new() }
+}
+
 /// Runs a command on a terminal, with `NO_COLOR` as given, and types a line.
 pub(crate) fn on_terminal(table: &Table, no_color: &str, arguments: &str, typed: &str) -> Done {
-    let program = env!("CARGO_BIN_EXE_dynamo-elector");
-    let line = format!("echo {typed} | script -qec '{program} {arguments}' /dev/null");
-    let mut command = Command::new("bash");
-    command.args(["-o", "pipefail", "-c", &line]).stdin(Stdio::null());
-    command.env("DYNAMO_ELECTOR_EMBEDDED", table.file()).env("TERM", "xterm").env("NO_COLOR", no_color);
-    finish(command)
+    let mut command = table.command(arguments);
+    command.env("NO_COLOR", no_color);
+    let (process, mut terminal) = start_on_terminal(command);
+    // It may have ended without a question.
+    _ = writeln!(terminal, "{typed}");
+    finish_on_terminal(process, &terminal)
 }
 
 pub(crate) fn text(text: &str) -> AttributeValue {

@@ -16,7 +16,7 @@ pub(crate) fn program() -> Command {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let settings = names.filter(|name| name.starts_with("DYNAMO_ELECTOR_") || name.starts_with("AWS_"));
     settings.for_each(|name| _ = command.env_remove(name));
-    command.stdin(Stdio::null());
+    command.env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
     command
 }
 
@@ -56,11 +56,13 @@ impl Drop for Running {
 pub(crate) fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
+        let asked = Instant::now();
         if let Some(answer) = ask() {
             return answer;
         }
         assert!(start.elapsed() < PATIENCE, "{what}: not in time");
-        std::thread::sleep(Duration::from_millis(10));
+        // A question that starts a process must leave the processor to those that it waits for.
+        std::thread::sleep((3 * asked.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(300)));
     }
 }
 

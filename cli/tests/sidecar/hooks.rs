@@ -11,18 +11,16 @@ fn files_and_hooks_show_the_end_before_another_process_leads() {
     let place = directory.path();
     let log = |what: &str| format!("echo {what} $ELECTION_FENCING_TOKEN >> {}/log", place.display());
     let [elected, lost, leads, token] = [log("elected"), log("lost"), path(place, "leads"), path(place, "token")];
-    let options = ["--name", "jobs", "--drain", "1s", "--on-elected", &elected, "--on-lost", &lost];
+    let options = ["--name", "jobs", "--drain", "3s", "--on-elected", &elected, "--on-lost", &lost];
     let leader =
         Replica::serve(place, "a", &[&options[..], &["--leader-file", &leads, "--token-file", &token]].concat());
     wait_for("the file", || std::fs::metadata(&leads).ok());
     assert_eq!(std::fs::read_to_string(&token).unwrap(), "1\n");
-    let next = Replica::serve(place, "b", &["--name", "jobs"]);
+    let look = format!("test -e {leads} || test -e {token} || {elected}");
+    let _next = Replica::serve(place, "b", &["--name", "jobs", "--on-elected", &look]);
     assert_eq!(leader.server.post("/v1/hand-off").status, 202);
-    wait_for("the second hook", || std::fs::read_to_string(path(place, "log")).ok().filter(|log| log.contains("lost")));
-    assert!(!std::fs::exists(&leads).unwrap() && !std::fs::exists(&token).unwrap());
-    assert_eq!(next.server.get("/leader").status, 503);
-    next.wait_for_status("/leader", 200);
-    assert_eq!(std::fs::read_to_string(path(place, "log")).unwrap(), "elected 1\nlost 1\n");
+    let read = || std::fs::read_to_string(path(place, "log")).ok().filter(|log| log.lines().count() == 3);
+    assert_eq!(wait_for("all hooks", read), "elected 1\nlost 1\nelected 2\n");
 }
 
 fn path(place: &std::path::Path, name: &str) -> String {
@@ -33,16 +31,16 @@ fn path(place: &std::path::Path, name: &str) -> String {
 #[test]
 fn clients_have_time_to_stop_after_a_failed_hook() {
     let directory = tempfile::tempdir().unwrap();
-    let options = ["--name", "jobs", "--drain", "1s", "--on-elected", "sleep 1; exit 3"];
-    let leader = Replica::serve(directory.path(), "a", &options);
+    let fails = path(directory.path(), "fails");
+    let hook = format!("until [ -e {fails} ]; do sleep 0.1; done; exit 3");
+    let leader = Replica::serve(directory.path(), "a", &["--name", "jobs", "--drain", "2s", "--on-elected", &hook]);
     leader.wait_for_status("/leader", 200);
     let next = Replica::serve(directory.path(), "b", &["--name", "jobs"]);
-    let mut last = Instant::now();
-    while leader.server.get("/leader").status == 200 {
-        last = Instant::now();
-    }
+    let sent = Instant::now();
+    let promised = sent + Duration::from_millis(leader.server.get("/leader").json()["valid_for_ms"].as_u64().unwrap());
+    std::fs::write(fails, "").unwrap();
     next.wait_for_status("/leader", 200);
-    assert!(last.elapsed() > Duration::from_millis(900), "{:?}", last.elapsed());
+    assert!(promised < Instant::now(), "the next term began before the promise had ended");
 }
 
 #[test]
