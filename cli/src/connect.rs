@@ -1,16 +1,27 @@
 //! The settings of the lock table, and the client that they describe.
 
+mod aws;
+mod credentials;
+mod profile;
+mod trust;
+
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use aws_config::{BehaviorVersion, Region};
+use aws_config::timeout::TimeoutConfig;
 use clap::{Args, ValueEnum};
 use dynamo_elector::aws_sdk_dynamodb::Client;
-use dynamo_elector::{Embedded, FencingTokens, LockClient, LockClientBuilder, Timing};
+use dynamo_elector::aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
+use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
+use dynamo_elector::{Embedded, FencingTokens, LeaseFormat, LockClient, LockClientBuilder, Timing};
 use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
+use crate::input;
 use crate::output::{InvalidInput, millis};
+use aws::Aws;
 
 /// Before another process can have the lease, all processes are dead for so long. Killing takes some milliseconds.
 pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(50);
@@ -20,19 +31,20 @@ pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(50);
 #[command(next_help_heading = "Table")]
 pub(crate) struct StoreOptions {
     /// The lock table.
-    #[arg(long, global = true, env = "DYNAMO_ELECTOR_TABLE", default_value = "locks")]
+    #[arg(long, global = true, env = "DYNAMO_ELECTOR_TABLE", default_value = "locks", value_parser = input::word)]
     pub(crate) table: String,
     /// A file of the embedded engine, instead of DynamoDB. For tests, and for one machine.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_EMBEDDED", value_name = "FILE")]
     pub(crate) embedded: Option<PathBuf>,
     /// The AWS Region, if it differs from your usual settings.
-    #[arg(long, global = true, env = "DYNAMO_ELECTOR_REGION", conflicts_with = "embedded")]
+    #[arg(long, global = true, env = "DYNAMO_ELECTOR_REGION", value_parser = input::region, conflicts_with = "embedded")]
     pub(crate) region: Option<String>,
-    /// A profile of your AWS settings.
-    #[arg(long, global = true, env = "DYNAMO_ELECTOR_PROFILE", conflicts_with = "embedded")]
+    /// A profile of your AWS settings. It wins over credentials in variables.
+    #[arg(long, global = true, env = "DYNAMO_ELECTOR_PROFILE", value_parser = input::word, conflicts_with = "embedded")]
     pub(crate) profile: Option<String>,
     /// Another endpoint than that of the Region, such as a VPC endpoint.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_ENDPOINT_URL", value_name = "URL", conflicts_with = "embedded")]
+    #[arg(value_parser = input::endpoint)]
     pub(crate) endpoint_url: Option<String>,
     /// The name of the table's partition key.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_PARTITION_KEY", value_name = "NAME", default_value = "key")]
@@ -43,7 +55,7 @@ pub(crate) struct StoreOptions {
     /// The sort key of all records.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_SORT_VALUE", value_name = "VALUE")]
     pub(crate) sort_value: Option<String>,
-    /// How soon another process takes over, and what that costs. All replicas need the same.
+    /// How soon another process takes over, and what that costs.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_TIMING", value_enum, default_value_t)]
     pub(crate) timing: Profile,
     /// Keeps fencing tokens in a record of their own, so that third-party clients can't reset them. All replicas need the
@@ -53,6 +65,50 @@ pub(crate) struct StoreOptions {
     /// The name of this process in records. By default, it has the host, the process id and a random part.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_OWNER")]
     pub(crate) owner: Option<String>,
+    /// The format of leases in new records, if other lock clients share the table. Existing records keep theirs.
+    #[arg(
+        long,
+        global = true,
+        env = "DYNAMO_ELECTOR_LEASE_FORMAT",
+        value_name = "FORMAT",
+        value_enum,
+        default_value_t
+    )]
+    #[serde(default)]
+    lease_format: Format,
+    #[arg(skip)]
+    #[serde(skip)]
+    backend: OnceCell<Backend>,
+}
+
+#[derive(Debug, Clone, Copy, Default, ValueEnum, Serialize, Deserialize)]
+enum Format {
+    /// `10s`, for dynamolock.
+    #[default]
+    #[value(alias = "go-duration")]
+    Go,
+    /// `10000`, for the Java client of AWS. Elections then need `--fence-record`.
+    #[value(alias = "milliseconds")]
+    Java,
+}
+
+/// What answers requests.
+#[derive(Debug)]
+pub(crate) enum Backend {
+    Embedded(Embedded),
+    Aws(Aws),
+}
+
+impl Backend {
+    /// For requests beside those of the lock client. By default, the SDK would wait for ever.
+    pub(crate) fn client(&self) -> Client {
+        let config = match self {
+            Self::Embedded(engine) => engine.client().config().to_builder(),
+            Self::Aws(aws) => aws.client.config().to_builder(),
+        };
+        let timeout = TimeoutConfig::builder().operation_timeout(Timing::economy().operation_timeout());
+        Client::from_conf(config.timeout_config(timeout.build()).build())
+    }
 }
 
 /// The profiles of `Timing`.
@@ -96,19 +152,23 @@ fn timing(profile: Profile, grace: Option<Duration>) -> anyhow::Result<Timing> {
 }
 
 impl StoreOptions {
-    /// The settings of the client. No request is sent. `grace` is what a command needs to stop, if it is more than usual.
+    /// The settings of the client. `grace` is what a command needs to stop, if it is more than usual.
     pub(crate) async fn builder(&self, grace: Option<Duration>) -> anyhow::Result<LockClientBuilder> {
         let timing = timing(self.timing, grace)?;
         // One may be an option, and the other one a variable.
         ensure!(self.sort_key.is_some() == self.sort_value.is_some(), "--sort-key and --sort-value need each other");
-        let mut builder = match &self.embedded {
-            Some(file) => {
-                let engine = Embedded::open(file).with_context(|| format!("can't open {}", file.display()))?;
-                LockClient::embedded(&engine, &self.table)
+        let builder = match self.backend().await? {
+            Backend::Embedded(engine) => LockClient::embedded(engine, &self.table),
+            Backend::Aws(aws) => {
+                LockClient::builder(&aws.client, &self.table).root_certificates(Arc::clone(&aws.trust.pem))
             }
-            None => LockClient::builder(&self.dynamodb().await, &self.table),
         };
-        builder = builder.partition_key_name(&self.partition_key).timing(timing);
+        Ok(self.configure(builder).timing(timing))
+    }
+
+    /// Adds how records are named and written.
+    pub(crate) fn configure(&self, mut builder: LockClientBuilder) -> LockClientBuilder {
+        builder = builder.partition_key_name(&self.partition_key);
         if let Some((name, value)) = self.sort_key.as_ref().zip(self.sort_value.as_ref()) {
             builder = builder.sort_key_name(name).sort_key_value(value);
         }
@@ -118,25 +178,36 @@ impl StoreOptions {
         if let Some(owner) = &self.owner {
             builder = builder.owner(owner);
         }
-        Ok(builder)
+        builder.lease_format(match self.lease_format {
+            Format::Go => LeaseFormat::GoDuration,
+            Format::Java => LeaseFormat::Milliseconds,
+        })
     }
 
     pub(crate) async fn connect(&self, grace: Option<Duration>) -> anyhow::Result<LockClient> {
         Ok(self.builder(grace).await?.build().await?)
     }
 
-    async fn dynamodb(&self) -> Client {
-        let mut config = aws_config::defaults(BehaviorVersion::latest());
-        if let Some(profile) = &self.profile {
-            config = config.profile_name(profile);
-        }
-        if let Some(region) = &self.region {
-            config = config.region(Region::new(region.clone()));
-        }
-        if let Some(url) = &self.endpoint_url {
-            config = config.endpoint_url(url);
-        }
-        Client::new(&config.load().await)
+    /// The first call opens the file, or loads the AWS settings and credentials.
+    pub(crate) async fn backend(&self) -> anyhow::Result<&Backend> {
+        let (profile, region, url) = (self.profile.as_deref(), self.region.as_deref(), self.endpoint_url.as_deref());
+        let open = async {
+            match &self.embedded {
+                Some(file) => Embedded::open(file)
+                    .map(Backend::Embedded)
+                    .with_context(|| format!("can't open {}", file.display())),
+                None => Box::pin(Aws::load(profile, region, url)).await.map(Backend::Aws),
+            }
+        };
+        self.backend.get_or_try_init(|| open).await
+    }
+
+    /// Begins a write to the item with this name.
+    pub(crate) async fn update(&self, name: &str) -> anyhow::Result<UpdateItemFluentBuilder> {
+        let sort = self.sort_key.clone().zip(self.sort_value.clone());
+        let key = sort.into_iter().chain([(self.partition_key.clone(), name.to_owned())]);
+        let key = key.map(|(attribute, value)| (attribute, AttributeValue::S(value))).collect();
+        Ok(self.backend().await?.client().update_item().table_name(&self.table).set_key(Some(key)))
     }
 }
 

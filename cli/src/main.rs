@@ -9,6 +9,7 @@
 //! | What is known about an election? | [`view`] |
 //! | When does a command run, and what stops it? | [`supervisor`] |
 //! | Where is the table? | [`connect`] |
+//! | What do people write? | [`input`] |
 //! | What do people and scripts read? | [`output`], [`metrics`], [`exit`] |
 
 // It panics if the reader is gone: see `output::report`.
@@ -18,6 +19,7 @@ mod commands;
 mod connect;
 mod exit;
 mod http;
+mod input;
 mod metrics;
 mod output;
 mod supervisor;
@@ -28,7 +30,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
-use clap::{ArgMatches, CommandFactory, Parser};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{
     Command, Options, doctor, history, jobs, list, lock, manual, operate, run, serve, status, table, ui, watch,
 };
@@ -42,7 +44,8 @@ fn main() -> ExitCode {
         return code;
     }
     supervisor::hold_signals();
-    let Options { store, log, output, command } = match Options::try_parse() {
+    let words = input::lenient(Options::command()).try_get_matches();
+    let Options { store, log, output, command } = match words.and_then(|words| Options::from_arg_matches(&words)) {
         Ok(options) => options,
         Err(error) => return usage(error),
     };
@@ -74,7 +77,7 @@ fn main() -> ExitCode {
 fn usage(mut error: clap::Error) -> ExitCode {
     supervisor::release_signals();
     // Fails for `--help`, which must not be printed twice.
-    let words = Options::command().ignore_errors(true).try_get_matches().ok();
+    let words = input::lenient(Options::command()).ignore_errors(true).try_get_matches().ok();
     let name = words.as_ref().and_then(ArgMatches::subcommand_name);
     let runs = matches!(name, Some("run" | "lock" | "serve"));
     let is_word = |value: &ContextValue| matches!(value, ContextValue::String(word) if !word.starts_with('-'));

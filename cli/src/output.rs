@@ -19,8 +19,8 @@ use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
 use crate::exit;
-pub(crate) use escape::escape;
 use escape::escape_json;
+pub(crate) use escape::{escape, quoted};
 pub(crate) use log::{LogFormat, LogOptions};
 pub(crate) use units::{ago, millis, ms_between, ms_since, span, steady, time_until};
 
@@ -149,6 +149,11 @@ impl std::fmt::Display for InvalidInput {
 
 impl std::error::Error for InvalidInput {}
 
+/// The AWS settings yield no credentials until a person acts.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct NoCredentials(pub(crate) String);
+
 impl Output {
     pub(crate) fn new(options: OutputOptions) -> Self {
         let stdout = std::io::stdout();
@@ -241,7 +246,11 @@ impl From<&anyhow::Error> for ErrorText {
                 return Self { kind: error.kind().as_str(), message: in_options(&messages.join(": ")) };
             }
         }
-        let kind = if error.is::<InvalidInput>() { "invalid_input" } else { "failed" };
+        let kind = match error {
+            _ if error.is::<InvalidInput>() => "invalid_input",
+            _ if error.is::<NoCredentials>() => dynamo_elector::ErrorKind::Credentials.as_str(),
+            _ => "failed",
+        };
         Self { kind, message: messages.join(": ") }
     }
 }

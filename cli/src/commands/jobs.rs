@@ -10,12 +10,13 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::connect::{StoreOptions, connect};
+use crate::input::Name;
 use crate::output::Output;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobsOptions {
-    /// The name of the election whose leader runs the jobs.
-    name: String,
+    #[command(flatten)]
+    name: Name,
     #[command(subcommand)]
     command: JobsCommand,
 }
@@ -59,7 +60,7 @@ enum JobsCommand {
 }
 
 fn time(text: &str) -> Result<SystemTime, String> {
-    let time: Timestamp = text.parse().map_err(|_| "use a form such as 2026-12-01T00:00:00Z".to_owned())?;
+    let time: Timestamp = text.trim().parse().map_err(|_| "use a form such as 2026-12-01T00:00:00Z".to_owned())?;
     SystemTime::try_from(time).map_err(|error| error.to_string())
 }
 
@@ -81,7 +82,7 @@ enum Outcome {
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptions) -> anyhow::Result<u8> {
-    let (name, locks) = (&options.name, connect(store).await?);
+    let (name, locks) = (options.name.as_str(), connect(store).await?);
     let admin = ScheduleAdmin::new(&locks, name)?;
     let (job, result, text) = match &options.command {
         JobsCommand::List => return status::list(output, name, &admin.jobs().await?),

@@ -21,7 +21,7 @@ pub(crate) struct LockOptions {
     #[arg(long = "try", conflicts_with = "wait")]
     try_now: bool,
     /// How long to wait for the lock. Without it, this program waits until the lock is free.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     wait: Option<Duration>,
     /// The exit code if the lock is not free in time.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]

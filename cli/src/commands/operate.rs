@@ -10,6 +10,7 @@ use dynamo_elector::{ErrorKind, LockClient};
 
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
+use crate::input::Name;
 use crate::output::{InvalidInput, Output, span};
 use crate::view::record::{Record, State};
 use confirm::is_confirmed;
@@ -37,8 +38,8 @@ pub(crate) enum Operation {
 
 #[derive(Debug, Args)]
 pub(crate) struct ChangeOptions {
-    /// The name of the election or lock.
-    key: String,
+    #[command(flatten)]
+    key: Name,
     /// Does not ask. Required without a terminal, and with `--json`.
     #[arg(long, short)]
     yes: bool,
@@ -87,7 +88,7 @@ struct Operator<'a> {
 
 impl Operator<'_> {
     async fn unlock(&self, options: &ChangeOptions) -> anyhow::Result<u8> {
-        let before = self.read(&options.key).await?;
+        let before = self.read(options.key.as_str()).await?;
         if let Some(error) = &before.error {
             return Err(InvalidInput(format!("{}: `repair` does that", error.message)).into());
         }
@@ -101,14 +102,15 @@ impl Operator<'_> {
         if !self.confirm(options, &before, &breaks, "Release it?")? {
             return Ok(exit::UNCHANGED);
         }
-        self.ensure_unchanged(&options.key, &before).await?;
-        let after = self.locks.force_release(&options.key).await?;
-        let after = after.map_or_else(|| Record::absent(&options.key), |record| Record::new(&record, self.store));
+        self.ensure_unchanged(options.key.as_str(), &before).await?;
+        let after = self.locks.force_release(options.key.as_str()).await?;
+        let after =
+            after.map_or_else(|| Record::absent(options.key.as_str()), |record| Record::new(&record, self.store));
         self.report(&before, after)
     }
 
     async fn repair(&self, options: &RepairOptions) -> anyhow::Result<u8> {
-        let key = &options.change.key;
+        let key = options.change.key.as_str();
         let before = self.read(key).await?;
         // Without a lock record, there may still be a fence record.
         if before.state == State::Absent && !self.store.fence_record {
@@ -142,19 +144,19 @@ impl Operator<'_> {
     }
 
     async fn retire(&self, options: &ChangeOptions) -> anyhow::Result<u8> {
-        let before = self.read(&options.key).await?;
+        let before = self.read(options.key.as_str()).await?;
         if before.state == State::Absent {
             return self.report(&before, before.clone());
         }
         if let Some(leader) = &before.leader {
-            let message = format!("{} holds {}: release it first, by `unlock`", leader.owner, options.key);
+            let message = format!("{} holds {}: release it first, by `unlock`", leader.owner, options.key.as_str());
             return Err(InvalidInput(message).into());
         }
-        let breaks = "Its data and additional attributes are deleted. Its fencing token stays.";
+        let breaks = "Its data, its additional attributes and any pause are deleted. Its fencing token stays.";
         if !self.confirm(options, &before, breaks, "Empty it?")? {
             return Ok(exit::UNCHANGED);
         }
-        self.report(&before, Record::new(&self.locks.retire(&options.key).await?, self.store))
+        self.report(&before, Record::new(&self.locks.retire(options.key.as_str()).await?, self.store))
     }
 
     async fn read(&self, key: &str) -> anyhow::Result<Record> {

@@ -43,7 +43,7 @@ pub(crate) struct ServeOptions {
     #[arg(long, value_name = "NAME")]
     id: Option<String>,
     /// How long your programs may take to notice a handoff and to stop. This process keeps the lease for this time.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = crate::input::duration)]
     drain: Duration,
     #[command(flatten)]
     hooks: HookOptions,

@@ -23,7 +23,7 @@ pub(crate) struct WatchOptions {
     #[arg(value_name = "GLOB|NAME")]
     names: Vec<String>,
     /// How often to look for new names. Reads the whole table, unless only names without a pattern are watched.
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = crate::input::duration)]
     scan_every: Duration,
 }
 

@@ -80,7 +80,8 @@ fn has_trusted_host(headers: &HeaderMap) -> bool {
 
 /// The token in a file, without white space around it.
 async fn read_token(file: &Path) -> anyhow::Result<String> {
-    let text = tokio::fs::read_to_string(file).await.with_context(|| format!("can't read {}", file.display()))?;
+    let bytes = tokio::fs::read(file).await.with_context(|| format!("can't read {}", file.display()))?;
+    let text = crate::input::text(&bytes).with_context(|| format!("{} is not text", file.display()))?;
     let token = text.trim().to_owned();
     ensure!(!token.is_empty(), "{} has no token", file.display());
     Ok(token)

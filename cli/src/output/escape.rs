@@ -20,6 +20,12 @@ pub(crate) fn escape(text: &str) -> String {
     line
 }
 
+/// One word of a command that people paste into a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_alphanumeric() || "_-./:".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 /// Serialized JSON, with such characters as `\u009b`. It means the same: they can only be inside of strings.
 pub(super) fn escape_json(json: &str) -> String {
     let mut line = String::with_capacity(json.len());

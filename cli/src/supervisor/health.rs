@@ -21,11 +21,11 @@ pub(crate) struct CheckOptions {
     check: Option<String>,
     /// The time before each check.
     #[arg(long, requires = "check", value_name = "DURATION", default_value = "5s")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(value_parser = crate::input::duration)]
     check_every: Duration,
     /// How long a check may take. Then it is killed, and has failed.
     #[arg(long, requires = "check", value_name = "DURATION", default_value = "5s")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(value_parser = crate::input::duration)]
     check_timeout: Duration,
     /// How many checks in a row must fail.
     #[arg(long, requires = "check", value_name = "NUMBER", default_value_t = 3)]

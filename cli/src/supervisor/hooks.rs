@@ -29,7 +29,7 @@ pub(crate) struct HookOptions {
     #[arg(long, value_name = "COMMAND")]
     on_lost: Option<String>,
     /// How long a hook may take. Then it is killed.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::input::duration)]
     hook_timeout: Duration,
 }
 

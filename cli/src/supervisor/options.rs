@@ -14,14 +14,14 @@ pub(crate) struct StopOptions {
     #[arg(long, value_name = "SIGNAL", value_parser = signal)]
     pub(crate) stop_signal: Option<i32>,
     /// How long it may take to stop after a handoff, or when this program is stopped. Then it is killed.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = crate::input::duration)]
     pub(crate) stop_timeout: Duration,
     /// How long it may take to stop when this process is cut off from the table. A longer time makes this process give up
     /// sooner.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     pub(crate) grace: Option<Duration>,
     /// How long to keep the lease after the last process is dead, for requests that are still on their way.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = crate::input::duration)]
     pub(crate) settle: Duration,
     /// Lets the command gain privileges, as `sudo` does. A process of another user may survive.
     #[arg(long)]

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::fixture::{Table, finish, text};
-use crate::program::program;
+use crate::aws::Aws;
+use crate::fixture::{Table, text};
 
 #[test]
 fn status_shows_the_leader() {
@@ -70,10 +70,9 @@ fn answers_that_cannot_be_had_end_with_2() {
     assert!(!table.file().exists(), "a query creates no file");
     table.run("table create").ok();
     assert_eq!(table.run("--table other --json list").ends_with(2).error_kind(), "table_missing");
-    let mut unreachable = program();
-    unreachable.args(["--endpoint-url", "http://127.0.0.1:1", "--region", "eu-west-1", "--timing", "aggressive"]);
-    unreachable.args(["--json", "status", "billing"]).env("AWS_ACCESS_KEY_ID", "a").env("AWS_SECRET_ACCESS_KEY", "b");
-    assert_eq!(finish(unreachable).ends_with(2).error_kind(), "unavailable");
+    let aws = Aws::start();
+    let untrusted = format!("--endpoint-url https://127.0.0.1:{} --json status billing", aws.port);
+    assert_eq!(aws.run(&untrusted).ends_with(2).error_kind(), "unavailable");
     table.run("status").ends_with(2);
 }
 

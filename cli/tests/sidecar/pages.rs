@@ -162,7 +162,7 @@ fn ui_operates_elections_without_script() {
     assert!(!shown.contains("This process alone"), "{shown}");
     page_with(&server, "/ui/operate?do=transfer&name=jobs%2Feu", "name=\"to\"");
 
-    let asked = send("transfer", "to=%3Cimg+src%3Dx%3E&reason=%3Cscript%3E");
+    let asked = send("transfer", "to=%3Cimg+src%3Dx%3E+&reason=%3Cscript%3E");
     assert_eq!((asked.status, asked.header("location")), (303, Some("election?name=jobs%2feu")));
     page_with(&server, page, "&lt;b&gt;alice asked &lt;img src=x&gt; to lead");
     let refused = page_with(&server, page, "Refused: &lt;img src=x&gt; has not accepted").body;

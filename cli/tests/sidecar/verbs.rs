@@ -24,6 +24,11 @@ fn verbs_need_the_token() {
     }
     assert_eq!(replica.server.get("/leader").status, 200, "none of them had an effect");
 
+    for saved in [&b"\xef\xbb\xbfab\r\n"[..], b"\xff\xfea\0b\0\r\0\n\0", b"\xfe\xff\0a\0b"] {
+        std::fs::write(&file, saved).unwrap();
+        assert_eq!(send("/v1/resume", "Authorization: Bearer ab\r\n"), 202, "{saved:?}");
+    }
+
     // A new token is valid at once.
     std::fs::write(&file, "other").unwrap();
     assert_eq!(send("/v1/pause", "Authorization: Bearer secret\r\n"), 401);

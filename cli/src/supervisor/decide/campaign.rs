@@ -43,7 +43,7 @@ impl FromStr for RestartLimit {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('/').and_then(|(number, within)| {
-            Some(Self { number: number.trim().parse().ok()?, within: humantime::parse_duration(within.trim()).ok()? })
+            Some(Self { number: number.trim().parse().ok()?, within: crate::input::duration(within.trim()).ok()? })
         });
         parts.filter(|limit| limit.number > 0).ok_or_else(|| "use a form such as 5/60s".to_owned())
     }

@@ -1,0 +1,63 @@
+//! Which certificate authorities connections trust.
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use aws_smithy_http_client::proxy::ProxyConfig;
+use aws_smithy_http_client::{Builder, ConnectorBuilder, tls};
+use dynamo_elector::aws_sdk_dynamodb::config::{RuntimeComponents, SharedHttpClient};
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use crate::input;
+
+#[derive(Debug)]
+pub(crate) struct Trust {
+    pub(super) pem: Arc<[u8]>,
+    /// How many there are, and from where.
+    pub(crate) source: String,
+}
+
+impl Trust {
+    /// Those of a bundle alone, as in the AWS CLI. Otherwise those of the system, or Mozilla's if it has none.
+    pub(super) fn load(bundle: Option<&str>) -> anyhow::Result<Self> {
+        let Some(path) = bundle else {
+            return Self::of(&rustls_native_certs::load_native_certs().certs, "of this system").or_else(|_| {
+                Self::of(webpki_root_certs::TLS_SERVER_ROOT_CERTS, "built in, since this system has none")
+            });
+        };
+        let read = || {
+            let text = input::text(&std::fs::read(path)?).unwrap_or_default();
+            let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
+            Self::of(&certificates, &format!("of {path}"))
+        };
+        read().with_context(|| format!("can't use {path}, which AWS_CA_BUNDLE or ca_bundle names"))
+    }
+
+    fn of(certificates: &[CertificateDer<'_>], source: &str) -> anyhow::Result<Self> {
+        let (mut valid, mut pem) = (RootCertStore::empty(), String::new());
+        // The SDK panics at a certificate that it can't parse.
+        for certificate in certificates.iter().filter(|certificate| valid.add((*certificate).clone()).is_ok()) {
+            let text = aws_smithy_types::base64::encode(certificate);
+            pem.extend(["-----BEGIN CERTIFICATE-----\n", &text, "\n-----END CERTIFICATE-----\n"]);
+        }
+        ensure!(!valid.is_empty(), "it has no certificate in PEM format");
+        Ok(Self { pem: pem.into_bytes().into(), source: format!("{} certificate authorities {source}", valid.len()) })
+    }
+
+    /// An HTTP client that keeps `idle` connections. Each belongs to the runtime that has opened it.
+    pub(crate) fn http_client(&self, idle: usize) -> anyhow::Result<SharedHttpClient> {
+        let trusted = tls::TrustStore::empty().with_pem_certificate(&*self.pem);
+        let context = tls::TlsContext::builder().with_trust_store(trusted).build()?;
+        Ok(Builder::new().build_with_connector_fn(move |settings, components| {
+            let provider = tls::Provider::Rustls(tls::rustls_provider::CryptoMode::AwsLc);
+            let connector = ConnectorBuilder::default().pool_max_idle_per_host(idle).tls_provider(provider);
+            let mut connector = connector.tls_context(context.clone());
+            connector.set_connector_settings(settings.cloned());
+            connector.set_sleep_impl(components.and_then(RuntimeComponents::sleep_impl));
+            connector.set_proxy_config(Some(ProxyConfig::from_env()));
+            connector.build()
+        }))
+    }
+}

@@ -1,0 +1,111 @@
+//! Options and variables as people write them.
+
+use std::time::Duration;
+
+use axum::http::Uri;
+use clap::builder::BoolishValueParser;
+use clap::{Arg, ArgAction, Args, Command};
+
+use crate::output::report;
+
+/// Sums of a few such durations still fit into 64 bits of nanoseconds.
+const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
+
+/// For all options of all verbs: an empty variable is unset, choices have any case, and `1` or `yes` sets a flag.
+pub(crate) fn lenient(command: Command) -> Command {
+    let option = |option: Arg| {
+        let variable = option.get_env().and_then(std::env::var_os);
+        let option = match variable {
+            Some(value) if value.as_encoded_bytes().trim_ascii().is_empty() => option.env(None),
+            _ => option,
+        };
+        match option.get_action() {
+            ArgAction::SetTrue => option.value_parser(BoolishValueParser::new()),
+            ArgAction::Set => option.ignore_case(true),
+            _ => option,
+        }
+    };
+    command.mut_args(option).mut_subcommands(lenient)
+}
+
+// `run` has `--name`, so people write it for the other verbs too.
+#[derive(Debug, Args)]
+pub(crate) struct Name {
+    /// The name of the election or lock.
+    #[arg(required_unless_present = "named")]
+    name: Option<String>,
+    /// The same as NAME.
+    #[arg(long = "name", value_name = "NAME", conflicts_with = "name")]
+    named: Option<String>,
+}
+
+impl Name {
+    pub(crate) fn as_str(&self) -> &str {
+        self.name.as_deref().or(self.named.as_deref()).unwrap_or_default()
+    }
+}
+
+/// Such as `30s`, `1h 30m` or `0.5`: a number alone counts seconds, as for `sleep` and `flock`.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
+    let exact = humantime::parse_duration(text);
+    if exact.is_ok() && text.contains('M') {
+        report(format_args!("warning: in {text}, M means months; write m for minutes"));
+    }
+    let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
+    match exact.or_else(|_| humantime::parse_duration(&(text.to_lowercase() + unit))) {
+        Ok(duration) if duration <= LONGEST => Ok(duration),
+        Ok(_) | Err(humantime::DurationError::NumberOverflow) => Err("the limit is 100 years".to_owned()),
+        Err(_) => Err("use a form such as 500ms, 30s, 5m or 1h".to_owned()),
+    }
+}
+
+/// A name that can't begin or end with white space, such as the carriage return of a file of variables.
+pub(crate) fn word(text: &str) -> Result<String, String> {
+    Some(text.trim().to_owned()).filter(|word| !word.is_empty()).ok_or_else(|| "it is empty".to_owned())
+}
+
+pub(crate) fn region(text: &str) -> Result<String, String> {
+    let is_region = |region: &String| region.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    Some(word(text)?.to_lowercase()).filter(is_region).ok_or_else(|| "use a form such as eu-west-1".to_owned())
+}
+
+/// Only this machine is reached without TLS unless the URL asks for that.
+pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let uri = text.parse::<Uri>().unwrap_or_default();
+    match (uri.scheme_str(), uri.host()) {
+        (Some("http" | "https"), Some(_)) => Ok(text.to_owned()),
+        (None, Some("localhost" | "127.0.0.1" | "[::1]")) => Ok(format!("http://{text}")),
+        _ => Err("use a URL that begins with https:// or http://".to_owned()),
+    }
+}
+
+/// The text of a file, also with a byte order mark or in UTF-16, as editors and PowerShell save it.
+pub(crate) fn text(bytes: &[u8]) -> Option<String> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_their_usual_meaning() {
+        for (text, millis) in
+            [("30", 30_000), ("0.5", 500), (" 2S ", 2_000), ("5 MIN", 300_000), ("20MS", 20), ("0", 0)]
+        {
+            assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["", "-1", "1,5s", "inf", "101y", "1m30", "99999999999999999999s"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Options and variables as people write them.
+
+use crate::aws::Aws;
+use crate::fixture::{Table, finish};
+
+#[test]
+fn usual_spellings_work_as_the_clean_form() {
+    let aws = Aws::start();
+    for (value, is_set) in [("1", true), ("YES", true), ("0", false), ("", false)] {
+        aws.run(&format!("DYNAMO_ELECTOR_FENCE_RECORD={value} lock billing --timing ECONOMY --wait 30 -- true")).ok();
+        assert_eq!(aws.calls().iter().any(|call| call.key() == Some("billing#fence")), is_set, "{value}");
+    }
+    let names = ["TABLE", "EMBEDDED", "REGION", "PROFILE", "ENDPOINT_URL", "SORT_KEY", "TIMING", "OWNER"];
+    let empty = names.map(|name| format!("DYNAMO_ELECTOR_{name}= ")).concat();
+    for line in [
+        &format!("{empty} AWS_PROFILE= DYNAMO_ELECTOR_JSON=1 status billing"),
+        &format!("--endpoint-url localhost:{} --region EU-WEST-1 status billing --json", aws.port),
+        "status --name billing --json",
+        "resume --name billing --json",
+        "unlock --name billing --json",
+    ] {
+        assert_eq!(aws.run(line).json()["lease_ms"], 30_000, "{line}");
+    }
+    aws.run("jobs --name billing list").ok();
+    let mut command = aws.command("list");
+    command.env("DYNAMO_ELECTOR_TABLE", "locks \r");
+    finish(command).ok();
+}
+
+#[test]
+fn doubtful_values_name_their_option_and_cause() {
+    let table = Table::new();
+    assert!(table.run("lock a --wait 1M -- true").ok().stderr.contains("M means months"));
+    for (line, cause) in [
+        (
+            "run --name a --on-success exit --stop-timeout 500000000000y -- true",
+            "--stop-timeout <DURATION>': the limit",
+        ),
+        ("watch --scan-every 500000000000y", "--scan-every <DURATION>': the limit"),
+        ("list --endpoint-url ftp://localhost", "--endpoint-url <URL>': use a URL"),
+    ] {
+        let done = table.run(line);
+        assert!(done.code != 0 && done.stderr.contains(cause), "{done:?}");
+    }
+    table.run("run --name a --on-success exit --stop-timeout 100y --max-term 100y -- true").ok();
+}
