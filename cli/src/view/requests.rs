@@ -9,6 +9,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::verify::{Reaction, ignored, reaction, unless_ignored};
 use crate::output::ErrorText;
 
 /// How many requests are known. The oldest that has ended is forgotten first.
@@ -33,7 +34,7 @@ impl Change {
     pub(crate) fn named(action: &str, to: Option<&str>) -> Option<Self> {
         Some(match action {
             "hand-off" => Self::HandOff,
-            "transfer" => Self::Transfer { to: to.unwrap_or_default().to_owned() },
+            "transfer" => Self::Transfer { to: to.unwrap_or_default().trim().to_owned() },
             "pause" => Self::Pause,
             "resume" => Self::Resume,
             _ => return None,
@@ -80,7 +81,7 @@ pub(crate) enum Outcome {
     },
     /// Another candidate leads than the one that was asked for.
     Overtaken { leader: String },
-    /// Nothing has changed.
+    /// The leader stays.
     Refused { error: ErrorText },
     /// The table did not respond. The leader may have been asked.
     Failed { error: ErrorText },
@@ -102,19 +103,27 @@ impl Order {
             operator = operator.reason(reason);
         }
         let leader = |record: LockRecord| (!record.is_released()).then(|| record.owner().to_owned());
+        let refused = |message| Outcome::Refused { error: ErrorText { kind: ErrorKind::Refused.as_str(), message } };
         let handoff = match self.change {
-            Change::HandOff => operator.hand_off(key).await?,
-            Change::Transfer { to } => operator.transfer(key, to).await?,
-            Change::Pause => return Ok(Outcome::Done { leader: leader(operator.pause(key).await?) }),
+            Change::HandOff => unless_ignored(&locks, &key, operator.hand_off(&key)).await?,
+            Change::Transfer { to } => unless_ignored(&locks, &key, operator.transfer(&key, to)).await?,
+            Change::Pause => {
+                let record = operator.pause(key).await?;
+                return Ok(match reaction(&locks, &record).await? {
+                    Reaction::Follows => Outcome::Done { leader: leader(record) },
+                    Reaction::IsDead => Outcome::Done { leader: None },
+                    Reaction::Ignores => refused(format!("the pause is stored, but {}", ignored(&record))),
+                });
+            }
             Change::Resume => return Ok(Outcome::Done { leader: leader(operator.resume(key).await?) }),
         };
-        Ok(match handoff {
+        Ok(handoff.map_or_else(refused, |handoff| match handoff {
             Handoff::Overtaken(record) => Outcome::Overtaken { leader: record.owner().to_owned() },
             Handoff::Done(record) => Outcome::Done { leader: leader(record) },
             // Nobody was there to take over, or the election is paused.
             Handoff::InProgress(record) if record.is_expired() => Outcome::Done { leader: None },
             _ => Outcome::InProgress,
-        })
+        }))
     }
 }
 

@@ -1,5 +1,7 @@
 //! `hand-off`, `resign`, `transfer`, `pause` and `resume`: for any election of the table, from any machine.
 
+use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
+use dynamo_elector::{Embedded, LockClient, Timing};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -53,8 +55,6 @@ fn paused_election_has_no_leader() {
     let paused = table.run("pause billing --yes --by alice --reason audit").ok();
     assert_eq!(paused.stdout, "billing: paused by alice; web-1 was asked to hand off\n");
     wait_until("the end of the term", || leader(&table).is_empty());
-    std::thread::sleep(std::time::Duration::from_secs(4));
-    assert_eq!(leader(&table), "");
     let status = table.run("status billing");
     assert!(status.stdout.contains("alice") && status.stdout.contains("audit"), "{status:?}");
     assert_eq!(table.run("status billing --json").json()["pause"]["by"], "alice");
@@ -63,6 +63,7 @@ fn paused_election_has_no_leader() {
     assert!(doctor.stdout.contains("fix: dynamo-elector resume billing"), "{doctor:?}");
     let refused = table.run("hand-off billing").ends_with(1);
     assert!(refused.stderr.contains("alice has paused the election, so resume it first"), "{refused:?}");
+    assert_eq!(table.run("status billing --json").ends_with(1).json()["fencing_token"], 1, "no term has begun");
     assert_eq!(table.run("resume billing").ok().stdout, "billing: not paused\n");
     wait_until("a leader", || !leader(&table).is_empty());
 }
@@ -73,6 +74,7 @@ fn crashed_leader_hears_no_request() {
     table.lead_and_crash("billing", "web-1");
     let asked = table.run("hand-off billing --wait 5s").ends_with(2);
     assert!(asked.stdout.contains("web-1 sends no heartbeats"), "{asked:?}");
+    table.run("transfer billing --to web-1").ends_with(2);
 }
 
 #[test]
@@ -85,4 +87,36 @@ fn instructions_without_a_leader_are_refused() {
     let refused = table.run("transfer billing --to web-1").ends_with(1);
     assert!(refused.stderr.contains("nobody leads billing"), "{refused:?}");
     table.run("transfer billing").ends_with(2);
+}
+
+#[test]
+fn second_pause_ends_the_term_that_the_first_has_kept() {
+    let table = Table::new();
+    let _leader = table.lead("billing", "web-1");
+    assert!(table.run("pause billing --yes --keep-leader").ok().stdout.contains("web-1 leads until its term ends"));
+    table.run("pause billing --yes").ok();
+    wait_until("the end of the term", || leader(&table).is_empty());
+}
+
+#[test]
+fn handoff_without_another_candidate_is_no_success() {
+    let table = Table::new();
+    let _leader = table.lead("billing", "web-1");
+    assert!(table.run("hand-off billing").ends_with(1).stdout.contains("web-1 leads again"));
+}
+
+/// A leader of a version without operators renews as a plain lock does, and keeps the attributes that it does not know.
+#[tokio::test]
+async fn leader_that_ignores_requests_is_reported() {
+    let table = Table::new();
+    let engine = Embedded::open(table.file()).unwrap();
+    let locks = LockClient::embedded(&engine, "locks").timing(Timing::fast()).build().await.unwrap();
+    let _lock = locks.acquire("billing").await.unwrap();
+    assert!(table.run("hand-off billing").ends_with(1).stderr.contains("older version"));
+    let update = engine.client().update_item().table_name("locks").key("key", AttributeValue::S("billing".into()));
+    update.update_expression("SET candidateName = ownerName").send().await.unwrap();
+    for verb in ["hand-off", "pause --yes"] {
+        let refused = instructed(table.run(&format!("{verb} billing --json")), "refused", 1);
+        assert!(refused["message"].as_str().unwrap().contains("ignores the request"), "{refused}");
+    }
 }

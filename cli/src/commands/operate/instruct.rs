@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::Args;
 use dynamo_elector::{Error, ErrorKind, Handoff, LockClient, LockRecord, Operator};
 use serde::Serialize;
@@ -9,15 +10,17 @@ use serde::Serialize;
 use super::confirm::is_confirmed;
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
+use crate::input::Name;
 use crate::output::Output;
 use crate::view::default_name;
 use crate::view::record::Record;
+use crate::view::verify::{self, Reaction};
 
 /// Who asks, and why. The record and the leader's log show both.
 #[derive(Debug, Args)]
 pub(crate) struct InstructOptions {
-    /// The name of the election.
-    name: String,
+    #[command(flatten)]
+    name: Name,
     /// Why, for people.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -31,7 +34,7 @@ pub(crate) struct StepDownOptions {
     #[command(flatten)]
     instruct: InstructOptions,
     /// How long to wait for the next leader.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
     wait: Duration,
 }
 
@@ -56,6 +59,14 @@ pub(crate) struct PauseOptions {
     yes: bool,
 }
 
+/// Who is to lead the next term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wanted<'a> {
+    Any,
+    Another,
+    Named(&'a str),
+}
+
 /// How an instruction has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -63,7 +74,7 @@ enum Outcome {
     Done,
     /// The leader has been asked, and nobody else leads yet.
     InProgress,
-    /// Another candidate leads than the one that was named.
+    /// Another candidate leads than the one that was wanted.
     Overtaken,
     Refused,
 }
@@ -85,24 +96,21 @@ pub(super) struct Instructor<'a> {
 
 impl Instructor<'_> {
     pub(super) async fn hand_off(&self, options: StepDownOptions) -> anyhow::Result<u8> {
-        let (operator, name) = (self.operator(&options).await?, &options.instruct.name);
-        self.report_term(name, operator.hand_off(name.as_str()).await)
+        self.step_down(&options, Wanted::Another).await
     }
 
     pub(super) async fn resign(&self, options: StepDownOptions) -> anyhow::Result<u8> {
-        let (operator, name) = (self.operator(&options).await?, &options.instruct.name);
-        self.report_term(name, operator.resign(name.as_str()).await)
+        self.step_down(&options, Wanted::Any).await
     }
 
     pub(super) async fn transfer(&self, options: TransferOptions) -> anyhow::Result<u8> {
-        let (operator, name) = (self.operator(&options.step_down).await?, &options.step_down.instruct.name);
-        self.report_term(name, operator.transfer(name.as_str(), options.to).await)
+        self.step_down(&options.step_down, Wanted::Named(options.to.trim())).await
     }
 
     pub(super) async fn pause(&self, options: PauseOptions) -> anyhow::Result<u8> {
         let (locks, name) = (connect(self.store).await?, options.instruct.name.as_str());
-        self.output.note(&format!("Nobody leads {name} after that, until somebody runs `resume {name}`."));
-        if !options.yes && !is_confirmed(self.output, "Pause it?")? {
+        let question = "No candidate leads until the election is resumed. Pause it?";
+        if !options.yes && !is_confirmed(self.output, question)? {
             return Ok(exit::UNCHANGED);
         }
         let operator = options.instruct.operator(&locks);
@@ -112,14 +120,21 @@ impl Instructor<'_> {
             Ok(record) => record,
             Err(error) => return self.refused(error),
         };
-        let leader = (!record.is_released()).then(|| record.owner());
-        let leads = match leader {
-            Some(leader) if options.keep_leader => format!("; {leader} leads until its term ends"),
-            Some(leader) => format!("; {leader} was asked to hand off"),
-            None => String::new(),
+        let leader = record.owner();
+        let (outcome, leads) = match record.step_down_request() {
+            _ if record.is_released() => (Outcome::Done, String::new()),
+            None if options.keep_leader => (Outcome::Done, format!("; {leader} leads until its term ends")),
+            _ => match verify::reaction(&locks, &record)
+                .await
+                .context("the pause is stored, but the leader is unknown")?
+            {
+                Reaction::Follows => (Outcome::Done, format!("; {leader} was asked to hand off")),
+                Reaction::IsDead => (Outcome::Done, format!("; {leader} sends no heartbeats")),
+                Reaction::Ignores => (Outcome::Refused, format!(", but {}", verify::ignored(&record))),
+            },
         };
         let by = record.pause().map(|pause| format!(" by {}", pause.by)).unwrap_or_default();
-        self.report(Outcome::Done, &record, &format!("{name}: paused{by}{leads}"))
+        self.report(outcome, &record, &format!("{name}: paused{by}{leads}"))
     }
 
     pub(super) async fn resume(&self, options: InstructOptions) -> anyhow::Result<u8> {
@@ -130,16 +145,45 @@ impl Instructor<'_> {
         }
     }
 
-    async fn operator(&self, options: &StepDownOptions) -> anyhow::Result<Operator> {
-        Ok(options.instruct.operator(&connect(self.store).await?).wait(options.wait))
+    async fn step_down(&self, options: &StepDownOptions, wanted: Wanted<'_>) -> anyhow::Result<u8> {
+        let (locks, name) = (connect(self.store).await?, options.instruct.name.as_str());
+        let (operator, before) = (options.instruct.operator(&locks).wait(options.wait), locks.get(name).await?);
+        let handoff = async {
+            match wanted {
+                Wanted::Any => operator.resign(name).await,
+                Wanted::Another => operator.hand_off(name).await,
+                Wanted::Named(to) => operator.transfer(name, to).await,
+            }
+        };
+        let result = match verify::unless_ignored(&locks, &name.into(), handoff).await {
+            Ok(Ok(handoff)) => handoff,
+            Ok(Err(ignored)) => return self.report_refusal(ignored),
+            Err(error) => return self.refused(error),
+        };
+        if let Handoff::Done(record) = &result
+            && before.is_some_and(|before| before.owner() == record.owner())
+        {
+            if wanted == Wanted::Another {
+                let text = format!("{name}: {} leads again, since no other candidate took over", record.owner());
+                return self.report(Outcome::Overtaken, record, &text);
+            }
+            // The record named the candidate already, which may have crashed.
+            if wanted != Wanted::Any
+                && let Ok(latest) = tokio::time::timeout(options.wait, verify::latest(&locks, name)).await
+                && let Some(dead) = latest?.filter(LockRecord::is_expired)
+            {
+                return self.report_term(name, Handoff::InProgress(dead));
+            }
+        }
+        self.report_term(name, result)
     }
 
     /// What became of a term.
-    fn report_term(&self, name: &str, result: Result<Handoff, Error>) -> anyhow::Result<u8> {
+    fn report_term(&self, name: &str, result: Handoff) -> anyhow::Result<u8> {
         let (outcome, record) = match result {
-            Ok(Handoff::Done(record)) => (Outcome::Done, record),
-            Ok(Handoff::Overtaken(record)) => (Outcome::Overtaken, record),
-            Ok(Handoff::InProgress(record)) => {
+            Handoff::Done(record) => (Outcome::Done, record),
+            Handoff::Overtaken(record) => (Outcome::Overtaken, record),
+            Handoff::InProgress(record) => {
                 let leader = record.owner();
                 let text = match record.ending() {
                     _ if record.is_released() && record.pause().is_some() => {
@@ -156,8 +200,7 @@ impl Instructor<'_> {
                 };
                 return self.report(Outcome::InProgress, &record, &text);
             }
-            Ok(other) => anyhow::bail!("unknown result: {other:?}"),
-            Err(error) => return self.refused(error),
+            other => anyhow::bail!("unknown result: {other:?}"),
         };
         let token = record.fencing_token().map(|token| format!(", fencing token {token}")).unwrap_or_default();
         let instead =
@@ -184,7 +227,10 @@ impl Instructor<'_> {
         if !matches!(error.kind(), ErrorKind::Refused | ErrorKind::NotHeld | ErrorKind::NoRecord) {
             return Err(error.into());
         }
-        let message = error.to_string();
+        self.report_refusal(error.to_string())
+    }
+
+    fn report_refusal(&self, message: String) -> anyhow::Result<u8> {
         if self.output.json {
             self.output.document(&Instructed { outcome: Outcome::Refused, message: Some(message), record: None })?;
         } else {
