@@ -12,14 +12,14 @@
 
 mod access;
 mod address;
+mod app;
 mod connection;
 mod election;
 mod events;
-mod app;
-mod request;
 mod journal;
 mod operator;
 mod pages;
+mod request;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -38,8 +38,8 @@ use tokio_util::sync::CancellationToken;
 use access::Access;
 pub(crate) use address::Address;
 use address::Listener;
-pub(crate) use election::Election;
 use app::App;
+pub(crate) use election::Election;
 
 use crate::metrics::Metrics;
 use crate::output::report;
@@ -129,4 +129,3 @@ impl Server {
         .await;
     }
 }
-

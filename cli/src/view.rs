@@ -3,10 +3,11 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | Which elections are there? | [`table`], or the process that takes part in them |
-//! | Who leads, and what is wrong? | [`snapshot`] |
+//! | Who leads, and what is wrong? | [`snapshot`], [`failure`] |
 //! | How was it before? | [`terms`], [`memory`], [`recorded`] |
 //! | What have operators asked for? | [`requests`] |
 
+pub(crate) mod failure;
 mod followed;
 mod memory;
 pub(crate) mod record;
@@ -25,24 +26,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Error, ErrorKind, Key, LockClient};
-use futures::{FutureExt, StreamExt};
-use uuid::Uuid;
 use futures::stream::{BoxStream, SelectAll};
+use futures::{FutureExt, StreamExt};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use uuid::Uuid;
 
 use followed::{Event, Followed};
-#[cfg(test)]
-pub(crate) use terms::End;
 pub(crate) use memory::{Lease, Renewal};
-pub(crate) use terms::Term;
 use requests::Requests;
 pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};
 pub(crate) use snapshot::{Snapshot, State, headline};
 pub(crate) use table::{TableOptions, TableView};
+#[cfg(test)]
+pub(crate) use terms::End;
+pub(crate) use terms::Term;
 
 /// How often leases are looked at. Shorter than the shortest heartbeat, so that none is missed. Costs no request.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
+/// How many elections are reviewed at a time.
+const REVIEWS: usize = 32;
 
 type Events = SelectAll<BoxStream<'static, (Arc<Followed>, Event)>>;
 
@@ -137,7 +140,21 @@ impl View {
         }
     }
 
-    /// The same in the background.
+    /// Reads what is due of all elections, so that their snapshots show failed terms and new leaders.
+    pub(crate) async fn review(&self) {
+        let elections: Vec<_> = self.lock().values().cloned().collect();
+        let review = |election: Arc<Followed>| async move {
+            if election.review(&self.locks).await {
+                self.notify();
+            }
+            if election.has_woken() {
+                self.woken.notify_one();
+            }
+        };
+        futures::stream::iter(elections).for_each_concurrent(REVIEWS, review).await;
+    }
+
+    /// [`refresh`](Self::refresh) in the background.
     pub(crate) fn refresh_soon(self: &Arc<Self>, name: &str) {
         let (view, name) = (Arc::clone(self), name.to_owned());
         tokio::spawn(async move { view.refresh(&name).await });

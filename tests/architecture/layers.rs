@@ -338,13 +338,9 @@ const CLI_LAYERS: &[&[&str]] = &[
     &["main"],
 ];
 
-/// Modules whose files still use each other.
-const TANGLED: [&str; 2] = ["http", "view"];
-
 fn cli_uses() -> BTreeMap<String, BTreeSet<String>> {
-    let mut uses = uses(&Path::new(env!("CARGO_MANIFEST_DIR")).join("cli/src"));
+    let uses = uses(&Path::new(env!("CARGO_MANIFEST_DIR")).join("cli/src"));
     assert!(uses["commands/run.rs"].contains("supervisor/driver.rs"), "does the check still find uses?");
-    uses.retain(|file, _| !TANGLED.contains(&module_of(file)));
     uses
 }
 

@@ -43,7 +43,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOpti
 fn row(record: &Record) -> [String; 6] {
     let none = || "-".to_owned();
     let leader = record.leader.as_ref();
-    let problem = record.error.as_ref().map(|error| error.message.clone());
+    let problem = record.error.as_ref().map(|error| error.message.clone()).or_else(|| record.problem.clone());
     [
         record.name.clone().unwrap_or_else(none),
         record.state_text().to_owned(),

@@ -17,6 +17,7 @@ use crate::supervisor::{
     Campaign, CheckOptions, Files, GuardedLease, HookOptions, Next, OnSuccess, Outcome, Restart, RestartLimit,
     StopOptions, StopSignals, Supervisor, Terms, log_waiting,
 };
+use crate::view::failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct RunOptions {
@@ -43,10 +44,10 @@ pub(crate) struct RunOptions {
     on_success: OnSuccess,
     /// How often the followers read the record while this machine leads, so that one of them soon takes over from a command
     /// or a machine that has failed. Each read costs half a read unit.
-    #[arg(long, value_name = "DURATION", default_value = "250ms", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "250ms", value_parser = crate::input::duration)]
     followers_poll: Duration,
     /// Hands leadership off after this time.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     max_term: Option<Duration>,
     #[command(flatten)]
     check: CheckOptions,
@@ -110,8 +111,9 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
 
     let mut campaign = Campaign::new(options.restart, options.on_success, options.restart_limit);
     let (epoch, over) = (Instant::now(), CancellationToken::new());
+    let (failures, recorder) = failure::recorder(store, &options.name);
     let lead = async {
-        let _over = over.drop_guard_ref();
+        let (_over, failures) = (over.drop_guard_ref(), failures);
         let work = async |leadership: Leadership| {
             // A claim may have been in flight.
             if over.is_cancelled() {
@@ -127,7 +129,9 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
                 result
             }));
             let done = terms.run(&view, options.check.run(check.as_ref(), &supervisor, &view)).await;
-            Ok(report.send(done.map_err(|error| format!("{error:#}")))?)
+            let failure = done.as_ref().ok().map(|outcome| (view.fencing_token(), outcome.code()));
+            let result = report.send(done.map_err(|error| format!("{error:#}")));
+            Ok(result.inspect_err(|_| _ = failure.map(|failure| failures.send(failure)))?)
         };
         elector.run(work).await
     };
@@ -135,7 +139,7 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
         _ = stop.unless_received(over.cancelled()).await;
         elector.shutdown().await;
     };
-    let (result, ()) = tokio::join!(biased; lead, shut_down);
+    let (result, (), ()) = tokio::join!(biased; lead, shut_down, recorder);
     terms.close(stop.insisted()).await;
     if let Some(server) = server {
         server.close().await;

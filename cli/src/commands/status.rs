@@ -5,14 +5,15 @@ use dynamo_elector::{Error, LockClient, LockRecord};
 
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
+use crate::input::Name;
 use crate::output::{InvalidInput, Output};
 use crate::view::record::Record;
-use crate::view::verify;
+use crate::view::{failure, verify};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecordOptions {
-    /// The name of the election or lock.
-    pub(super) name: String,
+    #[command(flatten)]
+    pub(super) name: Name,
     /// Also waits for the next heartbeat, for up to a lease. Without this option, a leader that has crashed is shown
     /// until another process leads.
     #[arg(long)]
@@ -27,16 +28,19 @@ struct Answer<'a> {
 }
 
 pub(super) async fn find(locks: &LockClient, options: &RecordOptions) -> Result<Option<LockRecord>, Error> {
-    if options.verify { verify::latest(locks, &options.name).await } else { locks.get(&options.name).await }
-}
-
-async fn read(store: &StoreOptions, options: &RecordOptions) -> anyhow::Result<Record> {
-    let found = find(&connect(store).await?, options).await?;
-    Ok(found.map_or_else(|| Record::absent(&options.name), |record| Record::new(&record, store)))
+    if options.verify {
+        verify::latest(locks, options.name.as_str()).await
+    } else {
+        locks.get(options.name.as_str()).await
+    }
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
-    let record = read(store, options).await?;
+    let (locks, name) = (connect(store).await?, options.name.as_str());
+    let record = match find(&locks, options).await? {
+        Some(found) => Record { problem: failure::read(&locks, &found).await, ..Record::new(&found, store) },
+        None => Record::absent(name),
+    };
     if output.json {
         output.document(&record)?;
     } else {
@@ -49,10 +53,10 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &Re
     let owner = store.owner.as_deref().ok_or_else(|| {
         InvalidInput("name the process: --owner \"$ELECTION_OWNER\" in a command that this program runs".to_owned())
     })?;
-    let record = read(store, options).await?;
-    let is_leader = record.leader.is_some_and(|leader| leader.owner == owner);
+    let record = find(&connect(store).await?, options).await?;
+    let is_leader = record.is_some_and(|record| !record.is_expired() && record.owner() == owner);
     if output.json {
-        output.document(&Answer { name: &options.name, owner, is_leader })?;
+        output.document(&Answer { name: options.name.as_str(), owner, is_leader })?;
     }
     Ok(if is_leader { 0 } else { exit::NO_LEADER })
 }

@@ -72,9 +72,8 @@ pub(super) fn record(app: Arc<App>) -> impl Future<Output = ()> + Send + 'static
     async move {
         let mut changes = stream::select_all(streams);
         while let Some((election, transition)) = changes.next().await {
-app.journal.add(election, transition);
+            app.journal.add(election, transition);
         }
         app.journal.changed.send_replace(true);
     }
 }
-

@@ -11,7 +11,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use dynamo_elector::Transition;
 use tokio::sync::watch;
 
-
 /// How many changes are kept.
 const CAPACITY: usize = 4_096;
 /// How many a reader gets at a time.

@@ -12,8 +12,8 @@ use dynamo_elector::ErrorKind;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::app::App;
 use super::address::Peer;
+use super::app::App;
 use super::election::SCHEMA;
 use super::request::{Query, Refusal, unavailable};
 use crate::output::millis;

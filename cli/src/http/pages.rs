@@ -28,8 +28,8 @@ use axum::routing::{MethodRouter, get};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::app::App;
 use super::access::Access;
+use super::app::App;
 use crate::view::View;
 use shared::{Pages, Problem};
 
@@ -73,4 +73,3 @@ async fn protect(mut response: Response) -> Response {
     headers.insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
     response
 }
-

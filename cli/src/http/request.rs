@@ -55,4 +55,3 @@ impl IntoResponse for Refusal {
 pub(super) const fn unavailable(why: &'static str) -> Refusal {
     Refusal(StatusCode::SERVICE_UNAVAILABLE, why)
 }
-

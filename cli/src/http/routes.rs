@@ -15,8 +15,8 @@ use serde_json::{Map, Value, json};
 use super::app::App;
 use super::election::{Election, Report, SCHEMA};
 use super::request::{Query, Refusal, unavailable};
-use crate::output::millis;
 use super::{events, operator, verbs};
+use crate::output::millis;
 
 pub(super) fn routes(app: Arc<App>) -> Router {
     Router::new()

@@ -8,8 +8,8 @@ use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json, Router};
 
-use super::app::App;
 use super::address::Peer;
+use super::app::App;
 use super::election::{Election, Report};
 use super::request::{Query, Refusal};
 

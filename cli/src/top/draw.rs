@@ -101,7 +101,7 @@ fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
         State::Led if election.pause.is_some() => ("‖", late()),
         State::Led => ("●", Style::new().fg(Color::Green)),
         State::Free | State::Starting => ("○", Style::new().dim()),
-        State::AtRisk | State::NoLeader | State::Unknown | State::Damaged => ("▲", bad()),
+        State::AtRisk | State::NoLeader | State::Failing | State::Unknown | State::Damaged => ("▲", bad()),
     };
     let name = Line::from(vec![Span::styled(sign, style), " ".into(), escape(&election.name).into()]);
     let leader = match &election.leader {

@@ -10,10 +10,19 @@ use futures::StreamExt;
 use futures::stream::{BoxStream, select};
 use tokio::time::Instant;
 
-use super::memory::{Memory, Renewal};
+use super::memory::{Memory, Renewal, Vacancy};
+use super::record::{Record, State};
+use super::recorded::{ASKED_AGE, Recorded};
 use super::terms::Term;
-use super::record::Record;
-use super::recorded::Recorded;
+
+/// The next leader usually follows within this time.
+const HANDOFF: Duration = Duration::from_secs(3);
+/// The table has the end of a term this long after it.
+const RECORDING: Duration = Duration::from_secs(1);
+/// A free record is read for this long after its last term. Then it is read with the table.
+const RECENT: Duration = Duration::from_secs(600);
+/// Followers read at least this often, however rare heartbeats are.
+const SLOWEST: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -29,7 +38,7 @@ pub(super) enum Source {
     Elector { elector: Elector, owner: String, timing: Timing },
     /// This process reads the record after each heartbeat.
     Observer { status: StatusWatch, record: Record, _observer: Observer },
-    /// The record is read when the table is listed: it is free, or damaged.
+    /// No process leads. An observer would search for heartbeats, which costs more than following them.
     Record { record: Record, read: Instant },
 }
 
@@ -112,9 +121,50 @@ impl Followed {
         }
     }
 
-    /// Whether it was free when the table was listed, and is so no longer.
+    /// For an election without an observer: what is known of it, and the age of that.
+    pub(super) fn vacant_record(&self) -> Option<(Record, Duration)> {
+        let Source::Record { record, read } = &self.source else { return None };
+        Some(match self.recorded.record().zip(self.recorded.age()).filter(|(_, age)| *age < read.elapsed()) {
+            Some((newer, age)) => (Record::named(&newer, self.name.clone()), age),
+            None => (record.clone(), read.elapsed()),
+        })
+    }
+
+    /// Whether it has a leader again, and needs an observer.
     pub(super) fn has_woken(&self) -> bool {
-        matches!(self.source, Source::Record { .. }) && self.recorded.is_active()
+        self.vacant_record().is_some_and(|(record, _)| record.state == State::Held)
+    }
+
+    /// Whether its observer has found no leader for longer than a handoff takes.
+    pub(super) fn is_deserted(&self) -> bool {
+        let is_long = |vacancy: &Vacancy| vacancy.since.elapsed() > HANDOFF;
+        matches!(self.source, Source::Observer { .. }) && self.memory().vacancy.as_ref().is_some_and(is_long)
+    }
+
+    /// Reads the terms after each change, and the record while a leader is awaited. Returns whether they have changed.
+    pub(super) async fn review(&self, locks: &LockClient) -> bool {
+        let Some(key) = &self.key else { return false };
+        let (changed, vacant) = (self.memory().changed, self.vacant_record().map(|(record, _)| record));
+        // A table can have thousands of free records, which must cost nothing but the listing.
+        let has_news = match &vacant {
+            Some(record) => {
+                record.may_have_crashed
+                    && !self.recorded.terms().iter().any(|it| it.fencing_token == record.fencing_token)
+            }
+            None => !self.recorded.is_read_since(changed.map(|changed| changed + RECORDING)),
+        };
+        let is_awaited = |record: &Record| {
+            let is_recent = changed.is_some_and(|changed| changed.elapsed() < RECENT);
+            is_recent || record.state == State::Expired || record.pause.is_some() || record.problem.is_some()
+        };
+        match vacant.filter(is_awaited) {
+            Some(record) if !has_news => {
+                let heartbeat = Duration::from_millis(record.heartbeat_ms.or(record.lease_ms).unwrap_or_default());
+                self.recorded.read_record(locks, key, heartbeat.clamp(ASKED_AGE, SLOWEST)).await
+            }
+            _ if has_news => self.recorded.read(locks, key).await,
+            _ => self.is_deserted() && self.recorded.read_record(locks, key, ASKED_AGE).await,
+        }
     }
 
     pub(super) fn renewals(&self) -> Vec<Renewal> {

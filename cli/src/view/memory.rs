@@ -71,6 +71,8 @@ pub(super) struct Memory {
     renewals: VecDeque<Renewal>,
     /// How many heartbeats and changes of leaders were seen.
     pub(super) beats: u64,
+    /// When the last transition was seen.
+    pub(super) changed: Option<Instant>,
     seen: Option<Seen>,
     pub(super) vacancy: Option<Vacancy>,
     /// Of the latest term.
@@ -81,12 +83,14 @@ pub(super) struct Memory {
 
 impl Memory {
     pub(super) fn add(&mut self, owner: &str, status: &Status, transition: &Transition) {
+        self.changed = Some(Instant::now());
         self.history.add(owner, status.leader.as_deref(), transition);
     }
 
     /// Notes a leader that led before this process followed the election. There is no transition for it.
     pub(super) fn begin(&mut self, status: &Status) {
-        if let Some(leader) = status.leader.as_ref().filter(|_| self.history.is_empty()) {
+        if let Some(leader) = status.leader.as_ref().filter(|_| self.history.is_empty() || self.vacancy.is_some()) {
+            self.changed = Some(Instant::now());
             self.history.see(leader);
         }
     }
@@ -98,11 +102,21 @@ impl Memory {
             if let Some(seen) = self.seen.take() {
                 let is_released = seen.until > now + JITTER;
                 let since = if is_released { now } else { seen.beat };
-                self.vacancy = Some(Vacancy { owner: Some(seen.owner.clone()), since, is_since_known: is_released || seen.is_beat_known, is_released });
+                self.vacancy = Some(Vacancy {
+                    owner: Some(seen.owner.clone()),
+                    since,
+                    is_since_known: is_released || seen.is_beat_known,
+                    is_released,
+                });
                 self.note_end(seen, now);
             }
             if matches!(status.role, Role::Follower | Role::Leader) {
-                _ = self.vacancy.get_or_insert(Vacancy { owner: None, since: now, is_since_known: false, is_released: false });
+                _ = self.vacancy.get_or_insert(Vacancy {
+                    owner: None,
+                    since: now,
+                    is_since_known: false,
+                    is_released: false,
+                });
             }
             return;
         };
@@ -170,4 +184,3 @@ fn keep<T>(latest: &mut VecDeque<T>, item: T, capacity: usize) {
     }
     latest.push_back(item);
 }
-

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dynamo_elector::{Error, ErrorKind, Instruction, LeaderInfo, LockRecord};
 use serde::Serialize;
 
+use super::failure;
 use crate::connect::StoreOptions;
 use crate::output::{ErrorText, ago, millis, ms_since, span};
 
@@ -35,6 +36,12 @@ pub(crate) struct Record {
     /// Who has paused the election, and why. Nobody leads until it is resumed.
     pub(crate) pause: Option<Instruction>,
     pub(crate) error: Option<ErrorText>,
+    /// Why it needs attention.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) problem: Option<String>,
+    /// An election that was released without a reason. Only its history tells a crash from `unlock`.
+    #[serde(skip)]
+    pub(crate) may_have_crashed: bool,
     /// New in each write.
     #[serde(skip)]
     pub(crate) version: Option<String>,
@@ -93,13 +100,20 @@ pub(crate) fn reason(instruction: &Instruction) -> String {
 
 impl Record {
     pub(crate) fn new(record: &LockRecord, store: &StoreOptions) -> Self {
+        Self::named(record, name(record, store))
+    }
+
+    pub(super) fn named(record: &LockRecord, name: String) -> Self {
+        let is_unexplained = record.acquired_at().is_some() && record.ended_at().is_none();
         let state = match record {
             _ if record.is_released() => State::Released,
             _ if record.is_expired() => State::Expired,
             _ => State::Held,
         };
         Self {
-            name: Some(name(record, store)),
+            name: Some(name),
+            problem: failure::find(record, &[]),
+            may_have_crashed: record.is_released() && record.candidate_name().is_some() && is_unexplained,
             leader: (state == State::Held).then(|| Leader::new(record)),
             fencing_token: record.fencing_token(),
             lease_ms: Some(millis(record.lease())),
@@ -136,6 +150,8 @@ impl Record {
             heartbeat_ms: None,
             pause: None,
             error: None,
+            problem: None,
+            may_have_crashed: false,
             version: None,
         }
     }
@@ -174,6 +190,7 @@ impl Record {
         let reason = self.pause.as_ref().and_then(|pause| pause.reason.clone());
         lines.extend(reason.map(|reason| ("reason", reason)));
         lines.extend(self.lease_ms.map(|ms| ("lease", span(Duration::from_millis(ms)))));
+        lines.extend(self.problem.clone().map(|problem| ("problem", problem)));
         lines.into_iter().map(|(title, text)| [title.to_owned(), text]).collect()
     }
 }
@@ -186,4 +203,3 @@ pub(crate) fn name(record: &LockRecord, store: &StoreOptions) -> String {
         _ => key.partition().to_owned(),
     }
 }
-

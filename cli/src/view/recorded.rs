@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 /// How long an answer of the table is used. Requests in between cost nothing.
 const TERMS_AGE: Duration = Duration::from_secs(10);
 /// The same for instructions. Nominations do not last long.
-const ASKED_AGE: Duration = Duration::from_secs(2);
+pub(super) const ASKED_AGE: Duration = Duration::from_secs(2);
 /// For this long after a read, nobody doubts a pause. Pages that show it read more often.
 const PAUSE_AGE: Duration = Duration::from_secs(5);
 /// How long a response waits for the table.
@@ -20,15 +20,7 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Recorded {
     terms: Cached<Arc<[PastTerm]>>,
-    instructed: Cached<Instructed>,
-}
-
-/// What operators have written into the record.
-#[derive(Debug, Clone, Default, PartialEq)]
-struct Instructed {
-    asked: Option<Asked>,
-    pause: Option<Arc<Instruction>>,
-    is_held: bool,
+    record: Cached<Option<Arc<LockRecord>>>,
 }
 
 /// What an operator has asked the leader of a term for.
@@ -55,27 +47,27 @@ impl Recorded {
     }
 
     pub(super) fn asked(&self) -> Option<Asked> {
-        self.instructed.latest().asked
+        Asked::new(&*self.record()?)
     }
 
     /// The pause of the election. A leader that stays does not read it by itself.
     pub(super) fn pause(&self) -> Option<Arc<Instruction>> {
-        self.recent()?.pause
+        self.age().filter(|age| *age < PAUSE_AGE).and(self.record())?.pause().cloned().map(Arc::new)
     }
 
     /// When the record was read last.
     pub(super) fn age(&self) -> Option<Duration> {
-        self.instructed.age()
+        self.record.age()
     }
 
-    /// Whether somebody leads or has paused the election, as far as was seen lately.
-    pub(super) fn is_active(&self) -> bool {
-        self.recent().is_some_and(|record| record.is_held || record.pause.is_some())
+    /// The record, as it was read last.
+    pub(super) fn record(&self) -> Option<Arc<LockRecord>> {
+        self.record.latest()
     }
 
-    /// What was in the record, if it was read lately.
-    fn recent(&self) -> Option<Instructed> {
-        self.age().filter(|age| *age < PAUSE_AGE).map(|_| self.instructed.latest())
+    /// Whether the terms and the record were read after this time, or ever.
+    pub(super) fn is_read_since(&self, time: Option<Instant>) -> bool {
+        self.terms.lock().0 > time && self.record.lock().0 > time
     }
 
     /// Reads the terms if they are old. Returns whether they have changed.
@@ -83,17 +75,18 @@ impl Recorded {
         self.terms.read(TERMS_AGE, async { Ok(locks.past_terms(key).await?.into()) }).await
     }
 
+    /// Reads the record if it is older than `age`. Returns whether more than a heartbeat has changed.
+    pub(super) async fn read_record(&self, locks: &LockClient, key: &Key, age: Duration) -> bool {
+        let shown =
+            || self.record().map(|it| (Asked::new(&it), it.pause().cloned(), it.is_expired(), it.fencing_token()));
+        let before = shown();
+        self.record.read(age, async { Ok(locks.get(key).await?.map(Arc::new)) }).await && shown() != before
+    }
+
     /// Reads everything that is old. Returns whether it has changed.
     pub(super) async fn read(&self, locks: &LockClient, key: &Key) -> bool {
-        let instructed = async {
-            let record = locks.get(key).await?;
-            let pause = record.as_ref().and_then(|record| record.pause().cloned().map(Arc::new));
-            let is_held = record.as_ref().is_some_and(|record| !record.is_released());
-            Ok(Instructed { asked: record.as_ref().and_then(Asked::new), pause, is_held })
-        };
-        let (terms, instructed) =
-            tokio::join!(self.read_terms(locks, key), self.instructed.read(ASKED_AGE, instructed));
-        terms || instructed
+        let (terms, record) = tokio::join!(self.read_terms(locks, key), self.read_record(locks, key, ASKED_AGE));
+        terms || record
     }
 }
 
@@ -154,11 +147,12 @@ mod tests {
         }
         assert_eq!(faults.calls().len() - from, 3, "the record of the election, twice, and its history");
         faults.set(|_| Fault::LoseRequest);
-        let (unknown, asked) = (Recorded::default(), Instant::now());
+        let unknown = Recorded::default();
+        unknown.read(&locks, &key).await;
         for _ in 0..100 {
-            unknown.read(&locks, &key).await;
+            let read = tokio::task::unconstrained(unknown.read(&locks, &key));
+            assert!(futures::FutureExt::now_or_never(read).is_some(), "an outage delays one response");
             assert_eq!(unknown.terms().len(), 0);
         }
-        assert!(asked.elapsed() < MAX_WAIT * 2, "an outage delays one response");
     }
 }

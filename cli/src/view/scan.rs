@@ -7,6 +7,9 @@ use globset::{Glob, GlobMatcher};
 use super::record::Record;
 use crate::connect::StoreOptions;
 
+/// The end of the scratch key of `doctor --self-test`.
+pub(crate) const SCRATCH: &str = "#self-test";
+
 pub(crate) fn glob(text: &str) -> Result<GlobMatcher, String> {
     Glob::new(text).map(|glob| glob.compile_matcher()).map_err(|error| error.to_string())
 }
@@ -27,6 +30,7 @@ pub(crate) async fn scan(
     while let Some(item) = items.next().await {
         let (key, record) = match item {
             Ok(record) if !all && record.is_released() && is_of_schedule(record.key()) => continue,
+            Ok(record) if !all && record.key().partition().ends_with(SCRATCH) => continue,
             Ok(record) => (Some(as_given(record.key(), store)), Record::new(&record, store)),
             Err(error) => {
                 let record = Record::damaged(&error).ok_or(error)?;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynamo_elector::{Instruction, LeaderInfo, Role, Status};
+use dynamo_elector::{Instruction, LeaderInfo, LockRecord, Role, Status};
 
+use super::failure;
 use super::followed::{Followed, Source};
 use super::memory::{Lease, Memory};
 use super::record::{self, Record, author, reason};
@@ -29,6 +30,8 @@ pub(crate) enum State {
     /// Nobody leads, because an operator has paused the whole election.
     Paused,
     NoLeader,
+    /// Its last term has failed, or several recent ones.
+    Failing,
     /// The record can't be read.
     Unknown,
     Damaged,
@@ -36,7 +39,7 @@ pub(crate) enum State {
 
 impl State {
     pub(crate) fn is_trouble(self) -> bool {
-        matches!(self, Self::AtRisk | Self::NoLeader | Self::Unknown | Self::Damaged)
+        matches!(self, Self::AtRisk | Self::NoLeader | Self::Failing | Self::Unknown | Self::Damaged)
     }
 }
 
@@ -50,6 +53,8 @@ pub(crate) struct Snapshot {
     pub(crate) fencing_token: Option<u64>,
     /// How long there has been no leader, as far as this process knows.
     pub(crate) vacant_for: Option<Duration>,
+    /// `false`: it may be longer.
+    is_vacancy_known: bool,
     /// What this process does. `None`: it only observes.
     pub(crate) role: Option<Role>,
     /// This process alone claims nothing.
@@ -68,7 +73,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn new(election: &Followed) -> Self {
-let memory = &*election.memory();
+        let memory = &*election.memory();
         let mut snapshot = match &election.source {
             Source::Elector { elector, .. } => {
                 let status = elector.status().latest();
@@ -97,11 +102,13 @@ let memory = &*election.memory();
                 snapshot
             }
             Source::Record { record, read } => {
-                // The page of an election reads it more often than the table is listed.
-                let age = election.recorded.age().unwrap_or(Duration::MAX).min(read.elapsed());
-                Self::of_record(&election.name, record, age)
+                let (record, age) = election.vacant_record().unwrap_or_else(|| (record.clone(), read.elapsed()));
+                Self::of_record(&election.name, &record, age)
             }
         };
+        if let Some(vacancy) = memory.vacancy.as_ref().filter(|_| snapshot.lease.is_none()) {
+            (snapshot.vacant_for, snapshot.is_vacancy_known) = (Some(vacancy.since.elapsed()), vacancy.is_since_known);
+        }
         snapshot.beats = memory.beats;
         if snapshot.pause.is_some() && matches!(snapshot.state, State::NoLeader | State::Free) {
             snapshot.state = State::Paused;
@@ -111,6 +118,17 @@ let memory = &*election.memory();
         let crashed = memory.vacancy.as_ref().filter(|vacancy| !vacancy.is_released);
         let problem = snapshot.problem(crashed.and_then(|vacancy| vacancy.owner.as_deref()));
         snapshot.problems.splice(0..0, problem);
+        // The record may be older than the status.
+        let is_current = |record: &Arc<LockRecord>| match snapshot.state {
+            State::Led => !record.is_released(),
+            State::Free | State::NoLeader => record.fencing_token() >= snapshot.fencing_token,
+            _ => false,
+        };
+        let record = election.recorded.record().filter(is_current);
+        if let Some(failure) = record.and_then(|record| failure::find(&record, &election.recorded.terms())) {
+            snapshot.state = State::Failing;
+            snapshot.problems.push(failure);
+        }
         snapshot
     }
 
@@ -122,6 +140,7 @@ let memory = &*election.memory();
             lease: None,
             fencing_token: None,
             vacant_for: None,
+            is_vacancy_known: false,
             role: None,
             is_taken_out: false,
             pause: None,
@@ -148,7 +167,6 @@ let memory = &*election.memory();
             fencing_token: memory.fencing_token,
             leader,
             lease,
-            vacant_for: memory.vacancy.as_ref().filter(|_| lease.is_none()).map(|vacancy| vacancy.since.elapsed()),
             problems: status.last_error.iter().map(|error| error.message.clone()).collect(),
             read: status.last_contact(),
             pause: status.election_pause.clone(),
@@ -160,7 +178,8 @@ let memory = &*election.memory();
         let state = match record.state {
             record::State::Damaged => State::Damaged,
             record::State::Released | record::State::Absent => State::Free,
-            record::State::Expired | record::State::Held => State::NoLeader,
+            record::State::Expired => State::NoLeader,
+            record::State::Held => State::Starting,
         };
         Self {
             fencing_token: record.fencing_token,
@@ -195,30 +214,39 @@ let memory = &*election.memory();
 
     /// What stands in the place of a leader's name.
     pub(crate) fn without_leader(&self) -> String {
-        match (self.state, self.vacant_for) {
+        match (self.state, self.vacancy()) {
             (State::Free, _) => "free".to_owned(),
             (State::Paused, _) => "nobody: paused".to_owned(),
             (State::Starting, _) => "not read yet".to_owned(),
             (State::Unknown | State::Damaged, _) => "unknown".to_owned(),
-            (_, Some(time)) => format!("nobody for {}", steady(time)),
+            (_, Some(time)) => format!("nobody for {time}"),
             (_, None) => "nobody".to_owned(),
         }
+    }
+
+    fn vacancy(&self) -> Option<String> {
+        Some(format!("{}{}", if self.is_vacancy_known { "" } else { "at least " }, steady(self.vacant_for?)))
     }
 
     /// What the state alone says. The lease of `crashed` has expired.
     fn problem(&self, crashed: Option<&str>) -> Option<String> {
         match self.state {
             State::NoLeader => {
-                let time = self.vacant_for.map(|time| format!(" for {}", steady(time))).unwrap_or_default();
+                let time = self.vacancy().map(|time| format!(" for {time}")).unwrap_or_default();
                 let why = crashed.map(|owner| format!(": {owner} sends no more heartbeats")).unwrap_or_default();
-                let advice =
-                    if self.is_taken_out { ". This process was taken out, and does not take over" } else { "" };
+                let advice = if self.is_taken_out {
+                    ". This process was taken out, and does not take over"
+                } else if self.role.is_none() {
+                    ". Start a candidate, or free the record with `unlock`"
+                } else {
+                    ""
+                };
                 Some(format!("No leader{time}{why}{advice}"))
             }
             State::AtRisk => self.lease.map(|lease| format!("No heartbeat for {}", steady(lease.age()))),
             State::Unknown => Some("The record can't be read".to_owned()),
             State::Damaged => Some("The record is damaged".to_owned()),
-            State::Starting | State::Led | State::Free | State::Paused => None,
+            State::Failing | State::Starting | State::Led | State::Free | State::Paused => None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! All elections of a table: who follows them, and what that costs.
 //!
-//! An election that is led is read just after each heartbeat. That costs as much as a candidate. Records that are free
-//! cost nothing but the listing, since a table can have thousands of them.
+//! An election that is led is read just after each heartbeat. That costs as much as a candidate. One that waits for a
+//! leader is read no more often. Records that are free cost nothing but the listing: a table can have thousands of them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -20,10 +20,8 @@ use super::{Events, View, samples};
 use crate::connect::{self, StoreOptions};
 use crate::output::InvalidInput;
 
-/// A new leader is seen in this time, after a release was seen.
-const POLL: Duration = Duration::from_millis(250);
-/// A free record is followed for this long. Then it is read with the table.
-const FREE: Duration = Duration::from_secs(600);
+/// The longest pause between the reads that search for a leader's heartbeats. It is shorter than any lease.
+const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct TableOptions {
@@ -32,7 +30,7 @@ pub(crate) struct TableOptions {
     #[arg(value_name = "GLOB|NAME")]
     pub(super) names: Vec<String>,
     /// How often to look for new names. Reads the whole table.
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = crate::input::duration)]
     pub(super) scan_every: Duration,
 }
 
@@ -79,14 +77,26 @@ impl<'a> TableView<'a> {
 
     /// Keeps the view up to date for ever. Listing a large table delays no change.
     pub(crate) async fn follow(mut self) {
+        let view = self.view();
+        let mut reviews = std::pin::pin!(async {
+            let mut period = samples();
+            loop {
+                period.tick().await;
+                view.review().await;
+            }
+        });
         let mut samples = samples();
         loop {
             tokio::select! {
                 Some((election, event)) = self.events.next() => self.view.note(&election, event),
-                _ = samples.tick() => self.view.sample(),
+                () = &mut reviews => {}
+                _ = samples.tick() => {
+                    self.view.sample();
+                    _ = self.change_sources();
+                }
                 () = self.view.woken.notified() => {
                     // Without an observer, the next listing tries again.
-                    _ = self.wake();
+                    _ = self.change_sources();
                     self.view.notify();
                 }
                 Some(found) = self.listings.next() => {
@@ -110,19 +120,20 @@ impl<'a> TableView<'a> {
         Ok(())
     }
 
-    /// Follows the records that are free no longer. The next listing may be far away.
-    fn wake(&mut self) -> anyhow::Result<()> {
-        let woken: Vec<_> = self.view.lock().values().filter(|election| election.has_woken()).cloned().collect();
-        for before in woken {
-            let Source::Record { record, .. } = &before.source else { continue };
-            let record = Record { state: State::Held, ..record.clone() };
+    /// Starts observers for new leaders, and ends those of deserted elections. The next listing may be far away.
+    fn change_sources(&mut self) -> anyhow::Result<()> {
+        let is_due = |election: &&Arc<Followed>| election.has_woken() || election.is_deserted();
+        let due: Vec<_> = self.view.lock().values().filter(is_due).cloned().collect();
+        for before in due {
+            let Some(record) = before.recorded.record() else { continue };
+            let record = Record::named(&record, before.name.clone());
             let election = self.election(&before.name, before.key.clone(), record, Some(&before))?;
             self.view.lock().insert(before.name.clone(), election);
         }
         Ok(())
     }
 
-    /// Follows the record if it is held, or was so lately. Somebody leads as soon as a paused election is resumed.
+    /// Observes the record if it is held, or was so a moment ago.
     fn election(
         &mut self,
         name: &str,
@@ -130,10 +141,10 @@ impl<'a> TableView<'a> {
         record: Record,
         before: Option<&Arc<Followed>>,
     ) -> anyhow::Result<Arc<Followed>> {
-        let is_active = record.state == State::Held || record.pause.is_some();
+        let is_active = record.state == State::Held;
         if let Some(before) = before
             && matches!(before.source, Source::Observer { .. })
-            && (is_active || before.memory().vacancy.as_ref().is_none_or(|vacancy| vacancy.since.elapsed() < FREE))
+            && (is_active || !before.is_deserted())
         {
             return Ok(Arc::clone(before));
         }

@@ -32,7 +32,14 @@ pub(crate) struct Term {
 impl Term {
     /// One that lasts, and is seen now.
     pub(crate) fn new(owner: &str, fencing_token: Option<u64>, acquired_at: Option<String>) -> Self {
-        Self { owner: owner.to_owned(), fencing_token, acquired_at, is_seen: true, is_end_known: true, ..Self::default() }
+        Self {
+            owner: owner.to_owned(),
+            fencing_token,
+            acquired_at,
+            is_seen: true,
+            is_end_known: true,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn recorded(past: &PastTerm) -> Self {
@@ -160,7 +167,11 @@ impl History {
     fn aged(&self) -> impl DoubleEndedIterator<Item = Term> {
         let passed = self.at.map(|at| at.elapsed()).unwrap_or_default();
         let older = move |age| age + passed;
-        self.terms.iter().map(move |term| Term { began: older(term.began), ended: term.ended.map(older), ..term.clone() })
+        self.terms.iter().map(move |term| Term {
+            began: older(term.began),
+            ended: term.ended.map(older),
+            ..term.clone()
+        })
     }
 
     fn with_latest(&mut self, change: impl FnOnce(&mut Term)) {
@@ -176,7 +187,8 @@ impl History {
             let is_same = |term: &&mut Term| (term.fencing_token, &term.owner) == (past.fencing_token, &past.owner);
             match terms.iter_mut().filter(|term| term.is_seen && term.fencing_token.is_some()).find(is_same) {
                 Some(term) => {
-                    (term.end_reason, term.release) = (term.end_reason.or(past.end_reason), term.release.or(past.release));
+                    (term.end_reason, term.release) =
+                        (term.end_reason.or(past.end_reason), term.release.or(past.release));
                 }
                 None if past.acquired_at.is_some() || past.is_end_known => terms.push(past),
                 // Nobody knows when it was.

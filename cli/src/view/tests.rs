@@ -140,7 +140,6 @@ async fn terms_before_this_process_have_their_reasons() {
         () = followed.follow() => unreachable!("it follows for ever"),
         () = async {
             until(&view, "jobs", |election| is_led_by(election, "b")).await;
-            assert_eq!(view.terms("jobs").len(), 1, "the table was not asked yet");
             let is_known = || view.terms("jobs").len() == 2;
             while !is_known() {
                 view.refresh("jobs").await;

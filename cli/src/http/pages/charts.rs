@@ -92,4 +92,3 @@ pub(super) fn margins(renewals: &[Renewal]) -> Markup {
 pub(super) fn owner_class(colour: usize) -> String {
     format!("owner{colour}")
 }
-

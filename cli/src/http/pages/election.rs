@@ -9,8 +9,8 @@ use maud::{Markup, html};
 use super::charts::{colours, margins, owner_class, timeline};
 use super::layout::{advertised, clock, encoded, lease, mark, page as layout, time_ago, time_so_far};
 use super::operate;
-use crate::http::request::Query;
 use super::shared::{Problem, Shared, respond};
+use crate::http::request::Query;
 use crate::output::span;
 use crate::view::{Renewal, Snapshot, Term};
 

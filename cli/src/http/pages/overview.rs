@@ -1,21 +1,26 @@
 //! All elections, and first those that need somebody.
 
+use std::time::Duration;
+
 use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
 use super::layout::{advertised, encoded, lease, mark, page as layout, time_ago};
-use crate::http::request::Query;
 use super::shared::{Shared, respond};
+use crate::http::request::Query;
 use crate::view::{self, Snapshot};
 
 /// How many elections one page has. A search finds the others.
 const MAX_ROWS: usize = 500;
 /// With this many, there is a search.
 const MANY: usize = 15;
+/// How long the page waits for the table.
+const MAX_REVIEW: Duration = Duration::from_millis(500);
 
 pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
     let search = query.get("search").unwrap_or_default().trim();
+    _ = tokio::time::timeout(MAX_REVIEW, pages.view.review()).await;
     let all = pages.view.elections();
     let headline = view::headline(&all);
     let has_search = all.len() > MANY || !search.is_empty();

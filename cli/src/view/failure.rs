@@ -1,0 +1,74 @@
+//! Terms that fail: what `run` records of them, and when an election needs attention.
+
+use std::time::Duration;
+
+use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
+use dynamo_elector::{EndReason, LockClient, LockRecord, PastTerm};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use crate::connect::StoreOptions;
+use crate::output::{millis, ms_since, span};
+
+/// An additional attribute of the record: the fencing token of the last term whose command failed, and its exit code.
+const ATTRIBUTE: &str = "lastFailure";
+/// This many failed terms in this time need attention, even while the next one lasts.
+const MANY: usize = 3;
+const RECENT: Duration = Duration::from_secs(600);
+/// How long the write of an exit code may take.
+const WRITE: Duration = Duration::from_secs(2);
+
+/// Records each fencing token and exit code that is sent, until the sender is dropped. No release waits for it.
+pub(crate) fn recorder(store: &StoreOptions, name: &str) -> (UnboundedSender<(u64, u8)>, impl Future<Output = ()>) {
+    let (sender, mut failures) = unbounded_channel();
+    (sender, async move {
+        while let Some((token, code)) = failures.recv().await {
+            record(store, name, token, code).await;
+        }
+    })
+}
+
+/// The write is for views alone. It changes no part of the lease, and may be lost.
+async fn record(store: &StoreOptions, name: &str, token: u64, code: u8) {
+    let Ok(update) = store.update(name).await else { return };
+    let update = update.update_expression(format!("SET {ATTRIBUTE} = :failure"));
+    let update = update.expression_attribute_values(":failure", AttributeValue::S(format!("{token} {code}")));
+    _ = tokio::time::timeout(WRITE, update.condition_expression("attribute_exists(recordVersionNumber)").send()).await;
+}
+
+/// Why an election needs attention although no lease is overdue. `past` may be empty: then crashes are not found.
+pub(crate) fn find(record: &LockRecord, past: &[PastTerm]) -> Option<String> {
+    // It was retired, or an operator knows.
+    if record.acquired_at().is_none() || record.pause().is_some() {
+        return None;
+    }
+    let is_failure = |reason| matches!(reason, Some(EndReason::WorkFailed | EndReason::Unresponsive));
+    let failed = past.iter().filter(|term| !term.is_released || is_failure(term.end_reason));
+    let with_code = |token| exit_code(record, token).map(|code| format!(" with exit code {code}")).unwrap_or_default();
+    let is_recent = |term: &&PastTerm| {
+        let age = term.ended_at.as_deref().or(term.acquired_at.as_deref()).and_then(ms_since);
+        age.is_some_and(|age| age < millis(RECENT))
+    };
+    if record.is_released() {
+        let token = record.fencing_token();
+        let has_failed = exit_code(record, token).is_some()
+            || is_failure(record.end_reason())
+            || failed.clone().any(|term| term.fencing_token == token);
+        let advice = format!("read the log of {}, and start a candidate if none runs", record.owner());
+        return has_failed.then(|| format!("The last term failed{}, and no process leads: {advice}", with_code(token)));
+    }
+    let recent: Vec<_> = failed.filter(is_recent).collect();
+    let last = recent.last().filter(|_| recent.len() >= MANY)?;
+    let (number, time, code) = (recent.len(), span(RECENT), with_code(last.fencing_token));
+    Some(format!("{number} terms failed in {time}, the last on {}{code}: read its log", last.owner))
+}
+
+/// The same with the history in the table. Locks have none, and a role need not have access to it.
+pub(crate) async fn read(locks: &LockClient, record: &LockRecord) -> Option<String> {
+    record.candidate_name()?;
+    find(record, &locks.past_terms(record.key()).await.unwrap_or_default())
+}
+
+fn exit_code(record: &LockRecord, term: Option<u64>) -> Option<u8> {
+    let (token, code) = record.attributes().get(ATTRIBUTE)?.as_s().ok()?.split_once(' ')?;
+    code.parse().ok().filter(|_| token.parse().ok() == term)
+}

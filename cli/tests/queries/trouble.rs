@@ -1,0 +1,88 @@
+//! Elections that need attention, as `ui`, `status`, `list` and `doctor` show them to a viewer.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+
+use crate::aws::Aws;
+use crate::program::{Running, wait_for, wait_until};
+
+fn ui(aws: &Aws) -> Running {
+    Running::start(aws.command("ui --listen unix:ui.sock"))
+}
+
+#[track_caller]
+fn page_with(aws: &Aws, path: &str, text: &str) -> String {
+    wait_for(text, || {
+        let (mut stream, mut page) = (UnixStream::connect(aws.home().join("ui.sock")).ok()?, String::new());
+        write!(stream, "GET /ui/{path} HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_string(&mut page).unwrap();
+        page.contains(text).then_some(page)
+    })
+}
+
+#[test]
+fn failed_last_term_needs_attention_until_it_is_retired() {
+    let aws = Aws::start();
+    aws.write("job", "exit 7");
+    aws.assume("candidate");
+    aws.run("run --name billing --restart-limit 1/60s -- sh job").ends_with(122);
+    let text = "The last term failed with exit code 7";
+    assert!(aws.run("doctor --name billing").ends_with(1).stdout.contains(text));
+    aws.assume("viewer");
+    for line in ["status billing", "list"] {
+        assert!(aws.run(line).stdout.contains(text), "{line}");
+    }
+    let _ui = ui(&aws);
+    assert!(page_with(&aws, "", text).contains("billing needs attention"));
+    aws.table.run("retire billing --yes").ok();
+    page_with(&aws, "election?name=billing", "<strong>free</strong>");
+}
+
+#[test]
+fn repeated_failures_need_attention_while_a_process_leads() {
+    let aws = Aws::start();
+    aws.write("job", "[ $ELECTION_FENCING_TOKEN -lt 5 ] && sleep 1 && exit 7; touch stays; sleep 600");
+    let mut leader = aws.table.command("--owner web-1 run --name billing --restart in-place -- sh job");
+    leader.current_dir(aws.home());
+    let _leader = Running::start(leader);
+    wait_until("the fifth term", || aws.home().join("stays").exists());
+    let _ui = ui(&aws);
+    let text = "4 terms failed in 10 min, the last on web-1 with exit code 7";
+    assert!(page_with(&aws, "", text).contains("billing needs attention"));
+    assert!(aws.run("doctor --name billing").ends_with(1).stdout.contains(text));
+    assert!(aws.run("status billing").ok().stdout.contains(text));
+}
+
+#[test]
+fn killed_last_candidate_needs_attention_although_its_lease_is_released() {
+    let aws = Aws::start();
+    aws.write("job", "touch runs; sleep 600");
+    let leader = Running::start(aws.command("run --name billing -- sh job"));
+    wait_until("the command", || aws.home().join("runs").exists());
+    drop(leader);
+    wait_until("the release", || aws.table.run("status billing").code == 1);
+    let _ui = ui(&aws);
+    page_with(&aws, "", "The last term failed");
+}
+
+#[test]
+fn dead_holder_costs_no_more_reads_than_a_live_one() {
+    let aws = Aws::start();
+    aws.table.lead_and_crash("dead", "web-1");
+    let _leader = aws.table.lead("live", "web-2");
+    let _ui = ui(&aws);
+    page_with(&aws, "", "web-1 sends no more heartbeats");
+    aws.calls();
+    let mut reads = [0, 0];
+    wait_until("some heartbeats", || {
+        for call in aws.calls() {
+            reads[0] += usize::from(call.key() == Some("dead"));
+            reads[1] += usize::from(call.key() == Some("live"));
+        }
+        reads[1] >= 8
+    });
+    assert!(reads[0] <= reads[1], "{reads:?}");
+    assert!(page_with(&aws, "election?name=dead", "No leader for at least").contains("at most"));
+    let _next = aws.table.lead("dead", "web-3");
+    page_with(&aws, "", "All 2 elections have a leader");
+}
