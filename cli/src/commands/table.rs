@@ -38,7 +38,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, command: TableComm
         TableCommand::Create(options) => create(store, output, &options).await,
         TableCommand::Check => {
             let mut findings = Findings::default();
-            check_table(&builder(store).await?.table()?, &store.table, &mut findings).await?;
+            check_table(&builder(store).await?.table()?, store, &mut findings).await?;
             findings.report(output)
         }
         TableCommand::Policy(options) => policy::print(store, &options),

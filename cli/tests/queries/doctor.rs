@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::fixture::{Done, Table, finish, on_terminal};
-use crate::program::program;
+use crate::aws::Aws;
+use crate::fixture::{Done, Table, on_terminal};
 
 /// The result of a check, and the command that helps.
-fn check(done: &Done, name: &str) -> (Value, Value) {
+pub(crate) fn check(done: &Done, name: &str) -> (Value, Value) {
     let report = done.json();
     let checks = report["checks"].as_array().unwrap();
     let found = checks.iter().find(|check| check["check"] == name).cloned().unwrap_or_default();
@@ -41,12 +41,9 @@ fn doctor_names_the_command_that_helps() {
 
 #[test]
 fn doctor_ends_with_2_if_the_table_is_unreachable() {
-    let mut command = program();
-    command.args(["--endpoint-url", "http://127.0.0.1:1", "--region", "eu-west-1", "doctor", "--json"]);
-    let done = finish({
-        command.env("AWS_ACCESS_KEY_ID", "a").env("AWS_SECRET_ACCESS_KEY", "b");
-        command
-    });
+    let aws = Aws::start();
+    // Its certificate is not trusted.
+    let done = aws.run(&format!("--endpoint-url https://127.0.0.1:{} doctor --json", aws.port));
     assert_eq!(check(&done, "table").0, "unknown");
     assert_eq!(done.code, 2);
 }
@@ -60,4 +57,27 @@ fn colour_is_for_terminals_alone() {
     for done in [on_terminal(&table, "1", arguments, ""), table.run(arguments)] {
         assert!(done.stdout.contains("problem table ") && !done.stdout.contains('\u{1b}'), "{done:?}");
     }
+}
+
+#[test]
+fn doctor_asks_a_candidate_for_its_name() {
+    let aws = Aws::start();
+    aws.assume("candidate");
+    let done = aws.run("doctor --json").ends_with(1);
+    assert_eq!(check(&done, "permissions"), (json!("problem"), json!("dynamo-elector doctor --name NAME")));
+}
+
+#[test]
+fn expiry_is_unknown_without_the_permission() {
+    let aws = Aws::start();
+    aws.rule(|call| call.action != "DescribeTimeToLive");
+    assert_eq!(check(&aws.run("table check --json"), "expiry").0, "unknown");
+}
+
+#[test]
+fn doctor_finds_a_dead_holder() {
+    let table = Table::new();
+    table.lead_and_crash("billing", "web-1");
+    let done = table.run("--timing aggressive doctor --name billing");
+    assert!(done.code == 1 && done.stdout.contains("web-1 sends no heartbeats"), "{done:?}");
 }

@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+mod aws;
 mod changes;
+mod credentials;
 mod doctor;
 mod fixture;
 mod history;
@@ -13,6 +15,9 @@ mod manual;
 #[path = "../shared/program.rs"]
 mod program;
 mod reading;
+mod self_test;
+mod spelling;
 mod table;
 mod terminal;
+mod trouble;
 mod watching;

@@ -2,41 +2,49 @@
 
 use std::time::Duration;
 
-use dynamo_elector::{LockClient, Timing};
+use dynamo_elector::{Error, LockClient, Timing};
 use tokio::time::Instant;
 
 use super::Findings;
 use crate::connect::StoreOptions;
-use crate::output::span;
+use crate::output::{quoted, span};
 use crate::view::record::{Record, State};
+use crate::view::{failure, verify};
 
 const READS: usize = 20;
-/// Nothing is under this key.
-const NO_NAME: &str = "dynamo-elector-doctor";
+/// How long a heartbeat is awaited: longer than the lease of any `--timing`.
+const HEARTBEAT: Duration = Duration::from_secs(35);
 
 /// Compares strongly consistent reads with the time after which a request is sent again.
-pub(super) async fn check_latency(locks: &LockClient, name: Option<&str>, findings: &mut Findings) {
+pub(super) async fn check_latency(locks: &LockClient, key: &str, findings: &mut Findings) -> Result<(), Error> {
     let mut times = Vec::with_capacity(READS);
     for _ in 0..READS {
         let start = Instant::now();
-        if let Err(error) = locks.get(name.unwrap_or(NO_NAME)).await
+        if let Err(error) = locks.get(key).await
             && error.kind() != dynamo_elector::ErrorKind::MalformedRecord
         {
-            return findings.unknown("latency", &error);
+            return Err(error);
         }
         times.push(start.elapsed());
     }
-    times.sort();
-    let (median, slowest) = (times[READS / 2], times[READS - 1]);
-    judge_latency(median, slowest, &locks.timing(), findings);
+    judge_latency("latency", "reads", times, &locks.timing(), findings);
+    Ok(())
 }
 
-/// Of so few reads, the slowest one is the 99th percentile.
-fn judge_latency(median: Duration, slowest: Duration, timing: &Timing, findings: &mut Findings) {
-    let limit = timing.attempt_timeout();
-    let text = format!("{READS} reads: p50 {}, p99 {}; the limit is {}", span(median), span(slowest), span(limit));
+pub(super) fn judge_latency(
+    check: &'static str,
+    what: &str,
+    mut times: Vec<Duration>,
+    timing: &Timing,
+    findings: &mut Findings,
+) {
+    times.sort();
+    let Some(&slowest) = times.last() else { return };
+    let (number, median, limit) = (times.len(), times[times.len() / 2], timing.attempt_timeout());
+    let text =
+        format!("{number} {what}: median {}, slowest {}; the limit is {}", span(median), span(slowest), span(limit));
     if slowest < limit {
-        return findings.ok("latency", text);
+        return findings.ok(check, text);
     }
     let slower = [("default", Timing::default()), ("economy", Timing::economy())];
     let fit = slower.iter().find(|(_, other)| other.attempt_timeout() > slowest.max(limit));
@@ -44,12 +52,35 @@ fn judge_latency(median: Duration, slowest: Duration, timing: &Timing, findings:
         || "run nearer to the table, or on a better network".to_owned(),
         |(profile, _)| format!("run all replicas with --timing {profile}"),
     );
-    findings.problem("latency", text, "Slower requests are sent again, and a leader may lose its lease.", fix);
+    findings.problem(check, text, "Slower requests are sent again, and a leader may lose its lease.", fix);
 }
 
 pub(super) async fn check_record(locks: &LockClient, store: &StoreOptions, name: &str, findings: &mut Findings) {
-    let record = match locks.get(name).await {
-        Ok(found) => found.map_or_else(|| Record::absent(name), |record| Record::new(&record, store)),
+    let Ok(found) = tokio::time::timeout(HEARTBEAT, verify::latest(locks, name)).await else {
+        let error = anyhow::anyhow!(
+            "{name} has had no heartbeat for {}: `status --verify` waits for its whole lease",
+            span(HEARTBEAT)
+        );
+        return findings.unknown("record", &error);
+    };
+    let record = match found {
+        Ok(None) => Record::absent(name),
+        Ok(Some(record)) if record.is_expired() && !record.is_released() && record.pause().is_none() => {
+            let what = format!("{} sends no heartbeats, and no process has taken {name} over", record.owner());
+            return findings.problem(
+                "record",
+                what,
+                "No other candidate runs, or none may write the record.",
+                start(name),
+            );
+        }
+        Ok(Some(record)) => {
+            if let Some(what) = failure::read(locks, &record).await {
+                let fix = format!("dynamo-elector history {}", quoted(name));
+                return findings.problem("record", what, "The work does not get done.", fix);
+            }
+            Record::new(&record, store)
+        }
         Err(error) => match Record::damaged(&error) {
             Some(record) => record,
             None => return findings.unknown("record", &error),
@@ -58,15 +89,18 @@ pub(super) async fn check_record(locks: &LockClient, store: &StoreOptions, name:
     judge_record(&record, name, &locks.timing(), findings);
 }
 
+fn start(name: &str) -> String {
+    format!("dynamo-elector run --name {} -- COMMAND", quoted(name))
+}
+
 fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Findings) {
-    let start = || format!("dynamo-elector run --name {name} -- COMMAND");
     let mut problem = |what, why, fix| findings.problem("record", what, why, fix);
     if record.state == State::Damaged {
         let what = record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default();
         return problem(
             what,
             "No process can lead until it is repaired.",
-            format!("dynamo-elector repair {name} --above TOKEN"),
+            format!("dynamo-elector repair {} --above TOKEN", quoted(name)),
         );
     }
     if let Some(pause) = record.pause_text() {
@@ -74,7 +108,7 @@ fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Fin
         return problem(
             what,
             "Nobody becomes its leader until it is resumed.",
-            format!("dynamo-elector resume {name}"),
+            format!("dynamo-elector resume {}", quoted(name)),
         );
     }
     let Some(leader) = &record.leader else {
@@ -82,7 +116,7 @@ fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Fin
         return problem(
             what,
             "No candidate runs, none may write the record, or the name is wrong: `dynamo-elector list` shows all.",
-            start(),
+            start(name),
         );
     };
     let lease = record.lease_ms.map(Duration::from_millis).unwrap_or_default();
@@ -95,8 +129,8 @@ fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Fin
         let what = format!("{what}, with a lease of {}; here it is {}", span(lease), span(timing.lease()));
         return problem(
             what,
-            "Replicas with different leases take over too late.",
-            "use the same --timing on all replicas, and for this command".into(),
+            "Latency and clock were compared with another timing than the leader has.",
+            "give this command the leader's --timing".into(),
         );
     }
     findings.ok("record", format!("{what}, fencing token {token}"));
@@ -110,7 +144,13 @@ mod tests {
     fn slow_reads_need_another_timing() {
         let judge = |slowest, timing: &Timing| {
             let mut findings = Findings::default();
-            judge_latency(Duration::from_millis(10), Duration::from_millis(slowest), timing, &mut findings);
+            judge_latency(
+                "latency",
+                "reads",
+                [slowest, 10, 10].map(Duration::from_millis).into(),
+                timing,
+                &mut findings,
+            );
             (findings.code(), serde_json::to_string(&findings).unwrap())
         };
         assert_eq!(judge(300, &Timing::aggressive()).0, 0);

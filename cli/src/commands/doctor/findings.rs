@@ -8,6 +8,8 @@ use crate::output::{Colour, ErrorText, Output};
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Findings {
     checks: Vec<Check>,
+    #[serde(skip)]
+    printed: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -40,17 +42,23 @@ impl Findings {
         self.checks.push(Check { check, result: Verdict::Problem, what, why, fix, error: None });
     }
 
-    pub(crate) fn unknown(&mut self, check: &'static str, error: &dynamo_elector::Error) {
-        let (what, error) = (error.to_string(), Some(ErrorText::from(error)));
+    pub(crate) fn unknown(&mut self, check: &'static str, error: impl Into<ErrorText>) {
+        let error: ErrorText = error.into();
+        let (what, error) = (error.message.clone(), Some(error));
         self.checks.push(Check { check, result: Verdict::Unknown, what, why: None, fix: None, error });
     }
 
-    /// Prints all, and returns the exit code.
-    pub(crate) fn report(&self, output: Output) -> anyhow::Result<u8> {
+    /// Prints what was found since the last call, unless one document is to have it all.
+    pub(super) fn print_new(&mut self, output: Output) -> anyhow::Result<()> {
+        let from = std::mem::replace(&mut self.printed, self.checks.len());
+        self.checks[from..].iter().filter(|_| !output.json).try_for_each(|check| check.print(output))
+    }
+
+    /// Prints the rest, and returns the exit code.
+    pub(crate) fn report(&mut self, output: Output) -> anyhow::Result<u8> {
+        self.print_new(output)?;
         if output.json {
             output.document(self)?;
-        } else {
-            self.checks.iter().try_for_each(|check| check.print(output))?;
         }
         Ok(self.code())
     }
@@ -72,9 +80,9 @@ impl Check {
             Verdict::Problem => ("problem", Colour::Red),
             Verdict::Unknown => ("unknown", Colour::Yellow),
         };
-        output.marked_line(mark, colour, &format!("{:9} {}", self.check, self.what))?;
+        output.marked_line(mark, colour, &format!("{:11} {}", self.check, self.what))?;
         let details = [("why", self.why), ("fix", self.fix.as_deref())];
         let details = details.into_iter().filter_map(|(title, text)| Some((title, text?)));
-        details.into_iter().try_for_each(|(title, text)| output.line(&format!("{:17} {title}: {text}", "")))
+        details.into_iter().try_for_each(|(title, text)| output.line(&format!("{:19} {title}: {text}", "")))
     }
 }

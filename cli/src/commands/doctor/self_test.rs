@@ -1,0 +1,227 @@
+//! `doctor --self-test`: real clients hold an election on one scratch key of the user's table.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use dynamo_elector::aws_sdk_dynamodb::Client;
+use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
+use dynamo_elector::{
+    Elector, Error, ErrorKind, Fence, Fenced, FencingTokens, Handoff, Leadership, Lock, LockClient, Timing,
+};
+use futures::future::{join_all, try_join_all};
+use tokio::time::{Instant, timeout};
+
+use super::election::judge_latency;
+use super::findings::Findings;
+use super::wire::{Mode, Wire};
+use crate::connect::{Backend, StoreOptions};
+use crate::output::{Output, span};
+
+const CLAIMS: usize = 16;
+const HEARTBEATS: usize = 5;
+/// The limit of one step. The first may have to wait for the lease of a self-test that was killed.
+const STEP: Duration = Duration::from_secs(45);
+/// How long a claim waits for the others: less than it takes to time out.
+const GATHER: Duration = Duration::from_secs(4);
+
+/// The store has done what the protocol rules out. After any other error, the result of a step is unknown.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Broken(String);
+
+/// What a step has shown, and what it leaves for the next one.
+type Shown<T> = anyhow::Result<(String, T)>;
+
+struct Peer {
+    locks: LockClient,
+    wire: Wire,
+}
+
+struct SelfTest<'a> {
+    store: &'a StoreOptions,
+    key: &'a str,
+    /// With the longest timeouts, so that a slow machine does not look like a broken store.
+    racers: Vec<Peer>,
+    /// With a short lease, which the takeover has to wait for.
+    candidates: Vec<Peer>,
+}
+
+struct Steps<'a> {
+    findings: &'a mut Findings,
+    output: Output,
+}
+
+/// Ends at the first step that fails, since each builds on the one before.
+pub(super) async fn run(store: &StoreOptions, key: &str, output: Output, findings: &mut Findings) -> Option<()> {
+    let mut steps = Steps { findings, output };
+    let test = steps.run("scratch", "connecting clients", SelfTest::start(store, key)).await?;
+    let passed = test.steps(&mut steps).await;
+    let peers = test.racers.iter().chain(&test.candidates).inspect(|peer| _ = peer.wire.set(Mode::Deliver));
+    _ = timeout(GATHER, join_all(peers.map(|peer| peer.locks.shutdown()))).await;
+    passed
+}
+
+impl Steps<'_> {
+    async fn run<T>(&mut self, name: &'static str, doing: &str, step: impl Future<Output = Shown<T>>) -> Option<T> {
+        self.findings.print_new(self.output).ok()?;
+        self.output.note(&format!("...     {name:11} {doing}"));
+        match timeout(STEP, step).await.context("it did not end in time").flatten() {
+            Ok((shown, next)) => {
+                self.findings.ok(name, shown);
+                return Some(next);
+            }
+            Err(error) if error.is::<Broken>() => {
+                let why = "Elections rely on this. The remaining steps were not run.";
+                let fix = "hold no elections on this endpoint; if two self-tests ran at once, run one again";
+                self.findings.problem(name, error.to_string(), why, fix.to_owned());
+            }
+            Err(error) => self.findings.unknown(name, &error),
+        }
+        None
+    }
+}
+
+impl Peer {
+    async fn start(store: &StoreOptions, key: &str, number: usize, timing: Timing) -> anyhow::Result<Self> {
+        let (backend, wire) = (store.backend().await?, Wire::default());
+        let client = backend.client();
+        let http = match backend {
+            Backend::Aws(aws) => aws.trust.http_client(2)?,
+            Backend::Embedded(_) => client.config().http_client().context("the engine has no HTTP client")?,
+        };
+        let config = client.config().to_builder().http_client(wire.around(http, &store.partition_key, key));
+        let builder = store.configure(LockClient::builder(&Client::from_conf(config.build()), &store.table));
+        let builder = builder.share_http_client(true).fencing_tokens(FencingTokens::LockRecord);
+        Ok(Self { locks: builder.owner(format!("self-test-{number}")).timing(timing).build().await?, wire })
+    }
+}
+
+impl<'a> SelfTest<'a> {
+    async fn start(store: &'a StoreOptions, key: &'a str) -> Shown<Self> {
+        let timing = |number| if number < CLAIMS { Timing::economy() } else { Timing::fast() };
+        let mut racers =
+            try_join_all((0..CLAIMS + 3).map(|number| Peer::start(store, key, number, timing(number)))).await?;
+        let candidates = racers.split_off(CLAIMS);
+        // An earlier self-test may have been killed at any step.
+        let locks = &racers[0].locks;
+        match locks.operator("self-test").resume(key).await {
+            Err(error) if error.kind() != ErrorKind::NoRecord => return Err(error.into()),
+            _ => locks.acquire(key).wait_up_to(STEP).await?.release().await?,
+        };
+        Ok((format!("{key} is free; no other item is changed"), Self { store, key, racers, candidates }))
+    }
+
+    async fn steps(&self, steps: &mut Steps<'_>) -> Option<()> {
+        let (winner, lock) = steps.run("claims", "sending claims at the same time", self.claims()).await?;
+        let times = steps.run("heartbeat", "sending each heartbeat twice", heartbeats(winner, lock)).await?;
+        judge_latency("writes", "heartbeats", times, &self.store.timing.timing(), steps.findings);
+        let (stale, leader) =
+            steps.run("takeover", "waiting for the lease of a cut-off leader", self.takeover()).await?;
+        steps.run("fence", "writing as the deposed leader", self.fence(stale, leader.1.fence())).await?;
+        steps.run("handoff", "asking the leader to hand off", self.handoff(leader.1)).await?;
+        steps.run("pause", "pausing while a claim is in flight", self.pause()).await
+    }
+
+    /// All have read that the record is free before any claim is sent. So the store alone chooses the winner.
+    async fn claims(&self) -> Shown<(&Peer, Lock)> {
+        let claims = self.claims_after(&self.racers, async { Ok(()) }).await?;
+        let mut winners: Vec<_> =
+            self.racers.iter().zip(claims).filter_map(|(peer, lock)| Some((peer, lock?))).collect();
+        let shown = format!("{} of {CLAIMS} simultaneous claims won", winners.len());
+        ensure!(winners.len() == 1, Broken(shown));
+        Ok((shown, winners.remove(0)))
+    }
+
+    /// Holds a claim of each peer back until `meanwhile` is done.
+    async fn claims_after(
+        &self,
+        peers: &[Peer],
+        meanwhile: impl Future<Output = Result<(), Error>>,
+    ) -> anyhow::Result<Vec<Option<Lock>>> {
+        // A strongly consistent read, so that a stale one hides the release from none of them.
+        try_join_all(peers.iter().map(|peer| peer.locks.get(self.key))).await?;
+        peers.iter().for_each(|peer| _ = peer.wire.set(Mode::Hold));
+        let claims = async { Ok(try_join_all(peers.iter().map(|peer| peer.locks.try_acquire(self.key))).await?) };
+        let send = async {
+            let held = timeout(GATHER, join_all(peers.iter().map(|peer| peer.wire.holds_write()))).await;
+            held.context("not all clients found the record free in time: does another self-test run?")?;
+            meanwhile.await?;
+            peers.iter().for_each(|peer| _ = peer.wire.set(Mode::Deliver));
+            anyhow::Ok(())
+        };
+        Ok(tokio::try_join!(claims, send)?.0)
+    }
+
+    async fn campaign(&self, candidate: usize) -> Result<(Elector, Leadership), Error> {
+        let elector = Elector::builder(&self.candidates[candidate].locks, self.key).build()?;
+        let leadership = elector.campaign().await?;
+        Ok((elector, leadership))
+    }
+
+    async fn takeover(&self) -> Shown<(Fence, (Elector, Leadership))> {
+        let (_elector, old) = self.campaign(0).await?;
+        self.candidates[0].wire.set(Mode::Lose);
+        let cut = Instant::now();
+        let (elector, new) = self.campaign(1).await?;
+        let (before, after) = (old.fencing_token(), new.fencing_token());
+        ensure!(!old.is_valid(), Broken("two candidates led at the same time".to_owned()));
+        ensure!(after > before, Broken(format!("the fencing token went from {before} to {after}")));
+        let (time, lease) = (span(cut.elapsed()), span(self.candidates[0].locks.timing().lease()));
+        Ok((
+            format!("after {time}, with a lease of {lease}; the old leader had stopped"),
+            (old.fence(), (elector, new)),
+        ))
+    }
+
+    async fn fence(&self, stale: Fence, current: Fence) -> Shown<()> {
+        let write = async |fence: &Fence| {
+            let update = self.store.update(self.key).await?.update_expression("SET selfTest = :token");
+            let update = update.expression_attribute_values(":token", AttributeValue::N(fence.number().to_string()));
+            anyhow::Ok(fence.condition().attribute("selfTestFence").send(update).await?)
+        };
+        ensure!(
+            matches!(write(&current).await?, Fenced::Applied(_)),
+            Broken("the leader's write was refused".to_owned())
+        );
+        let late = format!("a write with token {} after one with {}", stale.number(), current.number());
+        ensure!(!matches!(write(&stale).await?, Fenced::Applied(_)), Broken(format!("{late} was applied")));
+        Ok((format!("{late} was refused"), ()))
+    }
+
+    async fn handoff(&self, old: Leadership) -> Shown<()> {
+        let (operator, asked) = (self.racers[0].locks.operator("self-test"), Instant::now());
+        let stop = async {
+            old.cancelled().await;
+            let reason = old.end_reason();
+            old.resign().await;
+            Ok(reason)
+        };
+        let (done, reason, (_elector, new)) = tokio::try_join!(operator.hand_off(self.key), stop, self.campaign(2))?;
+        let time = span(asked.elapsed());
+        new.resign().await;
+        ensure!(reason.is_some_and(|reason| !reason.is_forced()), "the leader lost its lease before it could hand off");
+        ensure!(matches!(done, Handoff::Done(_)), Broken("reads do not show the next leader".to_owned()));
+        Ok((format!("another candidate led {time} after the request"), ()))
+    }
+
+    async fn pause(&self) -> Shown<()> {
+        let operator = self.racers[0].locks.operator("self-test");
+        let claims = self.claims_after(&self.racers[1..2], async { operator.pause(self.key).await.map(drop) }).await?;
+        operator.resume(self.key).await?;
+        ensure!(claims.iter().all(Option::is_none), Broken("a claim won during a pause".to_owned()));
+        self.racers[1].locks.acquire(self.key).await?.release().await?;
+        Ok(("a claim was refused during a pause, and won after it".to_owned(), ()))
+    }
+}
+
+/// R3: a write that arrives twice succeeds twice. Returns the round trips.
+async fn heartbeats(holder: &Peer, lock: Lock) -> Shown<Vec<Duration>> {
+    holder.wire.set(Mode::Repeat);
+    for _ in 0..HEARTBEATS {
+        lock.heartbeat().await?;
+    }
+    let writes = holder.wire.set(Mode::Deliver);
+    ensure!(writes.refused_repeats == 0, Broken("a repeated heartbeat was refused".to_owned()));
+    lock.release().await?;
+    Ok((format!("{} heartbeats were each accepted twice", writes.applied.len()), writes.applied))
+}

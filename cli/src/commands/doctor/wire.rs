@@ -1,0 +1,107 @@
+//! The connection of one client of the self-test, which can delay, repeat and lose the client's own requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_smithy_runtime_api::client::http::{
+    HttpClient, HttpConnector, HttpConnectorFuture, SharedHttpClient, SharedHttpConnector, http_client_fn,
+};
+use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
+use aws_smithy_runtime_api::client::result::ConnectorError;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// What happens to writes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Mode {
+    #[default]
+    Deliver,
+    /// They wait for another mode.
+    Hold,
+    /// Each is sent twice, as after a lost response.
+    Repeat,
+    Lose,
+}
+
+/// The writes since the mode was set.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Writes {
+    mode: Mode,
+    is_waiting: bool,
+    /// The round trips of those that were applied.
+    pub(super) applied: Vec<Duration>,
+    /// How many repetitions failed after their original was applied.
+    pub(super) refused_repeats: usize,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Wire(watch::Sender<Writes>);
+
+impl Wire {
+    /// Sends through `inner`, and refuses all items but the one whose `attribute` is `key`.
+    pub(super) fn around(&self, inner: SharedHttpClient, attribute: &str, key: &str) -> SharedHttpClient {
+        let (wire, item) = (self.clone(), Arc::new((attribute.to_owned(), key.to_owned())));
+        http_client_fn(move |settings, components| {
+            let inner = inner.http_connector(settings, components);
+            SharedHttpConnector::new(Connector { inner, writes: wire.0.clone(), item: Arc::clone(&item) })
+        })
+    }
+
+    /// Returns what has happened in the mode before.
+    pub(super) fn set(&self, mode: Mode) -> Writes {
+        self.0.send_replace(Writes { mode, ..Writes::default() })
+    }
+
+    /// Waits until a write is held.
+    pub(super) async fn holds_write(&self) {
+        _ = self.0.subscribe().wait_for(|writes| writes.is_waiting).await;
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Connector {
+    inner: SharedHttpConnector,
+    writes: watch::Sender<Writes>,
+    item: Arc<(String, String)>,
+}
+
+impl HttpConnector for Connector {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        HttpConnectorFuture::new(self.clone().send(request))
+    }
+}
+
+impl Connector {
+    async fn send(self, request: HttpRequest) -> Result<HttpResponse, ConnectorError> {
+        let body: Value = serde_json::from_slice(request.body().bytes().unwrap_or_default()).unwrap_or_default();
+        let (attribute, scratch) = &*self.item;
+        // Leaders would also write a history of their terms, and go on without it.
+        if body.get("Key").is_some_and(|key| key[attribute]["S"] != **scratch) {
+            return Err(ConnectorError::user("the self-test uses its scratch key alone".into()));
+        }
+        if body.get("UpdateExpression").is_none() {
+            return self.inner.call(request).await;
+        }
+        self.writes.send_modify(|writes| writes.is_waiting = writes.mode == Mode::Hold);
+        _ = self.writes.subscribe().wait_for(|writes| writes.mode != Mode::Hold).await;
+        let mode = self.writes.borrow().mode;
+        if mode == Mode::Lose {
+            return Err(ConnectorError::io("the self-test has cut this client off".into()));
+        }
+        let (copy, sent) = (request.try_clone(), Instant::now());
+        let response = self.inner.call(request).await?;
+        if response.status().is_success() {
+            let time = sent.elapsed();
+            let is_refused = match copy.filter(|_| mode == Mode::Repeat) {
+                Some(copy) => self.inner.call(copy).await?.status().is_client_error(),
+                None => false,
+            };
+            self.writes.send_modify(|writes| {
+                writes.applied.push(time);
+                writes.refused_repeats += usize::from(is_refused);
+            });
+        }
+        Ok(response)
+    }
+}
