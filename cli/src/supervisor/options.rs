@@ -1,9 +1,12 @@
 //! The settings of how a command is stopped.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
 use nix::sys::signal::Signal;
+
+use super::RestartLimit;
 
 /// How a command is stopped.
 #[derive(Debug, Default, Args)]
@@ -41,5 +44,16 @@ fn signal(text: &str) -> Result<i32, String> {
         }
         Ok(signal) => Ok(signal as i32),
         Err(_) => Err("use a name such as TERM, INT or QUIT, or a number from 1 to 31".to_owned()),
+    }
+}
+
+impl FromStr for RestartLimit {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parts = text.split_once('/').and_then(|(number, within)| {
+            Some(Self { number: number.trim().parse().ok()?, within: crate::input::duration(within).ok()? })
+        });
+        parts.filter(|limit| limit.number > 0).ok_or_else(|| "use a form such as 5/60s".to_owned())
     }
 }

@@ -66,10 +66,15 @@ impl Table {
     /// A process has led `name` as `owner`, and was killed. Its lease goes on.
     pub(crate) fn lead_and_crash(&self, name: &str, owner: &str) {
         // No guard releases its lease.
+        drop(self.serve(name, owner));
+    }
+
+    /// As [`lead`](Self::lead), without a command.
+    pub(crate) fn serve(&self, name: &str, owner: &str) -> Running {
         let serve = format!("--timing aggressive --owner {owner} serve --name {name} --listen 127.0.0.1:0");
         let leader = Running::start(self.command(&serve));
         wait_until("the leader", || self.run(&format!("is-leader {name} --owner {owner}")).code == 0);
-        drop(leader);
+        leader
     }
 
     /// Writes an item, as any other program can.

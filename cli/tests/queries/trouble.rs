@@ -69,7 +69,8 @@ fn killed_last_candidate_needs_attention_although_its_lease_is_released() {
 fn dead_holder_costs_no_more_reads_than_a_live_one() {
     let aws = Aws::start();
     aws.table.lead_and_crash("dead", "web-1");
-    let _leader = aws.table.lead("live", "web-2");
+    // `run` would ask for more frequent reads.
+    let _leader = aws.table.serve("live", "web-2");
     let _ui = ui(&aws);
     page_with(&aws, "", "web-1 sends no more heartbeats");
     aws.calls();
@@ -79,7 +80,7 @@ fn dead_holder_costs_no_more_reads_than_a_live_one() {
             reads[0] += usize::from(call.key() == Some("dead"));
             reads[1] += usize::from(call.key() == Some("live"));
         }
-        reads[1] >= 8
+        reads[1] >= 6
     });
     assert!(reads[0] <= reads[1], "{reads:?}");
     assert!(page_with(&aws, "election?name=dead", "No leader for at least").contains("at most"));

@@ -2,7 +2,6 @@
 //!
 //! For a command that runs once, code 0 means that it has ended by itself with 0. Scripts take it for "done".
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -34,19 +33,8 @@ pub(crate) enum OnSuccess {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RestartLimit {
-    number: usize,
-    within: Duration,
-}
-
-impl FromStr for RestartLimit {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('/').and_then(|(number, within)| {
-            Some(Self { number: number.trim().parse().ok()?, within: crate::input::duration(within.trim()).ok()? })
-        });
-        parts.filter(|limit| limit.number > 0).ok_or_else(|| "use a form such as 5/60s".to_owned())
-    }
+    pub(crate) number: usize,
+    pub(crate) within: Duration,
 }
 
 /// How the work of a term has ended.
