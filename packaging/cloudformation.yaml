@@ -87,7 +87,11 @@ Resources:
             Condition:
               ForAllValues:StringEquals:
                 dynamodb:LeadingKeys:
-                  [!Ref Election, !Sub "${Election}#fence", !Sub "${Election}#terms", !Sub "${Election}#self-test"]
+                  - !Ref Election
+                  - !Sub "${Election}#fence"
+                  - !Sub "${Election}#terms"
+                  - !Sub "${Election}#self-test"
+                  - !Sub "${Election}#self-test#fence"
               "Null": { dynamodb:LeadingKeys: "false" }
           - Sid: StartUpCheck
             Effect: Allow

@@ -264,6 +264,12 @@ impl From<&dynamo_elector::Error> for ErrorText {
 /// The library names its own methods. Here, options and commands do the same.
 fn in_options(message: &str) -> String {
     let words = [
+        (
+            "build the elector on one without delete_on_release or FencingTokens::Disabled, and beside Java clients with \
+             FencingTokens::FenceRecord",
+            "add --fence-record to --lease-format java",
+        ),
+        ("fencing_tokens(FencingTokens::FenceRecord)", "--fence-record"),
         ("Repair::above", "--above"),
         ("Repair::newer_format", "--newer-format"),
         (

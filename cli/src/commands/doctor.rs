@@ -32,7 +32,7 @@ pub(crate) struct DoctorOptions {
     #[arg(value_name = "NAME", conflicts_with = "name")]
     election: Option<String>,
     /// Also proves claims, heartbeats, takeover, fencing, handoff and pause on this table, with this role. It changes only
-    /// the item NAME#self-test.
+    /// the item NAME#self-test, and with `--fence-record` its fence record.
     #[arg(long)]
     self_test: bool,
 }

@@ -23,14 +23,14 @@ fn self_test_passes_after_one_that_was_interrupted() {
 fn self_test_passes_as_a_candidate_and_changes_no_election() {
     let aws = Aws::start();
     aws.assume("candidate");
-    let done = aws.run("--fence-record doctor --self-test --name billing --json");
+    let done = aws.run("--fence-record --lease-format java doctor --self-test --name billing --json");
     for step in STEPS.iter().chain(&["credentials", "region", "endpoint", "replication", "record"]) {
         assert_eq!(check(&done, step).0, "ok", "{step}: {done:?}");
     }
     assert!(done.stdout.contains("key EXPORTED") && done.stdout.contains(&format!(":{}/", aws.port)), "{done:?}");
     let calls = aws.calls();
     let written = calls.iter().filter(|call| call.action == "UpdateItem").filter_map(Call::key);
-    let probed: Vec<_> = written.filter(|key| *key != "billing#self-test").collect();
+    let probed: Vec<_> = written.filter(|key| !key.starts_with("billing#self-test")).collect();
     assert_eq!(probed, ["billing", "billing#terms", "billing#fence"]);
     assert_eq!(aws.table.run("status billing --json").json()["state"], "absent");
 }

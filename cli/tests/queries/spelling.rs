@@ -36,6 +36,7 @@ fn doubtful_values_name_their_option_and_cause() {
             "run --name a --on-success exit --stop-timeout 500000000000y -- true",
             "--stop-timeout <DURATION>': the limit",
         ),
+        ("run --name a --lease-format java -- true", "add --fence-record"),
         ("watch --scan-every 500000000000y", "--scan-every <DURATION>': the limit"),
         ("list --endpoint-url ftp://localhost", "--endpoint-url <URL>': use a URL"),
     ] {

@@ -55,7 +55,7 @@ fn policy_is_that_of_the_repository() {
     let statement = &serde_json::from_str::<Value>(&filled.stdout).unwrap()["Statement"][0];
     assert_eq!(statement["Resource"], "arn:aws:dynamodb:REGION:123456789012:table/elections");
     let keys = &statement["Condition"]["ForAllValues:StringEquals"]["dynamodb:LeadingKeys"];
-    assert_eq!(keys, &json!(["a\"b", "a\"b#fence", "a\"b#terms", "a\"b#self-test"]));
+    assert_eq!(keys, &json!(["a\"b", "a\"b#fence", "a\"b#terms", "a\"b#self-test", "a\"b#self-test#fence"]));
     assert!(!filled.stderr.contains("ACCOUNT"), "{filled:?}");
 }
 

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
-use crate::aws::Aws;
+use crate::aws::{Aws, Call};
 use crate::program::{Running, wait_for, wait_until};
 
 fn ui(aws: &Aws) -> Running {
@@ -73,16 +73,19 @@ fn dead_holder_costs_no_more_reads_than_a_live_one() {
     let _leader = aws.table.serve("live", "web-2");
     let _ui = ui(&aws);
     page_with(&aws, "", "web-1 sends no more heartbeats");
+    let dead_reads_beside = |live| {
+        let mut calls = Vec::new();
+        let count = |calls: &[Call], key| calls.iter().filter(|call| call.key() == Some(key)).count();
+        wait_until("some heartbeats", || {
+            calls.extend(aws.calls());
+            count(&calls, "live") >= live
+        });
+        count(&calls, "dead")
+    };
     aws.calls();
-    let mut reads = [0, 0];
-    wait_until("some heartbeats", || {
-        for call in aws.calls() {
-            reads[0] += usize::from(call.key() == Some("dead"));
-            reads[1] += usize::from(call.key() == Some("live"));
-        }
-        reads[1] >= 6
-    });
-    assert!(reads[0] <= reads[1], "{reads:?}");
+    // Just after the end of a lease, a takeover is expected.
+    dead_reads_beside(3);
+    assert!(dead_reads_beside(5) <= 5);
     assert!(page_with(&aws, "election?name=dead", "No leader for at least").contains("at most"));
     let _next = aws.table.lead("dead", "web-3");
     page_with(&aws, "", "All 2 elections have a leader");

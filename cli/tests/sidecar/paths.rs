@@ -122,6 +122,17 @@ fn several_elections_need_a_name() {
     assert_eq!(replica.server.get("/v1/elections").json()["elections"].as_array().unwrap().len(), 2);
 }
 
+/// Clients of `/` lead if they read their own name, and a pod keeps its name when its sidecar restarts.
+#[test]
+fn restarted_process_does_not_report_the_term_of_its_namesake() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = Replica::serve(directory.path(), "pod", &["--name", "jobs"]);
+    first.wait_for_status("/leader", 200);
+    let second = Replica::with_port(directory.path(), "pod", &["serve", "--name", "jobs", "--listen", "127.0.0.1:0"]);
+    second.wait_for_status("/follower", 200);
+    assert_eq!([first, second].each_ref().map(|it| it.server.get("/").json()["name"].clone()), ["pod", ""]);
+}
+
 #[test]
 fn leader_needs_a_running_command() {
     let directory = tempfile::tempdir().unwrap();

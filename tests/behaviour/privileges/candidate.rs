@@ -27,7 +27,7 @@ pub(super) async fn leads_with_fence_record() -> Faults {
 /// The scratch key of `doctor --self-test`. The tests of the command line run all of it under this policy.
 pub(super) async fn tests_itself() -> Faults {
     let (engine, faults) = (table().await, Faults::none());
-    let locks = plain(&engine, &faults).build().await.unwrap();
+    let locks = fence_record(plain(&engine, &faults)).build().await.unwrap();
     locks.acquire("nightly-billing#self-test").await.unwrap().release().await.unwrap();
     faults
 }

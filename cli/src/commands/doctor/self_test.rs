@@ -5,9 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dynamo_elector::aws_sdk_dynamodb::Client;
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::{
-    Elector, Error, ErrorKind, Fence, Fenced, FencingTokens, Handoff, Leadership, Lock, LockClient, Timing,
-};
+use dynamo_elector::{Elector, Error, ErrorKind, Fence, Fenced, Handoff, Leadership, Lock, LockClient, Timing};
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
@@ -91,7 +89,7 @@ impl Peer {
         };
         let config = client.config().to_builder().http_client(wire.around(http, &store.partition_key, key));
         let builder = store.configure(LockClient::builder(&Client::from_conf(config.build()), &store.table));
-        let builder = builder.share_http_client(true).fencing_tokens(FencingTokens::LockRecord);
+        let builder = builder.share_http_client(true);
         Ok(Self { locks: builder.owner(format!("self-test-{number}")).timing(timing).build().await?, wire })
     }
 }
@@ -108,7 +106,7 @@ impl<'a> SelfTest<'a> {
             Err(error) if error.kind() != ErrorKind::NoRecord => return Err(error.into()),
             _ => locks.acquire(key).wait_up_to(STEP).await?.release().await?,
         };
-        Ok((format!("{key} is free; no other item is changed"), Self { store, key, racers, candidates }))
+        Ok((format!("{key} is free; no election is changed"), Self { store, key, racers, candidates }))
     }
 
     async fn steps(&self, steps: &mut Steps<'_>) -> Option<()> {

@@ -39,7 +39,7 @@ pub(super) struct Writes {
 pub(super) struct Wire(watch::Sender<Writes>);
 
 impl Wire {
-    /// Sends through `inner`, and refuses all items but the one whose `attribute` is `key`.
+    /// Sends through `inner`, and refuses all items but the one whose `attribute` is `key`, and its fence record.
     pub(super) fn around(&self, inner: SharedHttpClient, attribute: &str, key: &str) -> SharedHttpClient {
         let (wire, item) = (self.clone(), Arc::new((attribute.to_owned(), key.to_owned())));
         http_client_fn(move |settings, components| {
@@ -77,7 +77,8 @@ impl Connector {
         let body: Value = serde_json::from_slice(request.body().bytes().unwrap_or_default()).unwrap_or_default();
         let (attribute, scratch) = &*self.item;
         // Leaders would also write a history of their terms, and go on without it.
-        if body.get("Key").is_some_and(|key| key[attribute]["S"] != **scratch) {
+        let is_scratch = |key: &Value| key.as_str().is_some_and(|key| key.trim_end_matches("#fence") == scratch);
+        if body.get("Key").is_some_and(|key| !is_scratch(&key[attribute]["S"])) {
             return Err(ConnectorError::user("the self-test uses its scratch key alone".into()));
         }
         if body.get("UpdateExpression").is_none() {
