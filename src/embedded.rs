@@ -5,6 +5,8 @@ mod engine;
 #[cfg(feature = "test-util")]
 mod faults;
 mod file;
+mod identity;
+mod turn;
 
 use std::path::Path;
 
@@ -49,17 +51,24 @@ impl Embedded {
     /// Opens or creates a database file. The engine has its own thread, so a file that a frozen process has locked
     /// blocks only that thread.
     ///
+    /// A process may open the file several times, also through symbolic links. SQLite keeps the latest writes beside
+    /// it, in `FILE-wal` and `FILE-shm`. So processes must share the whole folder, on a local file system. Don't open
+    /// these files in any other way in this process: closing them drops SQLite's locks.
+    ///
     /// On Unix:
     ///
     /// - only its user can read a new file;
-    /// - the engine refuses every request once the file was deleted or replaced, because other processes would elect
-    ///   leaders in the new file. A leader then steps down at its deadline, as in any other outage.
+    /// - the engine refuses every request once one of the three files was deleted or replaced, because other processes
+    ///   would elect leaders without it. A leader then steps down at its deadline, as in any other outage.
     ///
-    /// On other systems a deleted or replaced file is not noticed.
+    /// On other systems neither that nor a hard link is noticed.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it can't be opened.
+    /// - [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) for what would not exclude other processes: an
+    ///   empty path, `:memory:`, a URI with options, or a file with a second hard link.
+    /// - [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it can't be opened, or is in use with another
+    ///   `FILE-wal` or `FILE-shm`.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         Ok(Self { engine: Engine::open(path.as_ref())? })
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::file;
+use super::file::{DatabaseFile, Unusable};
 use crate::error::{Error, ErrorKind};
 
 /// Error code of all answers once the database file is gone. DynamoDB does not have it: the store treats it as an
@@ -61,7 +61,7 @@ impl Engine {
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let (database, file) = file::open(path)?;
+        let mut file = DatabaseFile::open(path)?;
         let (jobs, received) = mpsc::channel::<Job>();
         std::thread::Builder::new()
             .name("dynamo-elector-engine".into())
@@ -69,13 +69,7 @@ impl Engine {
                 for job in received {
                     // Requests that were given up are skipped. That bounds the backlog after the thread was blocked.
                     if !job.done.is_closed() {
-                        // Once the file is replaced, other processes elect leaders in the new one. The old one would
-                        // hide them.
-                        let answer = match file.problem() {
-                            Some(problem) => EngineResponse::error(400, FILE_GONE, &problem),
-                            None => dispatch(&database, &job.operation, &job.body),
-                        };
-                        let _ = job.done.send(answer);
+                        let _ = job.done.send(dispatch_to_file(&mut file, &job.operation, &job.body));
                     }
                 }
             })
@@ -98,6 +92,16 @@ impl Engine {
             }
         }
     }
+}
+
+fn dispatch_to_file(file: &mut DatabaseFile, operation: &str, body: &[u8]) -> EngineResponse {
+    let reads = matches!(operation, "GetItem" | "Query" | "Scan" | "ListTables") || operation.starts_with("Describe");
+    file.run(!reads, |database| dispatch(database, operation, body)).unwrap_or_else(|unusable| match unusable {
+        Unusable::Gone(why) => EngineResponse::error(400, FILE_GONE, &why),
+        Unusable::Locked(error) => {
+            EngineResponse::error(500, "InternalServerError", &format!("the database file is locked: {error}"))
+        }
+    })
 }
 
 /// Translates one request to the engine's typed interface, and its response back.

@@ -17,6 +17,7 @@ mod program;
 mod reading;
 mod self_test;
 mod spelling;
+mod shared_file;
 mod table;
 mod terminal;
 mod trouble;
