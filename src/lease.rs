@@ -8,6 +8,7 @@ mod acquisition;
 mod claim;
 mod context;
 mod control;
+mod dead_holder;
 mod deadline;
 mod driver;
 mod end_guard;

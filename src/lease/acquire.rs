@@ -103,6 +103,7 @@ fn begin(context: Arc<Context>, request: &mut AcquireRequest) -> Acquisition<'_>
         seal_failed: false,
         last_read: None,
         last_term: None,
+        silent_holder: None,
         check_permission_at: if may_lead && !is_permitted { Moment::default() } else { Moment::NEVER },
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Acquisition<'a> {
     /// At least one read or claim has ended, with or without an answer.
     pub(super) has_read: bool,
     pub(super) last_error: Option<Error>,
-    /// The error of the last claim, until a read shows that the lock is held. Other reads do not explain it.
+    /// The error of the last claim, until the record shows a lease that is not over. Other reads do not explain it.
     pub(super) claim_error: Option<Error>,
     /// When the caller's time to wait is over.
     pub(super) end: Option<Moment>,
@@ -34,6 +34,14 @@ pub(super) struct Acquisition<'a> {
     pub(super) last_term: Option<PastTerm>,
     /// When to check next whether this client may claim at all.
     pub(super) check_permission_at: Moment,
+    pub(super) silent_holder: Option<SilentHolder>,
+}
+
+/// A holder that has written nothing since the first read, and for which the wait is extended.
+pub(super) struct SilentHolder {
+    pub(super) version: Version,
+    /// When the wait would have ended.
+    pub(super) own_end: Moment,
 }
 
 /// Waits until the caller has gone, or has withdrawn the request.

@@ -129,6 +129,7 @@ impl Acquisition<'_> {
         }
         self.request.observer.on_event(LeaseEvent::Claimed { outcome: "refused" });
         self.has_read = true;
+        (self.last_error, self.claim_error) = (None, None);
         let observed = if driver.phase() == Phase::Refused { driver.last_observed } else { ObserveOutcome::Same };
         let now = self.now();
         self.candidate.refused(observed, now);

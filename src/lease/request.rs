@@ -78,6 +78,8 @@ impl Candidacy {
 pub(crate) struct AcquireRequest {
     pub(crate) key: Key,
     pub(crate) wait_policy: WaitPolicy,
+    /// Whether the first read extends the wait for as long as the holder is silent.
+    pub(crate) takes_over_if_dead: bool,
     pub(crate) data: DataChange,
     pub(crate) attributes: Vec<(String, AttributeValue)>,
     /// Attributes that the claim removes from the record.
@@ -123,6 +125,7 @@ impl AcquireRequest {
         Self {
             key,
             wait_policy,
+            takes_over_if_dead: false,
             data: DataChange::Keep,
             attributes: Vec::new(),
             removed: Vec::new(),

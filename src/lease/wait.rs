@@ -9,9 +9,7 @@ use super::fencing::{self, FencingTokens};
 use super::held_lease::HeldLease;
 use super::request::{Creation, Reentry, WaitPolicy};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{
-    CandidateNames, Consistency, Instruction, MAX_TOKEN, Moment, Next, ReadResult, SLOWDOWN, SentAt, Version,
-};
+use crate::protocol::{CandidateNames, Consistency, Instruction, MAX_TOKEN, Moment, Next, SLOWDOWN, SentAt, Version};
 use crate::store::{Instruct, Key, LockRecord, StoredItem};
 
 /// How the wait for a lock ends.
@@ -27,6 +25,10 @@ pub(super) enum WaitOutcome {
 impl Acquisition<'_> {
     pub(super) async fn until_claim(&mut self) -> Result<WaitOutcome, Error> {
         loop {
+            if self.watch_holder() {
+                // The change may be the release of a claim of this acquisition that failed.
+                return self.claim_error.take().map_or(Ok(WaitOutcome::Held), Err);
+            }
             self.check_wait()?;
             if let Some(lock) = self.reenter() {
                 return Ok(WaitOutcome::Reentered(lock));
@@ -220,10 +222,10 @@ impl Acquisition<'_> {
                     let names = record.attributes().keys().cloned().collect();
                     self.last_read = Some((record.observed().version, names));
                 }
-                if matches!(found.seen(), ReadResult::Record(seen) if !seen.released) {
+                self.context.observe(key, &found, sent, now, consistency, &*self.request.observer);
+                if self.context.with_cached(key, |cached| cached.observation.held_until()) > Some(now) {
                     self.claim_error = None;
                 }
-                self.context.observe(key, &found, sent, now, consistency, &*self.request.observer);
                 self.request.observer.on_event(LeaseEvent::Obstacle(self.last_error.as_ref()));
                 let accepts = self.context.with_cached(key, |cached| {
                     self.candidate.answered(&cached.observation, sent, now);

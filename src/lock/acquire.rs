@@ -51,7 +51,10 @@ impl LockClient {
     /// Acquires the lock on `key` if it is free now. `None` if it is held.
     ///
     /// The lock of a dead holder is taken over once it has been observed for as long as its lease, by this call or
-    /// earlier ones. Each request waits for its response for at most
+    /// earlier ones of this client. **So the first try of a new process never gets it**: short-lived processes need
+    /// [`take_over_if_dead`](Acquire::take_over_if_dead).
+    ///
+    /// Each request waits for its response for at most
     /// [`Timing::operation_timeout`](crate::Timing::operation_timeout). For more settings use
     /// [`acquire(key)`](Self::acquire) with [`try_now()`](Acquire::try_now).
     ///
@@ -75,8 +78,30 @@ impl Acquire {
     }
 
     /// Gives up with [`ErrorKind::Timeout`] after this time. Zero reads once and does not wait. Default: no limit.
+    ///
+    /// In less than a lease, a new client can't find out that a holder is dead: see
+    /// [`take_over_if_dead`](Self::take_over_if_dead).
     pub fn wait_up_to(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
+        self
+    }
+
+    /// Gives up only on a holder that shows life. For short-lived processes, such as those that cron starts.
+    ///
+    /// [`try_now`](Self::try_now) and [`wait_up_to`](Self::wait_up_to) then go on while the record stays as they first
+    /// read it. They give up at the holder's next heartbeat or at its release, and take the lock when its lease is
+    /// over. So the call may take as long as the lease in the record, and the time for a claim.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locks = dynamo_elector::LockClient::embedded(&dynamo_elector::Embedded::in_memory()?, "locks").build().await?;
+    /// let Some(lock) = locks.acquire("backup").take_over_if_dead().try_now().await? else {
+    ///     return Ok(()); // another process makes the backup
+    /// };
+    /// # lock.release().await?; Ok(()) }
+    /// ```
+    pub fn take_over_if_dead(mut self) -> Self {
+        self.request.takes_over_if_dead = true;
         self
     }
 

@@ -289,6 +289,17 @@ impl Observation {
         }
     }
 
+    /// The version of a held record that can be claimed if it stays unchanged, and from when.
+    pub(crate) fn expiring(&self) -> Option<(&Version, Moment)> {
+        let Some(Latest::Record { observed, .. }) = &self.latest else { return None };
+        Some((&observed.version, self.held_until().filter(|_| !self.is_paused())?))
+    }
+
+    /// Whether an operator has paused the record (R15).
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(&self.latest, Some(Latest::Record { observed, .. }) if observed.is_paused())
+    }
+
     /// The record, if this crate holds it, and since when this version is known.
     pub(super) fn held(&self) -> Option<(&ObservedRecord, Moment)> {
         match &self.latest {

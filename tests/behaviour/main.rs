@@ -9,6 +9,7 @@ mod clock_set_back;
 mod content;
 mod costs;
 mod credentials;
+mod dead_holders;
 mod demotions;
 mod draining;
 mod dropped_handles;

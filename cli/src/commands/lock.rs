@@ -17,10 +17,10 @@ pub(crate) struct LockOptions {
     /// The command and its arguments. No shell reads them.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
-    /// Does not wait for the lock.
+    /// Gives up at the holder's next heartbeat or release. The lock of a dead holder is taken over after its lease.
     #[arg(long = "try", conflicts_with = "wait")]
     try_now: bool,
-    /// How long to wait for the lock. Without it, this program waits until the lock is free.
+    /// How long to wait for a holder that shows life. Without it, this program waits until the lock is free.
     #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     wait: Option<Duration>,
     /// The exit code if the lock is not free in time.
@@ -59,12 +59,8 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
 
 /// `None`: it was not free in time.
 async fn acquire(locks: &LockClient, options: &LockOptions) -> anyhow::Result<Option<Lock>> {
-    if options.try_now {
-        return Ok(locks.try_acquire(&options.key).await?);
-    }
-    let acquire = locks.acquire(&options.key);
-    let acquire = acquire.wait_up_to(options.wait.unwrap_or(Duration::MAX));
-    match acquire.await {
+    let wait = if options.try_now { Duration::ZERO } else { options.wait.unwrap_or(Duration::MAX) };
+    match locks.acquire(&options.key).take_over_if_dead().wait_up_to(wait).await {
         Ok(lock) => Ok(Some(lock)),
         Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Held) => Ok(None),
         Err(error) => Err(error.into()),

@@ -18,6 +18,7 @@ mod reading;
 mod self_test;
 mod spelling;
 mod shared_file;
+mod short_lived;
 mod table;
 mod terminal;
 mod trouble;

@@ -1,0 +1,12 @@
+//! Commands that begin without any knowledge, and end soon: as cron runs them.
+
+use crate::fixture::Table;
+
+#[test]
+fn lock_of_dead_holder_is_taken_over_without_time_to_wait() {
+    for wait in ["--try", "--wait 0s", "--wait 2s"] {
+        let table = Table::new();
+        table.lead_and_crash("k", "dead");
+        assert_eq!(table.run(&format!("lock k {wait} -- echo ran")).ok().stdout, "ran\n", "{wait}");
+    }
+}
