@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::table_state::TableCheck;
+use crate::error::{Error, ErrorKind};
 
 /// `DescribeTable` costs nothing, and replicas are added once in years.
 const CHECK_PERIOD: Duration = Duration::from_secs(600);
@@ -21,15 +22,19 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Checks the table periodically for as long as the client lives. `last`: the result of the check at the start.
-pub(crate) async fn watch(context: Arc<Context>, allow_mrec: bool, mut last: TableCheck) {
+pub(crate) async fn watch(context: Arc<Context>, mut last: TableCheck) {
     let mut backoff = MIN_BACKOFF;
+    let mut knows_expiry = last == TableCheck::Compatible;
     loop {
         let jitter = context.background_random.jitter();
         let scattered = |time: Duration| time.mul_f64(0.75 + jitter / 2.0);
         match last {
             TableCheck::Compatible => tokio::time::sleep(scattered(CHECK_PERIOD)).await,
             TableCheck::Incompatible => tokio::time::sleep(scattered(INCOMPATIBLE_CHECK_PERIOD)).await,
-            TableCheck::Denied => tokio::time::sleep(scattered(DENIED_CHECK_PERIOD)).await,
+            TableCheck::Denied => {
+                let _ = tokio::time::timeout(scattered(DENIED_CHECK_PERIOD), context.table_state.permitted.notified())
+                    .await;
+            }
             // The table was compatible before, and an outage does not change that.
             TableCheck::Unanswered if context.table_state.was_checked() => {
                 tokio::time::sleep(scattered(CHECK_PERIOD)).await;
@@ -41,22 +46,50 @@ pub(crate) async fn watch(context: Arc<Context>, allow_mrec: bool, mut last: Tab
                 let _ = tokio::time::timeout(backoff, context.table_state.answered.notified()).await;
             }
         }
-        let first = !context.table_state.was_checked();
-        let was_incompatible = context.table_state.obstacle().is_some();
-        let outcome = match context.store.table_report().await {
-            Ok(report) => report.check(allow_mrec),
-            Err(error) => Err(error),
-        };
-        last = context.table_state.note(&outcome);
+        last = check(&context).await.0;
         if last != TableCheck::Unanswered {
             backoff = MIN_BACKOFF;
         }
-        match (last, &outcome) {
-            (TableCheck::Incompatible, Err(error)) if !was_incompatible => context.telemetry.table_incompatible(error),
-            (TableCheck::Compatible, _) if first => {
-                context.table_state.note_expiry(context.store.ttl_attribute().await, &context.telemetry)
-            }
-            _ => {}
+        if last == TableCheck::Compatible && !std::mem::replace(&mut knows_expiry, true) {
+            context.table_state.note_expiry(context.store.ttl_attribute().await, &context.telemetry);
         }
     }
+}
+
+async fn check(context: &Context) -> (TableCheck, Result<(), Error>) {
+    let state = &context.table_state;
+    let outcome = context.store.table_report().await.and_then(|report| report.check(state.allow_mrec));
+    let was_incompatible = state.obstacle().is_some();
+    let check = state.note(&outcome);
+    if let (TableCheck::Incompatible, Err(error), false) = (check, &outcome, was_incompatible) {
+        context.telemetry.table_incompatible(error);
+    }
+    (check, outcome)
+}
+
+/// R14: makes up for the check of the start, before the first claim. After an error the claim must wait.
+///
+/// Call it after a read has succeeded. Only then does a denial or failure concern `DescribeTable` alone, whose outage
+/// delays elections by about a lease.
+pub(super) async fn check_before_claim(context: &Context, is_try: bool) -> Result<(), Error> {
+    let state = &context.table_state;
+    let wanted_since = *state.wanted_since.get_or_init(|| context.clock.now());
+    let checking = async {
+        let _alone = state.checking.lock().await;
+        if state.is_pending() {
+            match check(context).await {
+                (TableCheck::Compatible | TableCheck::Incompatible, _) => state.permitted.notify_one(),
+                (TableCheck::Denied, _) => {}
+                (TableCheck::Unanswered, outcome) => return outcome,
+            }
+        }
+        Ok(())
+    };
+    let outcome = if is_try { context.store.with_timeout(checking).await } else { checking.await };
+    let is_overdue = context.clock.now().since(wanted_since) >= context.settings.timing.lease();
+    match outcome {
+        Err(error) if !is_overdue || error.kind() == ErrorKind::Credentials => return Err(error),
+        Ok(()) | Err(_) => state.end_pending(),
+    }
+    Ok(())
 }

@@ -1,17 +1,27 @@
 //! Whether the table is suitable for locks, as far as this client knows.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use tokio::sync::Notify;
 
 use crate::error::{Error, ErrorKind};
+use crate::protocol::Moment;
 use crate::telemetry::Telemetry;
 
 /// What this client knows about the table.
 #[derive(Debug, Default)]
 pub(crate) struct TableState {
+    pub(super) allow_mrec: bool,
     checked: AtomicBool,
+    /// Claims wait for a check.
+    pending: AtomicBool,
+    /// When the first claim began to wait.
+    pub(super) wanted_since: OnceLock<Moment>,
+    /// Held during the check for a claim, so that many claims need one request.
+    pub(super) checking: tokio::sync::Mutex<()>,
+    /// Notified when the check for a claim has a result, so that periodic checks resume after a denial.
+    pub(super) permitted: Notify,
     incompatible: Mutex<Option<Error>>,
     /// The attribute by which DynamoDB expires items.
     ttl: Mutex<Option<String>>,
@@ -29,6 +39,19 @@ pub(crate) enum TableCheck {
 }
 
 impl TableState {
+    pub(crate) fn new(allow_mrec: bool) -> Self {
+        Self { allow_mrec, pending: AtomicBool::new(!allow_mrec), ..Self::default() }
+    }
+
+    /// Whether claims wait for a check.
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending.load(Ordering::Acquire)
+    }
+
+    pub(super) fn end_pending(&self) {
+        self.pending.store(false, Ordering::Release);
+    }
+
     /// Whether `DescribeTable` has confirmed that the table is suitable.
     pub(crate) fn was_checked(&self) -> bool {
         self.checked.load(Ordering::Acquire)
@@ -76,6 +99,7 @@ impl TableState {
                 self.checked.store(check == TableCheck::Compatible, Ordering::Release);
                 let incompatible = outcome.as_ref().err().cloned();
                 *self.incompatible.lock().unwrap_or_else(PoisonError::into_inner) = incompatible;
+                self.end_pending();
             }
             // The last result stands.
             TableCheck::Denied | TableCheck::Unanswered => {}

@@ -8,8 +8,11 @@ use super::event::LeaseEvent;
 use super::fencing::{self, FencingTokens};
 use super::held_lease::HeldLease;
 use super::request::{Creation, Reentry, WaitPolicy};
+use super::table_monitor::check_before_claim;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{CandidateNames, Consistency, Instruction, MAX_TOKEN, Moment, Next, SLOWDOWN, SentAt, Version};
+use crate::protocol::{
+    CandidateNames, ClaimFailure, Consistency, Instruction, MAX_TOKEN, Moment, Next, SLOWDOWN, SentAt, Version,
+};
 use crate::store::{Instruct, Key, LockRecord, StoredItem};
 
 /// How the wait for a lock ends.
@@ -118,6 +121,11 @@ impl Acquisition<'_> {
             self.read(Consistency::Strong).await;
             return Ok(None);
         }
+        if self.context.table_state.is_pending() {
+            // Boxed: few acquisitions get here, and every lock would reserve its size.
+            Box::pin(self.check_table()).await;
+            return Ok(None);
+        }
         if let Some(error) = self.context.table_state.obstacle() {
             // The table no longer guarantees mutual exclusion, so nothing new is claimed in it.
             self.request.observer.on_event(LeaseEvent::Obstacle(Some(&error)));
@@ -147,12 +155,27 @@ impl Acquisition<'_> {
                 Ok(self.check_token(token.max(next), if next > MAX_TOKEN { key.fence() } else { key }))
             }
             Err(error) => {
-                let failure = claim_failure(&error);
-                self.failed(error);
-                self.claim_failed(failure);
+                self.cannot_claim(claim_failure(&error), error);
                 Ok(None)
             }
         }
+    }
+
+    /// R14: the table is checked before the first claim, as soon as the store answers.
+    async fn check_table(&mut self) {
+        if !self.has_read || self.last_error.is_some() {
+            return self.read(Consistency::Eventual).await;
+        }
+        if let Err(error) = check_before_claim(&self.context, self.request.wait_policy == WaitPolicy::Try).await {
+            self.cannot_claim(ClaimFailure::NoAnswer, error);
+        }
+    }
+
+    /// A request has failed that the claim needs.
+    fn cannot_claim(&mut self, failure: ClaimFailure, error: Error) {
+        self.claim_error = Some(error.clone());
+        self.failed(error);
+        self.claim_failed(failure);
     }
 
     /// R6: no token above the largest one is written. It could not be read again, and no later term could follow it.

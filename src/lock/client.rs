@@ -78,6 +78,9 @@ impl LockClient {
     /// The client checks this at the start, again as soon as DynamoDB responds, and about every ten minutes. `false`
     /// means that there was no response yet, that the permission is missing, or that the table has become incompatible.
     /// In the last case nothing new is claimed, and [`Status::last_error`](crate::Status::last_error) has the reason.
+    ///
+    /// If the start could not check the table, the first claim waits for a check. It goes ahead without one only if
+    /// `DescribeTable` is denied, or has failed for a lease, although the record can be read.
     pub fn table_was_checked(&self) -> bool {
         self.context().table_state.was_checked()
     }

@@ -71,7 +71,7 @@ pub(super) async fn prepare(
     let config = sdk_config(&config, timeouts.answer, timeouts.resend, &partition, used, Host::clone(&host));
     let (client, reconnect) = connections(config, &start);
     let meter = telemetry.clone();
-    let table_state = Arc::new(TableState::default());
+    let table_state = Arc::new(TableState::new(start.allow_mrec));
     let answered = Arc::clone(&table_state.answered);
     let meter = Arc::new(move |op, units| {
         answered.notify_one();
@@ -81,21 +81,22 @@ pub(super) async fn prepare(
     if let Some(options) = &start.create_table {
         create_table(&store, options, &own).await?;
     }
-    let checked = check_table(&store, start.allow_mrec, &table_state, &telemetry).await?;
+    let checked = check_table(&store, &own, start.allow_mrec, &table_state, &telemetry).await?;
     let check = table_state.note(&checked);
     let context = Arc::new(Context::new(store, clock, random, settings, telemetry, table_state));
-    let table_monitor = watch_table(Arc::clone(&context), start.allow_mrec, check).boxed();
+    let table_monitor = watch_table(Arc::clone(&context), check).boxed();
     Ok(Ready { context, table_monitor })
 }
 
 /// Checks the table. The outer error ends the start; the inner one leaves the table unchecked.
 async fn check_table(
     store: &Store,
+    credentials: &CredentialsCache,
     allow_mrec: bool,
     table_state: &TableState,
     telemetry: &Telemetry,
 ) -> Result<Result<(), Error>, Error> {
-    match store.with_timeout(store.table_report()).await {
+    match credentials.after_load(|| store.with_timeout(store.table_report())).await {
         Ok(report) => {
             report.check(allow_mrec)?;
             table_state.note_expiry(store.with_timeout(store.ttl_attribute()).await, telemetry);

@@ -5,7 +5,7 @@ use aws_sdk_dynamodb::Config;
 use super::start::{credentials, default_timeouts};
 use crate::error::{Error, ErrorKind};
 use crate::lease::Random;
-use crate::store::{Host, Schema, Store, TableOptions, TableReport, sdk_config};
+use crate::store::{CredentialsCache, Host, Schema, Store, TableOptions, TableReport, sdk_config};
 use crate::timing::Timing;
 
 /// The lock table, to check it and to create it. [`LockClientBuilder::table`](crate::LockClientBuilder::table) returns
@@ -26,19 +26,20 @@ use crate::timing::Timing;
 /// ```
 pub struct LockTable {
     store: Store,
+    credentials: CredentialsCache,
     allow_mrec: bool,
 }
 
 impl LockTable {
     pub(super) fn new(config: &Config, schema: Schema, share_identity_cache: bool, allow_mrec: bool) -> Self {
         let timeouts = default_timeouts();
-        let own = || credentials(&Timing::economy(), Random::System, |_| {});
-        let used = (!share_identity_cache).then(own);
+        let credentials = credentials(&Timing::economy(), Random::System, |_| {});
+        let used = (!share_identity_cache).then(|| credentials.clone());
         let (host, name) = (Host::default(), "dynamo-elector table");
         let config = sdk_config(config, timeouts.answer, timeouts.resend, name, used, Host::clone(&host));
         let client = aws_sdk_dynamodb::Client::from_conf(config.build());
         let store = Store::new(client, None, host, schema, std::sync::Arc::new(|_, _| {}), timeouts);
-        Self { store, allow_mrec }
+        Self { store, credentials, allow_mrec }
     }
 
     /// Whether the table exists and can be used. `false` also while it is being created or deleted:
@@ -52,7 +53,7 @@ impl LockTable {
     ///
     /// Dropping the future drops the request.
     pub async fn exists(&self) -> Result<bool, Error> {
-        match self.store.table_report().await {
+        match self.credentials.after_load(|| self.store.table_report()).await {
             Ok(report) => Ok(report.is_active),
             Err(error) if error.kind() == ErrorKind::TableMissing => Ok(false),
             Err(error) => Err(error),
@@ -72,7 +73,7 @@ impl LockTable {
     ///
     /// Dropping the future drops the request.
     pub async fn check(&self) -> Result<TableReport, Error> {
-        let mut report = self.store.table_report().await?;
+        let mut report = self.credentials.after_load(|| self.store.table_report()).await?;
         report.check(self.allow_mrec)?;
         report.ttl_attribute = match self.store.ttl_attribute().await {
             Ok(attribute) => attribute,
@@ -97,7 +98,7 @@ impl LockTable {
     ///
     /// If the future is dropped while the table is being created, the table may exist later.
     pub async fn ensure(&self, options: &TableOptions) -> Result<(), Error> {
-        Ok(self.store.ensure_table(options).await?)
+        self.credentials.after_load(|| async { Ok(self.store.ensure_table(options).await?) }).await
     }
 }
 

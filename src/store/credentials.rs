@@ -24,7 +24,7 @@ use self::loaded::millis;
 pub(super) use self::slot::NotSigned;
 use self::slot::{Available, Slot};
 use super::error_text::with_sources;
-use crate::error::BoxError;
+use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::describe_panic;
 
 /// The time limit for one load.
@@ -92,6 +92,22 @@ impl CredentialsCache {
             let _ = load.ended.changed().await;
         }
         any
+    }
+
+    /// Sends a request on which no lease depends. If it fails while credentials are being loaded, sends it again when
+    /// that load has ended.
+    pub(crate) async fn after_load<T, F>(&self, request: impl Fn() -> F + Send) -> Result<T, Error>
+    where
+        T: Send,
+        F: Future<Output = Result<T, Error>> + Send,
+    {
+        match request().await {
+            Err(error) if error.kind() == ErrorKind::Credentials => {
+                self.load_ended().await;
+                request().await
+            }
+            result => result,
+        }
     }
 
     /// Notes that DynamoDB refused a request, perhaps because of its credentials. They stay in use until there are

@@ -261,20 +261,20 @@ async fn status_and_errors_report_pending_credentials() {
     sleep(20_000).await;
     let last_error = elector.status().latest().last_error.clone().unwrap();
     assert_eq!(last_error.kind, ErrorKind::Credentials);
-    assert!(last_error.message.contains("still being loaded, for 2"), "{last_error:?}");
+    assert!(last_error.message.contains("still being loaded, for 1"), "{last_error:?}");
     let health = elector.health();
     assert!(health.is_live && !health.is_ready, "{health:?}");
     assert!(health.problems.iter().any(|problem| problem.contains("credentials")), "{health:?}");
     let error = locks.acquire("job").wait_up_to(millis(3_000)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Credentials, "{error}");
-    assert_eq!(provider.loads(), 1, "all requests share one load");
-    sleep(100_000).await;
+    assert_eq!(provider.loads(), 2, "after that of the start, all requests share one load");
+    sleep(80_000).await;
     let last_error = elector.status().latest().last_error.clone().unwrap();
     assert!(
         last_error.message.contains("loaded") || last_error.message.contains("did not answer within 60s"),
         "{last_error:?}"
     );
-    assert_eq!(provider.loads(), 2, "each load has its own timeout");
+    assert_eq!(provider.loads(), 3, "each load has its own timeout");
 }
 
 /// When a session ends early, the client loads new credentials once, after the first refused request.
@@ -383,4 +383,20 @@ async fn credential_load_outlives_its_first_request() {
     sleep(3_000).await;
     assert!(within(10, locks.get("job")).await.unwrap().is_none());
     assert_eq!(provider.loads(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_and_table_wait_for_first_credentials() {
+    let engine = crate::fixture::table().await;
+    for takes in [1_100, 2_100, 30_000] {
+        let provider = Provider::new(move |_| Load::Return(takes, 3_600_000));
+        let config = engine.client().config().to_builder().time_source(provider.wall_clock);
+        let client = Client::from_conf(config.credentials_provider(provider).build());
+        let settings = || LockClient::builder(&client, "locks").share_http_client(true).simulated(2);
+        let locks = settings().build().await.unwrap();
+        assert!(locks.table_was_checked() && locks.get("job").await.is_ok(), "{takes} ms");
+        assert!(settings().table().unwrap().exists().await.unwrap());
+        settings().table().unwrap().check().await.unwrap();
+        settings().table().unwrap().ensure(&dynamo_elector::TableOptions::default()).await.unwrap();
+    }
 }

@@ -223,3 +223,15 @@ async fn invalid_partition_is_rejected_without_request() {
     }
     assert_eq!(locks.faults.calls().len(), from);
 }
+
+#[tokio::test(start_paused = true)]
+async fn unknown_members_of_responses_are_ignored() {
+    let locks = crate::fixture::lock_user().await;
+    for (body, is_accepted) in [
+        (r#"{"New":{"a":["}"]},"ConsumedCapacity":{},"Newer":1}"#, true),
+        (r#"{"proxy":{"ConsumedCapacity":{}}}"#, false),
+    ] {
+        locks.faults.set(move |_| Fault::Respond { status: 200, body: body.into() });
+        assert_eq!(locks.get("job").await.is_ok(), is_accepted, "{body}");
+    }
+}

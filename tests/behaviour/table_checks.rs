@@ -146,3 +146,22 @@ async fn locks_cannot_carry_the_ttl_attribute() {
     assert_eq!(kind(locks.acquire("job").attribute("expires", soon()).await), ErrorKind::InvalidInput);
     assert!(locks.acquire("job").attribute("team", soon()).await.is_ok());
 }
+
+/// The check of the start has no result, and reads succeed before the next one.
+#[tokio::test(start_paused = true)]
+async fn first_claim_waits_for_pending_table_check() {
+    let obstacles = [(Fault::Throttle, 4_000), (Fault::LoseRequest, 4_000), (Fault::AccessDenied, 1)];
+    for ((fault, lasts), deletes) in obstacles.into_iter().flat_map(|case| [(case.clone(), false), (case, true)]) {
+        let (engine, start, bad) = (table().await, Instant::now(), fault.clone());
+        let faults = Faults::script(move |call| match call.operation.as_str() {
+            "DescribeTable" if start.elapsed() < millis(lasts) => bad.clone(),
+            "DescribeTable" => Replica::added().described(),
+            _ => Fault::Deliver,
+        });
+        let locks = plain(&engine, &faults).delete_on_release(deletes).build().await.unwrap();
+        sleep(1).await;
+        assert!(locks.try_acquire("job").await.is_err(), "{fault:?}");
+        assert_eq!(kind(locks.acquire("job").await), ErrorKind::TableIncompatible, "{fault:?}");
+        assert!(!operations(&faults, 0).contains(&"UpdateItem".to_owned()), "{fault:?}");
+    }
+}

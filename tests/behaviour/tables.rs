@@ -161,7 +161,8 @@ async fn eventually_consistent_global_table_is_rejected_by_default() {
         json!({ "Replicas": replicas, "MultiRegionConsistency": "EVENTUAL" }),
         // A description may lack the replicas, so this field alone is enough.
         json!({ "MultiRegionConsistency": "EVENTUAL" }),
-        json!({ "GlobalTableVersion": "2019.11.21" }),
+        // The first version of global tables lists no replicas here.
+        json!({ "GlobalTableVersion": "2017.11.29" }),
     ] {
         let faults = describing(mrec);
         for build in [
@@ -212,7 +213,7 @@ async fn table_check_warnings_are_logged_once() {
         (answering("DescribeTimeToLive", ttl("DISABLED")), true, vec![]),
         (answering("DescribeTimeToLive", Fault::AccessDenied), true, vec!["DescribeTimeToLive"]),
         (answering("DescribeTable", Fault::AccessDenied), false, vec!["DescribeTable"]),
-        (answering("DescribeTable", Fault::LoseRequest), false, vec!["DescribeTable"]),
+        (answering("DescribeTable", Fault::LoseRequest), false, vec!["not checked", "retrying"]),
         (Faults::none(), true, vec![]),
     ] {
         let (was_checked, warnings) = warnings(&faults).await;
@@ -256,4 +257,10 @@ async fn replicas_starting_together_all_find_the_table() {
     let clients = within(5_000, futures::future::join_all(builds)).await;
     assert!(clients.iter().all(Result::is_ok), "{clients:?}");
     assert_eq!(operations(&faults, 0).iter().filter(|operation| *operation == "CreateTable").count(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn global_table_without_replicas_is_accepted() {
+    let faults = describing(json!({ "GlobalTableVersion": "2019.11.21", "Replicas": [] }));
+    assert!(plain(&table().await, &faults).build().await.unwrap().table_was_checked());
 }

@@ -6,6 +6,7 @@ mod aws;
 mod changes;
 mod credentials;
 mod doctor;
+mod endpoint;
 mod fixture;
 mod history;
 mod hostile;

@@ -16,7 +16,8 @@ use crate::store::Schema;
 use crate::telemetry::{MetricSource, Telemetry};
 
 impl LockClientBuilder {
-    /// Checks the settings, starts the keeper, and checks the table if that is permitted.
+    /// Checks the settings, starts the keeper, and checks the table if that is permitted. Waits for the first
+    /// credentials, for a minute at most.
     ///
     /// # Errors
     ///
