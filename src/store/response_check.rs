@@ -12,6 +12,8 @@ use aws_sdk_dynamodb::config::interceptors::{
 };
 use aws_sdk_dynamodb::config::{ConfigBag, Intercept, RuntimeComponents};
 use aws_sdk_dynamodb::types::{AttributeValue, ConsumedCapacity};
+use aws_smithy_json::deserialize::token::skip_value;
+use aws_smithy_json::deserialize::{Token, json_token_iter};
 use aws_smithy_types::body::SdkBody;
 use http_body_util::Limited;
 
@@ -128,7 +130,7 @@ impl Intercept for ResponseCheck {
     }
 }
 
-/// The members that can come first in a response to one of our requests, by the API reference of DynamoDB.
+/// The members of responses to our requests, by the API reference of DynamoDB. It may add others at any time.
 const MEMBERS: [&str; 11] = [
     "Item",
     "Items",
@@ -148,7 +150,21 @@ fn is_dynamodb_output(body: &[u8]) -> bool {
     let Some(rest) = body.trim_ascii().strip_prefix(b"{").map(<[u8]>::trim_ascii_start) else { return false };
     let Some(name) = rest.strip_prefix(b"\"") else { return rest == b"}" };
     let is_first = |member: &&str| name.strip_prefix(member.as_bytes()).is_some_and(|after| after.starts_with(b"\""));
-    MEMBERS.iter().any(is_first)
+    // The usual response needs no parser, and no allocation.
+    MEMBERS.iter().any(is_first) || has_known_member(body)
+}
+
+fn has_known_member(object: &[u8]) -> bool {
+    let mut tokens = json_token_iter(object).skip(1);
+    while let Some(Ok(Token::ObjectKey { key, .. })) = tokens.next() {
+        if MEMBERS.contains(&key.as_escaped_str()) {
+            return true;
+        }
+        if skip_value(&mut tokens).is_err() {
+            break;
+        }
+    }
+    false
 }
 
 /// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
@@ -159,10 +175,8 @@ const WRONG_SIGNATURE: [&str; 2] = ["InvalidSignatureException", "SignatureDoesN
 
 /// Whether an error has one of these codes. A false match only causes an extra request to the credentials provider.
 fn has_code(body: &[u8], codes: &[&str]) -> bool {
-    // The code comes first, and what follows may have any length.
-    const BEGIN: usize = 512;
-    let begin = String::from_utf8_lossy(&body[..body.len().min(BEGIN)]);
-    codes.iter().any(|code| begin.contains(code))
+    let body = String::from_utf8_lossy(body);
+    codes.iter().any(|code| body.contains(code))
 }
 
 #[cfg(test)]

@@ -109,11 +109,12 @@ fn mismatch(schema: &Schema, table: &TableDescription) -> Option<String> {
 /// Whether the Regions of a global table agree only eventually.
 ///
 /// The description's own field decides where it is set, since replicas may be missing from a description. It is not set
-/// for global tables of the first version, of 2017.
+/// for global tables of the first version, whose replicas `DescribeTable` does not list. A later global table without
+/// replicas has one Region.
 fn is_eventually_consistent(table: &TableDescription) -> bool {
     match table.multi_region_consistency() {
         Some(MultiRegionConsistency::Strong) => false,
         Some(MultiRegionConsistency::Eventual) => true,
-        Some(_) | None => !table.replicas().is_empty() || table.global_table_version().is_some(),
+        Some(_) | None => !table.replicas().is_empty() || table.global_table_version() == Some("2017.11.29"),
     }
 }
