@@ -6,7 +6,10 @@ use crate::store::breaks_a_line;
 
 /// The name of this machine, and of the pod in Kubernetes.
 pub(crate) fn host_name() -> String {
+    #[cfg(unix)]
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let name = std::env::var("COMPUTERNAME").unwrap_or_default();
     // A machine may have none.
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
