@@ -19,6 +19,7 @@ mod held_lease;
 mod hold;
 mod in_flight;
 mod keeper;
+mod late_release;
 mod random;
 mod record_cache;
 mod record_content;

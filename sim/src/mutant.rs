@@ -36,6 +36,8 @@ pub(crate) enum Mutant {
     ReleaseBesideHandle,
     /// R7 broken: work may drain for any time.
     DrainWithoutBound,
+    /// R7 broken: a release that finds no record is over, although its claim may still create one.
+    AbsentIsReleased,
     /// R8 broken: a late response revives a lease that is past its deadline.
     ReviveAfterDeadline,
     /// R8 broken: a renewal stores its deadline although the lease is over.

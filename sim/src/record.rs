@@ -36,7 +36,7 @@ pub(crate) fn after(write: &Write, record: Option<&ObservedRecord>) -> ObservedR
         },
         token: match write.kind {
             WriteKind::Claim { token } => Some(token),
-            WriteKind::Renew | WriteKind::Release => record.and_then(|record| record.token),
+            WriteKind::Renew | WriteKind::Release => write.withdrawn_token.or(record.and_then(|record| record.token)),
         },
     }
 }

@@ -317,6 +317,13 @@ impl Leadership {
 
     async fn give_up(mut self, reason: EndReason) -> ReleaseOutcome {
         let control = self.control.clone();
+        if let Some(expired) = self.lock.take_if(|lock| !lock.is_valid()) {
+            control.resign(reason);
+            control.set_leadership_exists(false);
+            drop(self);
+            // The keeper may have stopped waiting for the work. Only an explicit release is written then.
+            return expired.release().await.unwrap_or(ReleaseOutcome::Unknown);
+        }
         if let Some(lock) = self.lock.take() {
             // Kept until the end is due, even if the caller drops this future.
             control.keep(lock);

@@ -9,7 +9,7 @@ use super::claim::{Claim, release_claim};
 use super::context::Context;
 use super::driver::LeaseDriver;
 use super::event::LeaseEvent;
-use super::hold::hold;
+use super::hold::{Unreleased, hold};
 use super::request::{AcquireRequest, AcquireResult, Candidacy, Creation, WaitPolicy};
 use super::unconfirmed_release::UnconfirmedRelease;
 use super::wait::WaitOutcome;
@@ -25,10 +25,19 @@ pub(super) async fn acquire(
     mut request: Box<AcquireRequest>,
     answer: oneshot::Sender<AcquireResult>,
 ) -> Option<UnconfirmedRelease> {
-    let _following = context.follow(&request.key);
+    let following = context.follow(&request.key);
+    let mut unconfirmed = None;
     // The state of the acquisition is dropped before the hold begins, which reuses its memory.
-    let (driver, answer) = win(context, &mut request, answer).await?;
-    hold(driver, &request, answer).await
+    let Some((driver, answer)) = win(context, &mut request, answer, &mut unconfirmed).await else { return unconfirmed };
+    match hold(driver, &request, answer).await? {
+        Unreleased::Unconfirmed(release) => Some(release),
+        Unreleased::Expired(release) => {
+            // The next campaign does not wait for this.
+            drop((following, request));
+            release.when_given_up().await;
+            None
+        }
+    }
 }
 
 /// Waits and claims until the lock is won. `None` if it was not: the caller has gone, or has its answer.
@@ -36,6 +45,7 @@ async fn win(
     context: Arc<Context>,
     request: &mut AcquireRequest,
     mut answer: oneshot::Sender<AcquireResult>,
+    unconfirmed: &mut Option<UnconfirmedRelease>,
 ) -> Option<(Box<LeaseDriver>, oneshot::Sender<AcquireResult>)> {
     let mut acquisition = begin(context, request);
     loop {
@@ -66,7 +76,9 @@ async fn win(
             Claim::GiveUp(Some(error)) => {
                 acquisition.claim_error = Some(error.clone());
                 acquisition.last_error = Some(error);
-                answer = acquisition.take_back(&mut driver, answer).await?;
+                let unanswered = acquisition.take_back(&mut driver, answer).await;
+                *unconfirmed = UnconfirmedRelease::of_claim(&acquisition.request.key, driver);
+                answer = unanswered?;
                 if std::mem::take(&mut acquisition.seal_failed) {
                     // The lock is free only now, so the backoff that lets others claim it begins now.
                     acquisition.claim_failed(ClaimFailure::NotSealed);
@@ -74,6 +86,7 @@ async fn win(
             }
             Claim::GiveUp(None) => {
                 release_claim(&mut driver).await;
+                *unconfirmed = UnconfirmedRelease::of_claim(&acquisition.request.key, driver);
                 return None;
             }
         }

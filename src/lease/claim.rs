@@ -69,6 +69,7 @@ impl Acquisition<'_> {
                 names: std::iter::once(version.clone()).collect(),
                 version,
                 or_absent: false,
+                withdrawn_token: None,
                 unless_asked: false,
                 lease: context.settings.timing.lease(),
                 plan: Plan::default(),
@@ -214,7 +215,5 @@ pub(super) async fn release_claim(driver: &mut LeaseDriver) {
     driver.keep_data();
     driver.record_end(None);
     driver.holder().work_ended(now);
-    while !matches!(driver.phase(), Phase::Refused | Phase::Ended(_)) {
-        driver.turn().await;
-    }
+    driver.finish().await;
 }

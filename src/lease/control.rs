@@ -23,8 +23,8 @@ pub(crate) type HeartbeatWaiter = oneshot::Sender<Result<(), Error>>;
 pub(crate) enum ControlRequest {
     /// Cancels the token, lets work drain and then releases the lock.
     Resign(EndReason),
-    /// The same, with a release that changes the record.
-    Release { data: DataChange, delete: bool },
+    /// The same, with a release that changes the record. `late` is answered only if the lease had expired before.
+    Release { data: DataChange, delete: bool, late: oneshot::Sender<bool> },
     /// Sends a heartbeat now.
     Heartbeat(HeartbeatRequest),
 }
@@ -121,7 +121,7 @@ struct PendingRequests {
     heartbeat: Option<HeartbeatRequest>,
     /// The first planned end and the first immediate one. Further ones change nothing.
     resign: [Option<EndReason>; 2],
-    release: Option<(DataChange, bool)>,
+    release: Option<ControlRequest>,
     handles_gone: bool,
     task_gone: bool,
 }
@@ -147,9 +147,16 @@ impl ControlSender {
         self.0.changed.notify_one();
     }
 
-    pub(crate) fn release(&self, data: DataChange, delete: bool) {
-        self.0.pending().release = Some((data, delete));
+    /// The receiver learns whether a lease that had expired was released.
+    pub(crate) fn release(&self, data: DataChange, delete: bool) -> oneshot::Receiver<bool> {
+        let (late, is_released) = oneshot::channel();
+        let mut pending = self.0.pending();
+        if !pending.task_gone {
+            pending.release = Some(ControlRequest::Release { data, delete, late });
+        }
+        drop(pending);
         self.0.changed.notify_one();
+        is_released
     }
 
     /// Joins a heartbeat that is already requested, if there is one. `false` if the lock has ended.
@@ -218,8 +225,8 @@ impl ControlReceiver {
         if let Some(reason) = pending.resign.iter_mut().find_map(Option::take) {
             return Some(Some(ControlRequest::Resign(reason)));
         }
-        if let Some((data, delete)) = pending.release.take() {
-            return Some(Some(ControlRequest::Release { data, delete }));
+        if let Some(release) = pending.release.take() {
+            return Some(Some(release));
         }
         pending.handles_gone.then_some(None)
     }
@@ -227,13 +234,13 @@ impl ControlReceiver {
 
 impl Drop for ControlReceiver {
     fn drop(&mut self) {
-        let heartbeat = {
+        let requests = {
             let mut pending = self.0.pending();
             pending.task_gone = true;
-            pending.heartbeat.take()
+            (pending.heartbeat.take(), pending.release.take())
         };
         // Dropping the waiters reports the end of the lock to their callers, and runs their wakers.
-        catch_panic(|| drop(heartbeat));
+        catch_panic(|| drop(requests));
     }
 }
 

@@ -10,7 +10,7 @@ use futures::FutureExt;
 
 use super::context::Context;
 use super::control::LeaseChange;
-use super::event::{LeaseEvent, LeaseObserver};
+use super::event::{LeaseEvent, LeaseObserver, NoopObserver};
 use super::in_flight::{RequestsInFlight, StoreResponse};
 use super::record_content::{RecordChanges, RecordContent, SentData};
 use super::release_file::ReleaseFile;
@@ -195,6 +195,30 @@ impl LeaseDriver {
         self.holder.set_token(token);
     }
 
+    /// The end of the lease was reported. Drops its requests, and reports nothing more.
+    pub(super) fn detach(&mut self) {
+        self.in_flight = RequestsInFlight::default();
+        self.observer = Arc::new(NoopObserver);
+        // It may belong to the next term by then.
+        self.release_file = None;
+    }
+
+    /// Begins the release of an abandoned lease.
+    pub(super) fn release_late(&mut self, data: DataChange, delete: bool) {
+        self.record.set_release(data, delete);
+        self.holder.release_late(self.context.clock.now());
+    }
+
+    /// Runs until the release is over.
+    pub(super) async fn finish(&mut self) -> ReleaseOutcome {
+        loop {
+            match self.outcome() {
+                Some(outcome) => return outcome,
+                None => self.turn().await,
+            }
+        }
+    }
+
     /// Runs until an answer was processed, the deadline or the next heartbeat is due, or the clock jumped.
     ///
     /// Cancel safe: requests in flight stay in flight.
@@ -259,6 +283,10 @@ impl LeaseDriver {
             sealing.sends(&version);
         }
         let write = Box::new(self.holder.begin(sent, version.clone()));
+        if write.withdrawn_token.is_some() {
+            // R7: only a record refuses the late claim.
+            self.record.keep_record();
+        }
         self.store_last_will(&write);
         let urgent_until = self.urgent_until(write.kind);
         let useful_until = self.holder.useful_until(write.kind, sent);

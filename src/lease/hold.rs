@@ -11,6 +11,7 @@ use super::end_guard::{EndGuard, end};
 use super::event::LeaseEvent;
 use super::grant::grant;
 use super::held_lease::not_held;
+use super::late_release::LateRelease;
 use super::request::{AcquireRequest, AcquireResult, WaitPolicy};
 use super::seen_term::SeenTerm;
 use super::sleep::sleep_until;
@@ -28,12 +29,18 @@ struct Hold<'a> {
     waiters: HeartbeatWaiters,
 }
 
-/// Hands the lease to its caller and drives it until its release is over. Returns what a shutdown could not release.
+/// A lease that has ended, and may still be released.
+pub(super) enum Unreleased {
+    Unconfirmed(UnconfirmedRelease),
+    Expired(LateRelease),
+}
+
+/// Hands the lease to its caller and drives it until its release is over.
 pub(super) async fn hold(
     mut driver: Box<LeaseDriver>,
     request: &AcquireRequest,
     answer: oneshot::Sender<AcquireResult>,
-) -> Option<UnconfirmedRelease> {
+) -> Option<Unreleased> {
     let (until, token) = (driver.holder().held_until()?, driver.holder().token());
     let state = Arc::new(LeaseState::new(driver.clock(), token, until));
     state.publish(Some(until), driver.holder().hard_deadline());
@@ -66,8 +73,14 @@ pub(super) async fn hold(
     // The status is up to date before anyone who waits for the outcome is woken.
     hold.driver.observer().on_event(LeaseEvent::Released { outcome });
     state.finish(outcome);
-    let reported_at = context.report(&request.key, outcome)?;
-    (outcome == ReleaseOutcome::Unknown).then_some(UnconfirmedRelease { reported_at, driver: hold.driver })
+    let (driver, on_drop) = (hold.driver, request.wait_policy != WaitPolicy::Election);
+    match (outcome, context.report(&request.key, outcome)) {
+        (ReleaseOutcome::Unknown, Some(reported_at)) => {
+            Some(Unreleased::Unconfirmed(UnconfirmedRelease { reported_at, driver }))
+        }
+        (ReleaseOutcome::Expired, None) => Some(Unreleased::Expired(LateRelease { driver, state, requests, on_drop })),
+        _ => None,
+    }
 }
 
 impl Hold<'_> {
@@ -123,7 +136,7 @@ impl Hold<'_> {
         match request {
             None => self.leave(EndReason::Resigned),
             Some(ControlRequest::Resign(reason)) => self.leave(reason),
-            Some(ControlRequest::Release { data, delete }) => {
+            Some(ControlRequest::Release { data, delete, .. }) => {
                 if self.driver.set_release(data, delete) {
                     self.state.set_release_changed();
                 }

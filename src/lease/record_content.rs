@@ -63,6 +63,11 @@ impl RecordChanges {
         self.fields.delete_on_release |= delete;
     }
 
+    /// The release marks the record, even if the user wanted it deleted.
+    pub(super) fn keep_record(&mut self) {
+        self.fields.delete_on_release = false;
+    }
+
     /// The release says why and when the lease ended. The first end counts.
     pub(super) fn set_end(&mut self, end: RecordedEnd) {
         self.fields.end.get_or_insert(end);

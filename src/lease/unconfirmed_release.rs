@@ -2,6 +2,7 @@
 
 use super::driver::LeaseDriver;
 use crate::protocol::ReleaseOutcome;
+use crate::store::Key;
 
 pub(crate) struct UnconfirmedRelease {
     /// Its index in the report of the shutdown.
@@ -10,16 +11,17 @@ pub(crate) struct UnconfirmedRelease {
 }
 
 impl UnconfirmedRelease {
+    /// Adds a claim that could not be taken back to the report, if the client is shut down.
+    pub(super) fn of_claim(key: &Key, driver: Box<LeaseDriver>) -> Option<Self> {
+        let outcome = driver.outcome().filter(|outcome| *outcome == ReleaseOutcome::Unknown)?;
+        Some(Self { reported_at: driver.context().report(key, outcome)?, driver })
+    }
+
     /// Tries again and corrects the report. Returns `self` if the release is still not confirmed.
     pub(super) async fn release_again(mut self) -> Option<Self> {
         let now = self.driver.clock().now();
         self.driver.holder().release_again(now);
-        let outcome = loop {
-            match self.driver.outcome() {
-                Some(outcome) => break outcome,
-                None => self.driver.turn().await,
-            }
-        };
+        let outcome = self.driver.finish().await;
         self.driver.context().amend(self.reported_at, outcome);
         (outcome == ReleaseOutcome::Unknown).then_some(self)
     }

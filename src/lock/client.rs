@@ -173,7 +173,8 @@ const MAX_RECORDING: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// Every lock that was held when the shutdown began, and the outcome of its release.
+    /// Every lock that was held when the shutdown began, and the outcome of its release. Also every claim in flight
+    /// that could not be taken back.
     pub locks: Vec<(Key, ReleaseOutcome)>,
 }
 

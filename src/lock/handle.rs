@@ -240,6 +240,8 @@ impl Lock {
 
     /// Releases the lock and waits for the outcome, at most until the lease is over.
     ///
+    /// A lock that has expired is released too if its record is unchanged, within one operation timeout.
+    ///
     /// # Errors
     ///
     /// When awaited: [`ErrorKind::InvalidInput`] or [`ErrorKind::FencingUnavailable`] for invalid settings of the
@@ -364,8 +366,11 @@ impl IntoFuture for Release {
             // If several handles are released at the same time, exactly one of them is the last.
             let Some(lease) = Arc::into_inner(lease) else { return Ok(ReleaseOutcome::StillHeld) };
             let changes = delete || data != DataChange::Keep;
-            lease.control.release(data, delete);
+            let late = lease.control.release(data, delete);
             let outcome = lease.state.outcome().await;
+            if outcome == ReleaseOutcome::Expired && late.await == Ok(true) {
+                return Ok(ReleaseOutcome::Released);
+            }
             // The client may have released the lock before, without the changes: in a shutdown, or by its key.
             let unchanged = changes && !lease.state.release_changed();
             Ok(if unchanged && outcome == ReleaseOutcome::Released { ReleaseOutcome::AlreadyGone } else { outcome })

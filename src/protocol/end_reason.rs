@@ -136,7 +136,8 @@ pub enum ReleaseOutcome {
     /// The release was not confirmed before the lease expired. The next candidate waits for the end of the lease at
     /// most.
     Unknown,
-    /// No release was written, because work did not end in time: the lease expires.
+    /// No release was written, because work did not end in time: the lease expires. If its user gives it up later, it
+    /// is still [released](Self::Released), unless work goes on or the record has changed.
     Expired,
     /// Another handle of the same lock, acquired re-entrantly, still holds it.
     StillHeld,

@@ -59,7 +59,7 @@ pub(crate) enum Step {
 struct WriteInFlight {
     version: Version,
     kind: WriteKind,
-    /// A claim that may create the record.
+    /// It may create the record.
     creates: bool,
     sent: SentAt,
     /// When it becomes a miss; `None` once it has.
@@ -88,6 +88,8 @@ pub(crate) struct Holder {
     scheduled: Moment,
     misses: u32,
     release_tried: bool,
+    /// A release has found no record, which the claim may still create.
+    release_creates: bool,
     /// When the lease is given up, once that was announced.
     ends: Option<Moment>,
     /// How often followers are to read, at least.
@@ -116,6 +118,7 @@ impl Holder {
             scheduled: now,
             misses: 0,
             release_tried: false,
+            release_creates: false,
             ends: None,
             poll: None,
             listens: false,
@@ -300,8 +303,8 @@ impl Holder {
             Phase::Holding | Phase::Draining => WriteKind::Renew,
             Phase::Releasing | Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => WriteKind::Release,
         };
-        // Only a claim creates: a release of an absent record would leave half a record behind.
-        let or_absent = self.pending.expected().is_none() && matches!(kind, WriteKind::Claim { .. });
+        let or_absent = self.pending.expected().is_none() && (kind != WriteKind::Release || self.release_creates);
+        let withdrawn_token = (or_absent && kind == WriteKind::Release).then_some(self.token);
         let names = self.pending.begin(&version, sent, self.timing);
         self.sent(WriteInFlight {
             version: version.clone(),
@@ -332,7 +335,7 @@ impl Holder {
         };
         // R15: once it was heard, a request refuses nothing more. Otherwise the lease could not be renewed.
         let unless_asked = self.listens && self.asked.is_none() && kind == WriteKind::Renew;
-        Write { kind, version, names, or_absent, unless_asked, lease: self.timing.lease, plan }
+        Write { kind, version, names, or_absent, withdrawn_token, unless_asked, lease: self.timing.lease, plan }
     }
 
     /// A write leaves. The next one follows on schedule, whether or not this one is answered by then (R11).

@@ -254,6 +254,8 @@ pub(crate) struct Write {
     pub(crate) version: Version,
     pub(crate) names: Names,
     pub(crate) or_absent: bool,
+    /// Of a release that may create the record: the token of the claim that it takes back.
+    pub(crate) withdrawn_token: Option<u64>,
     /// The condition also requires that nobody has asked the holder to step down.
     pub(crate) unless_asked: bool,
     pub(crate) lease: Duration,
@@ -264,7 +266,7 @@ impl Write {
     /// A release that needs no holder.
     pub(crate) fn release(version: Version, names: Names, lease: Duration) -> Self {
         let (kind, plan) = (WriteKind::Release, Plan::default());
-        Self { kind, version, names, or_absent: false, unless_asked: false, lease, plan }
+        Self { kind, version, names, or_absent: false, withdrawn_token: None, unless_asked: false, lease, plan }
     }
 }
 

@@ -37,6 +37,7 @@ fn renewal_request_stays_within_allocation_budget() {
         version: version(),
         names: [version(), version()].into_iter().collect(),
         or_absent: false,
+        withdrawn_token: None,
         unless_asked: true,
         lease: Duration::from_secs(10),
         plan: Plan { heartbeat: Some(Duration::from_millis(2_500)), ..Plan::default() },

@@ -104,8 +104,13 @@ impl Expression {
                 }
             }
             WriteKind::Release => {
-                self.released();
-                match (fields.sealed, fields.token) {
+                if write.or_absent {
+                    self.like_released_lock(&fields.owner, fields.lease_format);
+                } else {
+                    self.released();
+                }
+                let withdrawn = write.withdrawn_token.filter(|_| fields.token == TokenChange::Set);
+                match (fields.sealed.or(withdrawn), fields.token) {
                     (Some(token), _) => self.token(token),
                     // R6: this may take back a claim that was never applied. With our stamp, the token of another
                     // client would then look like one of ours.
@@ -272,7 +277,7 @@ mod tests {
         let names = ["old", "new"].map(Version::new).into_iter().collect();
         let plan = Plan { heartbeat: Some(Duration::from_millis(2_500)), ..Plan::default() };
         let (version, lease) = (Version::new("new"), Duration::from_secs(10));
-        Write { kind, version, names, or_absent, unless_asked: false, lease, plan }
+        Write { kind, version, names, or_absent, withdrawn_token: None, unless_asked: false, lease, plan }
     }
 
     #[test]

@@ -228,7 +228,16 @@ fn check_term(item: &Item, record: &LockRecord) {
             let lease = Duration::from_millis(u64::try_from(record.lease().as_millis()).unwrap());
             let plan = Plan { heartbeat, ending: heartbeat.filter(|_| kind == WriteKind::Renew), poll: heartbeat };
             let unless_asked = kind == WriteKind::Renew;
-            let write = Write { kind, version: version.clone(), names, or_absent: false, unless_asked, lease, plan };
+            let write = Write {
+                kind,
+                version: version.clone(),
+                names,
+                or_absent: false,
+                withdrawn_token: None,
+                unless_asked,
+                lease,
+                plan,
+            };
             item = apply(&item, &Expression::of(&write, &fields, "key"));
             let now = decoded(&item, "a written record is readable");
             check_decoded(&item, &now);

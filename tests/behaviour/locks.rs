@@ -90,7 +90,9 @@ async fn cancelled_claim_leaves_no_partial_record() {
     let waited = tokio::time::timeout(Duration::from_millis(1_200), locks.acquire("job").into_future()).await;
     assert!(waited.is_err());
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(locks.get("job").await.unwrap().is_none(), "a release must not create a record");
+    assert!(locks.get("job").await.unwrap().unwrap().is_released(), "a whole record refuses the late claim");
+    let claims = locks.faults.calls().into_iter().filter(|(call, _)| call.body.contains(":acquired"));
+    assert!(claims.into_iter().all(|(_, fault)| fault == Fault::LoseRequest), "the claim is not sent again");
 }
 
 #[tokio::test(start_paused = true)]

@@ -34,6 +34,7 @@ mod monitor;
 mod observability;
 mod observers;
 mod operators;
+mod orphans;
 mod panics;
 mod privileges;
 mod random_ends;

@@ -87,6 +87,7 @@ pub(crate) fn claims(call: &Call) -> bool {
     call.operation == "UpdateItem"
         && !key_of(call).ends_with("#terms")
         && value(call, ":owner").is_some()
+        && value(call, ":why").is_none()
         && value(call, ":token").is_none_or(|token| token["N"] != "0")
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Faults {
     pub(crate) stale: u8,
     /// A process ends, loses its memory, and is started again.
     pub(crate) crashes: u8,
-    /// A leader resigns without notice.
+    /// A leader resigns without notice, or a candidate takes its claim back. With any, abandoned leases are released late.
     pub(crate) resigns: u8,
     /// A held lease is set back to its usual length.
     pub(crate) shortenings: u8,
@@ -98,6 +98,13 @@ impl Bounds {
         let horizon = Duration::from_secs(10);
         let common = Self { nodes: 2, claims: 2, faults: Faults::default(), ..Self::default() };
         Self { lease: LEASE_OF_QUARTZ, drift: 200, assumed_drift: assumed, horizon, ..common }
+    }
+
+    #[cfg(any(test, feature = "mutants"))]
+    /// Two nodes create the record, and one may take its claim back.
+    pub(crate) fn withdrawals() -> Self {
+        let faults = Faults { resigns: 1, losses: 1, ..Faults::default() };
+        Self { nodes: 2, claims: 2, start: Start::Cold, horizon: LEASE_ON_A_FAST_CLOCK / 5, faults, ..Self::default() }
     }
 
     /// Bounds for a check of some minutes, with some millions of states each.

@@ -11,7 +11,7 @@ use crate::protocol::{
     HolderTiming, Loss, Moment, Next, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReceivedAt, ReleaseOutcome,
     Renewal, Response, SentAt, Step as Do, Term, TermPolicy, Version, Write, WriteKind,
 };
-use crate::record::{is_instructed, own_write};
+use crate::record::{holds, is_instructed, own_write};
 use crate::timing::Timing;
 
 /// There are no random delays. The order of steps covers what they could change.
@@ -185,6 +185,7 @@ impl Step<'_> {
     fn term_over(&mut self, index: usize) {
         let (now, timing) = (self.local(index), self.model.timing);
         self.leave_node_requests(index);
+        self.after_end(index, now);
         let fresh = self.candidate();
         let node = self.node(index);
         let Activity::Leasing(leasing) = &node.activity else { return };
@@ -200,6 +201,30 @@ impl Step<'_> {
             }
         };
         node.activity = Activity::Following(next);
+    }
+
+    /// R7: a confirmed release leaves no claim that could be applied. An abandoned lease may be released at any time.
+    fn after_end(&mut self, index: usize, now: Moment) {
+        let Some(Leasing { mut holder, acquisition, writes, .. }) = self.state.nodes[index].leasing().cloned() else {
+            return;
+        };
+        let is_orphan = |write: &Write| {
+            author(&write.version).0 == acquisition
+                && write.kind != WriteKind::Release
+                && holds(write, self.state.record.as_ref())
+        };
+        match holder.phase() {
+            Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone)
+                if self.state.late.iter().any(is_orphan) =>
+            {
+                self.fail(Rule::Orphan);
+            }
+            Phase::Ended(ReleaseOutcome::Expired) if self.model.bounds.faults.resigns > 0 => {
+                holder.release_late(now);
+                self.state.late.push(holder.begin(SentAt(now), version(acquisition, writes + 1)));
+            }
+            _ => {}
+        }
     }
 
     /// The requests of a node that is gone, or whose acquisition is over, may still arrive.
@@ -304,7 +329,10 @@ impl Step<'_> {
     pub(super) fn resign(&mut self, index: usize) {
         let now = self.local(index);
         let Some(leasing) = self.node(index).leasing_mut() else { return };
-        let Some(held) = &mut leasing.held else { return };
+        let Some(held) = &mut leasing.held else {
+            leasing.holder.work_ended(now);
+            return self.forget_settled(index);
+        };
         held.term.leave(EndReason::Resigned, &mut leasing.holder, now);
         self.step_term(index);
     }

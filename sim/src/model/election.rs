@@ -164,6 +164,8 @@ impl Election {
             actions.push(Action::Wake(index));
         }
         actions.extend((left.crashes > 0).then_some(Action::Crash(index)));
+        let claims = node.leasing().is_some_and(|leasing| leasing.holder.phase() == Phase::Claiming);
+        actions.extend((claims && left.resigns > 0).then_some(Action::Resign(index)));
         let (Some(leasing), Some(held)) = (node.leasing(), node.held()) else { return };
         if leasing.holder.phase() == Phase::Holding {
             actions.extend((left.resigns > 0).then_some(Action::Resign(index)));

@@ -16,6 +16,7 @@ pub(super) const PAUSE: &str = "I11: no paused record is claimed";
 pub(super) const OWN_WRITES: &str = "R3: no write is refused because of the writes before it of the same term";
 pub(super) const OWN_EVIDENCE: &str = "R4: no node gives up on a record of its own";
 pub(super) const DRAIN: &str = "R7: work does not drain past its bound";
+pub(super) const ORPHAN: &str = "R7: no claim can be applied after its release was confirmed";
 pub(super) const REVIVAL: &str = "R8: a lease that is over is never revived";
 
 fn at_most_one_holder(model: &Election, state: &State) -> bool {
@@ -37,6 +38,7 @@ pub(super) fn all() -> Vec<Property<Election>> {
         Property::always(OWN_WRITES, |_, state: &State| state.broken != Some(Rule::OwnWrites)),
         Property::always(OWN_EVIDENCE, |_, state: &State| state.broken != Some(Rule::OwnEvidence)),
         Property::always(DRAIN, |_, state: &State| state.broken != Some(Rule::Drain)),
+        Property::always(ORPHAN, |_, state: &State| state.broken != Some(Rule::Orphan)),
         Property::always(REVIVAL, |_, state: &State| state.broken != Some(Rule::Revival)),
         Property::sometimes("an expired lease is taken over", |_, state: &State| state.shows(Event::TakenOver)),
         Property::sometimes("a holder loses its lease by its own clock", |_, state: &State| {

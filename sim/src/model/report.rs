@@ -172,7 +172,7 @@ impl Detection {
 
 /// The rules that are broken here, each with small bounds in which that shows.
 #[cfg(feature = "mutants")]
-pub(super) fn suspects() -> [(Mutant, Bounds); 19] {
+pub(super) fn suspects() -> [(Mutant, Bounds); 20] {
     let base = Bounds { nodes: 2, claims: 2, faults: Faults::default(), ..Bounds::default() };
     let with = |faults: Faults| Bounds { faults, ..base };
     let (none, long) = (Faults::default(), Bounds { start: Start::HeldLong, ..base });
@@ -191,6 +191,7 @@ pub(super) fn suspects() -> [(Mutant, Bounds); 19] {
         (Mutant::ThirdPartyTokenForgotten, base),
         (Mutant::ReleaseBeforeWorkEnds, with(Faults { resigns: 1, ..none })),
         (Mutant::DrainWithoutBound, with(Faults { resigns: 1, ..none })),
+        (Mutant::AbsentIsReleased, Bounds::withdrawals()),
         (Mutant::ReviveAfterDeadline, Bounds { validity: Validity::Usual, ..base }),
         (Mutant::ThirdPartyWithoutMargin, base),
         (Mutant::RequestsKept, with(Faults { instructions: 1, ..none })),

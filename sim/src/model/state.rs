@@ -34,6 +34,7 @@ pub(super) enum Rule {
     OwnWrites,
     OwnEvidence,
     Drain,
+    Orphan,
     Revival,
     NobodyAsked,
     PauseIgnored,

@@ -55,7 +55,8 @@ impl Step<'_> {
             let expected = write.names.first().filter(|_| !write.or_absent);
             if author(&version).0 != by {
                 self.note(if released { Event::ClaimedAfterRelease } else { Event::TakenOver });
-                if next.token <= last {
+                // The release of a claim that was never applied leaves the token as it is.
+                if next.token < last || (next.token == last && write.kind != WriteKind::Release) {
                     self.fail(Rule::Tokens);
                 }
             } else if version != write.version && Some(&version) != expected {

@@ -70,6 +70,8 @@ holds! {
         sees "an expired lease is taken over";
     invariants_hold_under_instructions: Bounds { faults: Faults { instructions: 2, ..Faults::default() }, ..pair() },
         sees "a holder steps down for an operator" | "a paused record is resumed" | "a released record is claimed";
+    invariants_hold_when_creation_is_withdrawn: Bounds::withdrawals(),
+        sees "a late or repeated write is refused" | "a released record is claimed";
     invariants_hold_without_existing_record: Bounds { start: Start::Cold, ..pair() },
         sees "an expired lease is taken over" | "a released record is claimed";
 }
@@ -133,6 +135,7 @@ fn model_checker_detects_broken_rules() {
         ("StrictCondition", "R3"),
         ("FailedConditionIsLoss", "R4"),
         ("DrainWithoutBound", "R7"),
+        ("AbsentIsReleased", "R7"),
         ("ReviveAfterDeadline", "R8"),
         ("RequestsKept", "I10"),
         ("SuccessorTakesHeldLease", "I1"),

@@ -85,7 +85,7 @@ impl Store {
             return Ok(Response::Refused(self.current()));
         }
         let next = match write.kind {
-            WriteKind::Release if self.deletes => None,
+            WriteKind::Release if self.deletes && !write.or_absent => None,
             _ => Some(record::after(write, self.record.as_ref())),
         };
         self.replace(next)?;

@@ -128,6 +128,8 @@ pub(crate) struct World {
     /// Which of them wrote last. They keep no margin between each other, so only the last one is judged.
     last_third_party: usize,
     acquisitions: Acquisition,
+    /// Those whose release was confirmed, or found needless.
+    given_up: Vec<Acquisition>,
     flights: u64,
     versions: u64,
     /// The token of the acquisition that the store applied last (I2).
@@ -197,6 +199,7 @@ impl World {
             third_parties,
             last_third_party: 0,
             acquisitions: 0,
+            given_up: Vec::new(),
             flights: 0,
             versions: 0,
             last_token: 0,

@@ -104,6 +104,7 @@ enum Input {
     Announce,
     ClockWentBack,
     ReleaseAgain,
+    ReleaseLate,
 }
 
 fn inputs() -> Vec<Input> {
@@ -134,6 +135,7 @@ fn inputs() -> Vec<Input> {
         Announce,
         ClockWentBack,
         ReleaseAgain,
+        Input::ReleaseLate,
     ];
     for shown in SHOWN {
         all.extend([Refused(Which::Older, shown), Refused(Which::Newer, shown), Read(shown)]);
@@ -210,6 +212,7 @@ fn phases(held: bool) -> Vec<(&'static str, Script)> {
         ("released", vec![WorkEnded, Send, Applied(Which::Older)]),
         ("given up", vec![WorkEnded, Send, Unknown(Which::Older), Poll(3 * L)]),
         ("given up just after a failure", vec![WorkEnded, Send, Poll(3 * L), Unknown(Which::Older), Poll(1)]),
+        ("releasing, no record", vec![WorkEnded, Send, Input::Refused(Which::Older, Shown::Absent)]),
         ("abandoned", vec![Abandon]),
         ("refused, or taken over", read(Shown::Another)),
     ];

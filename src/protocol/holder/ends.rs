@@ -48,15 +48,27 @@ impl Holder {
                 self.phase = Phase::Ended(ReleaseOutcome::AlreadyGone);
             }
             Phase::Claiming | Phase::Holding | Phase::Draining | Phase::Lost(Loss::Deadline | Loss::ClockWentBack) => {
-                self.phase = Phase::Releasing;
-                // A release names the writes in flight and needs no answer to them. They must not be sent again.
-                self.in_flight.clear();
-                self.reading = false;
-                self.next_send = now;
-                self.misses = 0;
+                self.begin_release(now);
             }
             Phase::Releasing | Phase::Refused | Phase::Ended(_) => {}
         }
+    }
+
+    /// The work of an [abandoned](Self::abandon) lease has ended after all. The release spares the next new client a
+    /// whole lease of waiting. It changes nothing after a takeover, since it names only versions of this acquisition.
+    pub(crate) fn release_late(&mut self, now: Moment) {
+        if self.phase == Phase::Ended(ReleaseOutcome::Expired) {
+            self.begin_release(now);
+        }
+    }
+
+    fn begin_release(&mut self, now: Moment) {
+        self.phase = Phase::Releasing;
+        // A release names the writes in flight and needs no answer to them. They must not be sent again.
+        self.in_flight.clear();
+        self.reading = false;
+        self.next_send = now;
+        self.misses = 0;
     }
 
     /// The release for the case that this process dies. Whoever buries the process and its work sends it, once.

@@ -25,6 +25,11 @@ impl Holder {
             // R4: one of two creating claims was applied. The record that refused the other one may have existed before
             // and have been deleted since. If it exists now, the next renewal finds it.
             Response::Refused(seen) if flight.creates && self.held_until().is_some() && !self.wrote(seen) => {}
+            // R7: this release has overtaken a claim that creates the record. The next one leaves the record as the two
+            // would have in their order, which refuses the claim however late it arrives.
+            Response::Refused(ReadResult::Absent) if !flight.creates && self.withdraws_creation() => {
+                (self.release_creates, self.release_tried, self.next_send) = (true, false, now);
+            }
             Response::Refused(seen) => self.on_evidence(seen, now, jitter),
             Response::Unknown => self.on_miss(flight.late_at.is_some(), now, jitter),
         }
@@ -171,6 +176,10 @@ impl Holder {
         if self.listens && self.asked.is_none() && self.held_until().is_some() {
             self.asked = found.instructions.clone().filter(|_| found.step_down().is_some());
         }
+    }
+
+    fn withdraws_creation(&self) -> bool {
+        self.phase == Phase::Releasing && self.pending.expected().is_none()
     }
 
     /// Whether this acquisition wrote what was found.

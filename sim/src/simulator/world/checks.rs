@@ -37,6 +37,14 @@ impl World {
         }
     }
 
+    /// R7: no claim is applied after its release was confirmed. That needs a record that stays, and stays readable.
+    pub(super) fn check_not_given_up(&mut self, by: Option<Acquisition>) {
+        let stays = !self.scenario.forgets() && !self.scenario.has(Fault::Damage);
+        if let Some(by) = by.filter(|by| stays && self.given_up.contains(by)) {
+            self.fail(format!("R7: the claim of acquisition {by} was applied after its release"));
+        }
+    }
+
     /// I2: tokens rise in the order in which the store applied the acquisitions.
     pub(super) fn check_token(&mut self, token: u64) {
         let counted = self.scenario.has_tokens() || on(Mutant::TokenInDeletedRecord);

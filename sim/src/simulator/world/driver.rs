@@ -45,7 +45,7 @@ impl World {
             Activity::Leasing(leasing) => match (open.request, answer) {
                 (Request::Write(write), Some(Answer::Write(Response::Applied))) => {
                     let own = match write.kind {
-                        WriteKind::Release if self.scenario.deletes => Some(ReadResult::Absent),
+                        WriteKind::Release if self.scenario.deletes && !write.or_absent => Some(ReadResult::Absent),
                         _ => own_write(&write, leasing.holder.token()),
                     };
                     if let Some(own) = own {
@@ -268,7 +268,23 @@ impl World {
         if write.kind == WriteKind::Release && in_use {
             self.fail(format!("I5: node {index} releases while its work runs"));
         }
+        let is_withdrawn = write.or_absent && self.happens(self.scenario.slow);
         self.send(index, SentAt(now), Request::Write(Rc::new(write)));
+        if let Some(leasing) = self.nodes[index].leasing_mut().filter(|_| is_withdrawn) {
+            // The caller goes away while its claim is on the way.
+            leasing.holder.work_ended(now);
+        }
+    }
+
+    /// The user of an abandoned lease ends its work after all, and gives the lease up.
+    fn release_late(&mut self, index: usize, leasing: &Leasing, now: Moment) {
+        let (mut holder, version) = (leasing.holder.clone(), Version::new(format!("late{}", leasing.acquisition)));
+        holder.release_late(now);
+        self.store.register(&version, leasing.acquisition, index);
+        let request = Request::Write(Rc::new(holder.begin(SentAt(now), version)));
+        let at = self.delayed() + self.rng.u64(0..nanos(holder.timing().lease));
+        let life = self.nodes[index].life;
+        self.queue.push(at, Event::Arrive { node: index, life, flight: 0, answered: false, request });
     }
 
     /// An acquisition is over. One that was never handed out continues its campaign; after a term a new campaign
@@ -280,6 +296,15 @@ impl World {
         node.timers = Timers { compare: node.timers.compare, ..Timers::NONE };
         let Activity::Leasing(leasing) = std::mem::replace(&mut node.activity, Activity::Down) else { return };
         let timing = node.timing;
+        match phase {
+            Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone) => {
+                self.given_up.push(leasing.acquisition)
+            }
+            Phase::Ended(ReleaseOutcome::Expired) if leasing.held.is_some() && self.happens(0.5) => {
+                self.release_late(index, &leasing, now);
+            }
+            _ => {}
+        }
         let candidate = match &leasing.held {
             None => leasing.candidate,
             Some(held) => {

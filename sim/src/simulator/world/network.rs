@@ -231,6 +231,7 @@ impl World {
     ) {
         self.check_takeover(by);
         self.check_token(token);
+        self.check_not_given_up(by);
         let counts = &mut self.stats.counts;
         match record {
             Some((_, Writer::Newer)) => self.fail("R14: a record of a newer format was taken over".into()),

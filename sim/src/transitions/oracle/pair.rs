@@ -27,6 +27,7 @@ impl Pair {
             hard: None,
             over: at(100),
             tried: false,
+            overtook: false,
             renewal,
             due: at(100),
             heartbeat: at(100),
@@ -151,6 +152,7 @@ impl Pair {
                 self.holder.set_timing(HolderTiming { renewal: self.rules.renewal, ..promise.timing() });
                 self.rules.promise = promise;
             }
+            Input::ReleaseLate => self.release_late(),
             Input::Announce => self.announce(),
             Input::ClockWentBack => {
                 self.holder.clock_went_back(now);
@@ -165,6 +167,15 @@ impl Pair {
             }
         }
         true
+    }
+
+    /// An abandoned lease is released as one whose work has ended in time.
+    fn release_late(&mut self) {
+        self.holder.release_late(self.now);
+        if self.rules.phase == Phase::Ended(ReleaseOutcome::Expired) {
+            self.rules.phase = Phase::Lost(Loss::Deadline);
+            self.rules.work_ended(self.now);
+        }
     }
 
     pub(super) fn announce(&mut self) {
@@ -257,7 +268,12 @@ impl Pair {
         rules.sends(own, now);
         let kind = rules.sent.last().map(|sent| sent.kind);
         assert_eq!(Some(write.kind), kind, "after {script:?}");
-        assert_eq!(write.or_absent, !expected && matches!(write.kind, WriteKind::Claim { .. }), "after {script:?}");
+        assert_eq!(
+            write.or_absent,
+            !expected && (rules.overtook || matches!(write.kind, WriteKind::Claim { .. })),
+            "after {script:?}"
+        );
+        assert_eq!(write.withdrawn_token, (!expected && rules.overtook).then_some(TOKEN), "after {script:?}");
         assert_eq!(write.lease, ms(rules.promise.limits().0), "after {script:?}");
         let announced = self.ends.map(|ends| ends.since(now));
         let ending = if rules.phase == Phase::Draining { Some(Duration::ZERO) } else { announced };

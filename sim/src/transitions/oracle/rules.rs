@@ -18,7 +18,7 @@ pub(super) struct Sent {
     pub(super) at: Moment,
     pub(super) promise: Promise,
     pub(super) kind: WriteKind,
-    /// A claim that may create the record.
+    /// It may create the record.
     pub(super) creates: bool,
     pub(super) fate: Fate,
     pub(super) awaited: bool,
@@ -43,6 +43,8 @@ pub(super) struct Rules {
     pub(super) hard: Option<Moment>,
     pub(super) over: Moment,
     pub(super) tried: bool,
+    /// A release came before the claim that creates the record.
+    pub(super) overtook: bool,
     pub(super) renewal: Renewal,
     /// When the next request is due, if there is room for it; and the next heartbeat of the absolute schedule.
     pub(super) due: Moment,
@@ -216,6 +218,11 @@ impl Rules {
             }
             // The record that refused a creating claim may be older than the other claim, and deleted since.
             Response::Refused(seen) if self.sent[place].creates && self.is_live() && !self.wrote(seen) => {}
+            Response::Refused(ReadResult::Absent)
+                if self.phase == Phase::Releasing && self.expected().is_none() && !self.sent[place].creates =>
+            {
+                (self.overtook, self.tried, self.due) = (true, false, now);
+            }
             Response::Refused(seen) => self.shown(seen, false, now),
             Response::Unknown if self.sent[place].late => self.tries_again(now),
             Response::Unknown => self.miss(now),
@@ -256,7 +263,7 @@ impl Rules {
             at: now,
             promise: self.promise,
             kind,
-            creates: self.old.is_none() && matches!(kind, WriteKind::Claim { .. }),
+            creates: self.expected().is_none() && (self.overtook || matches!(kind, WriteKind::Claim { .. })),
             fate: Fate::Open,
             awaited: true,
             late: false,
