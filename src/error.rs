@@ -39,7 +39,8 @@ pub enum ErrorKind {
     /// The lock is held, and the call needs a released one. Release it first, by force if you must.
     Held,
     /// There are no fencing tokens with these settings: they are disabled, records are deleted on release, or
-    /// third-party clients that drop them use the same table. See [`FencingTokens`](crate::FencingTokens).
+    /// third-party clients that drop them use the same table. See [`FencingTokens`](crate::FencingTokens). Or the fence
+    /// record has lost its token: see [`Fence::transact`](crate::Fence::transact).
     FencingUnavailable,
     /// The lock or the leadership is not held, or no longer.
     NotHeld,

@@ -47,6 +47,7 @@ mod write;
 pub(crate) use attempts::{Connect, RequestTimeouts, Urgency};
 pub(crate) use client::Store;
 pub(crate) use credentials::{CredentialsCache, Times};
+pub(crate) use error_codes::cancelled;
 pub(crate) use error_text::breaks_a_line;
 pub(crate) use fence_record::Seal;
 pub(crate) use fenced::{Clauses, and, and_set, is_balanced};

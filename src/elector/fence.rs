@@ -4,6 +4,7 @@ mod condition;
 mod outcome;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_sdk_dynamodb::types::ConditionCheck;
 use aws_sdk_dynamodb::types::builders::ConditionCheckBuilder;
@@ -75,11 +76,24 @@ pub struct Fence {
     number: u64,
     /// `None` without a fence record. Built when the term began, so that a fence keeps no client alive.
     check: Option<Arc<ConditionCheckBuilder>>,
+    /// A transaction has found that the fence record lost the token.
+    lost: Arc<AtomicBool>,
 }
 
 impl Fence {
+    pub(super) const LOST: &str = "the fence record was deleted or restored from a backup, so it refuses every \
+                                   transaction: call Leadership::restore_fence, or begin a new term";
+
     pub(super) fn new(number: u64, check: Option<ConditionCheckBuilder>) -> Self {
-        Self { number, check: check.map(Arc::new) }
+        Self { number, check: check.map(Arc::new), lost: Arc::default() }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.lost.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_lost(&self, lost: bool) {
+        self.lost.store(lost, Ordering::Relaxed);
     }
 
     /// The fencing token, the same as [`Leadership::fencing_token`](crate::Leadership::fencing_token): for resources

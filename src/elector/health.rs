@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Elector;
+use super::fence::Fence;
 use crate::error::ErrorKind;
 use crate::protocol::MOST_PAUSE;
 use crate::status::{Role, Status, StopReason};
@@ -117,6 +118,9 @@ impl Elector {
             None => problems.push("DynamoDB has not answered yet".to_owned()),
             Some(age) if age > longest => problems.push(format!("DynamoDB has not answered for {age:?}")),
             Some(_) => {}
+        }
+        if status.role == Role::Leader && self.inner.publisher.term().is_some_and(|term| term.fence().is_lost()) {
+            problems.push(Fence::LOST.to_owned());
         }
         // Most transient errors pass by themselves, but missing credentials may need a fix.
         let needs_action = |kind: ErrorKind| !kind.is_transient() || kind == ErrorKind::Credentials;

@@ -106,7 +106,7 @@ impl Leadership {
     /// Dropping the future drops the request in flight, which may have been applied.
     pub async fn restore_fence(&self) -> Result<bool, Error> {
         match &self.lock {
-            Some(lock) => lock.restore_fence().await,
+            Some(lock) => lock.restore_fence().await.inspect(|_| self.fence().set_lost(false)),
             None => Err(self.control.ended()),
         }
     }

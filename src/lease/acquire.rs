@@ -109,6 +109,7 @@ fn begin(context: Arc<Context>, request: &mut AcquireRequest) -> Acquisition<'_>
         request,
         candidate,
         has_read: false,
+        prepares_claim: false,
         last_error: None,
         claim_error: None,
         end,

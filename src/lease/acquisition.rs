@@ -19,6 +19,8 @@ pub(super) struct Acquisition<'a> {
     pub(super) candidate: Candidate,
     /// At least one read or claim has ended, with or without an answer.
     pub(super) has_read: bool,
+    /// The lock is free, and its claim waits for another request.
+    pub(super) prepares_claim: bool,
     pub(super) last_error: Option<Error>,
     /// The error of the last claim, until the record shows a lease that is not over. Other reads do not explain it.
     pub(super) claim_error: Option<Error>,
@@ -34,7 +36,8 @@ pub(super) struct Acquisition<'a> {
     pub(super) last_term: Option<PastTerm>,
     /// When to check next whether this client may claim at all.
     pub(super) check_permission_at: Moment,
-    pub(super) silent_holder: Option<SilentHolder>,
+    /// Boxed: few acquisitions have one, and every lock would reserve its size.
+    pub(super) silent_holder: Option<Box<SilentHolder>>,
 }
 
 /// A holder that has written nothing since the first read, and for which the wait is extended.

@@ -110,7 +110,7 @@ impl Acquisition<'_> {
             tokio::select! { biased;
                 () = withdrawn(&given_up, answer) => return Claim::GiveUp(None),
                 () = closing.cancelled() => return Claim::GiveUp(Some(self.shut_down())),
-                () = out_of_time => return Claim::GiveUp(driver.last_error.take().or_else(|| Some(self.too_slow()))),
+                () = out_of_time => return Claim::GiveUp(self.claim_error.take().or_else(|| Some(self.too_slow()))),
                 () = driver.turn() => {}
             }
             if let Some(error) = driver.last_error.take() {

@@ -45,9 +45,11 @@ impl Acquisition<'_> {
             if expired {
                 self.request.observer.on_event(LeaseEvent::Expired);
             }
+            self.prepares_claim = matches!(next, Next::Claim { .. });
             match next {
                 Next::Claim { expected, token } => {
                     if let Some(token) = self.check_claim(expected.as_ref(), token).await? {
+                        self.prepares_claim = false;
                         return Ok(WaitOutcome::Claim(expected, token));
                     }
                 }
@@ -210,15 +212,21 @@ impl Acquisition<'_> {
         }
         match self.end {
             Some(end) if self.now() >= end => {
-                Err(self.last_error.take().or_else(|| self.claim_error.take()).unwrap_or_else(|| {
-                    if !self.has_read {
-                        return self.too_slow();
-                    }
-                    Error::new(ErrorKind::Timeout, format!("lock {} is still held by somebody else", self.request.key))
-                }))
+                Err(self.last_error.take().or_else(|| self.claim_error.take()).unwrap_or_else(|| self.timed_out()))
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Why the time to wait was not enough, although no request has failed.
+    fn timed_out(&self) -> Error {
+        let key = &self.request.key;
+        let why = match self.context.with_cached(key, |cached| cached.observation.is_paused()) {
+            _ if !self.has_read || self.prepares_claim => return self.too_slow(),
+            true => "paused by an operator: resume it",
+            false => "still held by somebody else",
+        };
+        Error::new(ErrorKind::Timeout, format!("lock {key} is {why}"))
     }
 
     async fn wait(&mut self, until: Moment) {

@@ -1,7 +1,9 @@
 //! The error codes of DynamoDB: what kind of error each is, and what the user can do about it.
 
-use super::error_text::truncated;
-use crate::error::ErrorKind;
+use aws_sdk_dynamodb::types::CancellationReason;
+
+use super::error_text::{one_line, truncated};
+use crate::error::{Error, ErrorKind};
 
 /// Classifies an error by its code, as the DynamoDB API reference describes it in "Common errors" and "Error handling".
 ///
@@ -36,6 +38,9 @@ pub(super) fn by_code(at: &str, status: u16, code: &str, message: &str) -> (Erro
             format!("{at} was not understood ({code}): check that the endpoint is DynamoDB's, and of this version"),
         ),
         "ValidationException" => refused(at, message),
+        "IdempotentParameterMismatchException" | "ItemCollectionSizeLimitExceededException" => {
+            (ErrorKind::InvalidInput, format!("{at} was refused ({code}): change the request"))
+        }
         // From the embedded engine.
         "DatabaseFileGoneException" => (ErrorKind::Unavailable, format!("{at} found no database")),
         _ => {
@@ -43,6 +48,22 @@ pub(super) fn by_code(at: &str, status: u16, code: &str, message: &str) -> (Erro
             (ErrorKind::Unavailable, format!("{at} failed on the server's side ({code}, HTTP status {status})"))
         }
     }
+}
+
+/// Classifies a cancelled transaction by the reasons of its parts. One that no retry removes comes first.
+pub(crate) fn cancelled(reasons: &[CancellationReason]) -> Option<Error> {
+    let failed = reasons.iter().enumerate().filter_map(|(index, reason)| {
+        let code = reason.code().filter(|code| *code != "None")?;
+        let (kind, advice) = match code {
+            "ValidationError" | "ItemCollectionSizeLimitExceeded" => (ErrorKind::InvalidInput, "change it"),
+            "ThrottlingError" | "ProvisionedThroughputExceeded" => (ErrorKind::Throttled, "raise the table's capacity"),
+            "TransactionConflict" => (ErrorKind::Throttled, "retry, and send such transactions one at a time"),
+            _ => (ErrorKind::Unavailable, "retry"),
+        };
+        let why = one_line(&reason.message().map_or_else(|| code.to_owned(), |message| format!("{code}: {message}")));
+        Some(Error::new(kind, format!("TransactWriteItems was cancelled by its part {} ({why}): {advice}", index + 1)))
+    });
+    failed.min_by_key(|error| error.kind().is_transient())
 }
 
 /// Codes for wrong signatures, credentials and permissions.

@@ -91,13 +91,13 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 /// The SDK's messages for a configuration that names no place to send requests to.
-const NO_REGION: &str = "Missing Region";
+const NO_REGION: [&str; 2] = ["Missing Region", "missing signing region"];
 const NO_ENDPOINT: &str = "failed to apply endpoint";
 
 /// Classifies the error of a request that did not leave this process.
 fn not_sent(at: &str, host: Option<&str>, error: &(dyn std::error::Error + 'static)) -> (ErrorKind, String) {
     let mentions = |text: &str| sources(error).any(|source| source.to_string().contains(text));
-    if mentions(NO_REGION) {
+    if NO_REGION.into_iter().any(mentions) {
         return (
             ErrorKind::InvalidInput,
             format!("{at} could not be sent: the SDK configuration has no Region, set one"),

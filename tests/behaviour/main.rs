@@ -5,6 +5,7 @@
 
 mod cancel;
 mod candidacy;
+mod causes;
 mod clock_set_back;
 mod content;
 mod costs;

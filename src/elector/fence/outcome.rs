@@ -17,8 +17,8 @@ use aws_sdk_dynamodb::types::{
 };
 
 use super::{Fence, FenceCondition, FencedWrite};
-use crate::error::Error;
-use crate::store::not_written;
+use crate::error::{Error, ErrorKind};
+use crate::store::{TOKEN_ATTRIBUTE, cancelled, not_written};
 
 /// The outcome of a write that was sent with a fence.
 #[derive(Debug, Clone, PartialEq)]
@@ -110,16 +110,16 @@ impl FenceCondition {
     pub async fn send<W: FencedRequest>(&self, write: W) -> Result<Fenced<W::Output>, Error> {
         Ok(match self.apply_to(write)?.send_once().await? {
             Ok(output) => Fenced::Applied(output),
-            Err(item) if self.is_newer(item.as_ref()) => Fenced::Deposed,
+            Err(item) if has_token_above(item.as_ref(), &self.attribute, self.number) => Fenced::Deposed,
             Err(_) => Fenced::Refused,
         })
     }
+}
 
-    /// Whether an item was written in a newer term.
-    fn is_newer(&self, item: Option<&Item>) -> bool {
-        let number = item.and_then(|item| item.get(&self.attribute)).and_then(|value| value.as_n().ok());
-        number.and_then(|number| number.parse::<u64>().ok()).is_some_and(|number| number > self.number)
-    }
+/// Whether an item was written in a newer term.
+fn has_token_above(item: Option<&Item>, attribute: &str, token: u64) -> bool {
+    let number = item.and_then(|item| item.get(attribute)).and_then(|value| value.as_n().ok());
+    number.and_then(|number| number.parse::<u64>().ok()).is_some_and(|number| number > token)
 }
 
 impl Fence {
@@ -127,12 +127,14 @@ impl Fence {
     /// the fence from one by a condition of your own.
     ///
     /// Retries if it conflicts with another transaction on the same items: all transactions of an election check one
-    /// item. Returns [`Fenced::Deposed`] also if the fence record was deleted under its leader: see
-    /// [`Leadership::restore_fence`](crate::Leadership::restore_fence).
+    /// item.
     ///
     /// # Errors
     ///
-    /// As [`condition_check`](Self::condition_check), else the error of DynamoDB.
+    /// - [`ErrorKind::FencingUnavailable`] if the fence record was deleted, or restored from a backup. Nothing was
+    ///   changed. The elector's [health](crate::Elector::health) shows it until
+    ///   [`Leadership::restore_fence`](crate::Leadership::restore_fence) or the next term repairs it.
+    /// - As [`condition_check`](Self::condition_check), else the error of DynamoDB.
     ///
     /// # Cancel safety
     ///
@@ -141,18 +143,29 @@ impl Fence {
         &self,
         transaction: TransactWriteItemsFluentBuilder,
     ) -> Result<Fenced<TransactWriteItemsOutput>, Error> {
-        let check = TransactWriteItem::builder().condition_check(self.condition_check()?).build();
+        let mut check = self.condition_check()?;
+        check.return_values_on_condition_check_failure = Some(ReturnValuesOnConditionCheckFailure::AllOld);
+        let check = TransactWriteItem::builder().condition_check(check).build();
         let request = transaction.transact_items(check).customize().config_override(retry_on_conflict());
         match request.send().await {
-            Ok(output) => Ok(Fenced::Applied(output)),
+            Ok(output) => {
+                self.set_lost(false);
+                Ok(Fenced::Applied(output))
+            }
             Err(error) => {
                 let reasons = reasons(error.as_service_error());
                 let refused = |reason: &CancellationReason| reason.code() == Some(REFUSED);
                 // The check of the fence is the last part.
-                if reasons.last().is_some_and(refused) {
-                    Ok(Fenced::Deposed)
+                if let Some(check) = reasons.last().filter(|check| refused(check)) {
+                    if has_token_above(check.item(), TOKEN_ATTRIBUTE, self.number) {
+                        return Ok(Fenced::Deposed);
+                    }
+                    self.set_lost(true);
+                    Err(Error::new(ErrorKind::FencingUnavailable, Self::LOST))
                 } else if reasons.iter().any(refused) {
                     Ok(Fenced::Refused)
+                } else if let Some(cancelled) = cancelled(reasons) {
+                    Err(cancelled.with_source(error))
                 } else {
                     Err(not_written("TransactWriteItems", error))
                 }
