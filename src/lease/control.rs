@@ -74,17 +74,41 @@ fn longer(one: Timing, other: Timing) -> Timing {
 
 /// Callers that wait for a heartbeat, each with the time of its request.
 #[derive(Default)]
-pub(super) struct HeartbeatWaiters(Vec<(Moment, HeartbeatWaiter)>);
+pub(super) struct HeartbeatWaiters {
+    waiting: Vec<(Moment, HeartbeatWaiter)>,
+    /// Why the last heartbeat failed, while it is retried.
+    failure: Option<Error>,
+}
 
 impl HeartbeatWaiters {
     pub(super) fn add(&mut self, now: Moment, waiters: Vec<HeartbeatWaiter>) {
-        self.0.extend(waiters.into_iter().map(|waiter| (now, waiter)));
+        self.waiting.retain(|(_, waiter)| !waiter.is_closed());
+        self.waiting.extend(waiters.into_iter().map(|waiter| (now, waiter)));
     }
 
     /// Answers every request made until `sent`: a heartbeat that was sent before a request does not answer it.
     pub(super) fn answer(&mut self, sent: Moment, result: &Result<(), Error>) {
-        let answered = self.0.extract_if(.., |(requested, _)| *requested <= sent);
+        let answered = self.waiting.extract_if(.., |(requested, _)| *requested <= sent);
         answer_all(answered.map(|(_, waiter)| waiter), result);
+    }
+
+    /// A heartbeat has this result. After an error that may pass, callers wait for its retries.
+    ///
+    /// Returns whether they need another heartbeat, because an older one has succeeded and ended the retries.
+    pub(super) fn on_result(&mut self, sent: Moment, result: Result<(), Error>) -> bool {
+        if result.as_ref().is_err_and(|error| error.kind().is_transient()) {
+            self.failure = result.err();
+            return false;
+        }
+        self.answer(sent, &result);
+        self.failure.take().is_some() && !self.waiting.is_empty()
+    }
+
+    /// The deadline has ended the retries.
+    pub(super) fn on_deadline(&mut self) {
+        if let Some(failure) = self.failure.take() {
+            self.answer(Moment::NEVER, &Err(failure));
+        }
     }
 }
 

@@ -179,10 +179,11 @@ impl Hold<'_> {
                 Act::Abort => std::process::abort(),
             }
             // Only now: a waiter finds the new deadline, or the token cancelled.
-            if let Some((SentAt(sent), result)) = self.driver.last_renewal.take() {
-                self.waiters.answer(sent, &result);
-            }
-            if act == Act::Wait {
+            if let Some((SentAt(sent), result)) = self.driver.last_renewal.take()
+                && self.waiters.on_result(sent, result)
+            {
+                self.term.request_heartbeat();
+            } else if act == Act::Wait {
                 return;
             }
         }
@@ -191,6 +192,9 @@ impl Hold<'_> {
     fn cancel(&mut self, reason: EndReason) {
         end(&self.state, &**self.driver.observer(), reason);
         self.driver.record_end(Some(reason));
+        if reason == EndReason::Deadline {
+            self.waiters.on_deadline();
+        }
         if reason.is_forced() {
             // No heartbeat follows, and the release may be waiting for work that waits for one.
             self.waiters.answer(Moment::NEVER, &Err(not_held()));

@@ -29,7 +29,7 @@ pub(super) async fn seal(
     std::mem::swap(driver.sealing(), &mut sealing);
     // A repeated seal keeps its version, so that one that was applied without an answer is recognised.
     let mut written: Option<(Option<u64>, Version)> = None;
-    let mut last_error = None;
+    let (mut last_error, mut was_refused) = (None, false);
     loop {
         let now = clock.now();
         let Some(step) = driver.sealing().as_ref().map(|sealing| sealing.step(now)) else { return Ok(()) };
@@ -59,6 +59,9 @@ pub(super) async fn seal(
                     }
                     answered => answered?,
                 };
+                if matches!(sealed, SealOutcome::Found(_)) && std::mem::replace(&mut was_refused, true) {
+                    renewing(driver, clock.sleep_until(clock.now().after(pause))).await?;
+                }
                 written = Some((seen, version));
                 if let Some(sealing) = driver.sealing() {
                     sealing.answered(sealed);

@@ -163,8 +163,9 @@ impl Lock {
     ///
     /// - [`ErrorKind::NotHeld`] if the lock has ended.
     /// - [`ErrorKind::InvalidInput`] for data that is too large. Later heartbeats do not try to store it.
-    /// - Otherwise the error of the heartbeat. The lock may still be valid. Unless heartbeats are off, further ones
-    ///   follow, with the requested data.
+    /// - A [transient](ErrorKind::is_transient) error only at the lock's deadline: the heartbeat is retried until then.
+    ///   To hear of the first failure, use [`at_risk`](Self::at_risk).
+    /// - Any other error at once. The lock may still be valid, and retries follow with the requested data.
     ///
     /// # Cancel safety
     ///

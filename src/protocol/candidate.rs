@@ -8,7 +8,7 @@ use super::instructions::{CandidateNames, yields_for};
 use super::poll_schedule::{PollSchedule, all_poll_within};
 use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
 
-/// After this many failed writes a claim is given up, and the record is read again.
+/// After this many failed writes, or refused claims in a row, the record is read again before the next claim.
 pub(crate) const CLAIM_TRIES: u32 = 3;
 
 /// The longest pause after terms whose work failed, in polls.
@@ -92,6 +92,8 @@ pub(crate) struct Candidate {
     free_since: Option<Moment>,
     not_before: Moment,
     failures: u32,
+    /// Claims that were refused since the last read.
+    refusals: u32,
     /// Claims that failed in a row. A read that succeeds does not reset it, since a claim needs more than a read.
     failed_claims: u32,
     /// No claim before this moment, after one that failed.
@@ -128,6 +130,7 @@ impl Candidate {
             free_since: None,
             not_before: Moment::default(),
             failures: 0,
+            refusals: 0,
             failed_claims: 0,
             claim_not_before: Moment::default(),
         }
@@ -229,6 +232,7 @@ impl Candidate {
     /// A read that was sent at `sent` was answered.
     pub(crate) fn answered(&mut self, known: &Observation, sent: SentAt, now: Moment) {
         self.failures = 0;
+        self.refusals = 0;
         let is_new = known.version() != self.seen.as_ref();
         if is_new {
             self.seen = known.version().cloned();
@@ -252,9 +256,12 @@ impl Candidate {
         self.not_before = now.after(self.poll().saturating_mul(SLOWDOWN));
     }
 
-    /// A claim was refused. If the refusal showed nothing new, the same claim must not follow at once.
+    /// A claim was refused. If the refusal showed nothing new, the same claim must not follow at once. R13: nor do
+    /// claims follow each other for long while other clients are faster.
     pub(crate) fn refused(&mut self, outcome: ObserveOutcome, now: Moment) {
-        self.failures = u32::from(outcome == ObserveOutcome::Same || outcome == ObserveOutcome::Stale);
+        self.refusals = self.refusals.saturating_add(1);
+        let is_known = outcome == ObserveOutcome::Same || outcome == ObserveOutcome::Stale;
+        self.failures = u32::from(is_known || self.refusals >= CLAIM_TRIES);
         self.failed_claims = 0;
         self.not_before = now.after(self.poll());
     }

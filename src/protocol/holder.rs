@@ -87,6 +87,8 @@ pub(crate) struct Holder {
     /// The next heartbeat of the absolute schedule: send to send, however long the responses take.
     scheduled: Moment,
     misses: u32,
+    /// Writes that were refused since the last one that was applied.
+    refusals: u8,
     release_tried: bool,
     /// A release has found no record, which the claim may still create.
     release_creates: bool,
@@ -117,6 +119,7 @@ impl Holder {
             next_send: now,
             scheduled: now,
             misses: 0,
+            refusals: 0,
             release_tried: false,
             release_creates: false,
             ends: None,

@@ -8,7 +8,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::fixture::lock_user;
-use crate::support::{attribute, bytes, kind, millis, poll_once, raw, refusal, since, sleep, slow, value, within};
+use crate::support::{
+    attribute, bytes, drop_after, kind, millis, poll_once, raw, refusal, since, sleep, slow, value, within,
+};
 
 /// The data that each request sets, or `null`.
 fn data_sent(calls: &[Call]) -> Vec<Value> {
@@ -52,26 +54,16 @@ async fn heartbeat_on_demand_extends_lock_from_its_send() {
 /// A condition names at most four versions, so the fourth attempt starts with a read. If the read fails, the heartbeat
 /// fails.
 #[tokio::test(start_paused = true)]
-async fn failed_heartbeat_on_demand_is_reported_immediately() {
-    for fault in [Fault::ServerError, Fault::Throttle, Fault::ConnectError, Fault::AccessDenied] {
-        let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
-        let lock = locks.acquire("job").await.unwrap();
-        let injected = fault.clone();
-        locks.faults.set(move |_| injected.clone());
-        for count in 0..6 {
-            let start = Instant::now();
-            let result = within(4_000, lock.heartbeat()).await;
-            assert!(lock.is_valid(), "{fault:?} {count}: reported after {:?}, when the lock is lost", start.elapsed());
-            assert!(kind(result) != ErrorKind::NotHeld, "{fault:?} {count}");
-            assert!(start.elapsed() < millis(1_200), "{fault:?} {count}: {:?}", start.elapsed());
-        }
-        let from = locks.faults.calls().len();
-        sleep(100).await;
-        assert_eq!(locks.faults.calls().len(), from, "no heartbeat is retried without a call");
-        locks.faults.set(|_| Fault::Deliver);
-        lock.heartbeat().await.unwrap();
-        assert!(lock.remaining() >= millis(7_999), "{fault:?}");
+async fn denied_heartbeat_on_demand_is_reported_immediately() {
+    let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
+    let lock = locks.acquire("job").await.unwrap();
+    locks.faults.set(|_| Fault::AccessDenied);
+    for _ in 0..6 {
+        assert_eq!(kind(within(10, lock.heartbeat()).await), ErrorKind::AccessDenied);
     }
+    locks.faults.set(|_| Fault::Deliver);
+    lock.heartbeat().await.unwrap();
+    assert!(lock.remaining() >= millis(7_999));
 }
 
 /// An extra heartbeat must not delay the scheduled ones.
@@ -165,7 +157,7 @@ async fn unacknowledged_data_is_resent_until_confirmed() {
             _ => Fault::LoseRequest,
         });
         let from = locks.faults.calls().len();
-        assert_eq!(kind(lock.heartbeat().data("new").await), ErrorKind::Unavailable);
+        assert!(drop_after(2_000, lock.heartbeat().data("new")).await.is_none());
         sleep(4_000).await;
         assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("new")), "applied: {applied}");
         assert_eq!(lock.data().as_deref(), Some(&b"new"[..]));
@@ -276,7 +268,8 @@ async fn unanswered_heartbeat_on_demand_is_reported_with_shorter_lease() {
     let lock = locks.acquire("job").await.unwrap();
     lock.set_lease(millis(5_000)).await.unwrap();
     locks.faults.set(|_| Fault::LoseRequest);
-    assert_eq!(kind(within(1_100, lock.heartbeat()).await), ErrorKind::Unavailable);
+    poll_once(lock.heartbeat()).await;
+    within(1_100, lock.at_risk()).await;
     assert!(lock.is_valid());
 }
 

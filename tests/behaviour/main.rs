@@ -43,6 +43,7 @@ mod reading;
 mod release_file;
 mod released;
 mod requests;
+mod retries;
 mod schedule;
 mod scripted;
 mod services;

@@ -260,3 +260,17 @@ fn candidate_matches_oracle_for_all_input_sequences() {
     println!("{count} sequences");
     assert!(count > 30_000, "only {count}");
 }
+
+/// R13: each refusal shows a record that is free again.
+#[test]
+fn third_refused_claim_is_followed_by_a_poll() {
+    let mut campaign = Campaign::new(ClaimBackoff::default(), false);
+    for _ in 0..2 {
+        campaign.feed(Input::Free);
+        for _ in 0..3 {
+            assert!(matches!(campaign.candidate.next(&campaign.known, campaign.now), Next::Claim { .. }));
+            campaign.feed(Input::Refused(ObserveOutcome::Changed));
+        }
+        assert_eq!(campaign.candidate.next(&campaign.known, campaign.now), Next::Wait(campaign.now.after(ms(POLL))));
+    }
+}

@@ -46,7 +46,7 @@ fn shorter_lease_applies_at_send_longer_at_response() {
     assert_eq!(holder.held_until(), Some(at(H + 311 + V / 2)), "nothing older can be applied any more");
 }
 
-/// Heartbeats on demand are sent once for each request, and at no other time.
+/// Heartbeats on demand are sent from a request until one succeeds, and at no other time.
 #[test]
 fn heartbeats_on_demand_are_sent_only_on_request() {
     let terms = HolderTiming { renewal: Renewal::OnDemand, ..timing() };
@@ -59,11 +59,12 @@ fn heartbeats_on_demand_are_sent_only_on_request() {
     for input in [Beat(H), Send(H, "b"), Unknown(H + 10)] {
         holder.feed(&input);
     }
-    assert_eq!(holder.poll(at(H + 5_000)), Step::Wait(at(V)), "a miss is not retried without a request");
-    for input in [Beat(H + 5_000), Send(H + 5_000, "c"), Applied(H + 5_010)] {
+    assert_eq!(holder.poll(at(H + 10)), Step::Wait(at(H + 60)), "a miss is retried");
+    for input in [Send(H + 5_000, "c"), Applied(H + 5_010)] {
         holder.feed(&input);
     }
     assert_eq!(holder.held_until(), Some(at(H + 5_000 + V)));
+    assert_eq!(holder.poll(at(H + 5_010)), Step::Wait(at(H + 5_000 + V)), "a success ends the retries");
     holder.feed(&WorkEnded(H + 5_100));
     holder.feed(&Send(H + 5_100, "r"));
     holder.feed(&Unknown(H + 5_110));

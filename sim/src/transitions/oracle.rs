@@ -287,7 +287,7 @@ fn holder_matches_oracle_for_all_inputs() {
     assert_eq!(reached.len(), 15, "{reached:?}");
 }
 
-/// With heartbeats on demand, nothing is sent or retried without a request.
+/// With heartbeats on demand, only retries are sent without a request.
 #[test]
 fn holder_with_heartbeats_on_demand_matches_oracle() {
     for state in states(Renewal::OnDemand) {

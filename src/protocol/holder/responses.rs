@@ -13,6 +13,9 @@ use super::{Holder, Phase, WriteInFlight};
 /// lease, up to the heartbeat.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
+/// Lost responses and an operator's request explain so many refusals in a row. Further ones are retried as failures are.
+const EXPLAINED_REFUSALS: u8 = 4;
+
 impl Holder {
     /// The answer to the write of this version. `jitter`, in `0.0..1.0`, spreads the retries of many clients.
     pub(crate) fn on_response(&mut self, version: &Version, response: &Response, now: Moment, jitter: f64) {
@@ -27,10 +30,16 @@ impl Holder {
             Response::Refused(seen) if flight.creates && self.held_until().is_some() && !self.wrote(seen) => {}
             // R7: this release has overtaken a claim that creates the record. The next one leaves the record as the two
             // would have in their order, which refuses the claim however late it arrives.
-            Response::Refused(ReadResult::Absent) if !flight.creates && self.withdraws_creation() => {
+            Response::Refused(ReadResult::Absent) if !flight.creates && self.takes_creation_back() => {
                 (self.release_creates, self.release_tried, self.next_send) = (true, false, now);
             }
-            Response::Refused(seen) => self.on_evidence(seen, now, jitter),
+            Response::Refused(seen) => {
+                self.on_evidence(seen, now, jitter);
+                self.refusals = self.refusals.saturating_add(1);
+                if self.refusals > EXPLAINED_REFUSALS && self.next_send <= now {
+                    self.on_miss(true, now, jitter);
+                }
+            }
             Response::Unknown => self.on_miss(flight.late_at.is_some(), now, jitter),
         }
         if self.in_flight.is_empty() {
@@ -66,6 +75,7 @@ impl Holder {
             self.settle(index, now, jitter);
         }
         self.misses = 0;
+        self.refusals = 0;
         // An acquisition that was abandoned meanwhile has ended, and stays ended.
         if flight.kind == WriteKind::Release && self.phase == Phase::Releasing {
             self.phase = Phase::Ended(ReleaseOutcome::Released);
@@ -178,7 +188,7 @@ impl Holder {
         }
     }
 
-    fn withdraws_creation(&self) -> bool {
+    fn takes_creation_back(&self) -> bool {
         self.phase == Phase::Releasing && self.pending.expected().is_none()
     }
 
@@ -209,12 +219,7 @@ impl Holder {
         self.misses = self.misses.saturating_add(u32::from(counts));
         let cap = if self.phase == Phase::Releasing { self.timing.heartbeat } else { self.timing.heartbeat / 4 };
         let pause = FIRST_BACKOFF.saturating_mul(1 << self.misses.min(10)).min(cap);
-        let on_demand = self.timing.renewal == Renewal::OnDemand;
-        self.next_send = match self.phase {
-            // The caller who requested the heartbeat gets the error, and decides.
-            Phase::Holding | Phase::Draining if on_demand => Moment::NEVER,
-            _ => now.after(pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0))),
-        };
+        self.next_send = now.after(pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0)));
     }
 
     fn shows_expected(&self, seen: &ReadResult) -> bool {

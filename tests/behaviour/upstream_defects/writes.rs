@@ -57,13 +57,13 @@ async fn heartbeat_applied_without_response_is_no_loss() {
     for round in 0..50 {
         // The whole operation fails, with all retries of the SDK.
         one.faults.set(|_| Fault::LoseResponse);
-        assert!(lock.heartbeat().await.is_err());
+        assert!(crate::support::drop_after(2_001, lock.heartbeat()).await.is_none() && lock.is_at_risk());
         one.faults.set(|_| Fault::Deliver);
         lock.heartbeat().await.unwrap();
         assert!(lock.is_valid() && !lock.token().is_cancelled(), "round {round}: {:?}", lock.end_reason());
     }
     one.faults.set(|_| Fault::LoseResponse);
-    assert!(lock.heartbeat().await.is_err());
+    assert!(crate::support::drop_after(2_001, lock.heartbeat()).await.is_none() && lock.is_at_risk());
     one.faults.set(|_| Fault::Deliver);
     assert_eq!(lock.release().await.unwrap(), ReleaseOutcome::Released);
     assert!(two.try_acquire("job").await.unwrap().is_some(), "the lock is free without waiting for the lease");

@@ -150,12 +150,11 @@ impl Rules {
     }
 
     /// R5: retries come after 50 ms at first, then twice as late each time, up to an eighth of a heartbeat; those of a
-    /// release up to half of one. Heartbeats on demand are not retried.
+    /// release up to half of one.
     pub(super) fn tries_again(&mut self, now: Moment) {
         let most = if self.phase == Phase::Releasing { H * 1_000 / 2 } else { H * 1_000 / 8 };
         let pause = Duration::from_micros((25_000 << self.misses.min(10)).min(most));
-        let is_on_demand = self.is_live() && self.renewal == Renewal::OnDemand;
-        self.due = if is_on_demand { Moment::NEVER } else { now.after(pause) };
+        self.due = now.after(pause);
     }
 
     pub(super) fn shown(&mut self, seen: &ReadResult, by_read: bool, now: Moment) {
