@@ -133,7 +133,16 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None, never_applied: false }
+        // A message may quote any input. It begins with what happened and ends with what to do, so its middle is cut.
+        // The beginning has room for the longest key.
+        const BEGINNING: usize = 3_500;
+        const END: usize = 500;
+        let mut message: String = message.into();
+        if message.len() > BEGINNING + END {
+            let middle = message.floor_char_boundary(BEGINNING)..message.ceil_char_boundary(message.len() - END);
+            message.replace_range(middle, "…");
+        }
+        Self { kind, message, source: None, never_applied: false }
     }
 
     pub(crate) fn never_applied(mut self) -> Self {

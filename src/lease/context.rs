@@ -170,6 +170,7 @@ impl Context {
             if let StoredItem::Record(record) = found {
                 cached.format = Some(record.lease_format());
             }
+            cached.is_side_record = matches!(found, StoredItem::Record(record) if record.is_side_record());
             let outcome = cached.observation.observe(found.seen(), sent, ReceivedAt(now), by);
             if let (StoredItem::Record(record), true) = (found, outcome != ObserveOutcome::Stale) {
                 SeenTerm::update(&mut cached.seen, record, || self.clock.wall_text());

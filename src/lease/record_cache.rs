@@ -29,6 +29,8 @@ pub(crate) struct CachedRecord {
     pub(crate) format: Option<LeaseFormat>,
     /// The store has accepted a claim of this client, or has shown that it would.
     pub(crate) may_claim: bool,
+    /// An election of another name keeps its schedule or history under this key.
+    pub(super) is_side_record: bool,
     /// The last term in the record, for the history of its election.
     pub(super) seen: Option<Box<SeenTerm>>,
     /// The acquisitions that follow the record.

@@ -67,7 +67,8 @@ impl Acquisition<'_> {
                 }
                 Next::Read(_) => {}
                 Next::Wait(until) if self.last_error.is_none() && self.now() >= self.check_permission_at => {
-                    self.check_permission(until).await;
+                    // Boxed: only elections get here.
+                    Box::pin(self.check_permission(until)).await;
                 }
                 Next::Wait(until) => self.wait(until).await,
             }
@@ -128,8 +129,14 @@ impl Acquisition<'_> {
             Box::pin(self.check_table()).await;
             return Ok(None);
         }
-        if let Some(error) = self.context.table_state.obstacle() {
-            // The table no longer guarantees mutual exclusion, so nothing new is claimed in it.
+        let collision = self.collision();
+        if collision.is_some() && !self.has_read {
+            // The cached record may be outdated.
+            self.read(Consistency::Strong).await;
+            return Ok(None);
+        }
+        if let Some(error) = self.context.table_state.obstacle().or(collision) {
+            // Nothing new is claimed in a table that no longer guarantees mutual exclusion, nor over other state.
             self.request.observer.on_event(LeaseEvent::Obstacle(Some(&error)));
             if self.request.wait_policy != WaitPolicy::Election {
                 return Err(error);
@@ -192,6 +199,14 @@ impl Acquisition<'_> {
         self.has_read = true;
         self.last_error = Some(error);
         None
+    }
+
+    fn collision(&self) -> Option<Error> {
+        let key = &self.request.key;
+        self.context.with_cached(key, |cached| cached.is_side_record).then(|| {
+            let message = format!("{key} has the schedule or history of another election: choose another name");
+            Error::new(ErrorKind::InvalidInput, message)
+        })
     }
 
     fn fencing_obstacle(&self, expected: Option<&Version>) -> Option<Error> {
@@ -263,7 +278,7 @@ impl Acquisition<'_> {
                     self.candidate.nomination(&cached.observation, now).cloned()
                 });
                 if let (Some(names), StoredItem::Record(record)) = (accepts, &found) {
-                    self.accept(&names, record).await;
+                    Box::pin(self.accept(&names, record)).await;
                 }
             }
             Err(error) => self.failed(error),

@@ -6,11 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cut::Cut;
+
 /// For how long the others let the successor of a term go first, at most. The record can't make it longer.
 const MAX_YIELD: Duration = Duration::from_secs(2);
 
 /// What an operator has written into a record: a request to step down, a nomination or a pause.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub struct Instruction {
     /// Identifies the instruction.
@@ -25,6 +27,19 @@ pub struct Instruction {
     pub candidate: Option<String>,
     /// Whether the leader is to step down at once, instead of announcing its end first.
     pub at_once: bool,
+}
+
+impl std::fmt::Debug for Instruction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Instruction")
+            .field("id", &Cut(&self.id))
+            .field("by", &Cut(&self.by))
+            .field("reason", &self.reason.as_deref().map(Cut))
+            .field("at", &Cut(&self.at))
+            .field("candidate", &self.candidate.as_deref().map(Cut))
+            .field("at_once", &self.at_once)
+            .finish()
+    }
 }
 
 /// The instructions in a record.

@@ -39,6 +39,7 @@
 //! response time.
 
 mod candidate;
+mod cut;
 mod end_reason;
 mod follower;
 mod holder;
@@ -51,6 +52,7 @@ mod term;
 mod types;
 
 pub(crate) use candidate::*;
+pub(crate) use cut::Cut;
 pub use end_reason::{EndReason, ReleaseOutcome};
 pub(crate) use follower::*;
 pub(crate) use holder::*;

@@ -35,7 +35,9 @@ impl ScheduleAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] if the name can't be a key.
     pub fn new(locks: &LockClient, election: impl Into<Key>) -> Result<Self, Error> {
-        Ok(Self::of(locks, &locks.key(election.into())?))
+        let key = locks.key(election.into())?;
+        key.check_room_for(&key.schedule())?;
+        Ok(Self::of(locks, &key))
     }
 
     /// `key` has the client's default sort key already.

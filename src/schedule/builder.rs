@@ -184,7 +184,8 @@ impl ScheduleBuilder {
     /// # Errors
     ///
     /// [`ErrorKind::InvalidInput`] for a job with an invalid name, expression, time zone or interval, for a job without
-    /// [`Delivery`](super::Delivery), and for two jobs of one name.
+    /// [`Delivery`](super::Delivery), and for two jobs of one name. Also if `ELECTION#job#JOB` or `ELECTION#schedule`
+    /// has more than the 2,048 bytes of a key.
     pub fn build(self) -> Result<Schedule, Error> {
         let Self { elector, jobs, control_poll, clock } = self;
         if control_poll < MIN_CONTROL_POLL {
@@ -192,6 +193,7 @@ impl ScheduleBuilder {
             return Err(Error::new(ErrorKind::InvalidInput, why));
         }
         let (locks, key) = (elector.locks().clone(), elector.key().clone());
+        key.check_room_for(&key.schedule())?;
         let mut names = BTreeSet::new();
         let drivers = jobs.into_iter().map(|(job, work)| {
             let job = job.check()?;
@@ -200,6 +202,7 @@ impl ScheduleBuilder {
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             }
             let record = Record { locks: locks.clone(), key: key.job(&job.name) };
+            key.check_room_for(&record.key)?;
             let reporter = Reporter::new(&locks, elector.name(), &job.name);
             let served = Mutex::new(Timestamp::UNIX_EPOCH);
             Ok(JobDriver {

@@ -89,6 +89,8 @@ pub(super) fn decode(item: &Item, key: &Key, schema: &Schema) -> Result<LockReco
         ended_at: ended(a::ENDED_AT).map(str::to_owned),
         is_withdrawn: ended(a::END_REASON) == Some(WITHDRAWN),
         is_crashed: ended(a::END_REASON) == Some(CRASHED),
+        is_of_schedule: item.contains_key(a::SCHEDULE),
+        is_history: item.contains_key(a::TERMS),
         attributes: attributes.map(|(name, value)| (name.clone(), value.clone())).collect(),
         unchanged_for: Duration::ZERO,
         expires_after: lease,

@@ -5,8 +5,10 @@ use std::fmt;
 use super::error_text::breaks_a_line;
 use crate::error::{Error, ErrorKind};
 
-/// DynamoDB's limit for a partition key, less the suffix of the lock's fence record.
-const MAX_PARTITION: usize = 2_048 - FENCE_SUFFIX.len();
+/// DynamoDB's limit for a partition key.
+const MAX_STORED: usize = 2_048;
+/// Leaves room for the suffix of the lock's fence record.
+const MAX_PARTITION: usize = MAX_STORED - FENCE_SUFFIX.len();
 const MAX_SORT: usize = 1_024;
 /// The partition keys of fence records end with this. No other key may.
 const FENCE_SUFFIX: &str = "#fence";
@@ -49,6 +51,14 @@ impl Key {
     /// The sort key's value.
     pub fn sort_value(&self) -> Option<&str> {
         self.sort.as_deref()
+    }
+
+    /// Checks that this name leaves room for the key of a record beside its own.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn check_room_for(&self, side: &Self) -> Result<(), Error> {
+        let suffix = side.partition.strip_prefix(&self.partition).unwrap_or_default();
+        let what = format!("name of an election with the record NAME{suffix}");
+        check(&what, &self.partition, MAX_STORED.saturating_sub(suffix.len()))
     }
 
     /// The key of this lock's fence record.

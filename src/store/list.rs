@@ -35,7 +35,8 @@ impl Store {
             Some(partition) => self.query(partition, start).await?,
         };
         let lock = |item: &Item| {
-            if item.contains_key(attribute::TERMS) {
+            // Another client may hold a history as its lock.
+            if item.contains_key(attribute::TERMS) && item.contains_key(attribute::RELEASED) {
                 return None;
             }
             let key = key_of(item, &self.schema).filter(|key| !is_fence(key.partition()))?;

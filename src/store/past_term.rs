@@ -96,7 +96,7 @@ impl PastTerm {
         let token = token.map(|token| token.parse().ok());
         Some(Self {
             fencing_token: if token == Some(None) { return None } else { token.flatten() },
-            owner: words.next()?.to_owned(),
+            owner: truncated(words.next()?, MAX_OWNER),
             acquired_at: acquired_at.map(str::to_owned),
             ended_at: ended_at.map(str::to_owned),
             is_released: end != EXPIRED,

@@ -10,7 +10,7 @@ use aws_sdk_dynamodb::types::AttributeValue;
 use super::key::Key;
 use super::lease_format::LeaseFormat;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, Version, Writer};
+use crate::protocol::{Cut, EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, Version, Writer};
 
 /// A lock record as it was read.
 #[derive(Clone, PartialEq)]
@@ -34,6 +34,9 @@ pub struct LockRecord {
     pub(super) is_withdrawn: bool,
     /// It was released after the death of its holder.
     pub(super) is_crashed: bool,
+    /// It only looks like a lock: it has the state of a schedule, or the history of an election.
+    pub(super) is_of_schedule: bool,
+    pub(super) is_history: bool,
     pub(super) attributes: BTreeMap<String, AttributeValue>,
     /// How long this client has known this version.
     pub(super) unchanged_for: Duration,
@@ -157,6 +160,17 @@ impl LockRecord {
         self.lease_format
     }
 
+    /// Whether this is the record of a schedule or of one of its jobs. It looks like a released lock, but can't be
+    /// acquired.
+    pub fn is_of_schedule(&self) -> bool {
+        self.is_of_schedule
+    }
+
+    /// Whether an election of another name keeps its schedule or history here.
+    pub(crate) fn is_side_record(&self) -> bool {
+        self.is_of_schedule || self.is_history
+    }
+
     pub(crate) fn writer(&self) -> Writer {
         self.writer
     }
@@ -201,8 +215,8 @@ impl fmt::Debug for LockRecord {
         // The data may contain secrets, so only its length is shown.
         f.debug_struct("LockRecord")
             .field("key", &self.key)
-            .field("owner", &self.owner)
-            .field("version", &self.version)
+            .field("owner", &Cut(&self.owner))
+            .field("version", &Cut(self.version()))
             .field("lease", &self.lease)
             .field("released", &self.released)
             .field("data_bytes", &self.data.as_ref().map(Vec::len))

@@ -32,6 +32,7 @@ mod leases;
 mod locks;
 mod losses;
 mod monitor;
+mod names;
 mod observability;
 mod observers;
 mod operators;

@@ -29,7 +29,7 @@ pub(crate) async fn scan(
     let (mut found, mut items) = (Vec::new(), locks.list());
     while let Some(item) = items.next().await {
         let (key, record) = match item {
-            Ok(record) if !all && record.is_released() && is_of_schedule(record.key()) => continue,
+            Ok(record) if !all && record.is_released() && record.is_of_schedule() => continue,
             Ok(record) if !all && record.key().partition().ends_with(SCRATCH) => continue,
             Ok(record) => (Some(as_given(record.key(), store)), Record::new(&record, store)),
             Err(error) => {
@@ -51,9 +51,4 @@ pub(crate) async fn scan(
 /// As on the command line: the client adds the usual sort key by itself.
 fn as_given(key: &Key, store: &StoreOptions) -> Key {
     if key.sort_value() == store.sort_value.as_deref() { Key::new(key.partition()) } else { key.clone() }
-}
-
-/// Records of scheduled jobs look like released locks.
-fn is_of_schedule(key: &Key) -> bool {
-    key.partition().ends_with("#schedule") || key.partition().contains("#job#")
 }

@@ -10,3 +10,12 @@ fn lock_of_dead_holder_is_taken_over_without_time_to_wait() {
         assert_eq!(table.run(&format!("lock k {wait} -- echo ran")).ok().stdout, "ran\n", "{wait}");
     }
 }
+
+#[test]
+fn locks_that_are_named_like_records_of_jobs_are_listed() {
+    let table = Table::new();
+    for name in ["a#job#b", "a#schedule", "a#terms"] {
+        table.run(&format!("lock {name} -- true")).ok();
+        assert!(table.run("list").ok().stdout.contains(name), "{name}");
+    }
+}

@@ -1,0 +1,17 @@
+//! Bounds texts of records in debug output: another client may have written 400 KB.
+
+use std::fmt;
+
+const MAX_CHARS: usize = 200;
+
+/// Shows the beginning of a text.
+pub(crate) struct Cut<'a>(pub(crate) &'a str);
+
+impl fmt::Debug for Cut<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.char_indices().nth(MAX_CHARS) {
+            Some((end, _)) => write!(f, "{:?}… ({} bytes)", &self.0[..end], self.0.len()),
+            None => write!(f, "{:?}", self.0),
+        }
+    }
+}
