@@ -160,6 +160,8 @@ impl Holder {
             // R4: a failed condition is no proof of loss. This acquisition wrote the version, so it is adopted.
             Some(index) => {
                 self.settle(index, now, jitter);
+                // R7: a release that did not name this version was no try, even if the lease is over.
+                self.release_tried &= self.refusals > EXPLAINED_REFUSALS;
                 // A renewal in flight does what this one was to do.
                 if self.in_flight.is_empty() || self.phase == Phase::Releasing {
                     self.next_send = now;

@@ -175,6 +175,7 @@ impl Rules {
             (true, _) if found.released => self.taken(Loss::ReleasedByAnother),
             (true, _) => {
                 self.settle(&found.version, now);
+                self.tried = false;
                 // A renewal in flight does what this one was to do. A release is always needed.
                 if self.awaited().is_empty() || self.phase == Phase::Releasing {
                     self.due = now;
