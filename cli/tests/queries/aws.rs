@@ -42,6 +42,7 @@ struct Service {
     engine: Embedded,
     rule: Mutex<Rule>,
     calls: Mutex<Vec<Call>>,
+    edit: Mutex<fn(String) -> String>,
 }
 
 pub(crate) struct Aws {
@@ -57,7 +58,12 @@ impl Aws {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (table, listener) = (Table::new(), runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap());
         let (engine, port) = (Embedded::open(table.file()).unwrap(), listener.local_addr().unwrap().port());
-        let service = Arc::new(Service { engine, rule: Mutex::new(Box::new(|_| true)), calls: Mutex::default() });
+        let service = Arc::new(Service {
+            engine,
+            rule: Mutex::new(Box::new(|_| true)),
+            calls: Mutex::default(),
+            edit: Mutex::new(|body| body),
+        });
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der()).into();
         let tls =
@@ -85,6 +91,11 @@ impl Aws {
 
     pub(crate) fn rule(&self, rule: impl Fn(&mut Call) -> bool + Send + 'static) {
         *self.service.rule.lock().unwrap() = Box::new(rule);
+    }
+
+    /// Changes each response of the table.
+    pub(crate) fn edit_responses(&self, edit: fn(String) -> String) {
+        *self.service.edit.lock().unwrap() = edit;
     }
 
     /// Denies all that the shipped policy does not allow for the election `billing`.
@@ -163,6 +174,7 @@ impl Service {
                 json!({ "__type": "com.amazon.coral.service#AccessDeniedException", "Message": "not authorized" });
             return (400, denied.to_string().into());
         }
-        self.engine.dispatch(action, call.body.to_string().into()).await
+        let (status, body) = self.engine.dispatch(action, call.body.to_string().into()).await;
+        (status, self.edit.lock().unwrap()(String::from_utf8(body).unwrap()).into())
     }
 }
