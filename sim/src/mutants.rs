@@ -61,7 +61,7 @@ expected! {
     "R15" "an instruction installs a new version": InstructionChangesVersion breaks "I1";
     "R15" "an instruction restarts the follower's wait": InstructionsRestartWait breaks "I6";
     "R15" "a claim leaves requests to earlier terms in the record": RequestsKept breaks "I10";
-    "R15" "a request that was heard goes on refusing renewals": RequestRefusesRenewals breaks "I6" | "I7";
+    "R15" "a request that was heard goes on refusing renewals": RequestRefusesRenewals breaks "R15";
     "R15" "a successor takes over a lease that is still held": SuccessorTakesHeldLease breaks "I1";
     "R15" "candidates let a successor go first for as long as it takes": YieldsWithoutLimit breaks "I6";
     "R15" "the condition of a claim allows a paused record": PausedClaimed breaks "I11";

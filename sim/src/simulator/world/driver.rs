@@ -263,6 +263,9 @@ impl World {
         leasing.will = leasing.holder.last_will(last.clone()).map(Rc::new);
         self.store.register(&last, acquisition, index);
         let in_use = leasing.held.as_ref().is_some_and(|held| held.working || held.cancelled.is_none());
+        if write.unless_asked && leasing.holder.asked().is_some() {
+            self.fail(format!("R15: node {index} sends a renewal that the request it has heard must refuse"));
+        }
         self.seal_notes_version(index, &version, false);
         self.store.register(&version, acquisition, index);
         if write.kind == WriteKind::Release && in_use {
