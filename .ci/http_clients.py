@@ -120,7 +120,7 @@ def disturb(replicas: list[Replica], number: int) -> None:
         leader.start()
     elif number % 3 == 1:
         leader.process.send_signal(signal.SIGSTOP)
-        wait_for("a takeover", lambda: latest_term(replicas) > term)
+        time.sleep(4)  # longer than the lease; it may hold the file's lock, so no takeover is awaited
         leader.process.send_signal(signal.SIGCONT)
     else:
         request(f"{leader.url}/v1/hand-off", method="POST", Authorization=f"Bearer {TOKEN}")

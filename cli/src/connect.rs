@@ -168,7 +168,8 @@ impl StoreOptions {
 
     /// Adds how records are named and written.
     pub(crate) fn configure(&self, mut builder: LockClientBuilder) -> LockClientBuilder {
-        builder = builder.partition_key_name(&self.partition_key);
+        // This program never had the former names of metrics, and CloudWatch bills each name.
+        builder = builder.partition_key_name(&self.partition_key).deprecated_metrics(false);
         if let Some((name, value)) = self.sort_key.as_ref().zip(self.sort_value.as_ref()) {
             builder = builder.sort_key_name(name).sort_key_value(value);
         }

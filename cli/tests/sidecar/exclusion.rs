@@ -1,12 +1,12 @@
 //! No two processes say that they lead at the same time, whatever happens to them.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::client::{Response, Server};
 use crate::program::wait_for;
@@ -43,9 +43,9 @@ fn overlap(terms: &Terms) -> Option<(u64, u64)> {
 }
 
 /// Asks every 10 ms until `done`.
-fn poll(server: &Server, done: &AtomicBool) -> (Terms, usize) {
+fn poll(server: &Server, done: &CancellationToken) -> (Terms, usize) {
     let (mut terms, mut count) = (Terms::new(), 0);
-    while !done.load(Ordering::Relaxed) {
+    while !done.is_cancelled() {
         let sent = Instant::now();
         // Nobody listens while the process is killed.
         if let Ok(response) = server.send("GET /leader", "") {
@@ -76,13 +76,19 @@ fn at_most_one_process_says_that_it_leads() {
                 .position(|server| server.send("GET /leader", "").is_ok_and(|response| response.status == 200))
         })
     };
-    let done = AtomicBool::new(false);
+    let done = CancellationToken::new();
     let (terms, count) = thread::scope(|scope| {
+        let polling = done.drop_guard_ref();
         let pollers = servers.each_ref().map(|server| scope.spawn(|| poll(server, &done)));
         thread::sleep(TERM);
         // A process that stands still must not go on as the leader.
         let stopped = leader();
+        // Stopped in a write, it would keep the file locked for the other one.
+        let file = rusqlite::Connection::open(directory.path().join("locks.db")).unwrap();
+        file.execute_batch("BEGIN IMMEDIATE").unwrap();
         replicas[stopped].signal(Signal::STOP);
+        thread::sleep(Duration::from_millis(100));
+        drop(file);
         replicas[1 - stopped].wait_for_status("/leader", 200);
         replicas[stopped].signal(Signal::CONT);
 
@@ -98,7 +104,7 @@ fn at_most_one_process_says_that_it_leads() {
         replicas[1 - killed].wait_for_status("/leader", 200);
         replicas[killed] = start(["a", "b"][killed]);
         thread::sleep(TERM);
-        done.store(true, Ordering::Relaxed);
+        drop(polling);
         pollers.into_iter().map(|poller| poller.join().unwrap()).fold(
             (Terms::new(), 0),
             |(mut all, sum), (terms, count)| {
