@@ -9,6 +9,7 @@ mod job;
 mod job_clock;
 mod job_status;
 mod ledger;
+mod overtime;
 mod plan;
 mod reporter;
 mod run;

@@ -49,6 +49,8 @@ pub(crate) use client::Store;
 pub(crate) use credentials::{CredentialsCache, Times};
 pub(crate) use error_codes::cancelled;
 pub(crate) use error_text::breaks_a_line;
+#[cfg(feature = "schedule")]
+pub(crate) use error_text::{error_chain, truncated};
 pub(crate) use fence_record::Seal;
 pub(crate) use fenced::{Clauses, and, and_set, is_balanced};
 pub(crate) use fields::{DataChange, RecordFields, TokenChange, Written, check_data};

@@ -88,6 +88,10 @@ pub(crate) enum Mutant {
     UnnoticedPauseForgotten,
     /// S5 broken: runs start after the end of the term was noticed.
     StartsWhileEnding,
+    /// S6 broken: the end of a pause drops all that is due when the leader learns of it.
+    ResumeDropsAll,
+    /// S6 broken: a new timetable drops all that is due, even what it has too.
+    RescheduleDropsAll,
 
     // In the driver, the settings or the store of the simulator and the model check.
     /// The margin for clocks and for noticing is gone: the holder believes in the whole lease.

@@ -2,12 +2,13 @@
 //! deposed and hand off, and the writes of earlier ones arrive late. Everything follows from the seed.
 //!
 //! What decides is the real code. The simulator keeps the time, the network and the truth about runs, and checks S1 to
-//! S5 (see `src/schedule/plan/mod.rs`).
+//! S6 (see `src/schedule/plan/mod.rs`).
 
 mod audit;
 mod checks;
 #[cfg(feature = "mutants")]
 pub(crate) mod mutants;
+mod oracle;
 mod scenario;
 mod store;
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::Either;
 use tokio_util::sync::CancellationToken;
 
 use super::fence::Fence;
@@ -17,13 +18,26 @@ use crate::protocol::EndReason;
 #[derive(Debug, Clone)]
 pub struct LeadershipView {
     control: TermControl,
+    /// Stands in for the term's token, for work that begins during the drain.
+    overtime: Option<CancellationToken>,
     _work_guard: WorkGuard,
 }
 
 impl LeadershipView {
     pub(super) fn new(control: TermControl) -> Self {
         let work_guard = WorkGuard::new(control.state());
-        Self { control, _work_guard: work_guard }
+        Self { control, overtime: None, _work_guard: work_guard }
+    }
+
+    /// A view for work that begins during the drain. The caller fires `token`, at the latest when the lease is lost.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn in_overtime(&self, token: CancellationToken) -> Self {
+        Self { overtime: Some(token), ..self.clone() }
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) fn term(&self) -> &TermControl {
+        &self.control
     }
 
     /// See [`Leadership::fencing_token`](crate::Leadership::fencing_token).
@@ -68,17 +82,26 @@ impl LeadershipView {
     ///
     /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) if it does not last that long, or if it is ending.
     pub fn ensure(&self, duration: Duration) -> Result<(), Error> {
-        self.control.ensure(duration)
+        match &self.overtime {
+            Some(token) if !token.is_cancelled() && self.remaining() > duration => Ok(()),
+            _ => self.control.ensure(duration),
+        }
     }
 
     /// See [`Leadership::cancelled`](crate::Leadership::cancelled).
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        Arc::clone(self.control.state()).cancelled_owned()
+        match &self.overtime {
+            Some(token) => Either::Left(token.clone().cancelled_owned()),
+            None => Either::Right(Arc::clone(self.control.state()).cancelled_owned()),
+        }
     }
 
     /// See [`Leadership::token`](crate::Leadership::token).
     pub fn token(&self) -> CancellationToken {
-        self.control.state().user_token().child_token()
+        match &self.overtime {
+            Some(token) => token.child_token(),
+            None => self.control.state().user_token().child_token(),
+        }
     }
 
     /// See [`Leadership::guard`](crate::Leadership::guard).
@@ -91,7 +114,11 @@ impl LeadershipView {
     ///
     /// Dropping the future drops `work`.
     pub async fn guard<F: Future>(&self, work: F) -> Result<F::Output, Error> {
-        self.control.guard(work).await
+        let Some(token) = &self.overtime else { return self.control.guard(work).await };
+        tokio::select! { biased;
+            () = token.cancelled() => Err(self.control.ended()),
+            output = work => Ok(output),
+        }
     }
 
     /// See [`Leadership::guard_blocking`](crate::Leadership::guard_blocking).

@@ -11,14 +11,14 @@ use super::ledger::Record;
 use super::plan::{Backfill, Control, JobState, Occurrence, RequestKind, Timetable};
 use crate::error::{Error, ErrorKind};
 use crate::lock::LockClient;
-use crate::store::Key;
+use crate::store::{Key, truncated};
 
 /// How often a change is tried while others change the same record.
 const MAX_TRIES: usize = 10;
 /// How many records are read at once.
 const READS: usize = 16;
-/// A backfill has at most this many occurrences: more are probably a mistake.
-const MAX_BACKFILL: usize = 10_000;
+/// How many characters of its author and reason a pause keeps. All jobs share one item.
+const MAX_TEXT: usize = 1_000;
 
 /// Operates the jobs of a schedule from any process. The leader notices a change within its
 /// [control poll](super::ScheduleBuilder::control_poll).
@@ -26,6 +26,15 @@ const MAX_BACKFILL: usize = 10_000;
 pub struct ScheduleAdmin {
     locks: LockClient,
     key: Key,
+    clock: JobClock,
+}
+
+/// The jobs for which a change makes sense.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Among {
+    Present,
+    /// Also those that were removed.
+    All,
 }
 
 impl ScheduleAdmin {
@@ -37,15 +46,16 @@ impl ScheduleAdmin {
     pub fn new(locks: &LockClient, election: impl Into<Key>) -> Result<Self, Error> {
         let key = locks.key(election.into())?;
         key.check_room_for(&key.schedule())?;
-        Ok(Self::of(locks, &key))
+        Ok(Self::of(locks, &key, JobClock::new(locks.context().clock)))
     }
 
     /// `key` has the client's default sort key already.
-    pub(super) fn of(locks: &LockClient, key: &Key) -> Self {
-        Self { locks: locks.clone(), key: key.clone() }
+    pub(super) fn of(locks: &LockClient, key: &Key, clock: JobClock) -> Self {
+        Self { locks: locks.clone(), key: key.clone(), clock }
     }
 
-    /// Shows all jobs of the present leader, in the order of their names. It reads one record for each job, and one more.
+    /// Shows all jobs of the present leader in the order of their names, and removed ones that are paused or have runs
+    /// left. It reads one record for each job, and one more.
     ///
     /// # Errors
     ///
@@ -53,32 +63,33 @@ impl ScheduleAdmin {
     /// of the store. [`JobStatus::error`] has what is wrong with the record of a single job.
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, Error> {
         let control = self.control().read::<Control>().await?.map(|stored| stored.content).unwrap_or_default();
-        let reads = control.jobs.iter().map(|job| async {
-            let pause = control.paused.get(job);
-            match self.state(job).await {
-                Ok(state) => Ok(state.map(|state| JobStatus::new(job, &state, pause))),
-                // The others can still be shown.
-                Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => {
-                    Ok(Some(JobStatus::unusable(job, pause, &error)))
-                }
-                Err(error) => Err(error),
-            }
-        });
+        let reads = control.known_jobs().into_iter().map(|job| self.status(job, &control));
         let read: Vec<Result<Option<JobStatus>, Error>> = futures::stream::iter(reads).buffered(READS).collect().await;
         read.into_iter().filter_map(Result::transpose).collect()
     }
 
-    /// Pauses a job. `by` and `reason` are for other people.
+    async fn status(&self, job: String, control: &Control) -> Result<Option<JobStatus>, Error> {
+        match self.state(&job).await {
+            Ok(state) => Ok(state.map(|state| JobStatus::new(&job, &state, control)).filter(|job| !job.is_gone())),
+            // The others can still be shown.
+            Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => {
+                Ok(control.jobs.contains(&job).then(|| JobStatus::unusable(&job, control.paused.get(&job), &error)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Pauses a job. `by` and `reason` are for other people, and are cut after 1,000 characters.
     ///
     /// No run starts until the job is [resumed](Self::resume), except those that are [triggered](Self::trigger). Runs in
     /// progress go on. What is due meanwhile is left out, and counted.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidInput`] if the schedule has no such job; otherwise the error of the store.
+    /// [`ErrorKind::InvalidInput`] if the schedule has never had such a job; otherwise the error of the store.
     pub async fn pause(&self, job: &str, by: &str, reason: &str) -> Result<(), Error> {
-        let now = self.now();
-        self.change(job, |control| control.pause(job, by, reason, now)).await
+        let [by, reason] = [by, reason].map(|text| text.chars().take(MAX_TEXT).collect::<String>());
+        self.change(job, Among::All, |control| control.pause(job, &by, &reason, self.now())).await
     }
 
     /// Ends a pause. `false` if the job was not paused.
@@ -87,19 +98,18 @@ impl ScheduleAdmin {
     ///
     /// As [`pause`](Self::pause).
     pub async fn resume(&self, job: &str) -> Result<bool, Error> {
-        let now = self.now();
-        self.change(job, |control| control.resume(job, now)).await
+        self.change(job, Among::All, |control| control.resume(job, self.now())).await
     }
 
     /// Runs a job once, as soon as its other runs allow. Returns the id of the run.
     ///
     /// # Errors
     ///
-    /// As [`pause`](Self::pause). After an error of the store, the job may have been triggered:
+    /// As [`pause`](Self::pause), also for a removed job. After an error of the store, the job may have been triggered:
     /// [`jobs`](Self::jobs) shows its runs.
     pub async fn trigger(&self, job: &str) -> Result<String, Error> {
-        let now = self.now();
-        let id = self.change(job, |control| control.request(job, RequestKind::Trigger, now)).await?;
+        let id =
+            self.change(job, Among::Present, |control| control.request(job, RequestKind::Trigger, self.now())).await?;
         Ok(format!("{job}@{}", Occurrence::Triggered(id)))
     }
 
@@ -123,19 +133,31 @@ impl ScheduleAdmin {
         let state = self.state(job).await?.ok_or_else(|| invalid("can't begin: the job has not run yet"))?;
         let timetable: Timetable =
             state.timetable.parse().map_err(|_| invalid("needs a newer version of this crate"))?;
-        let range = Backfill::new(from, until);
-        let number = timetable.between(range.after, range.until).take(MAX_BACKFILL + 1).count();
-        if number > MAX_BACKFILL {
+        let range = Backfill::new(from, until, None);
+        let number = timetable.between(range.after, range.until).take(Backfill::MAX + 1).count();
+        if number > Backfill::MAX {
             return Err(invalid("has more than 10,000 occurrences: choose a shorter range"));
         }
         if number > 0 {
-            self.change(job, |control| control.request(job, RequestKind::Backfill(from, until), now)).await?;
+            self.change(job, Among::Present, |control| {
+                control.backfill(job, &state.timetable, from, until, self.now())
+            })
+            .await?;
         }
         Ok(number)
     }
 
+    /// Cancels all backfills of a job. Runs that have started go on, with their retries.
+    ///
+    /// # Errors
+    ///
+    /// As [`pause`](Self::pause).
+    pub async fn cancel_backfill(&self, job: &str) -> Result<(), Error> {
+        self.change(job, Among::All, |control| control.cancel_backfills(job, self.now())).await
+    }
+
     fn now(&self) -> Timestamp {
-        JobClock::new(self.locks.context().clock).now()
+        self.clock.now()
     }
 
     fn control(&self) -> Record {
@@ -147,14 +169,25 @@ impl ScheduleAdmin {
         Ok(record.read().await?.map(|stored| stored.content))
     }
 
+    async fn has_record(&self, job: &str) -> Result<bool, Error> {
+        self.key.check_room_for(&self.key.job(job))?;
+        Ok(self.state(job).await?.is_some())
+    }
+
     /// Changes the control record, whatever others change in it meanwhile.
-    async fn change<T>(&self, job: &str, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
+    async fn change<T>(&self, job: &str, among: Among, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
         let record = self.control();
         let mut stored = record.read::<Control>().await?;
+        // The times of a pause decide what is dropped, so they follow the same clock as the leader.
+        if let Some(time) = self.locks.context().store.time() {
+            self.clock.correct(time);
+        }
         for _ in 0..MAX_TRIES {
             let Some((version, mut control)) = stored.map(|stored| (stored.version, stored.content)) else { break };
-            if !control.jobs.contains(job) {
-                let jobs = control.jobs.into_iter().collect::<Vec<_>>().join(", ");
+            let is_known = control.jobs.contains(job)
+                || (among == Among::All && (control.paused.contains_key(job) || self.has_record(job).await?));
+            if !is_known {
+                let jobs = truncated(&control.jobs.into_iter().collect::<Vec<_>>().join(", "), MAX_TEXT);
                 let why = format!("the schedule of {} has no job {job:?}, but these: {jobs}", self.key);
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             }

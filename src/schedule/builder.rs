@@ -24,6 +24,9 @@ use crate::error::{Error, ErrorKind};
 const CONTROL_POLL: Duration = Duration::from_secs(10);
 const MIN_CONTROL_POLL: Duration = Duration::from_millis(100);
 
+/// The bytes that the list of jobs may take in an item of 400 KB. The rest is for what operators ask for.
+const MAX_NAMES: usize = 380_000;
+
 /// The job's name in metrics and traces of what concerns all jobs. No job can have it.
 const ALL_JOBS: &str = "*";
 
@@ -142,7 +145,7 @@ impl Schedule {
 
     /// Pauses, resumes and triggers the jobs of this schedule, and shows what they do.
     pub fn admin(&self) -> ScheduleAdmin {
-        ScheduleAdmin::of(self.elector.locks(), self.elector.key())
+        ScheduleAdmin::of(self.elector.locks(), self.elector.key(), self.jobs.clock.clone())
     }
 }
 
@@ -185,7 +188,7 @@ impl ScheduleBuilder {
     ///
     /// [`ErrorKind::InvalidInput`] for a job with an invalid name, expression, time zone or interval, for a job without
     /// [`Delivery`](super::Delivery), and for two jobs of one name. Also if `ELECTION#job#JOB` or `ELECTION#schedule`
-    /// has more than the 2,048 bytes of a key.
+    /// has more than the 2,048 bytes of a key, or if all names, with 3 bytes more for each, exceed 380,000 bytes.
     pub fn build(self) -> Result<Schedule, Error> {
         let Self { elector, jobs, control_poll, clock } = self;
         if control_poll < MIN_CONTROL_POLL {
@@ -194,6 +197,12 @@ impl ScheduleBuilder {
         }
         let (locks, key) = (elector.locks().clone(), elector.key().clone());
         key.check_room_for(&key.schedule())?;
+        let size: usize = jobs.iter().map(|(job, _)| job.name.len() + r#""","#.len()).sum();
+        if size > MAX_NAMES {
+            let why =
+                format!("the names of the jobs need {size} of {MAX_NAMES} bytes: shorten them, or use more elections");
+            return Err(Error::new(ErrorKind::InvalidInput, why));
+        }
         let mut names = BTreeSet::new();
         let drivers = jobs.into_iter().map(|(job, work)| {
             let job = job.check()?;
@@ -204,6 +213,9 @@ impl ScheduleBuilder {
             let record = Record { locks: locks.clone(), key: key.job(&job.name) };
             key.check_room_for(&record.key)?;
             let reporter = Reporter::new(&locks, elector.name(), &job.name);
+            if let Some(why) = job.doubt {
+                reporter.doubtful(why);
+            }
             let served = Mutex::new(Timestamp::UNIX_EPOCH);
             Ok(JobDriver {
                 elector: elector.clone(),
@@ -214,6 +226,7 @@ impl ScheduleBuilder {
                 control_poll,
                 reporter,
                 served,
+                resumed: Mutex::default(),
             })
         });
         let drivers = drivers.collect::<Result<Vec<_>, Error>>()?;
@@ -222,8 +235,15 @@ impl ScheduleBuilder {
             clock.add_schedule(elector.status(), drivers.len());
         }
         let reporter = Reporter::new(&locks, elector.name(), ALL_JOBS);
-        let jobs =
-            Jobs { control: Record { locks, key: key.schedule() }, clock, reporter, names, drivers, control_poll };
+        let jobs = Jobs {
+            elector: elector.clone(),
+            control: Record { locks, key: key.schedule() },
+            clock,
+            reporter,
+            names,
+            drivers,
+            control_poll,
+        };
         Ok(Schedule { elector, jobs: Arc::new(jobs) })
     }
 }

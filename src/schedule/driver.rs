@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::job::CheckedJob;
 use super::job_clock::JobClock;
 use super::ledger::{Record, Stored};
+use super::overtime::Overtime;
 use super::plan::{Control, JobState, JobTerm, Occurrence, OpenRun, Planner, Step};
 use super::reporter::Reporter;
 use super::run::Run;
@@ -23,7 +24,12 @@ use crate::elector::{Elector, LeadershipView, WorkResult};
 use crate::error::{Error, ErrorKind};
 use crate::panics::describe_panic;
 use crate::protocol::Version;
+use crate::store::{error_chain, truncated};
 use crate::telemetry::RunSpan;
+
+/// How many characters of a run's error the log gets, and how many the record.
+const MAX_LOGGED: usize = 2_000;
+const MAX_STORED: usize = 160;
 
 pub(super) type Work = Arc<dyn Fn(Run) -> BoxFuture<'static, WorkResult> + Send + Sync>;
 
@@ -39,6 +45,8 @@ pub(super) struct JobDriver {
     pub(super) reporter: Reporter,
     /// The id of the last request of an operator that this job has served.
     pub(super) served: Mutex<Timestamp>,
+    /// The id of the end of the last pause that it has followed.
+    pub(super) resumed: Mutex<Timestamp>,
 }
 
 impl std::fmt::Debug for JobDriver {
@@ -50,6 +58,7 @@ impl std::fmt::Debug for JobDriver {
 /// The job during one term.
 struct Leading<'a> {
     driver: &'a JobDriver,
+    overtime: &'a Overtime,
     leadership: LeadershipView,
     control: watch::Receiver<Control>,
     job: JobTerm,
@@ -57,21 +66,27 @@ struct Leading<'a> {
     version: Option<Version>,
     /// The last state that was reported.
     reported: Option<JobState>,
-    /// Returns whether the run has succeeded. Dropping it aborts all runs.
-    tasks: JoinSet<bool>,
+    /// Returns why the run has failed. Dropping it aborts all runs.
+    tasks: JoinSet<Result<(), String>>,
     runs: HashMap<Id, (Occurrence, CancellationToken)>,
 }
 
 impl JobDriver {
     /// Runs the job until the term ends, and waits for the end of its runs.
-    pub(super) async fn lead(&self, leadership: LeadershipView, control: watch::Receiver<Control>) {
+    pub(super) async fn lead(
+        &self,
+        leadership: LeadershipView,
+        control: watch::Receiver<Control>,
+        overtime: &Overtime,
+    ) {
         let (timetable, policy) = (self.job.timetable.clone(), self.job.policy);
         let planner = Planner { timetable, policy, token: leadership.fencing_token() };
         let mut leading = Leading {
             driver: self,
+            overtime,
             leadership,
             control,
-            job: JobTerm::new(planner),
+            job: JobTerm::new(planner).with_timeout(self.job.timeout),
             version: None,
             reported: None,
             tasks: JoinSet::new(),
@@ -102,6 +117,7 @@ impl Leading<'_> {
                 self.runs.values().filter(|(run, _)| *run == occurrence).for_each(|(_, token)| token.cancel());
             }
             Step::Wait(until) => self.wait(until).await,
+            Step::Done if !self.is_leading() && !self.overtime.over.is_cancelled() => self.wait(None).await,
             Step::Done if !self.is_leading() => return false,
             Step::Done if self.driver.elector.is_leaving() => self.leadership.cancelled().await,
             Step::Done => return self.superseded().await,
@@ -113,9 +129,11 @@ impl Leading<'_> {
         self.leadership.ensure(Duration::ZERO).is_ok()
     }
 
-    /// No run starts after the end of the term was announced: it might not finish.
+    /// No run starts after the end of the term was announced, except in overtime: it might not finish.
     fn notice_end(&mut self) {
-        if !self.is_leading() || self.driver.elector.is_leaving() {
+        if let Some(left) = self.overtime.left() {
+            self.job.go_on(left);
+        } else if !self.is_leading() || self.driver.elector.is_leaving() {
             self.job.end();
         }
     }
@@ -125,9 +143,14 @@ impl Leading<'_> {
         self.version = version;
         // What the next leader has written is its own news.
         if let Some(state) = state.as_ref().filter(|state| state.token <= self.leadership.fencing_token()) {
-            let next = self.driver.job.timetable.next_after(state.decided);
+            let timetable = &self.driver.job.timetable;
+            let next = match &state.gaps[..] {
+                [] => timetable.next_after(state.decided),
+                gaps => timetable.without(gaps).next_after(state.decided),
+            };
             self.driver.reporter.changed(self.reported.as_ref(), state, next);
             *self.driver.served.lock() = state.served;
+            *self.driver.resumed.lock() = state.resumed;
             self.reported = Some(state.clone());
         }
         self.job.on_record(state, self.driver.clock.now());
@@ -139,7 +162,7 @@ impl Leading<'_> {
         self.driver.reporter.store_failed(error);
         let pause = self.driver.record.locks.timing().poll();
         tokio::time::sleep(pause).await;
-        self.is_leading() || !self.runs.is_empty()
+        self.is_leading() || !self.runs.is_empty() || !self.overtime.over.is_cancelled()
     }
 
     /// The record has a larger fencing token than this leader. Usually another process leads, and the elector notices that
@@ -164,20 +187,25 @@ impl Leading<'_> {
     fn start(&mut self, run: &OpenRun) {
         // The term may have ended during the write. Then the next leader decides.
         self.notice_end();
-        if !self.is_leading() {
+        let (leadership, earlier) = if self.is_leading() {
+            (self.leadership.clone(), Some(self.overtime.earlier_runs.subscribe()))
+        } else if self.overtime.left().is_some() {
+            (self.overtime.leadership.clone(), None)
+        } else {
+            self.job.end();
             return self.job.on_run_end(run.occurrence, false);
-        }
-        let (occurrence, token) = (run.occurrence, self.leadership.token());
+        };
+        let (occurrence, token) = (run.occurrence, leadership.token());
         self.driver.reporter.started(run);
-        let run = Run::new(&self.driver.job.name, run, self.leadership.clone(), token.clone());
+        let run = Run::new(&self.driver.job.name, run, leadership, token.clone());
         let (reporter, span) = (self.driver.reporter.clone(), RunSpan::new(run.id(), run.attempt()));
         let (work, timeout) = (Arc::clone(&self.driver.work), self.driver.job.timeout);
         let run = async move {
-            let failure = run_work(work, run, timeout).await.err();
-            if let Some(why) = &failure {
-                reporter.failed(occurrence, why);
-            }
-            failure.is_none()
+            let _earlier = earlier;
+            run_work(work, run, timeout).await.map_err(|why| {
+                reporter.failed(occurrence, &truncated(&why, MAX_LOGGED));
+                truncated(&why, MAX_STORED)
+            })
         };
         let task = self.tasks.spawn(span.around(run));
         self.runs.insert(task.id(), (occurrence, token));
@@ -186,17 +214,23 @@ impl Leading<'_> {
     /// Waits until something changes, and not past `until`.
     async fn wait(&mut self, until: Option<Timestamp>) {
         let (is_leading, is_busy) = (self.is_leading(), !self.runs.is_empty());
+        let Overtime { begun, over, .. } = self.overtime;
         tokio::select! { biased;
             Some(ended) = self.tasks.join_next_with_id() => {
                 // A subscriber or a destructor has panicked: the run has failed.
-                let (task, has_succeeded) = ended.unwrap_or_else(|error| (error.id(), false));
+                let (task, result) = ended.unwrap_or_else(|error| (error.id(), Err("it panicked".to_owned())));
                 if let Some((occurrence, _)) = self.runs.remove(&task) {
                     // A run that has stopped because the term ends has not failed.
                     self.notice_end();
-                    self.job.on_run_end(occurrence, has_succeeded);
+                    match result {
+                        Ok(()) => self.job.on_run_end(occurrence, true),
+                        Err(why) => self.job.on_run_failure(occurrence, why),
+                    }
                 }
             }
             () = self.leadership.cancelled(), if is_leading => {}
+            () = begun.cancelled(), if !is_leading && !begun.is_cancelled() => {}
+            () = over.cancelled(), if !is_leading && !over.is_cancelled() => {}
             Ok(()) = self.control.changed() => {}
             () = self.driver.clock.wait(until, self.driver.control_poll, is_busy) => {}
         }
@@ -206,7 +240,7 @@ impl Leading<'_> {
 /// Runs user code to its end. `Err` has the reason for people.
 async fn run_work(work: Work, run: Run, timeout: Option<Duration>) -> Result<(), String> {
     // Also what runs before the future of the work exists, and its destructors.
-    let work = AssertUnwindSafe(async move { work(run).await.map_err(|error| error.to_string()) }).catch_unwind();
+    let work = AssertUnwindSafe(async move { work(run).await.map_err(|error| error_chain(&*error)) }).catch_unwind();
     let result = match timeout {
         Some(timeout) => tokio::time::timeout(timeout, work).await,
         None => Ok(work.await),

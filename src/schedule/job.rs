@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::plan::{CatchUp, Delivery, Overlap, Policy, Retries, Timetable};
+use super::plan::{CatchUp, Delivery, Overlap, Policy, Retries, Timetable, translate};
 use crate::error::{Error, ErrorKind};
+use crate::store::truncated;
 
 /// The longest name of a job, in bytes. It is part of keys, ids and metrics.
 const MAX_NAME: usize = 100;
@@ -14,7 +15,7 @@ const MAX_NAME: usize = 100;
 #[derive(Debug, Clone)]
 #[must_use = "a job runs only as part of a schedule"]
 pub struct Job {
-    name: String,
+    pub(super) name: String,
     times: Times,
     delivery: Option<Delivery>,
     catch_up: CatchUp,
@@ -27,7 +28,7 @@ pub struct Job {
 
 #[derive(Debug, Clone)]
 enum Times {
-    Cron { expression: String, time_zone: String },
+    Cron { expression: String, time_zone: Option<String> },
     Every { period: Duration, offset: Duration },
 }
 
@@ -36,6 +37,8 @@ enum Times {
 pub(super) struct CheckedJob {
     pub(super) name: String,
     pub(super) timetable: Timetable,
+    /// Why its author may have meant other times.
+    pub(super) doubt: Option<&'static str>,
     pub(super) policy: Policy,
     pub(super) timeout: Option<Duration>,
 }
@@ -51,8 +54,10 @@ impl Job {
     ///
     /// It has five fields (minute, hour, day of the month, month, day of the week), or six with seconds first. If both
     /// day fields are set, either may match; `+MON` demands both.
+    ///
+    /// `@daily`, `@every 5m`, a prefix `CRON_TZ=Europe/Berlin`, `cron(0 2 * * ? *)` and `rate(5 minutes)` work too.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>) -> Self {
-        Self::new(name.into(), Times::Cron { expression: expression.into(), time_zone: "UTC".into() })
+        Self::new(name.into(), Times::Cron { expression: expression.into(), time_zone: None })
     }
 
     /// Runs once in each `period`, counted from 1970. So all replicas agree on the times, whenever they were started.
@@ -67,7 +72,7 @@ impl Job {
     /// elapsed time instead. An interval has no time zone.
     pub fn time_zone(mut self, name: impl Into<String>) -> Self {
         match &mut self.times {
-            Times::Cron { time_zone, .. } => *time_zone = name.into(),
+            Times::Cron { time_zone, .. } => *time_zone = Some(name.into()),
             Times::Every { .. } => self.misfit = Some("has an interval, which has no time zone"),
         }
         self
@@ -131,7 +136,12 @@ impl Job {
 
     pub(super) fn check(self) -> Result<CheckedJob, Error> {
         let name = self.name;
-        let invalid = |why: String| Error::new(ErrorKind::InvalidInput, format!("the job {name:?} {why}"));
+        let invalid = |why: String| {
+            Error::new(
+                ErrorKind::InvalidInput,
+                format!("the job {:?} {}", truncated(&name, MAX_NAME), truncated(&why, 1_000)),
+            )
+        };
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(plain) {
             return Err(invalid(format!("has no valid name: use 1 to {MAX_NAME} letters, digits, '-', '_' or '.'")));
@@ -140,14 +150,14 @@ impl Job {
             return Err(invalid(misfit.into()));
         }
         let timetable = match &self.times {
-            Times::Cron { expression, time_zone } => Timetable::cron(expression, time_zone),
-            Times::Every { period, offset } => Timetable::every(*period, *offset),
+            Times::Cron { expression, time_zone } => translate(expression, time_zone.as_deref()),
+            Times::Every { period, offset } => Timetable::every(*period, *offset).map(|timetable| (timetable, None)),
         };
-        let timetable = timetable.map_err(|error| invalid(format!("can't be scheduled: {error}")))?;
+        let (timetable, doubt) = timetable.map_err(|error| invalid(format!("can't be scheduled: {error}")))?;
         let Some(delivery) = self.delivery else {
             return Err(invalid("needs at_most_once() or at_least_once(): may an interrupted run be repeated?".into()));
         };
         let policy = Policy { delivery, catch_up: self.catch_up, overlap: self.overlap, retries: self.retries };
-        Ok(CheckedJob { name, timetable, policy, timeout: self.timeout })
+        Ok(CheckedJob { name, timetable, doubt, policy, timeout: self.timeout })
     }
 }

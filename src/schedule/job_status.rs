@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use super::plan::{JobState, Missed, OpenRun, PastRun, Pause, RunOutcome, Timetable};
+use super::plan::{
+    Backfill, Control, Gap, JobState, Missed, OpenRun, PastRun, Pause, RequestKind, RunOutcome, Timetable,
+};
 use super::time::system_time;
 use crate::error::Error;
 
@@ -15,7 +17,7 @@ pub struct JobStatus {
     pub name: String,
     /// Such as `cron 0 2 * * * Europe/Berlin` or `every 300s`.
     pub timetable: String,
-    /// When it is due next. `None` while it is paused.
+    /// When it is due next. `None` while it is paused or removed. A time in the past means that it is overdue.
     pub next: Option<SystemTime>,
     /// Who has paused it, and why.
     pub paused: Option<PauseStatus>,
@@ -29,6 +31,14 @@ pub struct JobStatus {
     pub runs: u64,
     /// All occurrences that never ran since the job exists.
     pub missed: u64,
+    /// Why the last failed attempt has failed, in up to 160 characters. `None` once a run has succeeded.
+    pub last_failure: Option<String>,
+    /// Occurrences of backfills that have not started yet.
+    pub backfill_left: usize,
+    /// Triggered runs that have not started yet.
+    pub triggers_left: usize,
+    /// The latest leader does not have this job. What it has left to do waits for a leader that has.
+    pub is_removed: bool,
     /// Why the record of the job can't be used. Then the job does not run, and the values above are empty.
     pub error: Option<String>,
 }
@@ -112,21 +122,46 @@ impl From<RunOutcome> for RunState {
 }
 
 impl JobStatus {
-    pub(super) fn new(name: &str, state: &JobState, pause: Option<&Pause>) -> Self {
-        let timetable = state.timetable.parse::<Timetable>().ok().filter(|_| pause.is_none());
+    pub(super) fn new(name: &str, state: &JobState, control: &Control) -> Self {
+        let (pause, is_removed, asked) = (control.paused.get(name), !control.jobs.contains(name), control.of(name));
+        let mut ranges = if asked.cancelled > state.served { Vec::new() } else { state.backfills.clone() };
+        let mut triggers_left = 0;
+        for request in asked.requests.into_iter().filter(|request| request.id > state.served) {
+            match request.kind {
+                RequestKind::Trigger => triggers_left += 1,
+                RequestKind::Backfill(from, until) => ranges.push(Backfill::new(from, until, request.timetable)),
+            }
+        }
+        let left = ranges.iter().filter_map(|range| {
+            let timetable: Timetable = range.timetable.as_ref().unwrap_or(&state.timetable).parse().ok()?;
+            Some(timetable.between(range.after, range.until).take(Backfill::MAX).count())
+        });
+        // The leader may not have seen the end of a pause yet.
+        let pauses = asked.pauses.into_iter().map(|(after, until)| Gap { after, until, except: None });
+        let gaps: Vec<Gap> = state.gaps.iter().cloned().chain(pauses).collect();
+        let timetable = state.timetable.parse::<Timetable>().ok().filter(|_| pause.is_none() && !is_removed);
         let totals = state.totals;
         Self {
             name: name.to_owned(),
             timetable: state.timetable.clone(),
-            next: timetable.and_then(|timetable| timetable.next_after(state.decided)).map(system_time),
+            next: timetable.and_then(|timetable| timetable.without(&gaps).next_after(state.decided)).map(system_time),
             paused: pause.map(PauseStatus::new),
             open: state.open.iter().map(RunStatus::open).collect(),
             past: state.past.iter().map(RunStatus::past).collect(),
             failures: state.failures,
             runs: RunOutcome::ALL.into_iter().map(|outcome| totals.ended(outcome)).sum(),
             missed: Missed::ALL.into_iter().map(|why| totals.missed(why)).sum(),
+            last_failure: state.failure.clone(),
+            backfill_left: left.sum(),
+            triggers_left,
+            is_removed,
             error: None,
         }
+    }
+
+    /// Whether the job was removed and has left nothing behind.
+    pub(super) fn is_gone(&self) -> bool {
+        self.is_removed && self.paused.is_none() && self.open.len() + self.backfill_left + self.triggers_left == 0
     }
 
     pub(super) fn unusable(name: &str, pause: Option<&Pause>, error: &Error) -> Self {

@@ -48,6 +48,11 @@ impl Reporter {
         self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: Name::clone(&self.job), what });
     }
 
+    /// Other schedulers read the job's expression differently.
+    pub(super) fn doubtful(&self, why: &'static str) {
+        self.send(JobEvent::Doubtful { why });
+    }
+
     /// This process runs the job from now on.
     pub(super) fn led(&self) {
         self.log.lock().causes.clear();

@@ -3,21 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use jiff::Timestamp;
 use tokio::sync::watch;
 
 use super::driver::JobDriver;
 use super::job_clock::JobClock;
 use super::ledger::Record;
+use super::overtime::Overtime;
 use super::plan::Control;
 use super::reporter::Reporter;
-use crate::elector::LeadershipView;
+use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 
 /// The jobs of a schedule.
 #[derive(Debug)]
 pub(super) struct Jobs {
+    pub(super) elector: Elector,
     pub(super) control: Record,
     pub(super) clock: JobClock,
     /// For failures of the control record.
@@ -49,23 +51,29 @@ impl Jobs {
         };
         let Ok(control) = leadership.guard(first).await else { return };
         let (control, receiver) = watch::channel(control);
-        let jobs = self.drivers.iter().map(|job| job.lead(leadership.clone(), receiver.clone()));
+        let overtime = Overtime::new(&self.elector, &leadership);
+        let jobs = self.drivers.iter().map(|job| job.lead(leadership.clone(), receiver.clone(), &overtime));
         tokio::select! { biased;
-            _ = join_all(jobs) => {}
+            _ = join(overtime.follow(&leadership), join_all(jobs)) => {}
             never = self.follow_control(&control) => match never {},
         }
-        // A schedule without jobs also lasts as long as the term.
-        leadership.cancelled().await;
     }
 
     async fn follow_control(&self, control: &watch::Sender<Control>) -> std::convert::Infallible {
         loop {
-            tokio::time::sleep(self.control_poll).await;
+            let period = self.poll_period(&control.borrow());
+            tokio::time::sleep(period).await;
             // While the store fails, the last answer counts.
             if let Some(latest) = self.refresh().await {
                 control.send_if_modified(|known| std::mem::replace(known, latest.clone()) != latest);
             }
         }
+    }
+
+    /// The end of a pause must be noticed before the next occurrence is too late to run.
+    fn poll_period(&self, control: &Control) -> Duration {
+        let paused = self.drivers.iter().filter(|driver| control.paused.contains_key(&driver.job.name));
+        paused.map(|driver| driver.job.policy.most_late() / 2).fold(self.control_poll, Duration::min)
     }
 
     async fn refresh(&self) -> Option<Control> {
@@ -92,7 +100,8 @@ impl Jobs {
                 None => (None, Control::default()),
             };
             let mut control = before.clone();
-            control.jobs.clone_from(&self.names);
+            control.set_jobs(&self.names);
+            self.drivers.iter().for_each(|driver| control.remove_followed(&driver.job.name, *driver.resumed.lock()));
             control.remove_served(&self.served());
             if control == before && version.is_some() {
                 return Ok(control);

@@ -14,7 +14,7 @@ pub(super) fn one_line(text: &str) -> String {
 }
 
 /// The same, with at most `max` characters of the text.
-pub(super) fn truncated(text: &str, max: usize) -> String {
+pub(crate) fn truncated(text: &str, max: usize) -> String {
     let clean = text.chars().map(|c| if breaks_a_line(c) { ' ' } else { c });
     let mut short: String = clean.take(max).collect();
     if text.chars().nth(max).is_some() {
@@ -25,12 +25,17 @@ pub(super) fn truncated(text: &str, max: usize) -> String {
 
 /// An error and its sources, in one line.
 pub(super) fn with_sources(error: &(dyn std::error::Error + 'static)) -> String {
+    one_line(&error_chain(error))
+}
+
+/// An error and its sources, at full length.
+pub(crate) fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     // Enough for a chain of credentials providers, whose last error has the reason.
     const MAX_ERRORS: usize = 8;
     let chain = std::iter::successors(Some(error), |error| error.source());
     let mut messages: Vec<String> = chain.take(MAX_ERRORS).map(ToString::to_string).collect();
     messages.dedup();
-    one_line(&messages.join(": "))
+    messages.join(": ")
 }
 
 #[cfg(test)]

@@ -235,6 +235,10 @@ pub(crate) struct JobGauges {
 pub(crate) enum JobEvent {
     /// A schedule with the job was built.
     Registered,
+    /// Other schedulers read its expression differently.
+    Doubtful {
+        why: &'static str,
+    },
     /// A leader begins to run the job.
     Led,
     /// A leader has read or written the record of the job.

@@ -273,6 +273,7 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         }
         JobEvent::ClockCorrected { ahead, .. } => catalog::JOB_CLOCK_ERROR.gauge(labels, None).set(*ahead),
         JobEvent::Registered
+        | JobEvent::Doubtful { .. }
         | JobEvent::Led
         | JobEvent::Recorded(_)
         | JobEvent::AttemptFailed { .. }

@@ -1,5 +1,7 @@
 //! Jobs that run on the leader, in simulated time, which begins in 1970.
 
+mod input;
+mod losses;
 mod operators;
 mod records;
 mod terms;

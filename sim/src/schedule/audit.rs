@@ -42,6 +42,12 @@ pub(super) fn most_runs(policy: Policy) -> usize {
     if let Overlap::Allow { at_most } = policy.overlap { at_most.max(1) } else { 1 }
 }
 
+/// The timetable of a record, without what it has dropped.
+pub(super) fn owed(state: &JobState) -> Option<Timetable> {
+    let timetable: Timetable = state.timetable.parse().ok()?;
+    Some(if state.gaps.is_empty() { timetable } else { timetable.without(&state.gaps) })
+}
+
 fn most_late(policy: Policy) -> SignedDuration {
     match policy.catch_up {
         CatchUp::Skip => SignedDuration::from_secs(5),
@@ -92,8 +98,17 @@ impl Busy {
     /// What a write does not explain.
     pub(super) fn question(&self, before: &JobState, after: &JobState, decision: &Decision) -> Option<String> {
         let Decision { now, calm_since, .. } = *decision;
-        let timetable: Timetable = before.timetable.parse().ok()?;
-        let decided: Vec<Timestamp> = timetable.between(before.decided, after.decided).collect();
+        // What could still run before the write, and no longer can.
+        let until = after.gaps.iter().map(|gap| gap.until).fold(after.decided, Timestamp::max);
+        let timetable = owed(before)?;
+        let mut decided: Vec<Timestamp> = timetable.between(before.decided, until).collect();
+        if until > after.decided {
+            let kept: Vec<Timestamp> = owed(after)?.between(after.decided, until).collect();
+            if let Some(at) = kept.iter().find(|at| decided.binary_search(at).is_err()) {
+                return Some(format!("S3: {at} was not due before"));
+            }
+            decided.retain(|at| kept.binary_search(at).is_err());
+        }
         let started = after.totals.scheduled - before.totals.scheduled;
         let missed = |why| after.totals.missed(why) - before.totals.missed(why);
         let all = Missed::ALL.map(missed).iter().sum::<u64>();
@@ -144,7 +159,7 @@ pub(super) fn overdue(name: &str, state: &JobState, control: &Control, decision:
     }
     let running = state.open.iter().filter(|run| run.is_in_progress()).count();
     let is_free = running < most_runs(decision.policy);
-    if let Some((id, _)) = control.requests.iter().find(|(id, _)| *id > state.served && *id < recent)
+    if let Some(id) = control.requests.iter().map(|request| request.id).find(|id| *id > state.served && *id < recent)
         && is_free
     {
         return Some(format!("liveness: the request {id} is not served"));
@@ -156,9 +171,9 @@ pub(super) fn overdue(name: &str, state: &JobState, control: &Control, decision:
     if let Some(run) = state.open.iter().find(is_due).filter(|_| is_free) {
         return Some(format!("liveness: {run:?} is not tried again"));
     }
-    let timetable: Timetable = state.timetable.parse().ok()?;
-    let next = timetable.next_after(state.decided).filter(|at| *at < recent)?;
+    let next = owed(state)?.next_after(state.decided).filter(|at| *at < recent)?;
     let may_wait = matches!(decision.policy.overlap, Overlap::Queue | Overlap::Cancel) || next <= state.backlog;
     let may_wait = may_wait || state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled());
+    let may_wait = may_wait || state.open.iter().filter_map(|run| state.delay(run)).any(|delay| next + delay > recent);
     (state.open.is_empty() || !may_wait).then(|| format!("liveness: {next} is neither started nor left out"))
 }

@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::audit::{Busy, Decision, SLACK, most_runs, overdue};
+use super::audit::{Busy, Decision, SLACK, most_runs, overdue, owed};
 use super::store::StoredJob;
 use super::world::name;
-use crate::plan::{Control, Delivery, JobState, Missed, Occurrence, Policy, RunOutcome, Timetable};
+use crate::plan::{Control, Delivery, JobState, Missed, Occurrence, Policy, RunOutcome};
 use crate::simulator::grouped;
 
 /// What has happened, to show that the simulation is not empty.
@@ -252,7 +252,7 @@ impl Truth {
         self.counts.requested += totals.requested;
         let is_waiting = !state.open.is_empty() || state.backfills.iter().any(|range| range.after < range.until);
         let recent = end - SignedDuration::from_secs(30);
-        let next = state.timetable.parse().ok().and_then(|timetable: Timetable| timetable.next_after(state.decided));
+        let next = owed(state).and_then(|timetable| timetable.next_after(state.decided));
         self.check(is_waiting || next.is_none_or(|next| next > recent), || {
             format!("liveness: nothing is in the way of job {job}, but {next:?} has not run at {end}: {state:?}")
         });

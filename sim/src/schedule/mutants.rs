@@ -9,7 +9,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 500;
 
 /// Each broken rule, what it means, and the invariants that may break first.
-const EXPECTED: [(Mutant, &str, &[&str]); 15] = [
+const EXPECTED: [(Mutant, &str, &[&str]); 17] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
     (Mutant::InterruptedRepeated, "an at-most-once run is repeated after a crash", &["S2"]),
@@ -18,13 +18,15 @@ const EXPECTED: [(Mutant, &str, &[&str]); 15] = [
     (Mutant::TriggerServedAgain, "a request is served again and again", &["S2"]),
     (Mutant::MissedNotCounted, "occurrences are left out without being counted", &["S3"]),
     (Mutant::OpenRunsForgotten, "a new leader forgets the runs of earlier ones", &["S3"]),
-    (Mutant::BacklogForgotten, "what nobody could start counts as overlapping", &["S3"]),
+    (Mutant::BacklogForgotten, "what nobody could start counts as overlapping", &["S3", "S6"]),
     (Mutant::BackfillPushesOut, "occurrences are left out because of a backfilled run", &["S3"]),
     (Mutant::DeletedRecordIgnored, "a run starts beside one whose record was deleted", &["S4"]),
     (Mutant::OverlapIgnored, "a run starts whatever else is in progress", &["S4"]),
     (Mutant::RetriesWhilePaused, "failed runs are tried again during a pause", &["S5"]),
     (Mutant::UnnoticedPauseForgotten, "what was due in a pause runs if nobody led then", &["S5"]),
     (Mutant::StartsWhileEnding, "runs start after the end of the term was noticed", &["S5"]),
+    (Mutant::ResumeDropsAll, "the end of a pause drops all that is due", &["S6"]),
+    (Mutant::RescheduleDropsAll, "a new timetable drops all that is due", &["S6"]),
 ];
 
 /// A table of the first seed that notices each broken rule, and whether all were noticed as expected.

@@ -107,9 +107,15 @@ pub(super) fn clock_error(rng: &mut Rng, may_be_wrong: bool) -> i64 {
     rng.i64(-most..most)
 }
 
-/// One job has another timetable, other policies, or both.
+/// One job has another timetable, other policies, or both. All expressions are spelt differently.
 pub(super) fn next_release(last: &[SimulatedJob], rng: &mut Rng) -> Release {
     let mut release = last.to_vec();
+    for job in &mut release {
+        // With or without the field for seconds.
+        let text = job.timetable.as_str();
+        let (old, new) = if text.starts_with("cron 00 ") { ("cron 00 ", "cron ") } else { ("cron ", "cron 00 ") };
+        job.timetable = text.replace(old, new).parse().expect("a valid timetable");
+    }
     let index = rng.usize(..release.len());
     let job = &mut release[index];
     if rng.bool() {

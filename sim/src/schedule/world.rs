@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use super::DAYS;
 use super::audit::Decision;
 use super::checks::{AliveRun, Counts, Truth};
+use super::oracle::Oracle;
 use super::scenario::{DAY, MINUTE, Release, SECOND, first_release, start};
 use super::store::{Request, StoredJob};
 use crate::plan::{Control, JobTerm};
@@ -63,6 +64,7 @@ enum Event {
     },
     ClockStep,
     Operator,
+    Pause,
     Resume,
     /// A rollout begins.
     Release,
@@ -95,6 +97,8 @@ struct Term {
     is_frozen: bool,
     /// The next election waits for the end of its work.
     hands_off: bool,
+    /// Jobs go on during its long drain.
+    is_in_overtime: bool,
 }
 
 pub(super) struct World {
@@ -119,6 +123,7 @@ pub(super) struct World {
     last_token: u64,
     flights: u64,
     truth: Truth,
+    oracle: Oracle,
     log: Option<Vec<String>>,
 }
 
@@ -159,6 +164,7 @@ impl World {
             last_token: 0,
             flights: 0,
             truth,
+            oracle: Oracle::default(),
             log: logging.then(Vec::new),
         };
         world.after(0..1, Event::Elect);
@@ -170,6 +176,7 @@ impl World {
         self.pass();
         let end = self.time(self.now);
         let result = self.truth.finish(&self.records, end);
+        let result = result.and_then(|counts| self.oracle.check(&self.releases, end.as_millisecond()).map(|()| counts));
         (result, self.log.unwrap_or_default())
     }
 
@@ -230,6 +237,7 @@ impl World {
             }
             Event::ClockStep => self.step_clock(),
             Event::Operator => self.operate(),
+            Event::Pause => self.control.pause(&name(0), "", "", self.time(self.now)),
             Event::Resume => self.resume_all(),
             Event::Release => self.release(),
             Event::Audit => self.audit(),

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+/// How many removed jobs the record remembers.
+const MAX_REMOVED: usize = 100;
+
 /// The control record of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Control {
@@ -15,6 +18,15 @@ pub(crate) struct Control {
     /// The id of the request that ended the last pause of each job. Perhaps nobody has led during that pause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) resumed: BTreeMap<String, Timestamp>,
+    /// The pauses that are over and that no leader has followed yet: when each began, and the id of its end.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) pauses: BTreeMap<String, Vec<(Timestamp, Timestamp)>>,
+    /// The id of the request that last cancelled the backfills of each job.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) cancelled: BTreeMap<String, Timestamp>,
+    /// Jobs that only earlier leaders had, the latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed: Vec<String>,
     /// Requests that the leader may not have served yet, in order.
     pub(crate) requests: Vec<Request>,
     /// The id of the latest request. Ids increase, whatever the clocks of the operators show.
@@ -36,6 +48,9 @@ pub(crate) struct Request {
     pub(crate) id: Timestamp,
     pub(crate) job: String,
     pub(crate) kind: RequestKind,
+    /// The timetable by which the occurrences of a backfill were counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) timetable: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,8 +68,10 @@ pub(crate) struct JobControl {
     pub(crate) is_paused: bool,
     /// The id of the request that ended the last pause.
     pub(crate) resumed: Timestamp,
+    pub(crate) pauses: Vec<(Timestamp, Timestamp)>,
+    pub(crate) cancelled: Timestamp,
     /// In the order of their ids.
-    pub(crate) requests: Vec<(Timestamp, RequestKind)>,
+    pub(crate) requests: Vec<Request>,
 }
 
 impl Control {
@@ -63,28 +80,54 @@ impl Control {
         JobControl {
             is_paused: self.paused.contains_key(job),
             resumed: self.resumed.get(job).copied().unwrap_or_default(),
-            requests: requests.map(|request| (request.id, request.kind)).collect(),
+            pauses: self.pauses.get(job).cloned().unwrap_or_default(),
+            cancelled: self.cancelled.get(job).copied().unwrap_or_default(),
+            requests: requests.cloned().collect(),
         }
     }
 
     pub(crate) fn pause(&mut self, job: &str, by: &str, reason: &str, since: Timestamp) {
+        let since = self.paused.get(job).map_or(since, |pause| pause.since);
         self.paused.insert(job.to_owned(), Pause { by: by.to_owned(), reason: reason.to_owned(), since });
     }
 
     /// `false` if the job was not paused.
     pub(crate) fn resume(&mut self, job: &str, now: Timestamp) -> bool {
-        let was_paused = self.paused.remove(job).is_some();
-        if was_paused {
-            let id = self.next_id(now);
-            self.resumed.insert(job.to_owned(), id);
-        }
-        was_paused
+        let Some(pause) = self.paused.remove(job) else { return false };
+        let id = self.next_id(now);
+        self.resumed.insert(job.to_owned(), id);
+        self.pauses.entry(job.to_owned()).or_default().push((pause.since, id));
+        true
+    }
+
+    /// Another leader has these jobs.
+    pub(crate) fn set_jobs(&mut self, jobs: &BTreeSet<String>) {
+        let earlier = std::mem::replace(&mut self.jobs, jobs.clone()).into_iter().chain(self.removed.drain(..));
+        self.removed = earlier.filter(|job| !jobs.contains(job)).take(MAX_REMOVED).collect();
+    }
+
+    /// All jobs of which the record knows.
+    pub(crate) fn known_jobs(&self) -> BTreeSet<String> {
+        let requested = self.requests.iter().map(|request| &request.job);
+        self.jobs.iter().chain(&self.removed).chain(self.paused.keys()).chain(requested).cloned().collect()
+    }
+
+    /// Asks for the occurrences that this timetable has from the first time until the second one.
+    pub(crate) fn backfill(&mut self, job: &str, timetable: &str, from: Timestamp, until: Timestamp, now: Timestamp) {
+        let (id, kind) = (self.next_id(now), RequestKind::Backfill(from, until));
+        self.requests.push(Request { id, job: job.to_owned(), kind, timetable: Some(timetable.to_owned()) });
+    }
+
+    pub(crate) fn cancel_backfills(&mut self, job: &str, now: Timestamp) {
+        self.requests.retain(|request| request.job != job || request.kind == RequestKind::Trigger);
+        let id = self.next_id(now);
+        self.cancelled.insert(job.to_owned(), id);
     }
 
     /// Adds a request and returns its id.
     pub(crate) fn request(&mut self, job: &str, kind: RequestKind, now: Timestamp) -> Timestamp {
         let id = self.next_id(now);
-        self.requests.push(Request { id, job: job.to_owned(), kind });
+        self.requests.push(Request { id, job: job.to_owned(), kind, timetable: None });
         id
     }
 
@@ -92,6 +135,13 @@ impl Control {
         let next = self.last_request.checked_add(SignedDuration::from_millis(1)).unwrap_or(now);
         self.last_request = now.max(next);
         self.last_request
+    }
+
+    /// Removes the pauses of a job if its record shows the end of the last one.
+    pub(crate) fn remove_followed(&mut self, job: &str, resumed: Timestamp) {
+        if self.resumed.get(job).is_some_and(|last| *last <= resumed) {
+            self.pauses.remove(job);
+        }
     }
 
     /// Removes the requests that jobs have served: for each job, all until this id.

@@ -1,76 +1,14 @@
 //! The state of one job, as its record in the table keeps it, and how runs change it.
 
-use std::fmt;
-use std::time::Duration;
-
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::occurrence::Occurrence;
 use super::policy::Retries;
+use super::timetable::{Gap, just_before};
 
 /// How many finished runs a record keeps. With more, each write would use more than one capacity unit.
 const HISTORY: usize = 5;
-
-/// What a run is for. The text is its name in records and in ids.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub(crate) enum Occurrence {
-    /// The timetable has this time.
-    Scheduled(Timestamp),
-    /// An operator has asked for the occurrence of this time.
-    Backfilled(Timestamp),
-    /// An operator has asked for a run, by the request with this id.
-    Triggered(Timestamp),
-}
-
-const BACKFILL: &str = "backfill-";
-const TRIGGER: &str = "trigger-";
-
-impl fmt::Display for Occurrence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Scheduled(at) => at.fmt(f),
-            Self::Backfilled(at) => write!(f, "{BACKFILL}{at}"),
-            Self::Triggered(id) => write!(f, "{TRIGGER}{id}"),
-        }
-    }
-}
-
-impl Occurrence {
-    pub(crate) fn is_backfilled(self) -> bool {
-        matches!(self, Self::Backfilled(_))
-    }
-
-    /// When it is due, or when an operator has asked for it.
-    pub(crate) fn time(self) -> Timestamp {
-        let (Self::Scheduled(at) | Self::Backfilled(at) | Self::Triggered(at)) = self;
-        at
-    }
-
-    /// Reads what [`Display`](fmt::Display) has written.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let prefixed = |prefix: &str| text.strip_prefix(prefix).map(str::parse);
-        match (prefixed(BACKFILL), prefixed(TRIGGER)) {
-            (Some(at), _) => at.ok().map(Self::Backfilled),
-            (_, Some(id)) => id.ok().map(Self::Triggered),
-            (None, None) => text.parse().ok().map(Self::Scheduled),
-        }
-    }
-}
-
-impl From<Occurrence> for String {
-    fn from(occurrence: Occurrence) -> Self {
-        occurrence.to_string()
-    }
-}
-
-impl TryFrom<String> for Occurrence {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        Self::parse(&text).ok_or_else(|| format!("{text:?} names no run"))
-    }
-}
 
 /// A run that has started and has no final result yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -90,6 +28,9 @@ pub(crate) struct OpenRun {
     /// An earlier attempt was interrupted. It may have had its effect.
     #[serde(rename = "interrupted", default, skip_serializing_if = "is_default")]
     pub(crate) was_interrupted: bool,
+    /// Its leader has lived to see the end of its term, so this attempt has not crashed it.
+    #[serde(rename = "draining", default, skip_serializing_if = "is_default")]
+    pub(crate) is_draining: bool,
 }
 
 impl OpenRun {
@@ -243,17 +184,23 @@ impl Totals {
 }
 
 /// A range of occurrences that an operator has asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Backfill {
     /// All occurrences until here were started.
     pub(crate) after: Timestamp,
     pub(crate) until: Timestamp,
+    /// The timetable of the request. `None`: that of the record.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) timetable: Option<String>,
 }
 
 impl Backfill {
+    /// It has at most this many occurrences: more are probably a mistake.
+    pub(crate) const MAX: usize = 10_000;
+
     /// From the first time until the second one. Both belong to the range.
-    pub(crate) fn new(from: Timestamp, until: Timestamp) -> Self {
-        Self { after: from.checked_sub(Duration::from_nanos(1)).unwrap_or(from), until }
+    pub(crate) fn new(from: Timestamp, until: Timestamp, timetable: Option<String>) -> Self {
+        Self { after: just_before(from), until, timetable }
     }
 }
 
@@ -261,7 +208,7 @@ impl Backfill {
 pub(crate) struct JobState {
     /// The fencing token of the leader that has written it.
     pub(crate) token: u64,
-    /// The timetable as text. Another one begins anew.
+    /// The timetable as text.
     pub(crate) timetable: String,
     /// Every occurrence of the timetable until here was started or left out.
     pub(crate) decided: Timestamp,
@@ -285,6 +232,15 @@ pub(crate) struct JobState {
     pub(crate) served: Timestamp,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) backfills: Vec<Backfill>,
+    /// What was dropped, and counted, after `decided`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) gaps: Vec<Gap>,
+    /// Between these times only a backfill kept occurrences from starting.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) held: Option<(Timestamp, Timestamp)>,
+    /// Why the last failed attempt has failed, until a run succeeds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) failure: Option<String>,
 }
 
 /// Such values are left out of the record, so that a write uses one capacity unit.
@@ -308,6 +264,9 @@ impl JobState {
             resumed: Timestamp::UNIX_EPOCH,
             served: Timestamp::UNIX_EPOCH,
             backfills: Vec::new(),
+            gaps: Vec::new(),
+            held: None,
+            failure: None,
         }
     }
 
@@ -319,6 +278,27 @@ impl JobState {
     /// When the next run after `now` is tried again. Earlier ones wait for others to end.
     pub(super) fn next_retry(&self, now: Timestamp) -> Option<Timestamp> {
         self.open.iter().filter_map(OpenRun::retry_at).filter(|at| *at > now).min()
+    }
+
+    /// Until when a backfill has kept this occurrence waiting, if it has.
+    pub(super) fn held_until(&self, at: Timestamp) -> Option<Timestamp> {
+        self.held.filter(|(from, until)| (*from..=*until).contains(&at)).map(|(_, until)| until)
+    }
+
+    /// By how much a backfill has delayed this regular run, if it has.
+    pub(crate) fn delay(&self, run: &OpenRun) -> Option<SignedDuration> {
+        let Occurrence::Scheduled(at) = run.occurrence else { return None };
+        self.held_until(at).filter(|_| run.attempt == 1 && run.is_in_progress()).map(|_| run.at.duration_since(at))
+    }
+
+    /// An attempt of this leader has ended. Notes for how long the job would have been free without a backfill.
+    pub(super) fn note_held(&mut self, occurrence: Occurrence, now: Timestamp) {
+        let Some(run) = self.open_run(occurrence) else { return };
+        let from = match occurrence {
+            Occurrence::Backfilled(_) => Some(run.at),
+            _ => self.delay(run).and_then(|delay| now.checked_sub(delay).ok()),
+        };
+        self.held = from.map(|from| (from, now)).or(self.held.filter(|(_, until)| *until > self.decided));
     }
 
     /// Counts occurrences that never run.
@@ -342,7 +322,15 @@ impl JobState {
         }
         let attempt = earlier.as_ref().map_or(1, |run| run.attempt.saturating_add(1));
         let was_interrupted = earlier.is_some_and(|run| run.was_interrupted);
-        self.open.push(OpenRun { occurrence, attempt, token: Some(token), at: now, is_repeatable, was_interrupted });
+        self.open.push(OpenRun {
+            occurrence,
+            attempt,
+            token: Some(token),
+            at: now,
+            is_repeatable,
+            was_interrupted,
+            is_draining: false,
+        });
     }
 
     /// The leader of this run has crashed or lost its lease, and the run may be repeated from this time on.

@@ -1,11 +1,13 @@
 //! One job while one process leads: compares the record with the runs in progress, and returns the next step.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jiff::Timestamp;
 
 use super::control::JobControl;
-use super::job_state::{JobState, Occurrence, OpenRun, RunOutcome};
+use super::job_state::{JobState, OpenRun, RunOutcome};
+use super::occurrence::Occurrence;
 use super::planner::{Plan, Planner};
 
 /// What the leader has to do.
@@ -30,6 +32,8 @@ enum LocalRun {
     InProgress,
     /// It was told to stop because of a newer occurrence.
     Cancelled,
+    /// It was told to stop because the term ends.
+    Draining,
     /// The record does not show its end yet. The time is known from the next step on.
     Ended(RunOutcome, Option<Timestamp>),
     /// It stopped because the term ended. The next leader decides what becomes of it.
@@ -43,11 +47,29 @@ pub(crate) struct JobTerm {
     record: Option<JobState>,
     runs: BTreeMap<Occurrence, LocalRun>,
     is_ending: bool,
+    /// The time in which new runs may finish although the term ends.
+    overtime: Option<Duration>,
+    /// The longest time that an attempt is given.
+    timeout: Option<Duration>,
+    /// Why the latest attempts have failed, until the record shows it.
+    failures: BTreeMap<Occurrence, String>,
 }
 
 impl JobTerm {
     pub(crate) fn new(planner: Planner) -> Self {
-        Self { planner, record: None, runs: BTreeMap::new(), is_ending: false }
+        Self {
+            planner,
+            record: None,
+            runs: BTreeMap::new(),
+            is_ending: false,
+            overtime: None,
+            timeout: None,
+            failures: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Self {
+        Self { timeout, ..self }
     }
 
     /// The next step. Call it again after each step, until it returns [`Step::Done`].
@@ -59,10 +81,11 @@ impl JobTerm {
             return Step::Done;
         }
         let write = |state: JobState| Step::Write(Box::new(JobState { token, ..state }));
+        let is_ending = self.is_ending && !self.fits_overtime(state, now);
         // S1: the record decides which runs start. So a start whose response was lost begins exactly once.
         let is_own = |run: &&OpenRun| run.token == Some(token);
         if let Some(run) = state.open.iter().filter(is_own).find(|run| !self.runs.contains_key(&run.occurrence)) {
-            if self.is_ending {
+            if is_ending {
                 // It has never begun, so the next leader may start it under either policy.
                 let mut state = state.clone();
                 state.try_again(run.occurrence, now);
@@ -78,10 +101,21 @@ impl JobTerm {
         });
         if let Some((occurrence, outcome, at)) = ended.min_by_key(|(.., at)| *at) {
             let mut state = state.clone();
+            state.note_held(occurrence, at);
+            if outcome != RunOutcome::Cancelled {
+                state.failure = self.failures.get(&occurrence).cloned();
+            }
             state.end(occurrence, outcome, self.planner.policy.retries, at);
             return write(state);
         }
-        if self.is_ending {
+        if is_ending {
+            // Now, since the runs may be dropped without another step. A first attempt is repeated at once anyway.
+            let would_wait = |run: &OpenRun| is_own(&run) && run.is_repeatable && run.attempt > 1 && !run.is_draining;
+            if state.open.iter().any(would_wait) {
+                let mut state = state.clone();
+                state.open.iter_mut().for_each(|run| run.is_draining |= would_wait(run));
+                return write(state);
+            }
             let is_over = self.runs.values().all(|run| *run == LocalRun::Interrupted);
             return if is_over { Step::Done } else { Step::Wait(None) };
         }
@@ -114,12 +148,19 @@ impl JobTerm {
             |occurrence| state.open_run(occurrence).is_some_and(|run| run.token == Some(self.planner.token));
         // Results that the record shows are no longer needed.
         self.runs.retain(|occurrence, run| !matches!(run, LocalRun::Ended(..)) || is_running(*occurrence));
+        self.failures.retain(|occurrence, _| self.runs.contains_key(occurrence));
         self.record = Some(state);
     }
 
     /// A request had no response: a write may or may not have been applied.
     pub(crate) fn on_failure(&mut self) {
         self.record = None;
+    }
+
+    /// A run has ended without success, for this reason.
+    pub(crate) fn on_run_failure(&mut self, occurrence: Occurrence, why: String) {
+        self.failures.insert(occurrence, why);
+        self.on_run_end(occurrence, false);
     }
 
     /// A run has returned, or was dropped because of its timeout.
@@ -132,7 +173,7 @@ impl JobTerm {
         *run = match *run {
             _ if has_succeeded => LocalRun::Ended(RunOutcome::Succeeded, None),
             // It may have stopped because the term ends.
-            _ if self.is_ending => LocalRun::Interrupted,
+            LocalRun::Draining => LocalRun::Interrupted,
             LocalRun::Cancelled => LocalRun::Ended(RunOutcome::Cancelled, None),
             _ => LocalRun::Ended(RunOutcome::Failed, None),
         };
@@ -140,6 +181,31 @@ impl JobTerm {
 
     /// The term ends: no run starts any more, and those in progress may finish.
     pub(crate) fn end(&mut self) {
-        self.is_ending = true;
+        (self.is_ending, self.overtime) = (true, None);
+        let running = self.runs.values_mut().filter(|run| matches!(run, LocalRun::InProgress | LocalRun::Cancelled));
+        running.for_each(|run| *run = LocalRun::Draining);
+    }
+
+    /// The term ends, but waits for the run of some job, and no other process can lead meanwhile. Until the next
+    /// [`end`](Self::end), runs start that should finish within `left`.
+    pub(crate) fn go_on(&mut self, left: Duration) {
+        if !self.is_ending {
+            self.end();
+        }
+        self.overtime = Some(left);
+    }
+
+    /// A run that might be cut off is better left to the next leader, and so is a job whose run was told to stop.
+    fn fits_overtime(&self, state: &JobState, now: Timestamp) -> bool {
+        let Some(left) = self.overtime else { return false };
+        let finished = state.past.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
+        let usual = finished.map(|run| run.ended.duration_since(run.started).unsigned_abs().saturating_mul(2)).max();
+        let period = || {
+            let next = self.planner.timetable.next_after(now)?;
+            Some(self.planner.timetable.next_after(next)?.duration_since(next).unsigned_abs())
+        };
+        let needed = usual.or_else(period).into_iter().chain(self.timeout).min();
+        let was_stopped = self.runs.values().any(|run| matches!(run, LocalRun::Draining | LocalRun::Interrupted));
+        !was_stopped && needed.is_some_and(|needed| needed < left)
     }
 }

@@ -22,20 +22,25 @@
 //! - S3 each occurrence is either started or counted as left out, with its reason
 //! - S4 runs overlap only as the policy of their job allows
 //! - S5 no run starts while its job is paused, except on request
+//! - S6 an occurrence runs unless it was due in a pause, has left the timetable, or a policy of its job drops it
 
 mod control;
+mod dialect;
 mod job_state;
 mod job_term;
 mod news;
+mod occurrence;
 mod planner;
 mod policy;
 mod timetable;
 
 pub(crate) use control::{Control, Pause, RequestKind};
-pub(crate) use job_state::{Backfill, JobState, Missed, Occurrence, OpenRun, PastRun, RunOutcome};
+pub(crate) use dialect::translate;
+pub(crate) use job_state::{Backfill, JobState, Missed, OpenRun, PastRun, RunOutcome};
 pub(crate) use job_term::{JobTerm, Step};
 pub(crate) use news::News;
+pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
-pub(crate) use timetable::Timetable;
+pub(crate) use timetable::{Gap, Timetable};

@@ -1,6 +1,7 @@
 //! What has become of a job's runs between two states of its record.
 
-use super::job_state::{JobState, Missed, Occurrence, PastRun};
+use super::job_state::{JobState, Missed, PastRun};
+use super::occurrence::Occurrence;
 
 /// The difference between two states. It follows from the records alone, so a write whose response was lost is reported
 /// like any other.

@@ -5,12 +5,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::control::{JobControl, RequestKind};
-use super::job_state::{Backfill, JobState, Missed, Occurrence, OpenRun, RunOutcome};
+use super::job_state::{Backfill, JobState, Missed, OpenRun, RunOutcome};
+use super::occurrence::Occurrence;
 use super::policy::{CatchUp, Delivery, Overlap, Policy};
-use super::timetable::Timetable;
-
-/// An occurrence that starts so soon after its time is never late.
-const PUNCTUAL: Duration = Duration::from_secs(5);
+use super::timetable::{Gap, Timetable, just_before};
 
 /// One decision leaves out at most this many occurrences, so that it takes milliseconds even after a long outage. The
 /// next one continues.
@@ -59,6 +57,13 @@ pub(crate) struct Planner {
 impl Planner {
     /// The next thing to do. Call it again after each plan, until it returns [`Plan::Wait`].
     pub(crate) fn plan(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
+        if state.gaps.is_empty() {
+            return self.decide(state, control, now);
+        }
+        Self { timetable: self.timetable.without(&state.gaps), ..*self }.decide(state, control, now)
+    }
+
+    fn decide(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
         self.follow_settings(state, control, now)
             .or_else(|| self.finish_interrupted(state, now))
             .or_else(|| self.start_triggered(state, control, now))
@@ -71,47 +76,81 @@ impl Planner {
 
     /// The first change of the timetable, of a pause, or of backfills that the record does not show yet.
     fn follow_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<Plan> {
-        if state.timetable != self.timetable.as_str() {
-            let earlier = state.timetable.parse::<Timetable>().ok();
-            return Some(self.restart(state, earlier.as_ref(), Missed::Rescheduled, now, |state| {
-                state.timetable = self.timetable.to_string();
+        // Before any later request is served, so that only earlier backfills are in the record.
+        if control.cancelled > state.served && !state.backfills.is_empty() {
+            return Some(changed(state, |state| state.backfills.clear()));
+        }
+        if let Some(request) = control.requests.iter().find(|request| request.id > state.served)
+            && let RequestKind::Backfill(from, until) = request.kind
+        {
+            return Some(changed(state, |state| {
+                state.served = request.id;
+                state.backfills.push(Backfill::new(from, until, request.timetable.clone()));
             }));
+        }
+        if state.timetable != self.timetable.as_str() {
+            return Some(self.reschedule(state, now));
         }
         if control.resumed > state.resumed {
-            // What was due during a pause is not caught up with, even if nobody has led during that pause.
-            return Some(self.restart(state, Some(&self.timetable), Missed::Paused, now, |state| {
-                (state.is_paused, state.resumed) = (control.is_paused, control.resumed);
-            }));
+            return Some(self.resume(state, control, now));
         }
-        if control.is_paused != state.is_paused {
-            return Some(changed(state, |state| state.is_paused = control.is_paused));
-        }
-        let (id, kind) = control.requests.iter().find(|(id, _)| *id > state.served)?;
-        let RequestKind::Backfill(from, until) = *kind else { return None };
-        Some(changed(state, |state| {
-            state.served = *id;
-            state.backfills.push(Backfill::new(from, until));
-        }))
+        (control.is_paused != state.is_paused).then(|| changed(state, |state| state.is_paused = control.is_paused))
     }
 
-    /// Leaves out everything until now, and then makes this change.
-    fn restart(
-        &self,
-        state: &JobState,
-        timetable: Option<&Timetable>,
-        why: Missed,
-        now: Timestamp,
-        change: impl FnOnce(&mut JobState),
-    ) -> Plan {
-        let undecided = timetable.map(|timetable| Undecided::of(timetable.between(state.decided, now)));
-        match undecided.filter(|undecided| undecided.number > 0) {
-            Some(undecided) if undecided.is_part() => self.leave_out(state, undecided, why),
-            undecided => changed(state, |state| {
-                state.miss(why, undecided.map_or(0, |undecided| undecided.number));
-                state.decided = state.decided.max(now);
-                change(state);
-            }),
+    /// S6: of the occurrences until now, those stay that both timetables have.
+    fn reschedule(&self, state: &JobState, now: Timestamp) -> Plan {
+        let earlier = state.timetable.parse::<Timetable>().ok().map(|earlier| earlier.without(&state.gaps));
+        let until = state.gaps.iter().map(|gap| gap.until).fold(now, Timestamp::max);
+        let due = || earlier.iter().flat_map(|earlier| earlier.between(state.decided, until));
+        let before = due().take(2 * MAX_MISSED).count();
+        if before == 2 * MAX_MISSED {
+            return self.leave_out(state, Undecided::of(due()), Missed::Rescheduled);
         }
+        changed(state, |state| {
+            let earlier = std::mem::replace(&mut state.timetable, self.timetable.to_string());
+            for range in &mut state.backfills {
+                range.timetable.get_or_insert_with(|| earlier.clone());
+            }
+            let gap = Gap { after: state.decided, until, except: Some(earlier) };
+            self.add_gap(state, gap);
+            let kept = self.timetable.without(&state.gaps).between(state.decided, until).count();
+            state.miss(Missed::Rescheduled, before.saturating_sub(kept) as u64);
+        })
+    }
+
+    /// S5, S6: drops what was due in the next pause that is over, even if nobody has led during it.
+    fn resume(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
+        // Earlier releases do not keep when a pause began.
+        let pause = control.pauses.iter().copied().find(|(_, id)| *id > state.resumed);
+        let (since, id) = pause.unwrap_or((state.decided, control.resumed));
+        // The operator's clock may be ahead.
+        let (after, until) = (just_before(since).max(state.decided), just_before(id).min(now));
+        let missed = Undecided::of(self.timetable.between(after, until));
+        changed(state, |state| {
+            state.miss(Missed::Paused, missed.number);
+            if missed.number > 0 {
+                self.add_gap(state, Gap { after, until: missed.last, except: None });
+            }
+            if !missed.is_part() {
+                (state.is_paused, state.resumed) = (control.is_paused, id);
+            }
+            if !state.gaps.is_empty() {
+                // What has waited since before the pause must not push out what is due since.
+                state.backlog = now;
+            }
+        })
+    }
+
+    /// The record keeps a gap only while an occurrence before its end may run.
+    fn add_gap(&self, state: &mut JobState, gap: Gap) {
+        let until = gap.until;
+        // A long pause is dropped in parts.
+        state.gaps.retain(|part| (part.after, &part.except) != (gap.after, &gap.except) || part.until > until);
+        state.gaps.push(gap);
+        if self.timetable.without(&state.gaps).between(state.decided, until).next().is_none() {
+            state.decided = state.decided.max(until);
+        }
+        state.gaps.retain(|gap| gap.until > state.decided);
     }
 
     /// Runs that an earlier leader has started, and that have no result.
@@ -124,7 +163,9 @@ impl Planner {
         if !self.repeats() || !run.is_repeatable {
             return Some(self.end(state, occurrence, RunOutcome::Interrupted, now));
         }
-        let at = now.checked_add(self.policy.retries.pause_after_interruption(run.attempt)).unwrap_or(now);
+        let pause =
+            if run.is_draining { Duration::ZERO } else { self.policy.retries.pause_after_interruption(run.attempt) };
+        let at = now.checked_add(pause).unwrap_or(now);
         Some(changed(state, |state| state.repeat(occurrence, at)))
     }
 
@@ -134,7 +175,7 @@ impl Planner {
 
     /// Operators may trigger a job that is paused.
     fn start_triggered(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<Plan> {
-        let (id, _) = control.requests.iter().find(|(id, _)| *id > state.served)?;
+        let id = control.requests.iter().map(|request| &request.id).find(|id| **id > state.served)?;
         // A run that waits for its next attempt may wait until the end of the pause.
         self.may_run(state).then(|| {
             changed(state, |state| {
@@ -169,14 +210,20 @@ impl Planner {
 
     /// An occurrence is due while as many runs are open as the policy allows (S4).
     fn wait_for_run(&self, state: &JobState, latest: Timestamp, now: Timestamp) -> Plan {
-        match (self.policy.overlap, state.open.first()) {
+        // A run that a backfill has delayed is in the way only if it would have been without that delay.
+        let delay = state.open.iter().filter_map(|run| state.delay(run)).max();
+        let patience = delay.and_then(|delay| self.timetable.next_after(state.decided)?.checked_add(delay).ok());
+        if let Some(until) = patience.filter(|until| *until > now) {
+            return Plan::Wait(state.next_retry(now).into_iter().chain([until]).min());
+        }
+        match (self.policy.overlap, state.open.iter().min_by_key(|run| run.occurrence.is_backfilled())) {
             _ if self.has_backlog(state) => Plan::Wait(state.next_retry(now)),
-            (Overlap::Cancel, Some(run)) if run.is_in_progress() => Plan::Cancel(run.occurrence),
-            (Overlap::Cancel, Some(run)) => self.end(state, run.occurrence, RunOutcome::Cancelled, now),
             // Else a long range would push out what is due meanwhile.
             _ if state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled()) => {
                 Plan::Wait(state.next_retry(now))
             }
+            (Overlap::Cancel, Some(run)) if run.is_in_progress() => Plan::Cancel(run.occurrence),
+            (Overlap::Cancel, Some(run)) => self.end(state, run.occurrence, RunOutcome::Cancelled, now),
             (Overlap::Skip | Overlap::Allow { .. }, Some(_)) => {
                 self.leave_out(state, Undecided::of(self.timetable.between(state.decided, latest)), Missed::Overlap)
             }
@@ -185,11 +232,15 @@ impl Planner {
     }
 
     fn start_scheduled(&self, state: &JobState, due: &[Timestamp], latest: Timestamp, now: Timestamp) -> Plan {
-        let age = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default();
-        let why = |at: Timestamp| if self.was_busy(state, at) { Missed::Overlap } else { Missed::Late };
+        let age = |at: Timestamp| {
+            Duration::try_from(now.duration_since(state.held_until(at).unwrap_or(at))).unwrap_or_default()
+        };
+        let why = |at: Timestamp| {
+            if self.was_busy(state, at) && state.held_until(at).is_none() { Missed::Overlap } else { Missed::Late }
+        };
         let is_skipped =
             |at| !matches!(self.policy.overlap, Overlap::Queue | Overlap::Cancel) && why(at) == Missed::Overlap;
-        let next = due.iter().copied().find(|at| age(*at) <= self.most_late() && !is_skipped(*at));
+        let next = due.iter().copied().find(|at| age(*at) <= self.policy.most_late() && !is_skipped(*at));
         // Those before it with the same reason. If others follow, the next plan continues.
         let reason = self.timetable.next_after(state.decided).map_or(Missed::Late, why);
         let missed = self.timetable.between(state.decided, latest);
@@ -211,7 +262,11 @@ impl Planner {
         let next_due = || self.timetable.next_after(state.decided.max(now));
         let wait = || Plan::Wait(next_due().into_iter().chain(state.next_retry(now)).min());
         let Some(range) = state.backfills.first() else { return wait() };
-        let next = self.timetable.next_after(range.after).filter(|at| *at <= range.until);
+        let promised = range.timetable.as_ref().and_then(|text| text.parse().ok());
+        let next = promised
+            .unwrap_or_else(|| self.timetable.without(&[]))
+            .next_after(range.after)
+            .filter(|at| *at <= range.until);
         let Some(at) = next else { return changed(state, |state| _ = state.backfills.remove(0)) };
         // Both would have the same id.
         let is_open = [Occurrence::Scheduled(at), Occurrence::Backfilled(at)].map(|run| state.open_run(run).is_some());
@@ -276,18 +331,11 @@ impl Planner {
             CatchUp::All { at_most, .. } => at_most.clamp(1, MAX_MISSED),
         }
     }
-
-    /// How late an occurrence may start.
-    fn most_late(&self) -> Duration {
-        match self.policy.catch_up {
-            CatchUp::Skip => PUNCTUAL,
-            CatchUp::Latest { within } | CatchUp::All { within, .. } => within.max(PUNCTUAL),
-        }
-    }
 }
 
 fn changed(state: &JobState, change: impl FnOnce(&mut JobState)) -> Plan {
     let mut state = state.clone();
     change(&mut state);
+    state.gaps.retain(|gap| gap.until > state.decided);
     Plan::Write(Box::new(state))
 }

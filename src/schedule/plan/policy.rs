@@ -69,6 +69,9 @@ pub(crate) struct Retries {
     pub(crate) pause: Duration,
 }
 
+/// An occurrence that starts so soon after its time is never late.
+const PUNCTUAL: Duration = Duration::from_secs(5);
+
 /// The longest pause between two tries.
 const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 
@@ -100,6 +103,14 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
+    /// How late an occurrence may start.
+    pub(crate) fn most_late(self) -> Duration {
+        match self.catch_up {
+            CatchUp::Skip => PUNCTUAL,
+            CatchUp::Latest { within } | CatchUp::All { within, .. } => within.max(PUNCTUAL),
+        }
+    }
+
     /// How many runs may go on at once.
     pub(super) fn most_runs(self) -> usize {
         match self.overlap {

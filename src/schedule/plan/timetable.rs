@@ -8,14 +8,32 @@ use std::time::Duration;
 use croner::JobType;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::civil::DateTime;
-use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Timetable {
     rule: Rule,
     /// See [`as_str`](Timetable::as_str).
     text: String,
+    /// Each with the timetable of its exceptions.
+    gaps: Vec<(Gap, Option<Timetable>)>,
+}
+
+/// A time whose occurrences are dropped, while others before its end may still run.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Gap {
+    pub(crate) after: Timestamp,
+    pub(crate) until: Timestamp,
+    /// The timetable that the job had in this time. Occurrences that it has too are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) except: Option<String>,
+}
+
+/// The last instant before this one.
+pub(super) fn just_before(time: Timestamp) -> Timestamp {
+    time.checked_sub(Duration::from_nanos(1)).unwrap_or(time)
 }
 
 #[derive(Debug, Clone)]
@@ -35,6 +53,8 @@ pub(crate) enum TimetableError {
     Never(String),
     #[error("there is no time zone {0:?}: use an IANA name such as Europe/Berlin")]
     Zone(String),
+    #[error("this system has no data for the time zone {0:?} or any other: install tzdata")]
+    NoZones(String),
     #[error("the interval {0:?} can't be used: it needs whole seconds, at least one and at most a year")]
     Interval(Duration),
     #[error("{0:?} is no timetable")]
@@ -61,9 +81,12 @@ impl Timetable {
         let expression = parser
             .parse(&text)
             .map_err(|error| TimetableError::Expression { expression: text.clone(), why: error.to_string() })?;
-        let time_zone = TimeZone::get(zone).map_err(|_| TimetableError::Zone(zone.to_owned()))?;
-        let timetable =
-            Self { rule: Rule::Cron(Box::new(expression), time_zone), text: format!("{CRON}{text} {zone}") };
+        let time_zone = time_zone(jiff::tz::db(), zone)?;
+        let timetable = Self {
+            rule: Rule::Cron(Box::new(expression), time_zone),
+            text: format!("{CRON}{text} {zone}"),
+            gaps: Vec::new(),
+        };
         match timetable.next_after(Timestamp::UNIX_EPOCH) {
             Some(_) => Ok(timetable),
             None => Err(TimetableError::Never(text)),
@@ -83,7 +106,7 @@ impl Timetable {
             0 => format!("{EVERY}{period_seconds}s"),
             _ => format!("{EVERY}{period_seconds}s {offset}s"),
         };
-        Ok(Self { rule: Rule::Every { period: period_seconds, offset }, text })
+        Ok(Self { rule: Rule::Every { period: period_seconds, offset }, text, gaps: Vec::new() })
     }
 
     /// The text in records, such as `cron 0 2 * * * Europe/Berlin` or `every 300s`.
@@ -91,8 +114,29 @@ impl Timetable {
         &self.text
     }
 
+    /// The same timetable without the occurrences of these gaps.
+    pub(crate) fn without(&self, gaps: &[Gap]) -> Self {
+        let gaps = gaps.iter().map(|gap| (gap.clone(), gap.except.as_ref().and_then(|text| text.parse().ok())));
+        Self { gaps: gaps.collect(), ..self.clone() }
+    }
+
     /// The first occurrence after `time`. `None` if there is none in the time that dates cover.
-    pub(crate) fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn next_after(&self, mut time: Timestamp) -> Option<Timestamp> {
+        loop {
+            let at = self.next_by_rule(time)?;
+            let around = self.gaps.iter().filter(|(gap, _)| gap.after < at && at <= gap.until);
+            let dropped_until = around.map(|(gap, except)| {
+                let kept = except.as_ref().and_then(|except| except.next_by_rule(just_before(at)));
+                kept.map_or(gap.until, |kept| just_before(kept).min(gap.until))
+            });
+            match dropped_until.max() {
+                Some(until) if until >= at => time = until,
+                _ => return Some(at),
+            }
+        }
+    }
+
+    fn next_by_rule(&self, time: Timestamp) -> Option<Timestamp> {
         match &self.rule {
             Rule::Cron(expression, zone) if expression.determine_job_type() == JobType::FixedTime => {
                 // In the zone itself, croner leaves out a time that does not exist if the gap ends on another day.
@@ -107,7 +151,7 @@ impl Timetable {
             }
             Rule::Every { period, offset } => {
                 // Rounded down, also before 1970.
-                let second = time.as_millisecond().div_euclid(1_000);
+                let second = time.as_second() - i64::from(time.subsec_nanosecond() < 0);
                 let periods = (second - offset).div_euclid(*period) + 1;
                 Timestamp::from_second(periods.checked_mul(*period)?.checked_add(*offset)?).ok()
             }
@@ -133,6 +177,15 @@ impl Timetable {
             }
             back = back.saturating_mul(4);
         }
+    }
+}
+
+fn time_zone(zones: &TimeZoneDatabase, name: &str) -> Result<TimeZone, TimetableError> {
+    match zones.get(name) {
+        Ok(zone) => Ok(zone),
+        Err(_) if ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name)) => Ok(TimeZone::UTC),
+        Err(_) if zones.is_definitively_empty() => Err(TimetableError::NoZones(name.to_owned())),
+        Err(_) => Err(TimetableError::Zone(name.to_owned())),
     }
 }
 
@@ -167,5 +220,17 @@ impl FromStr for Timetable {
         let period = seconds.next().flatten().ok_or_else(unknown)?;
         let offset = seconds.next().map_or(Some(0), |offset| offset).ok_or_else(unknown)?;
         Self::every(Duration::from_secs(period), Duration::from_secs(offset))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn schedule_without_zone_data_has_utc_and_asks_for_tzdata() {
+        let none = TimeZoneDatabase::none();
+        assert_eq!(time_zone(&none, "UTC"), Ok(TimeZone::UTC));
+        assert!(time_zone(&none, "Europe/Berlin").unwrap_err().to_string().contains("tzdata"));
     }
 }

@@ -87,3 +87,23 @@ async fn requests_survive_a_new_leader() {
     assert_eq!(log.ids(), [id]);
     within(60_000, service.shutdown()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn schedule_can_be_run_and_operated_in_spawned_tasks() {
+    let (locks, log) = (scheduler().await, Log::default());
+    let elector = dynamo_elector::Elector::builder(&locks, "e").build().unwrap();
+    let schedule = super::Schedule::builder(&elector).job(minutely(), log.work()).build().unwrap();
+    let admin = schedule.admin();
+    tokio::spawn(async move { schedule.run().await });
+    sleep(5_000).await;
+    let operator = tokio::spawn(async move {
+        admin.pause("minutely", "", "").await?;
+        admin.backfill("minutely", at(0), at(0)).await?;
+        admin.trigger("minutely").await?;
+        admin.cancel_backfill("minutely").await?;
+        admin.resume("minutely").await?;
+        admin.jobs().await
+    });
+    let jobs = operator.await.unwrap().unwrap();
+    assert_eq!((jobs[0].triggers_left, jobs[0].backfill_left), (1, 0));
+}

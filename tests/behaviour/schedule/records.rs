@@ -107,7 +107,7 @@ async fn new_timetable_begins_at_once_and_reports_what_was_due() {
     let (schedule, service) = start(&locks, Job::every("tick", Duration::from_secs(7)).at_most_once(), &second, quick);
     sleep(15_000).await;
     let status = super::status(&schedule).await;
-    assert!((12..=16).contains(&status.missed), "{status:?}");
+    assert_eq!((status.missed, &*second.ids()[0]), (11, "tick@1970-01-01T00:01:10Z"), "both timetables have 70 s");
     assert!((1..=3).contains(&second.ids().len()), "{second:?}");
     assert_eq!(status.timetable, "every 7s");
     within(60_000, service.shutdown()).await.unwrap();

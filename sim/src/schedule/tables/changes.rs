@@ -46,15 +46,15 @@ fn new_timetable_applies_from_now_on() {
     job.now = utc("2026-05-01T13:10:00Z");
     job.deploy(every(20 * MINUTE, Duration::ZERO), policy);
     job.pass("2026-05-01T13:45:00Z");
-    assert_eq!(job.started(), ["10:00", "13:20", "13:40"]);
-    assert_eq!(job.missed(Missed::Rescheduled), 3);
+    assert_eq!(job.started(), ["10:00", "13:00 at 13:10", "13:20", "13:40"]);
+    assert_eq!((job.missed(Missed::Rescheduled), job.missed(Missed::Late)), (0, 2));
     // The same times in other words, while a run is in progress.
     job.takes = HOUR;
     job.pass("2026-05-01T14:05:00Z");
     job.deploy(cron("*/20 * * * *", "UTC"), policy);
     job.pass("2026-05-01T15:10:00Z");
     assert_eq!(job.started(), ["14:00", "14:00 at 14:05 (2)"]);
-    assert_eq!(job.missed(Missed::Rescheduled), 3);
+    assert_eq!(job.missed(Missed::Rescheduled), 0);
     assert_eq!(job.missed(Missed::Overlap), 3);
 }
 

@@ -146,7 +146,7 @@ fn backfill_leaves_time_for_due_occurrences() {
     );
 }
 
-/// A pause leaves out what was due, also before it if nobody had led.
+/// A pause leaves out what was due in it, even if nobody has led.
 #[test]
 fn resumed_job_does_not_catch_up() {
     let mut job = hourly(policy());

@@ -53,6 +53,7 @@ fn open() -> impl Strategy<Value = Vec<OpenRun>> {
             at,
             is_repeatable,
             was_interrupted,
+            is_draining: false,
         };
         runs.map(open).collect()
     })

@@ -14,6 +14,7 @@ impl World {
             self.after(1..2 * DAY, Event::ClockStep);
         }
         let is_steady = self.ahead.iter().all(|ahead| ahead.abs() <= 5 * SECOND);
+        self.oracle.clock_set(is_steady, self.start + self.now);
         self.steady_since = match is_steady {
             true if self.steady_since == i64::MAX => self.now,
             true => self.steady_since,
@@ -55,6 +56,7 @@ impl World {
         for job in 0..self.records.len() {
             let since = self.control.paused.get(&name(job)).map(|pause| pause.since.as_millisecond());
             if let Some(since) = since.filter(|_| self.control.resume(&name(job), now)) {
+                self.oracle.job(job).paused(since..self.start + self.now);
                 self.truth.paused(job, since..self.start + self.now);
             }
         }
@@ -75,7 +77,12 @@ impl World {
             0 => {
                 self.control.pause(&job, "", "", now);
                 if self.rng.bool() {
-                    self.after(MINUTE..240 * MINUTE, Event::Resume);
+                    // Right before an occurrence, so that the leader may learn of it too late.
+                    let length = self.rng.i64(MINUTE..240 * MINUTE);
+                    let end = self.time(self.now + length);
+                    let next = self.releases.last().and_then(|jobs| jobs[index].timetable.next_after(end));
+                    let length = next.unwrap_or(end).as_millisecond() - now.as_millisecond();
+                    self.after(length - CONTROL_POLL..length, Event::Resume);
                 }
             }
             1 => self.resume_all(),

@@ -104,8 +104,10 @@ impl World {
         let is_long_paused = paused_for.is_some_and(|time| time > CONTROL_POLL + 30 * SECOND);
         let Some(term) = self.terms.get(&token) else { return };
         let is_steady = self.steady_since < self.now - AFTERMATH;
-        let (is_ending, job) = (term.hands_off, &self.releases[term.release][job]);
+        let (is_ending, job) = (term.hands_off && !term.is_in_overtime, &self.releases[term.release][job]);
         let (policy, length) = (job.policy, job.length(&mut self.rng));
+        let now = self.start + self.now;
+        self.oracle.job(alive.job).started(run.occurrence, run.attempt, now..now + length);
         self.truth.start(alive, policy, is_long_paused, is_ending);
         if is_steady && run.attempt == 1 {
             self.truth.check_pauses(alive);
@@ -128,6 +130,7 @@ impl World {
         if let Some(term) = self.terms.get_mut(&token) {
             term.jobs[job].calm_since = self.now + 10 * SECOND;
         }
+        self.oracle.job(job).disturbed(self.start + self.now);
         // Lost, answered too late or not at all, or sent twice.
         self.after(5 * SECOND..5 * SECOND + 1, Event::Answer { token, job, flight, record: None });
         for _ in 0..self.rng.u8(..3) {
@@ -138,6 +141,10 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, token: u64, job: usize, flight: u64, request: Request, is_answered: bool) {
+        let is_leading = self.terms.get(&token).is_some_and(|term| term.is_valid && !term.hands_off);
+        if !is_leading || self.records[job].state.is_none() {
+            self.oracle.job(job).disturbed(self.start + self.now);
+        }
         if let Request::Write(write) = request
             && self.records[job].accepts(&write)
             && self.records[job].version != write.version

@@ -1,5 +1,7 @@
 //! Who leads, and how terms end.
 
+use std::time::Duration;
+
 use jiff::SignedDuration;
 
 use super::*;
@@ -8,6 +10,8 @@ use crate::schedule::scenario::{SimulatedJob, TermEnd, term_end};
 
 /// How long runs may go on after a voluntary end.
 const DRAIN: i64 = 30 * SECOND;
+/// The same with a long drain timeout.
+const OVERTIME: i64 = 15 * MINUTE;
 
 impl World {
     pub(super) fn elect(&mut self) {
@@ -31,8 +35,10 @@ impl World {
             is_valid: true,
             is_frozen: false,
             hands_off: false,
+            is_in_overtime: false,
         };
         self.trace(|| format!("term {token} of replica {} begins, version {release}", term.replica));
+        self.oracle.elected(release, self.start + self.now);
         self.terms.insert(token, term);
         self.drive_all(token);
         if !self.is_quiet() {
@@ -52,7 +58,15 @@ impl World {
         let kind = term_end(&mut self.rng);
         self.trace(|| format!("term {token} ends: {kind:?}"));
         let Some(term) = self.terms.get_mut(&token) else { return };
+        let is_deployment = term.release + 1 < self.releases.len();
+        self.oracle.term_ends(self.start + self.now);
         match kind {
+            TermEnd::HandOff if !self.truth.alive(token).is_empty() && self.rng.bool() => {
+                (term.hands_off, term.is_in_overtime) = (true, true);
+                term.jobs.iter_mut().for_each(|leading| leading.job.go_on(Duration::from_millis(OVERTIME as u64)));
+                self.after(0..OVERTIME, Event::Notice { token });
+                return;
+            }
             TermEnd::HandOff => {
                 term.hands_off = true;
                 self.notice_end(token);
@@ -73,15 +87,23 @@ impl World {
             }
         }
         // Sometimes nobody leads for long.
-        let most = if self.rng.u8(..10) == 0 { 2 * DAY } else { 15 * SECOND };
+        let usual = if is_deployment { 60 * MINUTE } else { 15 * SECOND };
+        let most = if self.rng.u8(..10) == 0 { 2 * DAY } else { usual };
         let most = if self.is_quiet() { 15 * SECOND } else { most };
         let at = (self.now + self.rng.i64(SECOND..most)).min(self.quiet_from());
+        let outage = at - self.now;
+        if self.is_adverse && outage > 20 * MINUTE && self.rng.bool() {
+            // A pause that no leader sees.
+            self.after(0..outage / 2, Event::Pause);
+            self.after(outage - MINUTE..outage, Event::Resume);
+        }
         self.queue.push(at.max(self.now + SECOND) as u64, Event::Elect);
     }
 
     /// The token of the term fires.
     pub(super) fn notice_end(&mut self, token: u64) {
         let Some(term) = self.terms.get_mut(&token) else { return };
+        term.is_in_overtime = false;
         term.jobs.iter_mut().for_each(|leading| leading.job.end());
         for run in self.truth.alive(token) {
             // Some runs stop when they are told to, and others go on.

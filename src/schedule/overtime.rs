@@ -1,0 +1,60 @@
+//! While a long run delays a planned end of the term, no other process can lead. So this one goes on with the other jobs.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::elector::{Elector, LeadershipView};
+
+/// Runs that stop when they are told to have done so by then.
+const BEGINS_AFTER: Duration = Duration::from_secs(1);
+/// New runs are told to stop this long before the drain timeout drops them.
+const MARGIN: Duration = Duration::from_secs(5);
+/// The term's token has fired already, so nothing announces a loss of the lease. Less than the shortest guard time.
+const RECHECK: Duration = Duration::from_millis(50);
+
+pub(super) struct Overtime {
+    elector: Elector,
+    /// For the runs that start in overtime.
+    pub(super) leadership: LeadershipView,
+    /// Each run from before the end holds a receiver. Later ones do not, or they could keep each other going.
+    pub(super) earlier_runs: watch::Sender<()>,
+    pub(super) begun: CancellationToken,
+    /// It is over, or will not begin.
+    pub(super) over: CancellationToken,
+}
+
+impl Overtime {
+    pub(super) fn new(elector: &Elector, leadership: &LeadershipView) -> Self {
+        let (begun, over) = (CancellationToken::new(), CancellationToken::new());
+        let leadership = leadership.in_overtime(over.clone());
+        Self { elector: elector.clone(), leadership, earlier_runs: watch::Sender::new(()), begun, over }
+    }
+
+    /// The time that a new run has. `None` outside of overtime.
+    pub(super) fn left(&self) -> Option<Duration> {
+        if self.begun.is_cancelled() && !self.over.is_cancelled() { self.drain_left() } else { None }
+    }
+
+    fn drain_left(&self) -> Option<Duration> {
+        self.elector.drain_left(&self.leadership)?.checked_sub(MARGIN)
+    }
+
+    /// Begins and ends the overtime of this term.
+    pub(super) async fn follow(&self, term: &LeadershipView) {
+        let _over = self.over.clone().drop_guard();
+        term.cancelled().await;
+        let lasts = async {
+            tokio::time::sleep(BEGINS_AFTER).await;
+            while self.drain_left().is_some() {
+                self.begun.cancel();
+                tokio::time::sleep(RECHECK).await;
+            }
+        };
+        tokio::select! { biased;
+            () = self.earlier_runs.closed() => {}
+            () = lasts => {}
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Expressions of other schedulers, limits, and the errors of runs.
+
+use super::*;
+use crate::support::Lines;
+
+fn build(locks: &LockClient, jobs: impl IntoIterator<Item = Job>) -> Result<Schedule, dynamo_elector::Error> {
+    let elector = Elector::builder(locks, "e").build().unwrap();
+    jobs.into_iter().fold(Schedule::builder(&elector), |all, job| all.job(job.at_most_once(), quick)).build()
+}
+
+#[tokio::test(start_paused = true)]
+async fn expressions_keep_the_meaning_of_their_source() {
+    let table = [
+        ("0/15 * * * *", "cron */15 * * * * UTC"),
+        ("5/20 * * * *", "cron 5-59/20 * * * * UTC"),
+        ("0 22-2/2 * nov-February FRI-MON", "cron 0 22,0,2 * 11,12,1,2 5,6,0,1 UTC"),
+        ("0 0 * July Sunday,tuesday-Wednesday", "cron 0 0 * JUL SUN,TUE-WED UTC"),
+        ("0 0 * * fri-sun", "cron 0 0 * * fri-sun UTC"),
+        ("0 9 */1 * MON", "cron 0 9 * * MON UTC"),
+        ("0 9 1 * */1", "cron 0 9 1 * * UTC"),
+        ("0 0 9 ? * MON *", "cron 0 0 9 ? * MON UTC"),
+        ("CRON_TZ=Europe/Berlin @daily", "cron @daily Europe/Berlin"),
+        ("cron(0 2 * * ? *)", "cron 0 2 * * ? UTC"),
+        ("cron(0 2 ? * 2-6 *)", "cron 0 2 ? * 1-5 UTC"),
+        ("cron(0 2 ? * 3#2 *)", "cron 0 2 ? * 2#2 UTC"),
+        ("cron(0 2 ? * 6L *)", "cron 0 2 ? * 5L UTC"),
+        ("@every 1h30m", "every 5400s"),
+        ("rate(5 minutes)", "every 300s"),
+        ("rate(1 day)", "every 86400s"),
+    ];
+    let locks = scheduler().await;
+    let jobs = table.iter().enumerate().map(|(index, (text, _))| Job::cron(format!("{index:02}"), *text));
+    let schedule = build(&locks, jobs).unwrap();
+    let _service = schedule.start().unwrap();
+    sleep(5_000).await;
+    let jobs = tokio::spawn(async move { schedule.admin().jobs().await }).await.unwrap().unwrap();
+    assert_eq!(jobs.iter().map(|job| &*job.timetable).collect::<Vec<_>>(), table.map(|(_, stored)| stored));
+    assert_eq!(jobs[5].next, Some(SystemTime::UNIX_EPOCH + MINUTE * 60 * (4 * 24 + 9)), "the first Monday");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_names_the_field_and_what_to_write() {
+    let locks = scheduler().await;
+    for (text, expected) in [
+        ("61 * * * *", "the minute \"61\": write 0 to 59"),
+        ("0 5-1/0 * * *", "the hour"),
+        ("0 0 * * Mö", "the day of the week"),
+        ("cron(0 2 ? * 0 *)", "write 1 to 7"),
+        ("cron(0 2 * * ? 2030)", "the year"),
+        ("0 0 9 ? * 2 *", "names"),
+        ("* * *", "five fields"),
+        ("@every day", "@every 1h30m"),
+        ("rate(5 weeks)", "rate(5 minutes)"),
+        ("TZ=Asia/Tokyo 0 0 * * *", "two time zones"),
+    ] {
+        let error = build(&locks, [Job::cron("j", text).time_zone("UTC")]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expressions_that_others_read_differently_get_a_warning() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let doubtful = ["0 0 9 1-7 * MON", "0 0 9 ? * 2", "0 9 */2 * MON", "*/90 * * * *"];
+    for text in doubtful.into_iter().chain(["0 9 1 * 1", "0 0 9 1-7 * +MON", "0 0 9 ? * MON#2"]) {
+        let warnings = || lines.text().matches("may not mean").count();
+        let before = warnings();
+        build(&locks, [Job::cron("j", text)]).unwrap();
+        sleep(1_000).await;
+        assert_eq!(warnings() - before, usize::from(doubtful.contains(&text)), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_that_do_not_fit_into_one_item_are_refused() {
+    let jobs = (0..4_000).map(|index| Job::every(format!("{index:0100}"), MINUTE));
+    assert_eq!(kind(build(&*scheduler().await, jobs).map(drop)), ErrorKind::InvalidInput);
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_a_run_is_reported_with_its_sources_and_cut() {
+    #[derive(Debug, thiserror::Error)]
+    #[error("service error")]
+    struct Service(#[source] std::io::Error);
+
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let job = Job::every("j", MINUTE).at_most_once().retry(1, SECOND * 20);
+    let (schedule, _service) = run_job(&locks, job, async |run: Run| match run.attempt() {
+        1 => Err(Service(std::io::Error::other(format!("no table {}", "ü".repeat(1_000_000)))).into()),
+        _ => Ok(()),
+    });
+    sleep(70_000).await;
+    assert!(lines.text().contains("service error: no table") && lines.text().len() < 50_000);
+    let reason = status(&schedule).await.last_failure.unwrap();
+    assert!(reason.starts_with("service error: no table") && reason.len() < 500, "{reason}");
+    sleep(20_000).await;
+    assert_eq!(status(&schedule).await.last_failure, None);
+}
