@@ -57,6 +57,11 @@ enum JobsCommand {
         #[arg(value_parser = time)]
         until: SystemTime,
     },
+    /// Cancels all backfills of a job. Runs that have started go on.
+    CancelBackfill {
+        /// The name of the job.
+        job: String,
+    },
 }
 
 fn time(text: &str) -> Result<SystemTime, String> {
@@ -85,7 +90,14 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
     let (name, locks) = (options.name.as_str(), connect(store).await?);
     let admin = ScheduleAdmin::new(&locks, name)?;
     let (job, result, text) = match &options.command {
-        JobsCommand::List => return status::list(output, name, &admin.jobs().await?),
+        JobsCommand::List => {
+            let jobs = admin.jobs().await?;
+            return status::list(output, name, &jobs, status::has_leader(&locks, name, &jobs).await);
+        }
+        JobsCommand::CancelBackfill { job } => {
+            admin.cancel_backfill(job).await?;
+            (job, Outcome::Runs { runs: 0 }, "backfills cancelled".to_owned())
+        }
         JobsCommand::Pause { job, reason, by } => {
             admin.pause(job, by, reason).await?;
             (job, Outcome::Pause { is_paused: true }, "paused".to_owned())

@@ -67,3 +67,15 @@ async fn jobs_run_on_request() {
     assert!(wrong.stderr.contains("2026-12-01T00:00:00Z"), "{wrong:?}");
     service.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_without_a_leader_show_what_waits() {
+    let table = Table::new();
+    schedule(&table).await.shutdown().await.unwrap();
+    table.run("jobs billing backfill sweep 2020-06-01T00:00:00Z 2022-06-01T00:00:00Z").ok();
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    let list = table.run("jobs billing list").ok().stdout;
+    assert!(list.contains("overdue by") && list.contains("no leader; 2 left to backfill"), "{list}");
+    table.run("jobs billing cancel-backfill sweep").ok();
+    assert_eq!(job(&table.run("jobs billing list --json").json(), "sweep")["backfill_left"], 0);
+}
