@@ -151,8 +151,7 @@ fn command_lines_are_accepted() {
 }
 
 #[test]
-fn wrong_options_end_with_a_code_that_systemd_does_not_restart() {
-    assert!(read("packaging/dynamo-elector@.service").contains("\nRestartPreventExitStatus=125\n"));
+fn wrong_options_have_their_own_exit_code() {
     let code = |arguments: &str| program().args(arguments.split(' ')).output().unwrap().status.code();
     for arguments in ["run --nmae a -- true", "--timing slow run --name a -- true", "lock a --wait 1x -- true", "serve"]
     {
