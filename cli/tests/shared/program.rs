@@ -39,7 +39,7 @@ impl Running {
 
     /// Waits for its end.
     pub(crate) fn code(&mut self) -> i32 {
-        self.0.wait().unwrap().code().unwrap()
+        wait_for("the end of the program", || self.0.try_wait().unwrap()).code().unwrap()
     }
 }
 

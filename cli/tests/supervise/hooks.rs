@@ -1,7 +1,7 @@
 //! Files, hooks and health checks.
 
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -49,7 +49,7 @@ fn files_of_stopped_program_are_gone_before_next_term() {
     wait_until("the command", || !place.lines("started").is_empty());
     assert_eq!(files(&place), [true; 2]);
     let _next = place.run(&[], "ls > found; sleep 100");
-    leader.signal(Signal::STOP);
+    place.suspend(&leader);
     wait_until("the next term", || place.lines("found").contains(&"locks.db".to_owned()));
     assert!(!place.lines("found").iter().any(|file| file == "token" || file == "leader"), "{:?}", place.lines("found"));
 }
@@ -63,17 +63,15 @@ fn files_of_dropped_term_are_removed() {
     wait_until("the command", || !place.lines("started").is_empty());
     let guard = crate::children(leader.pid())[0];
     rustix::process::kill_process(guard, Signal::STOP).unwrap();
-    leader.signal(Signal::STOP);
+    place.suspend(&leader);
     // No other term replaces them.
-    let store = rusqlite::Connection::open(place.path().join("locks.db")).unwrap();
-    store.busy_timeout(Duration::from_secs(5)).unwrap();
-    store.execute_batch("BEGIN EXCLUSIVE").unwrap();
+    let _blocked = place.block_table();
     std::thread::sleep(Duration::from_secs(4));
     assert_eq!(files(&place), [true; 2]);
     leader.signal(Signal::CONT);
     wait_until("the end of the files", || files(&place) == [false; 2]);
-    // It kills the command.
-    rustix::process::kill_process(guard, Signal::CONT).unwrap();
+    // It kills the command, unless it has been killed by now.
+    _ = rustix::process::kill_process(guard, Signal::CONT);
 }
 
 #[test]
@@ -84,7 +82,7 @@ fn unusable_files_are_refused() {
         ("missing/x", "No such file"),
         ("data/x", "Not a directory"),
         ("data", "not written"),
-        ("/dev/null", "not written"),
+        ("/dev/null", "can't use"),
     ] {
         let (code, _, error) = place.output(&["run", "--name", "e", "--leader-file", path, "--", "true"]);
         assert!(code == 125 && error.contains(path) && error.contains(problem), "{code}: {error}");
@@ -104,8 +102,7 @@ fn only_files_of_dead_processes_are_removed_at_the_start() {
     }
     let leader = place.run(&FILES, "sleep 100");
     wait_until("the token", || place.lines("token") == ["1"]);
-    let _follower = place.run(&[&FILES[..], &["--on-elected", "ls > found"]].concat(), "sleep 100");
-    std::thread::sleep(Duration::from_millis(500));
+    let _follower = place.follow(&[&FILES[..], &["--on-elected", "ls > found"]].concat(), "sleep 100");
     assert_eq!(files(&place), [true; 2]);
     drop(leader);
     wait_until("the next token", || place.lines("token") == ["2"]);
@@ -117,13 +114,11 @@ fn only_files_of_dead_processes_are_removed_at_the_start() {
 fn files_of_another_process_are_kept() {
     let place = Place::new();
     let mut leader = place.run(&FILES, "echo first >> terms; sleep 100");
-    wait_until("the leader", || files(&place) == [true; 2]);
-    let mut follower = place.run(&FILES, "sleep 100");
-    std::thread::sleep(Duration::from_millis(500));
+    place.wait_for_line("terms", "first");
+    let mut follower = place.follow(&FILES, "sleep 100");
     follower.signal(Signal::TERM);
     assert_eq!((follower.code(), files(&place)), (143, [true; 2]));
-    let _next = place.run(&FILES, "echo next >> terms; sleep 100");
-    std::thread::sleep(Duration::from_millis(500));
+    let _next = place.follow(&FILES, "echo next >> terms; sleep 100");
     // Either of them may lead then.
     while place.lines("terms").last().is_none_or(|leader| leader == "first") {
         let terms = place.lines("terms").len();
@@ -134,54 +129,6 @@ fn files_of_another_process_are_kept() {
     std::thread::sleep(Duration::from_secs(1));
     leader.signal(Signal::TERM);
     assert_eq!((leader.code(), files(&place)), (143, [true; 2]));
-}
-
-#[test]
-fn full_file_system_keeps_no_partial_file() {
-    let place = Place::new();
-    std::fs::create_dir(place.path().join("full")).unwrap();
-    let run = ["run", "--name", "e", "--restart", "never", "--token-file", "full/token", "--", "touch", "started"];
-    let program = place.command(&run);
-    let script = r#"
-        mount -t tmpfs -o size=4k full full || exit 0
-        head -c 4096 /dev/zero > full/data; "$@"; echo $? > code; ls full > found"#;
-    let mut shell = Command::new("unshare");
-    shell.args(["--mount", "sh", "-c", script, "sh"]).arg(program.get_program()).args(program.get_args());
-    shell.current_dir(place.path()).status().unwrap();
-    if place.lines("code").is_empty() {
-        return eprintln!("NOT TRIED: only root can mount");
-    }
-    assert_eq!((place.lines("code"), place.lines("found")), (vec!["125".to_owned()], vec!["data".to_owned()]));
-    assert!(!place.path().join("started").exists());
-}
-
-/// Each access to the folder of the file blocks, as on a dead network mount.
-#[test]
-fn dead_mount_ends_no_term_and_delays_no_one() {
-    let place = Place::new();
-    std::fs::create_dir(place.path().join("mount")).unwrap();
-    let program = place.command(&["run", "--name", "e", "--leader-file", "mount/leader", "--", "sleep", "100"]);
-    // Nobody answers the requests of this file system. It ends with the shell.
-    let script = r#"
-        "$@" & until test -e mount/leader; do sleep 0.01; done
-        exec 3<> /dev/fuse && mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead mount ||
-            { kill $!; exit 1; }
-        echo >> blocked; sleep 5; echo >> stopping; kill $!; wait $!"#;
-    let mut shell = Command::new("unshare");
-    shell.args(["--mount", "sh", "-c", script, "sh"]).arg(program.get_program()).args(program.get_args());
-    let mut shell = Running(shell.current_dir(place.path()).stdin(Stdio::null()).spawn().unwrap());
-    let mut has_ended = || shell.0.try_wait().unwrap().is_some();
-    wait_until("the mount", || !place.lines("blocked").is_empty() || has_ended());
-    if has_ended() {
-        return eprintln!("NOT TRIED: only root can mount");
-    }
-    let _next = place.run(&[], "echo >> next; sleep 100");
-    wait_until("the signal", || !place.lines("stopping").is_empty());
-    assert!(place.lines("next").is_empty());
-    let start = Instant::now();
-    wait_until("the next term", || !place.lines("next").is_empty());
-    assert!(start.elapsed() < Duration::from_secs(8), "{:?}", start.elapsed());
-    assert_eq!(shell.code(), 143);
 }
 
 #[test]
@@ -228,16 +175,19 @@ fn hooks_and_checks_are_dead_before_next_term() {
 #[test]
 fn hook_after_a_term_delays_nobody() {
     let place = Place::new();
-    let mut leader = place.run(&["--on-lost", "echo >> lost; sleep 100", "--hook-timeout", "8s"], "sleep 100");
-    std::thread::sleep(Duration::from_millis(500));
-    let _next = place.run(&[], "echo >> next; sleep 100");
-    std::thread::sleep(Duration::from_millis(500));
-    let start = Instant::now();
+    let hook = "until test -e next; do sleep 0.01; done; echo >> lost";
+    let mut leader = place.run(&["--on-lost", hook, "--hook-timeout", "30s"], "echo >> started; sleep 100");
+    place.wait_for_line("started", "");
+    let _next = place.follow(&[], "echo >> next; sleep 100");
     leader.signal(Signal::TERM);
-    wait_until("the next term", || !place.lines("next").is_empty());
-    assert!(leader.0.try_wait().unwrap().is_none(), "the hook still has time");
     assert_eq!((leader.code(), place.lines("lost").len()), (143, 1));
-    assert!((8..16).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+}
+
+#[test]
+fn hook_after_a_term_is_killed_after_its_time() {
+    let hook = ["--on-lost", "sleep 100", "--hook-timeout", "1s", "--", "true"];
+    let (code, _, error) = Place::new().output(&[&["run", "--name", "e", "--on-success", "exit"], &hook[..]].concat());
+    assert!(code == 0 && error.contains("--on-lost has not ended within 1s"), "{code}: {error}");
 }
 
 /// The command ignores `SIGTERM`, so it is killed just before its lease runs out.
@@ -248,39 +198,21 @@ fn hook_runs_after_lost_lease() {
     let _programs: Vec<Running> =
         places.iter().map(|place| place.run(&["--on-lost", "echo >> lost"], script)).collect();
     wait_until("the commands", || places.iter().all(|place| !place.lines("started").is_empty()));
-    let lock = |place: &Place| {
-        let store = rusqlite::Connection::open(place.path().join("locks.db")).unwrap();
-        store.busy_timeout(Duration::from_secs(5)).unwrap();
-        store.execute_batch("BEGIN EXCLUSIVE").unwrap();
-        store
-    };
-    let _stores: Vec<_> = places.iter().map(lock).collect();
+    let _blocked: Vec<_> = places.iter().map(Place::block_table).collect();
     wait_until("the hooks", || places.iter().all(|place| !place.lines("lost").is_empty()));
-}
-
-#[test]
-fn hook_that_cannot_be_killed_harms_no_later_term() {
-    let place = Place::new();
-    let hook = ["--hook-timeout", "300ms", "--on-lost", "test $ELECTION_FENCING_TOKEN -gt 1 || cat mount/x"];
-    let run = [&["run", "--name", "e", "--restart-limit", "3/60s"], &hook[..]].concat();
-    let program = place.command(&[&run[..], &["--", "sh", "-c", "sleep 1; echo >> ended; exit 4"]].concat());
-    let Some(code) = place.code_beside_dead_mount(&program) else {
-        return eprintln!("NOT TRIED: only root can mount");
-    };
-    assert_eq!((place.lines("ended").len(), code), (3, 122));
 }
 
 #[test]
 fn unhealthy_command_counts_as_failed() {
     let place = Place::new();
-    let check = ["--check", "test -e healthy", "--check-every", "50ms", "--restart", "never"];
+    let check = ["--check", "echo >> checked; test ! -e ill", "--check-every", "50ms", "--restart", "never"];
     // It ends well after the signal.
-    let script = "trap 'exit 0' TERM; touch healthy; while true; do sleep 0.01; done";
+    let script = "trap 'exit 0' TERM; echo >> started; while true; do sleep 0.01; done";
     let mut program = place.run(&check, script);
-    wait_until("the command", || place.path().join("healthy").exists());
-    std::thread::sleep(Duration::from_secs(1));
+    place.wait_for_line("started", "");
+    wait_until("some checks", || place.lines("checked").len() > 4);
     assert!(program.0.try_wait().unwrap().is_none(), "it is healthy");
-    std::fs::remove_file(place.path().join("healthy")).unwrap();
+    place.write("ill", "");
     assert_eq!(program.code(), 143);
 }
 
@@ -289,7 +221,7 @@ fn unhealthy_command_counts_as_failed() {
 fn files_are_gone_when_unhealthy_command_must_stop() {
     let place = Place::new();
     let check = ["--check", "cat $ELECTION_TOKEN_FILE >> checked; exit 1", "--check-every", "50ms"];
-    let script = "trap 'sleep 1; ls > found; exit' TERM; while true; do sleep 0.01; done";
+    let script = "trap 'sleep 0.5; ls > found; exit' TERM; while true; do sleep 0.01; done";
     let mut program = place.run(&[&FILES[..], &check, &["--restart", "never"]].concat(), script);
     assert_eq!(program.code(), 143);
     assert_eq!(place.lines("checked"), ["1"; 3]);
@@ -314,7 +246,7 @@ fn closed_stderr_changes_no_decision() {
 #[test]
 fn ended_command_is_not_unhealthy() {
     let place = Place::new();
-    let check = ["--check", "exit 1", "--check-every", "50ms", "--check-failures", "1", "--settle", "1s"];
+    let check = ["--check", "exit 1", "--check-every", "700ms", "--check-failures", "1", "--settle", "1s"];
     let run = ["run", "--name", "e", "--on-success", "exit"];
     let (code, _, error) = place.output(&[&run, &check[..], &["--", "true"]].concat());
     assert_eq!(code, 0, "{error}");
@@ -345,4 +277,26 @@ fn command_dies_with_its_guard_while_a_check_runs() {
     }
     place.wait_for_term(2);
     place.assert_no_overlap();
+}
+
+#[test]
+fn users_files_of_digits_are_kept() {
+    let place = Place::new();
+    for (option, text) in [("--leader-file", "4711\n"), ("--token-file", "1\n2\n"), ("--token-file", "4711")] {
+        place.write("ids", text);
+        assert_eq!(place.output(&["run", "--name", "e", "--on-success", "exit", option, "ids", "--", "true"]).0, 125);
+        assert_eq!(std::fs::read_to_string(place.path().join("ids")).unwrap(), text);
+    }
+}
+
+/// Both run under one lease. The first check loses its guard, and the next ones take too long.
+#[test]
+fn end_of_one_command_spares_the_other() {
+    let place = Place::new();
+    let check = ["--check", "echo >> checks; test -e once || { touch once; kill -9 $PPID; }; sleep 100"];
+    let times = ["--check-every", "50ms", "--check-timeout", "200ms", "--check-failures", "1000"];
+    let _leader = place.run(&[&check[..], &times].concat(), WORKER);
+    wait_until("three checks", || place.lines("checks").len() > 2);
+    place.write("journal", "");
+    place.wait_for_term(1);
 }

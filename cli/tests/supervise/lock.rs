@@ -1,7 +1,6 @@
 //! `lock`: one run under a lock.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::{Place, Running, wait_until};
@@ -50,57 +49,13 @@ fn arguments_and_streams_reach_the_command_unchanged() {
     assert_eq!((output.stdout, output.stderr), (b"from stdin".to_vec(), b"problem\n".to_vec()));
 }
 
-/// Runs a script under a lock, in a terminal of its own, where somebody types `hello`.
-#[track_caller]
-fn assert_reads_hello(script: &str, redirection: &str) {
-    let (place, program) = (Place::new(), env!("CARGO_BIN_EXE_dynamo-elector"));
-    let line = format!("{program} --embedded locks.db lock k -- sh -c '{script}' {redirection}");
-    let mut terminal = Command::new("timeout");
-    terminal.args(["20", "script", "-qefc", &line, "/dev/null"]).current_dir(place.path());
-    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    terminal.stdin.as_mut().unwrap().write_all(b"hello\n").unwrap();
-    let output = terminal.wait_with_output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains("got hello") && output.status.code() == Some(6), "{:?}: {text}", output.status);
-}
-
-#[test]
-fn command_reads_from_terminal() {
-    assert_reads_hello("read word; test -t 0 && echo got $word; exit 6", "");
-}
-
-/// A password is read like this, for example.
-#[test]
-fn command_with_other_stdin_reads_from_terminal() {
-    assert_reads_hello("read word < /dev/tty; echo got $word; exit 6", "< /dev/null");
-}
-
-/// Otherwise, nobody would see who goes on.
-#[test]
-fn program_ends_with_its_terminal() {
-    let place = Place::new();
-    let program = env!("CARGO_BIN_EXE_dynamo-elector");
-    let run = "--embedded locks.db run --name e -- sh -c 'echo >> a; sleep 99'";
-    let line = format!("echo $$ > pid; exec env --default-signal=HUP {program} {run}");
-    let mut terminal = Command::new("script");
-    terminal.args(["-qefc", &line, "/dev/null"]).current_dir(place.path()).stdin(Stdio::piped());
-    let terminal = Running(terminal.spawn().unwrap());
-    wait_until("the command", || !place.lines("a").is_empty());
-    drop(terminal);
-    let process = std::path::Path::new("/proc").join(&place.lines("pid")[0]);
-    wait_until("the end", || !process.join("exe").exists());
-    assert_eq!(place.lines("a").len(), 1);
-}
-
 /// What a command leaves behind would act without the lock.
 #[test]
 fn background_processes_end_with_the_command() {
     let place = Place::new();
-    let script = "setsid sh -c 'while true; do echo >> alive; sleep 0.01; done' & sleep 0.3; exit 5";
+    let script = "setsid sh -c 'while true; do echo >> alive; sleep 0.01; done' & until test -s alive; do sleep 0.01; done; exit 5";
     assert_eq!(place.output(&["lock", "k", "--", "sh", "-c", script]).0, 5);
-    let alive = place.lines("alive").len();
-    std::thread::sleep(Duration::from_millis(200));
-    assert!(alive > 0 && place.lines("alive").len() == alive);
+    place.assert_quiet("alive");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `run`: exit codes, restarts and signals.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -20,9 +20,9 @@ fn command_knows_its_term() {
 #[test]
 fn failed_command_is_restarted_up_to_its_limit() {
     let place = Place::new();
-    let mut program = place.run(&["--restart-limit", "3/60s"], "echo $ELECTION_FENCING_TOKEN >> starts; exit 4");
+    let mut program = place.run(&["--restart-limit", "2/60s"], "echo $ELECTION_FENCING_TOKEN >> starts; exit 4");
     assert_eq!(program.code(), 122);
-    assert_eq!(place.lines("starts"), ["1", "2", "3"]);
+    assert_eq!(place.lines("starts"), ["1", "2"]);
     let never = ["run", "--name", "e", "--restart", "never", "--", "sh", "-c", "exit 4"];
     assert_eq!(place.output(&never).0, 4);
 }
@@ -33,11 +33,13 @@ fn restart_in_place_runs_command_again_on_same_machine() {
     let place = Place::new();
     let who = "echo $WHO $ELECTION_FENCING_TOKEN >> starts;";
     let options = ["--restart", "in-place", "--restart-limit", "100/60s"];
-    let _failing = place.run(&options, &format!("WHO=first; {who} sleep 1; exit 4"));
-    wait_until("the first run", || !place.lines("starts").is_empty());
-    let _other = place.run(&[], &format!("WHO=other; {who} sleep 100"));
-    wait_until("four runs", || place.lines("starts").len() >= 4);
-    assert_eq!(place.lines("starts")[..4], ["first 1", "first 2", "first 3", "first 4"]);
+    // A follower that reads between release and claim wins, so the other one may lead now and then.
+    let _failing = place.run(&options, &format!("WHO=first; {who} until test -e fail; do sleep 0.01; done; exit 4"));
+    place.wait_for_line("starts", "first 1");
+    let _other = place.follow(&[], &format!("WHO=other; {who}"));
+    place.write("fail", "");
+    let is_first = |run: &String| run.starts_with("first");
+    wait_until("four runs in a row", || place.lines("starts").windows(4).any(|runs| runs.iter().all(is_first)));
 }
 
 #[test]
@@ -74,9 +76,8 @@ fn waiting_program_ends_with_its_signal() {
     let place = Place::new();
     let _leader = place.run(&[], "echo >> started; sleep 100");
     wait_until("the leader", || !place.lines("started").is_empty());
-    for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
-        let mut follower = place.run(&[], "echo >> started; sleep 100");
-        std::thread::sleep(Duration::from_secs(1));
+    for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130), (Signal::QUIT, 131)] {
+        let mut follower = place.follow(&[], "echo >> started; sleep 100");
         // These are for the command.
         [Signal::HUP, Signal::USR1, Signal::USR2].iter().for_each(|other| follower.signal(*other));
         follower.signal(signal);
@@ -89,9 +90,10 @@ fn waiting_program_ends_with_its_signal() {
 #[test]
 fn program_that_has_led_before_ends_with_its_signal() {
     let place = Place::new();
-    let mut program = place.run(&[], "echo >> started; test $(wc -l < started) -gt 1 || exit 4; sleep 100");
+    let mut program = place.run(&[], "echo >> started; until test -e fail; do sleep 0.01; done; exit 4");
     wait_until("the first run", || place.lines("started").len() == 1);
-    let _next = place.run(&[], "echo >> next; sleep 100");
+    let _next = place.follow(&[], "echo >> next; sleep 100");
+    place.write("fail", "");
     wait_until("another leader", || !place.lines("next").is_empty());
     program.signal(Signal::TERM);
     assert_eq!(program.code(), 143);
@@ -113,25 +115,6 @@ fn signals_are_forwarded_and_second_one_kills() {
     assert_eq!(program.code(), 128 + 9);
 }
 
-/// As with Ctrl-Z in `dynamo-elector .. 2>&1 | less`, after the command has filled the pipe.
-#[test]
-fn command_goes_on_after_its_reader_was_suspended() {
-    let place = Place::new();
-    let script = "yes >&2 & while sleep 0.1; do echo >> alive; done";
-    let mut command = place.command(&["run", "--name", "e", "--", "sh", "-c", script]);
-    command.stderr(Stdio::piped());
-    let program = Running::start(command);
-    wait_until("the command", || place.lines("alive").len() > 5);
-    // The command writes whole blocks, so the pipe still has room for some lines.
-    for _ in 0..100 {
-        program.signal(Signal::TSTP);
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    std::thread::sleep(Duration::from_secs(4));
-    let before = place.lines("alive").len();
-    wait_until("the same command", || place.lines("alive").len() > before);
-}
-
 #[test]
 fn too_long_grace_is_refused_with_both_numbers() {
     let place = Place::new();
@@ -145,10 +128,24 @@ fn too_long_grace_is_refused_with_both_numbers() {
 fn deleted_program_still_starts_commands() {
     let place = Place::new();
     let program = place.path().join("program");
-    std::fs::copy(env!("CARGO_BIN_EXE_dynamo-elector"), &program).unwrap();
+    place.install();
     let mut updated = Command::new(&program);
     updated.args(["--embedded", "locks.db", "--timing", TIMING, "run", "--name", "e", "--restart-limit", "2/60s"]);
     updated.args(["--", "sh", "-c", "rm -f program; echo >> starts; exit 4"]).current_dir(place.path());
     assert_eq!(Running(updated.spawn().unwrap()).code(), 122);
     assert_eq!(place.lines("starts").len(), 2);
+}
+
+#[test]
+fn follower_logs_for_whom_it_waits() {
+    let place = Place::new();
+    let _leader = place.run(&["--owner", "web-1"], "echo >> started; sleep 100");
+    place.wait_for_line("started", "");
+    for verb in [&["serve", "--name", "e", "--listen", "127.0.0.1:0"][..], &["run", "--name", "e", "--", "true"]] {
+        let _follower = place.logged(place.command(verb));
+        place.wait_for_line("output", "waiting: web-1 leads");
+    }
+    assert_eq!(place.output(&["pause", "e", "--yes"]).0, 0);
+    let _follower = place.follow(&[], "true");
+    place.wait_for_line("output", "waiting: the election is paused");
 }

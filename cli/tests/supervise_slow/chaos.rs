@@ -6,7 +6,7 @@ use fastrand::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::journal::WORKER;
-use crate::{Place, Running, children};
+use crate::{Place, Running, children, wait_until};
 
 /// Starts a daemon in a session of its own, as [`WORKER`] does, and ends.
 const HOOK: &str = r#"
@@ -39,19 +39,19 @@ fn hit(replica: &Running, target: Target, signal: Signal) -> Option<Pid> {
 }
 
 fn lock_store(place: &Place, time: Duration) {
-    let connection = rusqlite::Connection::open(place.path().join("locks.db")).unwrap();
-    connection.busy_timeout(Duration::from_secs(5)).unwrap();
-    if connection.execute_batch("BEGIN EXCLUSIVE").is_ok() {
+    if let Ok(_blocked) = place.try_block_table(Duration::from_secs(5)) {
         std::thread::sleep(time);
-        connection.execute_batch("ROLLBACK").unwrap();
     }
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 /// `CHAOS_SECONDS` sets the duration, and `CHAOS_SEED` what happens.
 #[test]
 fn effects_of_two_terms_never_mix() {
-    let set = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (seed, time) = (set("CHAOS_SEED", 1), Duration::from_secs(set("CHAOS_SECONDS", 12)));
+    let (seed, time) = (setting("CHAOS_SEED", 1), Duration::from_secs(setting("CHAOS_SECONDS", 12)));
     let (mut rng, place, start) = (Rng::with_seed(seed), Place::new(), Instant::now());
     let options = ["--restart-limit", "1000/1s", "--stop-timeout", "200ms", "--check-every", "100ms"];
     // No other leader file may be left.
@@ -88,9 +88,33 @@ fn effects_of_two_terms_never_mix() {
             }
         }
     }
+    let effects = place.effects().len();
+    wait_until("work after the last fault", || place.effects().len() > effects);
     let terms = place.effects().last().map_or(0, |effect| effect.token);
     println!("seed {seed}: {faults} faults, {terms} terms, {} effects", place.effects().len());
     place.assert_no_overlap();
     assert!(place.lines("left").is_empty(), "{:?}", place.lines("left"));
     assert!(terms > 1, "nobody has taken over");
+}
+
+/// Also while it claims, starts processes or releases: each term lasts 0.2 s.
+#[test]
+fn leader_killed_at_any_moment_never_overlaps() {
+    let (place, mut rng) = (Place::new(), Rng::with_seed(setting("CHAOS_SEED", 1)));
+    let options = ["--restart-limit", "1000/1s", "--check", "sleep 0.05", "--check-every", "50ms"];
+    let hooks = ["--on-elected", "sleep 0.02", "--stop-timeout", "50ms", "--on-lost", "sleep 0.05"];
+    let options = [&options[..], &hooks].concat();
+    let script = format!("({WORKER}) & sleep 0.2");
+    let mut replicas = [0, 1].map(|_| place.run(&options, &script));
+    for _ in 0..setting("CHAOS_SECONDS", 12) {
+        std::thread::sleep(Duration::from_millis(rng.u64(..1_500)));
+        let leader = replicas.iter().position(|replica| !children(replica.pid()).is_empty()).unwrap_or_default();
+        replicas[leader] = place.run(&options, &script);
+    }
+    let effects = place.effects().len();
+    wait_until("work after the last fault", || place.effects().len() > effects);
+    let terms = place.effects().last().map_or(0, |effect| effect.token);
+    println!("{terms} terms, {} effects", place.effects().len());
+    place.assert_no_overlap();
+    assert!(terms > 2, "nobody has taken over");
 }

@@ -1,6 +1,6 @@
 //! Workers that write what they do to one journal, so that a test can see who was active when.
 
-use crate::{Place, wait_until};
+use crate::{Place, Running, wait_until};
 
 /// Writes a line each 20 ms: the time, the fencing token and who writes. A process that has left its session and ignores
 /// `SIGTERM` does the same.
@@ -42,6 +42,22 @@ impl Place {
                 .iter()
                 .all(|who| effects.iter().any(|effect| effect.token == token && effect.who == *who))
         });
+    }
+
+    /// The second term works, and nothing of the first one does.
+    #[track_caller]
+    pub(crate) fn assert_takeover(&self) {
+        self.wait_for_term(2);
+        let effects = self.effects().len();
+        wait_until("more work", || self.effects().len() > effects + 6);
+        self.assert_no_overlap();
+    }
+
+    /// Two replicas, the first of which leads.
+    pub(crate) fn replicas(&self) -> [Running; 2] {
+        let first = self.run(&[], WORKER);
+        self.wait_for_term(1);
+        [first, self.follow(&[], WORKER)]
     }
 
     /// No two terms were active at one time.

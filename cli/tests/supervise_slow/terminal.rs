@@ -1,13 +1,13 @@
 //! Commands in a terminal, under a shell with job control.
 
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{Place, Running, TIMING, children, wait_until};
+use crate::place::without_root;
+use crate::{Place, Running, TIMING, children, outlive, wait_until};
 
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
@@ -111,21 +111,70 @@ fn background_job_leaves_terminal_to_shell() {
 #[test]
 fn processes_that_fork_without_end_are_killed_without_privileges() {
     let place = Place::new();
-    std::fs::set_permissions(place.path(), PermissionsExt::from_mode(0o777)).unwrap();
-    // That user may not read the folder of the program.
-    std::fs::copy(env!("CARGO_BIN_EXE_dynamo-elector"), place.path().join("program")).unwrap();
-    let nobody = "setpriv --reuid=65534 --regid=65534 --clear-groups";
-    let user = if rustix::process::getuid().is_root() { nobody } else { "" };
-    let mut terminal = Terminal::new(&place, user, "./program");
+    place.install();
+    let mut terminal = Terminal::new(&place, &without_root().join(" "), "./program");
     // They end with this test, which removes the folder, and after 20,000 forks.
     let chain = "f() { test $1 -gt 0 && test -e pid && echo >> forks && f $(($1 - 1)) & }";
     std::fs::write(place.path().join("chains"), format!("{chain}; {}sleep 60", "f 500; ".repeat(40))).unwrap();
     terminal.write("sh -c 'echo $$ > pid; exec $E lock k -- sh chains'\n");
     wait_until("forks", || place.lines("forks").len() > 100);
     let program = Pid::from_raw(place.lines("pid")[0].parse().unwrap()).unwrap();
-    kill_process(program, Signal::KILL).unwrap();
-    std::thread::sleep(Duration::from_millis(500));
-    let forks = place.lines("forks").len();
-    std::thread::sleep(Duration::from_millis(500));
-    assert!(place.lines("forks").len() == forks && forks < 20_000, "{forks} forks, and they go on");
+    outlive(&children(program), || kill_process(program, Signal::KILL).unwrap());
+    place.assert_quiet("forks");
+    assert!(place.lines("forks").len() < 20_000, "they have ended by themselves");
+}
+
+/// Runs a script under a lock, in a terminal of its own, where somebody types `hello`.
+#[track_caller]
+fn assert_reads_hello(script: &str, redirection: &str) {
+    let (place, program) = (Place::new(), env!("CARGO_BIN_EXE_dynamo-elector"));
+    let line = format!("{program} --embedded locks.db lock k -- sh -c '{script}' {redirection}");
+    let mut terminal = Command::new("timeout");
+    terminal.args(["20", "script", "-qefc", &line, "/dev/null"]).current_dir(place.path());
+    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    terminal.stdin.as_mut().unwrap().write_all(b"hello\n").unwrap();
+    let output = terminal.wait_with_output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.contains("got hello") && output.status.code() == Some(6), "{:?}: {text}", output.status);
+}
+
+#[test]
+fn command_reads_from_terminal() {
+    assert_reads_hello("read word; test -t 0 && echo got $word; exit 6", "");
+}
+
+/// A password is read like this, for example.
+#[test]
+fn command_with_other_stdin_reads_from_terminal() {
+    assert_reads_hello("read word < /dev/tty; echo got $word; exit 6", "< /dev/null");
+}
+
+/// Otherwise, nobody would see who goes on.
+#[test]
+fn program_ends_with_its_terminal() {
+    let place = Place::new();
+    let program = env!("CARGO_BIN_EXE_dynamo-elector");
+    let run = "--embedded locks.db run --name e -- sh -c 'echo >> a; sleep 99'";
+    let line = format!("echo $$ > pid; exec env --default-signal=HUP {program} {run}");
+    let mut terminal = Command::new("script");
+    terminal.args(["-qefc", &line, "/dev/null"]).current_dir(place.path()).stdin(Stdio::piped());
+    let terminal = Running(terminal.spawn().unwrap());
+    wait_until("the command", || !place.lines("a").is_empty());
+    drop(terminal);
+    let process = std::path::Path::new("/proc").join(&place.lines("pid")[0]);
+    wait_until("the end", || !process.join("exe").exists());
+    assert_eq!(place.lines("a").len(), 1);
+}
+
+/// The wrapper dies of Ctrl-C before the term has ended.
+#[test]
+fn ctrl_c_leaves_job_behind_wrapper_its_time() {
+    let place = Place::new();
+    place.write("job", "trap 'sleep 0.3; echo done >> log; exit' INT; echo ready >> log; while :; do sleep 0.01; done");
+    let mut terminal = Terminal::shell(&place);
+    terminal.write("$E run --name e -- sh -c 'env --default-signal sh job & wait'; echo $? >> log\n");
+    place.wait_for_line("log", "ready");
+    terminal.write(CTRL_C);
+    place.wait_for_line("log", "130");
+    assert_eq!(place.lines("log"), ["ready", "done", "130"]);
 }

@@ -1,0 +1,132 @@
+//! Exit code and message report what has happened, and what can't work is refused before campaigning.
+
+use std::os::unix::fs::PermissionsExt;
+
+use rustix::process::Signal;
+
+use crate::{Place, Running};
+
+/// It ends with 0 when it is asked to stop.
+const POLITE: &str = "trap 'exit 0' TERM; echo started; while :; do sleep 0.01; done";
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn start(place: &Place, verb: &str, script: &str) -> Running {
+    let program = place.logged(place.command(&[words(verb), vec!["--", "sh", "-c", script]].concat()));
+    place.wait_for_line("output", "started");
+    program
+}
+
+#[test]
+fn job_whose_term_ends_is_no_success() {
+    let job = "run --name e --on-success exit";
+    for (verb, script, operation, message) in [
+        (job, "echo started; exec sleep 100", "resign e", "stopped before it had finished"),
+        (job, POLITE, "pause e --yes", "the term has ended ("),
+        (job, POLITE, "unlock e --yes", "stopped before it had finished"),
+        ("lock e", POLITE, "unlock e --yes", "; the command was stopped"),
+    ] {
+        let place = Place::new();
+        let mut program = start(&place, verb, script);
+        let _operator = Running::start(place.command(&words(operation)));
+        assert_eq!(program.code(), 123, "{verb}, {operation}");
+        place.wait_for_line("output", message);
+    }
+}
+
+#[test]
+fn stopped_job_is_no_success_but_stopped_service_is() {
+    let place = Place::new();
+    for (verb, code) in [("lock e", 143), ("run --name e --on-success exit", 143), ("run --name e", 0)] {
+        let mut program = start(&place, verb, POLITE);
+        program.signal(Signal::TERM);
+        assert_eq!((program.code(), place.state("e").as_str()), (code, "released"), "{verb}");
+    }
+}
+
+#[test]
+fn giving_up_names_limit_and_last_code() {
+    let (code, _, error) = Place::new().output(&words("run --name e --restart-limit 1/60s -- false"));
+    let message = "--restart-limit 1/60s is reached: the command has ended with exit code 1";
+    assert!(code == 122 && error.contains(message), "{code}: {error}");
+}
+
+#[test]
+fn serve_that_skips_its_release_is_no_success() {
+    let place = Place::new();
+    let mut serve =
+        place.logged(place.command(&words("serve --name e --listen 127.0.0.1:0 --drain 1h --token-file t")));
+    place.wait_for_line("t", "1");
+    serve.signal(Signal::TERM);
+    place.wait_for_line("output", "leadership ends");
+    serve.signal(Signal::TERM);
+    assert_eq!(serve.code(), 143);
+}
+
+#[test]
+fn command_that_cannot_start_is_refused_before_campaigning() {
+    let place = Place::new();
+    for (file, text, mode) in
+        [("data", "", 0o644), ("crlf", "#!/bin/sh\r\n", 0o755), ("odd", "#! /no/perl -w\n", 0o755)]
+    {
+        place.write(file, text);
+        std::fs::set_permissions(place.path().join(file), PermissionsExt::from_mode(mode)).unwrap();
+    }
+    for (program, expected, cause) in [
+        ("slep", 127, "not in PATH"),
+        ("", 127, "not in PATH"),
+        ("sleep 1", 127, "sh -c"),
+        ("./missing", 127, "No such file"),
+        ("./crlf", 127, "interpreter"),
+        ("./odd", 127, "/no/perl"),
+        ("./data", 126, "Permission denied"),
+        ("/", 126, "not a file"),
+    ] {
+        for verb in ["run --name e --restart-limit 1/1s --", "lock e --"] {
+            let (code, _, error) = place.output(&[words(verb), vec![program]].concat());
+            assert!(code == expected && error.contains(cause), "{verb} {program}: {code}: {error}");
+        }
+    }
+    assert_eq!(place.output(&words("run --name e --on-elected true -- slep")).0, 127);
+    assert_eq!(place.state("e"), "absent");
+}
+
+#[test]
+fn hook_may_install_the_command() {
+    let install = vec!["--on-elected", "ln -s /bin/sh sh", "--", "./sh", "-c", "exit 7"];
+    assert_eq!(Place::new().output(&[words("run --name e --restart never"), install].concat()).0, 7);
+}
+
+#[test]
+fn stop_signal_is_read_as_kill_reads_it() {
+    let place = Place::new();
+    for (signal, code) in [("term", 143), ("SigUsr1", 138), ("15", 143), ("ALRM", 142)] {
+        let mut program = start(&place, &format!("lock e --stop-signal {signal}"), "echo started; exec sleep 100");
+        program.signal(Signal::TERM);
+        assert_eq!(program.code(), code, "{signal}");
+    }
+    for wrong in ["stop", "0", "99", "terminate"] {
+        let (code, _, error) = place.output(&["lock", "e", "--stop-signal", wrong, "--", "true"]);
+        assert!(code == 125 && error.contains("--stop-signal") && error.contains("TERM"), "{error}");
+    }
+}
+
+#[test]
+fn systemd_accepts_clean_stop_and_restarts_after_any_code() {
+    let unit =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/dynamo-elector@.service")).unwrap();
+    let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    let place = Place::new();
+    let leader = start(&place, "run --name e", "echo started; exec sleep 100");
+    for mut program in [place.follow(&[], "true"), leader] {
+        program.signal(Signal::TERM);
+        assert_eq!(setting("SuccessExitStatus"), Some(program.code().to_string().as_str()));
+    }
+    // A table that comes late has the code of a wrong setting.
+    assert_eq!(
+        ["Restart", "RestartPreventExitStatus", "StartLimitIntervalSec"].map(setting),
+        [Some("always"), None, Some("0")]
+    );
+}

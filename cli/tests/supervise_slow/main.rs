@@ -1,0 +1,25 @@
+//! Supervision that takes long, or needs namespaces or other programs: `cargo test --test supervise_slow`.
+//!
+//! It needs user namespaces, bash, a static busybox, nginx, npm, python3, strace and util-linux. Those of `mounts` need root.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod chaos;
+mod container;
+#[path = "../shared/journal.rs"]
+mod journal;
+mod limits;
+mod mounts;
+#[path = "../shared/place.rs"]
+mod place;
+#[path = "../shared/program.rs"]
+mod program;
+mod recipes;
+mod release;
+mod suspended;
+mod terminal;
+mod under_load;
+
+use place::{Place, TIMING, children, descendants, guard_of, outlive};
+use program::{Running, wait_until};

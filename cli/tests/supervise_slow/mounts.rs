@@ -1,0 +1,163 @@
+//! File systems that are missing, full or dead.
+
+use std::process::{Command, Stdio};
+
+use rustix::process::{Signal, kill_process};
+
+use crate::journal::WORKER;
+use crate::{Place, Running, guard_of, wait_until};
+
+impl Place {
+    /// The exit code of a command that finds a dead file system in `mount`. The kernel waits for its answer, which never
+    /// comes. So a process that reads there can't be killed until the command has ended.
+    ///
+    /// `None` if this user can't mount.
+    fn code_beside_dead_mount(&self, command: &Command) -> Option<i32> {
+        std::fs::create_dir(self.path().join("mount")).unwrap();
+        // It accepts the mount, and then reads requests only.
+        let script = r#"
+            exec 3<> /dev/fuse && mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead mount || exit 0
+            dd bs=128k count=1 <&3 > request
+            { printf '\120\0\0\0\0\0\0\0'; tail -c +9 request | head -c 8; printf '\7\0\0\0\37\0\0\0'; head -c 56 /dev/zero; } > answer
+            dd bs=80 count=1 < answer >&3
+            dd bs=128k count=100 <&3 > requests &
+            timeout -k 1 30 "$@" 3>&-; echo $? > code; kill $!"#;
+        let mut shell = Command::new("unshare");
+        shell.args(["--mount", "sh", "-c", script, "sh"]).arg(command.get_program()).args(command.get_args());
+        shell.current_dir(self.path()).status().unwrap();
+        self.lines("code").first().map(|code| code.parse().unwrap())
+    }
+}
+
+/// The guard finds it in the process table, which the command has unmounted. If the guard is dead, the supervisor does.
+#[test]
+fn daemon_dies_although_proc_is_unmounted() {
+    if !Command::new("unshare").args(["--mount", "true"]).status().unwrap().success() {
+        return eprintln!("NOT TRIED: only root can unmount");
+    }
+    for is_guard in [false, true] {
+        let place = Place::new();
+        let worker = format!("umount -l /proc; {WORKER}");
+        let program = place.command(&["run", "--name", "e", "--", "sh", "-c", &worker]);
+        let mut command = Command::new("unshare");
+        command.arg("--mount").arg(program.get_program()).args(program.get_args()).current_dir(place.path());
+        let leader = Running::start(command);
+        place.wait_for_term(1);
+        let _follower = place.run(&[], WORKER);
+        kill_process(if is_guard { guard_of(&leader) } else { leader.pid() }, Signal::KILL).unwrap();
+        place.assert_takeover();
+    }
+}
+
+/// The process table hides processes that this user may not debug, as with `ProtectProc=` of systemd. This daemon is one
+/// of them, because nobody may read its program.
+#[test]
+fn daemon_that_the_process_table_hides_dies() {
+    let place = Place::new();
+    let user = ["--reuid=65534", "--regid=65534", "--clear-groups"];
+    let script = r#"
+        mount -t proc -o hidepid=2 proc /proc && chmod 777 . && cp /bin/sh hidden && chmod 711 hidden || exit 0
+        cp "$1" program && chmod 755 program || exit 0
+        shift
+        setpriv "$@" & until grep -qs daemon journal && grep -q main journal; do sleep 0.05; done
+        touch tried; kill -9 $!; sleep 1; date +%s%N > ended; sleep 0.5"#;
+    let worker = WORKER.replace("setsid sh", "setsid ./hidden");
+    let program = place.command(&["run", "--name", "e", "--", "sh", "-c", &worker]);
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "--pid", "--fork", "sh", "-c", script, "sh"]).arg(program.get_program());
+    shell.args(user).arg("./program").args(program.get_args()).current_dir(place.path()).status().unwrap();
+    if !place.path().join("tried").exists() {
+        return eprintln!("NOT TRIED: only root can mount");
+    }
+    place.wait_for_term(1);
+    let ended: u64 = place.lines("ended")[0].parse().unwrap();
+    assert!(place.effects().last().unwrap().at < ended);
+}
+
+/// `script` gets the program as its arguments, and finds a dead file system in `mount`.
+fn assert_code_beside_dead_mount(script: &str, expected: i32) {
+    let place = Place::new();
+    let program = place.command(&[]);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, "sh"]).arg(program.get_program()).args(program.get_args());
+    match place.code_beside_dead_mount(&shell) {
+        Some(code) => assert_eq!(code, expected),
+        None => eprintln!("NOT TRIED: only root can mount"),
+    }
+}
+
+/// Even if nobody can read about it any more.
+#[test]
+fn lease_is_held_while_a_process_cannot_be_killed() {
+    let script = r#"
+        timeout 1 "$@" lock k --stop-timeout 100ms -- cat mount/x 2>&1 | true &
+        sleep 2; "$@" lock k --wait 4s -- true; exit $?"#;
+    assert_code_beside_dead_mount(script, 124);
+}
+
+/// Whoever reads about it stands still, and the command has filled the pipe.
+#[test]
+fn lease_is_released_when_the_process_is_dead_after_all() {
+    let script = r#"
+        "$@" lock k -- sh -c 'yes >&2 & cat mount/x & sleep 1' 2>&1 | sleep 20 & reader=$!
+        sleep 4; umount -f mount; "$@" lock k --wait 4s -- true; code=$?; kill $reader; exit $code"#;
+    assert_code_beside_dead_mount(script, 0);
+}
+
+#[test]
+fn full_file_system_keeps_no_partial_file() {
+    let place = Place::new();
+    std::fs::create_dir(place.path().join("full")).unwrap();
+    let run = ["run", "--name", "e", "--restart", "never", "--token-file", "full/token", "--", "touch", "started"];
+    let program = place.command(&run);
+    let script = r#"
+        mount -t tmpfs -o size=4k full full || exit 0
+        head -c 4096 /dev/zero > full/data; "$@"; echo $? > code; ls full > found"#;
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "sh", "-c", script, "sh"]).arg(program.get_program()).args(program.get_args());
+    shell.current_dir(place.path()).status().unwrap();
+    if place.lines("code").is_empty() {
+        return eprintln!("NOT TRIED: only root can mount");
+    }
+    assert_eq!((place.lines("code"), place.lines("found")), (vec!["125".to_owned()], vec!["data".to_owned()]));
+    assert!(!place.path().join("started").exists());
+}
+
+/// Each access to the folder of the file blocks, as on a dead network mount.
+#[test]
+fn dead_mount_ends_no_term_and_delays_no_one() {
+    let place = Place::new();
+    std::fs::create_dir(place.path().join("mount")).unwrap();
+    let program = place.command(&["run", "--name", "e", "--leader-file", "mount/leader", "--", "sleep", "100"]);
+    // Nobody answers the requests of this file system. It ends with the shell.
+    let script = r#"
+        "$@" & until test -e mount/leader; do sleep 0.01; done
+        exec 3<> /dev/fuse && mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead mount ||
+            { kill $!; exit 1; }
+        echo >> blocked; sleep 5; echo >> stopping; kill $!; wait $!"#;
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "sh", "-c", script, "sh"]).arg(program.get_program()).args(program.get_args());
+    let mut shell = Running(shell.current_dir(place.path()).stdin(Stdio::null()).spawn().unwrap());
+    let mut has_ended = || shell.0.try_wait().unwrap().is_some();
+    wait_until("the mount", || !place.lines("blocked").is_empty() || has_ended());
+    if has_ended() {
+        return eprintln!("NOT TRIED: only root can mount");
+    }
+    let _next = place.run(&[], "echo >> next; sleep 100");
+    wait_until("the signal", || !place.lines("stopping").is_empty());
+    assert!(place.lines("next").is_empty());
+    wait_until("the next term", || !place.lines("next").is_empty());
+    assert_eq!(shell.code(), 143);
+}
+
+#[test]
+fn hook_that_cannot_be_killed_harms_no_later_term() {
+    let place = Place::new();
+    let hook = ["--hook-timeout", "300ms", "--on-lost", "test $ELECTION_FENCING_TOKEN -gt 1 || cat mount/x"];
+    let run = [&["run", "--name", "e", "--restart-limit", "3/60s"], &hook[..]].concat();
+    let program = place.command(&[&run[..], &["--", "sh", "-c", "sleep 1; echo >> ended; exit 4"]].concat());
+    let Some(code) = place.code_beside_dead_mount(&program) else {
+        return eprintln!("NOT TRIED: only root can mount");
+    };
+    assert_eq!((place.lines("ended").len(), code), (3, 122));
+}

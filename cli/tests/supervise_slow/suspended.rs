@@ -1,0 +1,76 @@
+//! Processes that stand still for longer than a lease.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::{Signal, kill_process};
+
+use crate::{Place, Running, descendants, guard_of, outlive, wait_until};
+
+/// The deadline of a command that has not started yet passes while both processes are stopped.
+#[test]
+fn command_does_not_start_after_its_lease() {
+    let place = Place::new();
+    let script = "echo $ELECTION_FENCING_TOKEN >> starts; sleep 100";
+    let late = place.run(&[], script);
+    let guard = guard_of(&late);
+    // Until then, its parent waits in the kernel and can't be suspended.
+    wait_until("its exec", || std::fs::read_to_string(format!("/proc/{guard}/cmdline")).unwrap().contains("__guard"));
+    kill_process(guard, Signal::STOP).unwrap();
+    place.suspend(&late);
+    let _other = place.run(&[], script);
+    place.wait_for_line("starts", "2");
+    kill_process(guard, Signal::CONT).unwrap();
+    late.signal(Signal::CONT);
+    std::thread::sleep(Duration::from_millis(500));
+    // The first command may have started in time, if its guard was faster than this test.
+    assert_eq!(place.lines("starts").last().unwrap(), "2");
+}
+
+/// Nobody reads the messages to a stopped guard, so its socket is full at some time.
+#[test]
+fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
+    let place = Place::new();
+    let script = "trap '' TERM USR1; while true; do echo >> alive; sleep 0.01; done";
+    let mut leader = place.run(&["--restart", "never"], script);
+    wait_until("the command", || !place.lines("alive").is_empty());
+    kill_process(guard_of(&leader), Signal::STOP).unwrap();
+    for _ in 0..1_000 {
+        // It may have ended.
+        _ = kill_process(leader.pid(), Signal::USR1);
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    wait_until("the end", || leader.0.try_wait().unwrap().is_some());
+    place.assert_quiet("alive");
+}
+
+/// As with Ctrl-Z in `dynamo-elector .. 2>&1 | less`, after the command has filled the pipe.
+#[test]
+fn command_goes_on_after_its_reader_was_suspended() {
+    let place = Place::new();
+    let script = "yes >&2 & while sleep 0.1; do echo >> alive; done";
+    let mut command = place.command(&["run", "--name", "e", "--", "sh", "-c", script]);
+    command.stderr(Stdio::piped());
+    let program = Running::start(command);
+    wait_until("the command", || place.lines("alive").len() > 5);
+    // The command writes whole blocks, so the pipe still has room for some lines.
+    for _ in 0..100 {
+        program.signal(Signal::TSTP);
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    std::thread::sleep(Duration::from_secs(4));
+    let before = place.lines("alive").len();
+    wait_until("the same command", || place.lines("alive").len() > before);
+}
+
+/// The elector drops the work of such a term.
+#[test]
+fn job_that_was_killed_at_its_deadline_is_reported() {
+    let place = Place::new();
+    let mut job = place.run(&["--on-success", "exit"], "echo >> started; sleep 100");
+    place.wait_for_line("started", "");
+    outlive(&descendants(job.pid()), || place.suspend(&job));
+    std::thread::sleep(Duration::from_millis(200));
+    job.signal(Signal::CONT);
+    assert_eq!((job.code(), place.lines("started").len()), (123, 1));
+}
