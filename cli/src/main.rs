@@ -38,6 +38,8 @@ use output::{Log, LogFormat, LogOptions, Output};
 
 /// How long threads may take to end with this program.
 const LAST_THREADS: Duration = Duration::from_secs(2);
+/// How long a verb that handles a signal itself may take to end.
+const OWN_HANDLER: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     if let Some(code) = supervisor::run_role() {
@@ -96,10 +98,23 @@ fn usage(mut error: clap::Error) -> ExitCode {
 
 /// Runs a command that ends by itself. It has no log, since its errors are its output.
 fn answer(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> ExitCode {
-    supervisor::release_signals();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let done = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(work));
+    let done = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(until_signal(work)));
     ExitCode::from(output.finish(done, exit::UNKNOWN))
+}
+
+/// Lets signals end a verb that supervises nothing. The kernel does that for any process but the first of a container.
+async fn until_signal(work: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
+    if std::process::id() != 1 {
+        supervisor::release_signals();
+        return work.await;
+    }
+    supervisor::reap_orphans()?;
+    let mut work = std::pin::pin!(futures::FutureExt::fuse(work));
+    match supervisor::StopSignals::listen(None)?.unless_received(&mut work).await {
+        Ok(done) => done,
+        Err(signal) => tokio::time::timeout(OWN_HANDLER, work).await.unwrap_or(Ok(exit::of_signal(signal))),
+    }
 }
 
 /// `usual`: as many `-v` the command has by default.

@@ -95,6 +95,7 @@ fn signal_during_start_is_not_lost() {
         ("run --name e -- true", Signal::TERM, 143),
         ("lock e -- true", Signal::QUIT, 131),
         ("serve --name e --listen 127.0.0.1:0", Signal::INT, 0),
+        ("ui --listen 127.0.0.1:0", Signal::TERM, 143),
     ] {
         image.build("rm -f loading");
         let line = format!("--endpoint-url http://{} {verb}", table.local_addr().unwrap());
