@@ -68,7 +68,13 @@ fn metrics_and_log_are_json_for_machines() {
     assert_eq!((&ended["name"], &ended["reason"]), (&"e".into(), &"work_ended".into()));
     let described = &ended["_aws"]["CloudWatchMetrics"][0];
     assert_eq!(described["Dimensions"][0], serde_json::json!(["name", "reason", "table"]));
-    assert_eq!(described["Metrics"][0]["Name"], "leader_election_terms_ended_total");
+    assert!(
+        described["Metrics"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|metric| metric["Name"] == "leader_election_terms_ended_total")
+    );
 }
 
 #[test]
