@@ -138,11 +138,7 @@ impl ElectorBuilder {
         self
     }
 
-    /// Stops the elector after work under [`Elector::run`] has returned `Ok`: for a job that is done once.
-    ///
-    /// Any `Ok` counts, also that of work which returns early because its term has ended. `run` then returns `Ok`
-    /// although the job is not done. Return the error of [`Leadership::guard`](crate::Leadership::guard) in that case,
-    /// and the elector campaigns again. `run` also returns `Ok` after a shutdown, so let the work itself record its success.
+    /// Stops the elector after work has returned `Ok`, **even if it was cut short**: see [`Elector::run`].
     pub fn stop_after_success(mut self, stop: bool) -> Self {
         self.settings.stop_after_success = stop;
         self

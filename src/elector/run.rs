@@ -38,6 +38,10 @@ impl Elector {
     ///   lease is renewed until then. After a forced end, it is dropped at
     ///   [`Timing::hard_limit`](crate::Timing::hard_limit), or at once if the clock went back.
     ///
+    /// [`stop_after_success`] suits a job that is done once, but any `Ok` counts, also that of work which returns early
+    /// because its term has ended. Return the error of [`Leadership::guard`] in that case, and the elector campaigns
+    /// again. This call also returns `Ok` after a shutdown, so let the work itself record its success.
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::Busy`](crate::ErrorKind::Busy) if this elector is already in use.
