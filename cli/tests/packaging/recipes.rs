@@ -24,7 +24,7 @@ fn commands_of_the_documents_are_accepted() {
             blocks(&text).into_iter().filter(|(language, block)| *language == "sh" && block.contains("dynamo-elector "))
         {
             // Only bash allows a dash in the name of a function. A test listens on no public address.
-            let block = block.replace("dynamo-elector ", "program ").replace("0.0.0.0:4040", "127.0.0.1:0");
+            let block = block.replace("dynamo-elector ", "program ").replace(" :4040", " 127.0.0.1:0");
             let mut command = Command::new("sh");
             command.env("PROGRAM", program().get_program()).args(["-c", &format!("{shell}{block}\nwait")]);
             let output = String::from_utf8(command.output().unwrap().stdout).unwrap();

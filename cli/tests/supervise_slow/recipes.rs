@@ -91,7 +91,7 @@ fn nginx_behind_load_balancer() {
     let config = format!("pid pid; error_log stderr notice; events {{}} http {{ access_log off; {folders} {server} }}");
     image.place.write("nginx.conf", &config);
     // A killed nginx leaves its socket.
-    let line = block("nginx -g").replace("0.0.0.0:4040", "127.0.0.1:0 --on-elected 'rm -f socket'");
+    let line = block("nginx -g").replace(" :4040", " 127.0.0.1:0 --on-elected 'rm -f socket'");
     let line = line + " -p . -c nginx.conf -e stderr";
     let code = second_day(&image, &arguments(&line), Signal::QUIT, |token| {
         image.place.wait_for_line("output", &format!("token={token}"));
