@@ -1,5 +1,6 @@
 //! Processes that stand still for longer than a lease.
 
+use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ fn command_goes_on_after_its_reader_was_suspended() {
     let place = Place::new();
     let script = "yes >&2 & while sleep 0.1; do echo >> alive; done";
     let mut command = place.command(&["run", "--name", "e", "--", "sh", "-c", script]);
-    command.stderr(Stdio::piped());
+    // It resumes its whole process group, which must not have the suspended programs of other tests.
+    command.stderr(Stdio::piped()).process_group(0);
     let program = Running::start(command);
     wait_until("the command", || place.lines("alive").len() > 5);
     // The command writes whole blocks, so the pipe still has room for some lines.
