@@ -17,5 +17,5 @@ pub(crate) use self::report::check;
 #[cfg(feature = "mutants")]
 pub(crate) use self::report::{Detection, mutants};
 
-#[cfg(test)]
+#[cfg(all(test, feature = "slow"))]
 mod tests;

@@ -357,6 +357,7 @@ proptest! {
 
 /// Random sequences elect several holders, and some of them break an invariant if a rule is broken.
 #[test]
+#[cfg(feature = "mutants")]
 fn random_event_sequences_detect_broken_rules() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -365,7 +366,6 @@ fn random_event_sequences_detect_broken_rules() {
         (0..2_000).map(|_| strategy.new_tree(&mut runner).expect("a sequence").current()).collect();
     let terms: usize = sequences.iter().map(|inputs| run(inputs)).sum();
     assert!(terms > 2_000, "{terms} terms in 2,000 sequences");
-    #[cfg(feature = "mutants")]
     for mutant in [
         crate::mutant::Mutant::DeadlineFromResponse,
         crate::mutant::Mutant::FirstSeenFromSend,

@@ -112,7 +112,7 @@ pub(crate) fn swarm(seed: u64, logging: bool) -> Outcome {
 }
 
 /// The same scenario for all seeds.
-#[cfg(any(test, feature = "mutants"))]
+#[cfg(any(all(test, feature = "slow"), feature = "mutants"))]
 pub(crate) fn fixed(scenario: &Scenario) -> impl Fn(u64, bool) -> Outcome + Sync + use<'_> {
     move |seed, logging| World::new(scenario.clone(), Rng::with_seed(seed), logging).run()
 }
@@ -144,5 +144,5 @@ pub(crate) fn report((seed, broken): &Found) -> String {
     )
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "slow"))]
 mod tests;

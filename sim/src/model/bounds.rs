@@ -68,7 +68,7 @@ pub(crate) struct Bounds {
 /// seconds of true time.
 const LEASE: Duration = Duration::from_millis(5_050);
 const LEASE_ON_A_FAST_CLOCK: Duration = Duration::from_secs(5);
-#[cfg(any(test, feature = "mutants"))]
+#[cfg(any(all(test, feature = "slow"), feature = "mutants"))]
 /// The same for 200 parts per million: ten seconds on a fast clock, and 4 ms more than a slow one may count on.
 const LEASE_OF_QUARTZ: Duration = Duration::from_millis(10_002);
 
@@ -92,7 +92,7 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    #[cfg(any(test, feature = "mutants"))]
+    #[cfg(any(all(test, feature = "slow"), feature = "mutants"))]
     /// Clocks that are off by 200 parts per million, and a timing that assumes `assumed`.
     pub(crate) fn quartz(assumed: u32) -> Self {
         let horizon = Duration::from_secs(10);
@@ -100,7 +100,7 @@ impl Bounds {
         Self { lease: LEASE_OF_QUARTZ, drift: 200, assumed_drift: assumed, horizon, ..common }
     }
 
-    #[cfg(any(test, feature = "mutants"))]
+    #[cfg(any(all(test, feature = "slow"), feature = "mutants"))]
     /// Two nodes create the record, and one may take its claim back.
     pub(crate) fn withdrawals() -> Self {
         let faults = Faults { resigns: 1, losses: 1, ..Faults::default() };

@@ -130,7 +130,7 @@ impl Histogram {
     }
 
     /// How many are at least as long as `edge`, which must be one of the edges.
-    #[cfg(test)]
+    #[cfg(all(test, feature = "slow"))]
     pub(crate) fn count_from(&self, edge: Duration) -> u64 {
         let bucket = EDGES.iter().position(|is| u128::from(*is) == edge.as_nanos()).map_or(0, |index| index + 1);
         self.buckets[bucket..].iter().sum()
