@@ -129,7 +129,7 @@ cargo-mutants *FLAGS:
 
 # Runs the real elector and the real SDK in simulated time, with random faults from SEEDS seeds.
 faults SEEDS="50":
-    L2_SEEDS={{SEEDS}} cargo test --test behaviour -- random_faults_preserve random_ends --nocapture
+    L2_SEEDS={{SEEDS}} cargo test --test faults -- random_faults_preserve random_ends --nocapture
 
 # CHAOS_SEED repeats the faults of a run; CHAOS_OUT is where the report goes.
 # Kills, stops, cuts off, slows and starves real processes for MINUTES; no two may lead at once.

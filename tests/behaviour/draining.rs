@@ -4,8 +4,7 @@ use dynamo_elector::testing::Fault;
 use dynamo_elector::{Elector, Leadership};
 
 use crate::fixture::{candidate, fence_record};
-use crate::handoff::hand_off;
-use crate::support::{delete, millis, sleep};
+use crate::support::{delete, hand_off, millis, sleep};
 
 /// Returns when the token has fired. The leadership keeps the work running.
 async fn drain(elector: &Elector) -> Leadership {

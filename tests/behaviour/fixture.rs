@@ -17,7 +17,7 @@ use dynamo_elector::testing::Faults;
 use dynamo_elector::{Embedded, FencingTokens, LockClient, LockClientBuilder};
 use futures::future::LocalBoxFuture;
 
-use crate::privileges::{ADMIN, CANDIDATE, LOCK_USER, OBSERVER, Role, SCHEDULER};
+use crate::roles::{ADMIN, CANDIDATE, LOCK_USER, OBSERVER, Role, SCHEDULER};
 
 /// A process that campaigns.
 pub(crate) fn candidate() -> Setup {

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, ElectorBuilder, Embedded, EndReason, ReleaseOutcome, Role, StopReason};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::fixture::{TestClient, candidate};
-use crate::support::{Idle, millis, raw, since, sleep, slow, value, within};
+use crate::support::{Idle, hand_off, millis, raw, since, sleep, slow, value, within};
 
 /// Latency in one direction, in milliseconds.
 const ONE_WAY: u64 = 10;
@@ -227,11 +226,6 @@ async fn handoff_ends_when_lease_is_lost_meanwhile() {
     assert_eq!(stopped.elapsed(), millis(3 * HEARTBEAT));
     drop(leadership);
     within(1_000, outcome).await.unwrap();
-}
-
-pub(crate) fn hand_off(elector: &Elector) -> JoinHandle<Option<ReleaseOutcome>> {
-    let elector = elector.clone();
-    tokio::spawn(async move { elector.hand_off().await })
 }
 
 /// The longest term is over while heartbeats fail, so nothing can be announced. The lease is renewed again when the

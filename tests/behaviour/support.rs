@@ -1,6 +1,6 @@
 //! Helpers for these tests: raw items, request bodies, slow responses.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, IntoFuture};
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,9 @@ use aws_smithy_runtime_api::client::http::{
     HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
 };
 use dynamo_elector::testing::{Call, Fault, Faults};
-use dynamo_elector::{Embedded, Error, ErrorKind, Leadership, Service, WorkResult};
+use dynamo_elector::{Elector, Embedded, Error, ErrorKind, Leadership, ReleaseOutcome, Service, WorkResult};
+use metrics_exporter_prometheus::PrometheusRecorder;
+use tokio::task::JoinHandle;
 
 pub(crate) type Item = HashMap<String, AttributeValue>;
 
@@ -247,4 +249,29 @@ impl Write for Lines {
     fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
+}
+
+/// All recorded metrics, as `name{label=value,…}`. A histogram counts its values.
+pub(crate) fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
+    let text = recorder.handle().render();
+    let samples = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let metrics = samples.map(|line| {
+        let (series, value) = line.rsplit_once(' ').unwrap();
+        let series = series.replace('"', "");
+        let (name, labels) = series.trim_end_matches('}').split_once('{').unwrap_or((&series, ""));
+        // The label of the usual table is left out.
+        let mut labels: Vec<&str> = labels.split(',').filter(|label| *label != "table=locks").collect();
+        labels.sort_unstable();
+        (format!("{}{{{}}}", name.trim_end_matches("_count"), labels.join(",")), value.parse().unwrap())
+    });
+    metrics.collect()
+}
+
+pub(crate) fn at(metrics: &BTreeMap<String, f64>, key: &str) -> f64 {
+    metrics.get(key).copied().unwrap_or(f64::NAN)
+}
+
+pub(crate) fn hand_off(elector: &Elector) -> JoinHandle<Option<ReleaseOutcome>> {
+    let elector = elector.clone();
+    tokio::spawn(async move { elector.hand_off().await })
 }

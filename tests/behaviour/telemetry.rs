@@ -1,6 +1,5 @@
 //! What an operator sees: metrics by their names, and trace events.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -11,27 +10,7 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, Share
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use crate::fixture::candidate;
-use crate::support::{Lines, sleep, trace_everywhere};
-
-/// All recorded metrics, as `name{label=value,…}`. A histogram counts its values.
-pub(crate) fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
-    let text = recorder.handle().render();
-    let samples = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let metrics = samples.map(|line| {
-        let (series, value) = line.rsplit_once(' ').unwrap();
-        let series = series.replace('"', "");
-        let (name, labels) = series.trim_end_matches('}').split_once('{').unwrap_or((&series, ""));
-        // The label of the usual table is left out.
-        let mut labels: Vec<&str> = labels.split(',').filter(|label| *label != "table=locks").collect();
-        labels.sort_unstable();
-        (format!("{}{{{}}}", name.trim_end_matches("_count"), labels.join(",")), value.parse().unwrap())
-    });
-    metrics.collect()
-}
-
-pub(crate) fn at(metrics: &BTreeMap<String, f64>, key: &str) -> f64 {
-    metrics.get(key).copied().unwrap_or(f64::NAN)
-}
+use crate::support::{Lines, at, sleep, snapshot, trace_everywhere};
 
 #[tokio::test(start_paused = true)]
 async fn metrics_follow_an_election_from_start_to_end() {

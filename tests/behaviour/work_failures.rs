@@ -9,8 +9,7 @@ use futures::FutureExt;
 use tokio::time::Instant;
 
 use crate::fixture::candidate;
-use crate::handoff::hand_off;
-use crate::support::{Idle, drop_after, millis, simulated, sleep, within};
+use crate::support::{Idle, drop_after, hand_off, millis, simulated, sleep, within};
 
 /// When each term began.
 type Starts = Arc<Mutex<Vec<Instant>>>;

@@ -8,8 +8,7 @@ use dynamo_elector::{Elector, ElectorBuilder, ErrorKind, ReleaseOutcome};
 use tokio::time::Instant;
 
 use crate::fixture::candidate;
-use crate::handoff::hand_off;
-use crate::support::{Idle, kind, millis, sleep, within};
+use crate::support::{Idle, hand_off, kind, millis, sleep, within};
 
 #[derive(Clone, Default)]
 struct Ended(Arc<Mutex<Option<Instant>>>);

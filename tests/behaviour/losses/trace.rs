@@ -13,8 +13,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::sync::Notify;
 
 use crate::fixture::{TestClient, candidate};
-use crate::support::{Item, key_of, raw};
-use crate::telemetry::{at, snapshot};
+use crate::support::{Item, at, key_of, raw, snapshot};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {

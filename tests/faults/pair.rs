@@ -8,8 +8,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::time::Instant;
 
 use crate::fixture::{TestClient, candidate};
-use crate::support::{Idle, sleep, within};
-use crate::telemetry::{at, snapshot};
+use crate::support::{Idle, at, sleep, snapshot, within};
 
 /// The values of the default timing, in milliseconds.
 pub(super) const LEASE: u64 = 10_000;

@@ -57,7 +57,7 @@ async fn run_seed(seed: u64) -> Outcome {
 fn run(seed: u64) -> Outcome {
     let result = std::panic::catch_unwind(AssertUnwindSafe(|| simulated(seed, run_seed)));
     let command = format!(
-        "SEED={seed}: L2_SEED={seed} cargo test --test behaviour faults::random::random_faults_preserve_invariants -- --nocapture"
+        "SEED={seed}: L2_SEED={seed} cargo test --test faults random::random_faults_preserve_invariants -- --nocapture"
     );
     let Ok(outcome) = result else { panic!("the run panicked, see above. {command}") };
     assert!(outcome.violations.is_empty(), "{:#?}\n{command}", outcome.violations);

@@ -13,10 +13,9 @@ use fastrand::Rng;
 use futures::FutureExt;
 use tokio::time::Instant;
 
-use crate::faults::random::number;
 use crate::fixture::{TestClient, candidate};
-use crate::handoff::hand_off;
-use crate::support::{drop_after, millis, simulated, sleep, slow, within};
+use crate::random::number;
+use crate::support::{drop_after, hand_off, millis, simulated, sleep, slow, within};
 
 const SEEDS: u64 = 4;
 /// How long there are faults and short terms.

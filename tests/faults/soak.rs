@@ -11,8 +11,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::Instant;
 
 use crate::fixture::{TestClient, candidate};
-use crate::support::{Idle, sleep, within};
-use crate::telemetry::snapshot;
+use crate::support::{Idle, sleep, snapshot, within};
 
 const ELECTIONS: usize = 50;
 const MINUTES: u64 = 2;

@@ -1,0 +1,77 @@
+//! The roles of `iam/`, and the check that their policies grant what a client has sent.
+
+mod policy;
+mod recorder;
+
+use std::collections::BTreeSet;
+
+use dynamo_elector::testing::Faults;
+
+use policy::{Grant, Policy, Request};
+use recorder::sent;
+
+pub(crate) struct Role {
+    /// All of them together.
+    policies: &'static [&'static str],
+    /// A key that the policy grants. The scenario uses it. All keys of other tests stand for it.
+    key: &'static str,
+}
+
+pub(crate) const CANDIDATE: Role =
+    Role { policies: &[include_str!("../../../iam/candidate.json")], key: "nightly-billing" };
+pub(crate) const FENCED_WRITER: Role =
+    Role { policies: &[include_str!("../../../iam/fenced-writer.json")], key: "nightly-billing" };
+pub(crate) const OBSERVER: Role =
+    Role { policies: &[include_str!("../../../iam/observer.json")], key: "nightly-billing" };
+pub(crate) const LOCK_USER: Role =
+    Role { policies: &[include_str!("../../../iam/lock-user.json")], key: "reports/daily" };
+pub(crate) const ADMIN: Role = Role { policies: &[include_str!("../../../iam/admin.json")], key: "nightly-billing" };
+
+/// Campaigns, and runs scheduled jobs.
+pub(crate) const SCHEDULER: Role = Role {
+    policies: &[include_str!("../../../iam/candidate.json"), include_str!("../../../iam/scheduler.json")],
+    key: "nightly-billing",
+};
+pub(crate) const SCHEDULE_OPERATOR: Role =
+    Role { policies: &[include_str!("../../../iam/schedule-operator.json")], key: "nightly-billing" };
+
+fn lines<T: ToString>(things: impl IntoIterator<Item = T>) -> String {
+    things.into_iter().map(|thing| format!("\n  {}", thing.to_string())).collect()
+}
+
+fn assert_granted<'a>(policy: &Policy, requests: impl IntoIterator<Item = &'a Request>) {
+    let denied: Vec<&Request> = requests.into_iter().filter(|request| policy.granted(request).is_empty()).collect();
+    assert!(denied.is_empty(), "sent, but not granted:{}", lines(denied));
+}
+
+impl Role {
+    /// Checks the requests of a test's client.
+    pub(crate) fn check(&self, client: &Faults) {
+        let mut sent = sent(client);
+        // The fixture creates the table through the client. In production that is the administrator's task.
+        sent.retain(|request| request.action != "CreateTable");
+        let with_own_key = |request: Request| {
+            let suffix = |key: &str| key.find('#').map_or(String::new(), |at| key[at..].to_owned());
+            let key = request.key.map(|key| format!("{}{}", self.key, suffix(&key)));
+            Request { key, ..request }
+        };
+        let sent: BTreeSet<Request> = sent.into_iter().map(with_own_key).collect();
+        assert_granted(&Policy::all(self.policies), &sent);
+    }
+
+    /// Checks that the requests of the role's scenario are granted, and need every grant.
+    pub(crate) fn check_scenario(&self, clients: &[Faults]) {
+        let policy = Policy::all(self.policies);
+        let sent: BTreeSet<Request> = clients.iter().flat_map(sent).collect();
+        assert_granted(&policy, &sent);
+        let used: BTreeSet<Grant> = sent.iter().flat_map(|request| policy.granted(request)).collect();
+        let unused = policy.grants().into_iter().filter(|grant| !used.contains(grant));
+        let unused: Vec<String> = unused.map(|grant| format!("{grant:?}")).collect();
+        assert!(unused.is_empty(), "granted, but never used:{}", lines(unused));
+        for grant in policy.grants() {
+            let reduced = policy.without(&grant);
+            let is_needed = sent.iter().any(|request| reduced.granted(request).is_empty());
+            assert!(is_needed, "nothing is denied without {grant:?}: it is granted twice");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Faults of the network, the store and the record, with a real elector and the real SDK. Some come at random from a
+//! seed, and each has its own test. `docs/verification.md` summarises them.
+//!
+//! It computes for a minute, so `cargo test` leaves it out: `cargo test --test faults`.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
+#![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
+
+mod denied;
+mod herd;
+mod hostile;
+mod isolation;
+mod journal;
+mod latency;
+mod lost_messages;
+mod pair;
+mod partitions;
+mod random;
+mod random_ends;
+mod records;
+mod soak;
+mod tables;
+mod timing;
+mod world;
+
+#[allow(dead_code, reason = "the behaviour tests use the rest")]
+#[path = "../behaviour/fixture.rs"]
+mod fixture;
+#[allow(dead_code, reason = "the behaviour tests use the rest")]
+#[path = "../behaviour/roles/mod.rs"]
+mod roles;
+#[allow(dead_code, reason = "the behaviour tests use the rest")]
+#[path = "../behaviour/support.rs"]
+mod support;
