@@ -29,10 +29,11 @@ impl LeadershipView {
         Self { control, overtime: None, _work_guard: work_guard }
     }
 
-    /// A view for work that begins during the drain. The caller fires `token`, at the latest when the lease is lost.
+    /// A view for work that begins during the drain, and its token. The keeper fires it when the lease is lost.
     #[cfg(feature = "schedule")]
-    pub(crate) fn in_overtime(&self, token: CancellationToken) -> Self {
-        Self { overtime: Some(token), ..self.clone() }
+    pub(crate) fn in_overtime(&self) -> (Self, CancellationToken) {
+        let token = self.control.state().drain_token();
+        (Self { overtime: Some(token.clone()), ..self.clone() }, token)
     }
 
     #[cfg(feature = "schedule")]

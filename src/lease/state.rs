@@ -26,6 +26,8 @@ pub(crate) struct LeaseState {
     cancelled_at: AtomicU64,
     /// The parent of every token that users get.
     user_token: UserToken,
+    /// The same for work that begins during the drain. It is cancelled when validity ends.
+    drain_token: OnceLock<UserToken>,
     at_risk: AtomicBool,
     /// Before this no heartbeat is missing; 0 if none is sent without a request.
     overdue_at: AtomicU64,
@@ -70,6 +72,7 @@ impl LeaseState {
             hard_deadline: AtomicU64::new(held_until.nanos()),
             cancelled_at: AtomicU64::new(0),
             user_token: UserToken(CancellationToken::new()),
+            drain_token: OnceLock::new(),
             at_risk: AtomicBool::new(false),
             overdue_at: AtomicU64::new(0),
             release_changed: AtomicBool::new(false),
@@ -122,6 +125,20 @@ impl LeaseState {
             self.lowered.fetch_add(1, Ordering::AcqRel);
             self.waiting.wake_all();
         }
+        self.cancel_drain_if_invalid();
+    }
+
+    /// A token for work that begins during the drain. Ask for it before the drain.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn drain_token(&self) -> CancellationToken {
+        self.drain_token.get_or_init(|| UserToken(CancellationToken::new())).0.child_token()
+    }
+
+    /// R10: the keeper fires this token too, since the user's runtime may be blocked.
+    fn cancel_drain_if_invalid(&self) {
+        if let Some(token) = self.drain_token.get().filter(|_| self.is_cancelled() && !self.is_valid()) {
+            token.cancel();
+        }
     }
 
     /// Ends the lease for its user: ends validity if the end is forced, sets the reason, and then cancels the token. So
@@ -145,11 +162,13 @@ impl LeaseState {
         let _ = self.cancelled_at.compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
         // I5: a second caller cancels too, because the first one may not have done so yet.
         self.user_token.cancel();
+        self.cancel_drain_if_invalid();
         self.waiting.wake_all();
     }
 
     pub(crate) fn finish(&self, outcome: ReleaseOutcome) {
         self.deadline.end();
+        self.cancel_drain_if_invalid();
         let _ = self.finished.set((outcome, self.clock.now()));
         self.waiting.wake_all();
     }

@@ -11,7 +11,7 @@ use crate::elector::{Elector, LeadershipView};
 const BEGINS_AFTER: Duration = Duration::from_secs(1);
 /// New runs are told to stop this long before the drain timeout drops them.
 const MARGIN: Duration = Duration::from_secs(5);
-/// The term's token has fired already, so nothing announces a loss of the lease. Less than the shortest guard time.
+/// How often the time that is left is read. Timers do not count a suspend.
 const RECHECK: Duration = Duration::from_millis(50);
 
 pub(super) struct Overtime {
@@ -27,8 +27,8 @@ pub(super) struct Overtime {
 
 impl Overtime {
     pub(super) fn new(elector: &Elector, leadership: &LeadershipView) -> Self {
-        let (begun, over) = (CancellationToken::new(), CancellationToken::new());
-        let leadership = leadership.in_overtime(over.clone());
+        let (leadership, over) = leadership.in_overtime();
+        let begun = CancellationToken::new();
         Self { elector: elector.clone(), leadership, earlier_runs: watch::Sender::new(()), begun, over }
     }
 

@@ -129,7 +129,16 @@ async fn loss_of_the_lease_stops_runs_that_began_in_the_drain() {
     let run = last.lock().unwrap().take().unwrap();
     run.ensure(SECOND).unwrap();
     locks.force_release("e").await.unwrap();
-    within(15_000, run.cancelled()).await;
+    // Off the grid of any timer: the token must not wait for one of the user's runtime.
+    locks.faults.set(|_| crate::support::slow(3, 4));
+    let lost = async {
+        while run.leadership().is_valid() {
+            sleep(1).await;
+        }
+    };
+    within(15_000, lost).await;
+    assert!(run.leadership().token().is_cancelled());
+    within(1, run.cancelled()).await;
     assert_eq!(kind(run.ensure(Duration::ZERO)), ErrorKind::NotHeld);
     sleep(120_000).await;
     assert!(last.lock().unwrap().is_none());
