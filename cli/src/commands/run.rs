@@ -15,7 +15,7 @@ use crate::http::{Election, HttpOptions};
 use crate::metrics::MetricsOptions;
 use crate::supervisor::{
     Campaign, CheckOptions, Files, GuardedLease, HookOptions, Next, OnSuccess, Outcome, Restart, RestartLimit,
-    StopOptions, StopSignals, Supervisor, Terms, log_waiting,
+    StopOptions, StopSignals, Supervisor, Terms, Until, log_waiting,
 };
 use crate::view::failure;
 
@@ -128,7 +128,8 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
                 }
                 result
             }));
-            let done = terms.run(&view, options.check.run(check.as_ref(), &supervisor, &view)).await;
+            let lease = Until::new(&view, stopped_at_once(stop.clone(), options.on_success));
+            let done = terms.run(&view, options.check.run(check.as_ref(), &supervisor, &lease)).await;
             let failure = done.as_ref().ok().map(|outcome| (view.fencing_token(), outcome.code()));
             let result = report.send(done.map_err(|error| format!("{error:#}")));
             Ok(result.inspect_err(|_| _ = failure.map(|failure| failures.send(failure)))?)
@@ -154,6 +155,14 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
         (Next::Campaign | Next::Fail, _) => {
             Err(result.map_or_else(Into::into, |()| anyhow!("the election has stopped")))
         }
+    }
+}
+
+/// A service works on while its handoff is announced. A job stops at the signal, so that its exit code is true.
+async fn stopped_at_once(stop: StopSignals, on_success: OnSuccess) {
+    match on_success {
+        OnSuccess::Exit => _ = stop.received().await,
+        OnSuccess::Campaign => std::future::pending().await,
     }
 }
 

@@ -65,23 +65,37 @@ pub(super) fn shell_words(line: &str) -> anyhow::Result<Vec<OsString>> {
 
 /// Searches as `execvp` does.
 pub(super) fn find_program(program: &OsStr) -> Result<(), CannotRun> {
-    let found = if program.as_bytes().contains(&b'/') { check_program(program.as_ref()) } else { search(program) };
+    let found = if program.as_bytes().contains(&b'/') {
+        check_program(program.as_ref())
+    } else {
+        search(program, check_program)
+    };
     found.map_err(|cause| CannotRun { program: program.to_owned(), cause })
 }
 
-fn search(name: &OsStr) -> io::Result<()> {
+fn search(name: &OsStr, check: fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let files = std::env::split_paths(&path).map(|folder| folder.join(name)).filter(|file| file.is_file());
-    let best = files.map(|file| check_program(&file)).min_by_key(Result::is_err);
+    let best = files.map(|file| check(&file)).min_by_key(Result::is_err);
     best.unwrap_or_else(|| Err(io::Error::new(ErrorKind::NotFound, format!("it is not in PATH ({})", path.display()))))
 }
 
 fn check_program(file: &Path) -> io::Result<()> {
     check_executable(file)?;
-    let Some(interpreter) = interpreter_of(file) else { return Ok(()) };
+    let words = first_line(file).unwrap_or_default();
     // The quotes show the carriage return of a script with Windows line ends.
-    check_executable(&interpreter)
-        .map_err(|error| io::Error::new(error.kind(), format!("its interpreter {interpreter:?}: {error}")))
+    let named =
+        |name: &Path, error: io::Error| io::Error::new(error.kind(), format!("its interpreter {name:?}: {error}"));
+    let Some((interpreter, arguments)) = words.split_first() else { return Ok(()) };
+    check_executable(interpreter).map_err(|error| named(interpreter, error))?;
+    // Options and variables of `env` may change where it searches.
+    let is_name = |word: &str| !word.starts_with('-') && !word.contains(['=', '/']);
+    match arguments {
+        [name] if interpreter.ends_with("env") && name.to_str().is_some_and(is_name) => {
+            search(name.as_os_str(), check_executable).map_err(|error| named(name, error))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check_executable(file: &Path) -> io::Result<()> {
@@ -91,10 +105,11 @@ fn check_executable(file: &Path) -> io::Result<()> {
     Ok(access(file, Access::EXEC_OK)?)
 }
 
-fn interpreter_of(script: &Path) -> Option<PathBuf> {
+/// The words after `#!`.
+fn first_line(script: &Path) -> Option<Vec<PathBuf>> {
     let mut head = Vec::new();
     File::open(script).ok()?.take(HEAD).read_to_end(&mut head).ok()?;
     let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
-    let word = line.split(|byte| b" \t".contains(byte)).find(|word| !word.is_empty())?;
-    Some(OsStr::from_bytes(word).into())
+    let words = line.split(|byte| b" \t".contains(byte)).filter(|word| !word.is_empty());
+    Some(words.map(|word| OsStr::from_bytes(word).into()).collect())
 }

@@ -47,6 +47,17 @@ fn stopped_job_is_no_success_but_stopped_service_is() {
 }
 
 #[test]
+fn job_that_is_reported_as_stopped_has_got_the_signal() {
+    let place = Place::new();
+    // It would finish by itself while the handoff is announced.
+    let job = "trap 'echo signalled; exit 0' TERM; echo started; for i in $(seq 40); do sleep 0.1; done";
+    let mut program = start(&place, "run --name e --on-success exit --timing economy", job);
+    program.signal(Signal::TERM);
+    assert_eq!(program.code(), 143);
+    place.wait_for_line("output", "signalled");
+}
+
+#[test]
 fn giving_up_names_limit_and_last_code() {
     let (code, _, error) = Place::new().output(&words("run --name e --restart-limit 1/60s -- false"));
     let message = "--restart-limit 1/60s is reached: the command has ended with exit code 1";
@@ -68,9 +79,12 @@ fn serve_that_skips_its_release_is_no_success() {
 #[test]
 fn command_that_cannot_start_is_refused_before_campaigning() {
     let place = Place::new();
-    for (file, text, mode) in
-        [("data", "", 0o644), ("crlf", "#!/bin/sh\r\n", 0o755), ("odd", "#! /no/perl -w\n", 0o755)]
-    {
+    for (file, text, mode) in [
+        ("data", "", 0o644),
+        ("by-env", "#!/usr/bin/env pyton\n", 0o755),
+        ("crlf", "#!/bin/sh\r\n", 0o755),
+        ("odd", "#! /no/perl -w\n", 0o755),
+    ] {
         place.write(file, text);
         std::fs::set_permissions(place.path().join(file), PermissionsExt::from_mode(mode)).unwrap();
     }
@@ -81,6 +95,7 @@ fn command_that_cannot_start_is_refused_before_campaigning() {
         ("./missing", 127, "No such file"),
         ("./crlf", 127, "interpreter"),
         ("./odd", 127, "/no/perl"),
+        ("./by-env", 127, "pyton"),
         ("./data", 126, "Permission denied"),
         ("/", 126, "not a file"),
     ] {
