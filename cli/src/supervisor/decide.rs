@@ -1,9 +1,11 @@
 //! The decisions of the supervisor. Time is an argument here, and nothing touches a process, a clock or the table.
 
 mod campaign;
+mod checks;
 mod execution;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use campaign::{Campaign, Next, OnSuccess, Restart, RestartLimit, TermEnd, exit_of_lock};
+pub(crate) use checks::Checks;
 pub(crate) use execution::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy};

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::decide::Outcome;
+use super::decide::{Checks, Outcome};
 use super::driver::Supervisor;
 use super::hooks::Hook;
 use super::lease::{Lease, Until};
@@ -63,8 +63,8 @@ impl CheckOptions {
 
     /// `false`: the command has ended, or must stop for another reason.
     async fn finds_unhealthy(&self, command: &Supervisor, check: &Hook, lease: &impl Lease) -> bool {
-        let (mut ended, mut failures) = (lease.ended(), 0);
-        while failures < self.check_failures {
+        let (mut ended, mut checks) = (lease.ended(), Checks::new(self.check_failures));
+        while !checks.must_stop() {
             if timeout(self.check_every, &mut ended).await.is_ok() {
                 return false;
             }
@@ -73,13 +73,10 @@ impl CheckOptions {
             if (&mut ended).now_or_never().is_some() {
                 return false;
             }
-            // It has not started yet, or has just ended.
-            if command.running.borrow().is_none() {
-                continue;
-            }
-            failures = if done.is_ok() { 0 } else { failures + 1 };
-            if let Err(error) = done {
-                tracing::warn!("{error:#} ({failures} of {} failures in a row)", self.check_failures);
+            if checks.handle(done.is_ok(), command.running.borrow().is_some())
+                && let Err(error) = done
+            {
+                tracing::warn!("{error:#} ({} of {} failures in a row)", checks.failures, self.check_failures);
             }
         }
         true

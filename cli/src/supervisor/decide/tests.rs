@@ -257,3 +257,13 @@ fn restart_limit_counts_failures_of_its_window() {
         assert!(wrong.parse::<RestartLimit>().is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn only_failed_checks_in_a_row_stop_a_running_command() {
+    let mut checks = Checks::new(2);
+    for (passed, runs) in [(false, false), (false, true), (true, true), (false, true), (true, false)] {
+        checks.handle(passed, runs);
+        assert!(!checks.must_stop(), "{checks:?}");
+    }
+    assert!(checks.handle(false, true) && checks.must_stop());
+}
