@@ -192,6 +192,7 @@ impl StoreOptions {
     /// The first call opens the file, or loads the AWS settings and credentials.
     pub(crate) async fn backend(&self) -> anyhow::Result<&Backend> {
         let (profile, region, url) = (self.profile.as_deref(), self.region.as_deref(), self.endpoint_url.as_deref());
+        ensure!(region.is_none_or(input::is_region), "--region needs a form such as eu-west-1");
         let open = async {
             match &self.embedded {
                 Some(file) => Embedded::open(file)

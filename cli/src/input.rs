@@ -54,8 +54,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
     let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
     match exact.or_else(|_| humantime::parse_duration(&(text.to_lowercase() + unit))) {
-        Ok(duration) if duration <= LONGEST => Ok(duration),
-        Ok(_) | Err(humantime::DurationError::NumberOverflow) => Err("the limit is 100 years".to_owned()),
+        // People write 1000y for "never".
+        Ok(duration) if duration <= LONGEST * 10_000 => Ok(duration.min(LONGEST)),
+        Ok(_) | Err(humantime::DurationError::NumberOverflow) => Err("the limit is a million years".to_owned()),
         Err(_) => Err("use a form such as 500ms, 30s, 5m or 1h".to_owned()),
     }
 }
@@ -65,9 +66,22 @@ pub(crate) fn word(text: &str) -> Result<String, String> {
     Some(text.trim().to_owned()).filter(|word| !word.is_empty()).ok_or_else(|| "it is empty".to_owned())
 }
 
+/// Other texts stay as they are: a policy may have `*` or the placeholder of a template.
 pub(crate) fn region(text: &str) -> Result<String, String> {
-    let is_region = |region: &String| region.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    Some(word(text)?.to_lowercase()).filter(is_region).ok_or_else(|| "use a form such as eu-west-1".to_owned())
+    word(text).map(|word| if is_region(&word) { word.to_lowercase() } else { word })
+}
+
+pub(crate) fn is_region(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+/// A path or key with this invisible end is another one. It is not trimmed, since all replicas may share it.
+pub(crate) fn warn_of_carriage_returns() {
+    for (name, value) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"DYNAMO_ELECTOR_") && value.as_encoded_bytes().ends_with(b"\r") {
+            report(format_args!("warning: {} ends with a carriage return; use Unix line ends", name.display()));
+        }
+    }
 }
 
 /// Only this machine is reached without TLS unless the URL asks for that.
@@ -104,7 +118,7 @@ mod tests {
         {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "-1", "1,5s", "inf", "101y", "1m30", "99999999999999999999s"] {
+        for text in ["", "-1", "1,5s", "inf", "2000000y", "1m30", "99999999999999999999s"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }

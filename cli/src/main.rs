@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         return code;
     }
     supervisor::hold_signals();
+    input::warn_of_carriage_returns();
     let words = input::lenient(Options::command()).try_get_matches();
     let Options { store, log, output, command } = match words.and_then(|words| Options::from_arg_matches(&words)) {
         Ok(options) => options,

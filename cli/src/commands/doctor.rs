@@ -100,13 +100,8 @@ async fn check_election(
         }
     }
     findings.print_new(output)?;
-    match name {
-        // People test a table before they start the first candidate.
-        Some(name) if options.self_test && matches!(locks.get(name).await, Ok(None)) => {
-            findings.ok("record", format!("no process has led {name} yet"));
-        }
-        Some(name) => election::check_record(locks, store, name, findings).await,
-        None => {}
+    if let Some(name) = name {
+        election::check_record(locks, store, name, options.self_test, findings).await;
     }
     Ok(())
 }

@@ -12,8 +12,8 @@ use crate::supervisor::{StopOptions, StopSignals, Supervisor, Until, exit_of_loc
 
 #[derive(Debug, Args)]
 pub(crate) struct LockOptions {
-    /// The name of the lock.
-    key: String,
+    #[command(flatten)]
+    key: crate::input::Name,
     /// The command and its arguments. No shell reads them.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -36,7 +36,8 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
         Ok(locks) => locks?,
         Err(signal) => return Ok(exit::of_signal(signal)),
     };
-    let supervisor = Supervisor::new(options.command.clone(), &options.stop, &options.key, locks.owner(), &stop);
+    let supervisor =
+        Supervisor::new(options.command.clone(), &options.stop, options.key.as_str(), locks.owner(), &stop);
     supervisor.check()?;
     let lock = tokio::select! { biased;
         signal = stop.received() => {
@@ -60,9 +61,16 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
 /// `None`: it was not free in time.
 async fn acquire(locks: &LockClient, options: &LockOptions) -> anyhow::Result<Option<Lock>> {
     let wait = if options.try_now { Duration::ZERO } else { options.wait.unwrap_or(Duration::MAX) };
-    match locks.acquire(&options.key).take_over_if_dead().wait_up_to(wait).await {
+    match locks.acquire(options.key.as_str()).take_over_if_dead().wait_up_to(wait).await {
         Ok(lock) => Ok(Some(lock)),
-        Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Held) => Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Held) => {
+            // A busy lock is no news for cron. A paused one runs on no machine.
+            let record = locks.get(options.key.as_str()).await.ok().flatten();
+            if record.is_some_and(|record| record.pause().is_some()) {
+                tracing::error!("the lock is paused: `dynamo-elector resume` ends that");
+            }
+            Ok(None)
+        }
         Err(error) => Err(error.into()),
     }
 }

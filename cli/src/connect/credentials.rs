@@ -64,7 +64,11 @@ impl Source {
         let is_disabled = variable("AWS_EC2_METADATA_DISABLED").is_some_and(|text| text.eq_ignore_ascii_case("true"));
         ensure!(
             !is_disabled,
-            NoCredentials("no AWS credentials are configured: run `aws login`, or set --profile".into())
+            NoCredentials(format!(
+                "no AWS credentials are configured for the profile {}: run `aws login`, \
+                 or choose another --profile; that option ignores exported keys",
+                profile.name
+            ))
         );
         let provider = ImdsCredentialsProvider::builder().configure(config).build();
         Ok(Self::new("the EC2 instance role, since no others are configured", provider, None))

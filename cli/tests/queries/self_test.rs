@@ -13,7 +13,9 @@ fn self_test_passes_after_one_that_was_interrupted() {
     let table = Table::new();
     table.run("lock dynamo-elector-doctor#self-test -- true").ok();
     table.run("pause dynamo-elector-doctor#self-test --yes").ok();
-    let done = table.run("doctor --self-test");
+    table.run("lock dynamo-elector-doctor -- true").ok();
+    let done = table.run("doctor --name dynamo-elector-doctor --self-test");
+    assert!(done.stdout.contains("ok      record"), "{done:?}");
     assert!(STEPS.iter().all(|step| done.stdout.contains(&format!("ok      {step}"))), "{done:?}");
     assert!(done.stderr.contains("waiting for the lease"), "{done:?}");
     assert_eq!(table.run("list --json").ok().json()["records"], json!([]));

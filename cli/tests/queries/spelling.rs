@@ -24,7 +24,9 @@ fn usual_spellings_work_as_the_clean_form() {
     aws.run("jobs --name billing list").ok();
     let mut command = aws.command("list");
     command.env("DYNAMO_ELECTOR_TABLE", "locks \r");
-    finish(command).ok();
+    assert!(finish(command).ok().stderr.contains("DYNAMO_ELECTOR_TABLE ends with a carriage return"));
+    assert!(aws.run("table policy candidate --region ${AWS::Region}").ok().stdout.contains(":${AWS::Region}:"));
+    assert!(aws.run("list --region *").ends_with(2).stderr.contains("eu-west-1"));
 }
 
 #[test]
@@ -43,5 +45,7 @@ fn doubtful_values_name_their_option_and_cause() {
         let done = table.run(line);
         assert!(done.code != 0 && done.stderr.contains(cause), "{done:?}");
     }
-    table.run("run --name a --on-success exit --stop-timeout 100y --max-term 100y -- true").ok();
+    table.run("run --name a --on-success exit --stop-timeout 100y --max-term 1000y -- true").ok();
+    table.run("pause a --yes").ok();
+    assert!(table.run("lock --name a --try -- true").ends_with(124).stderr.contains("paused"));
 }

@@ -55,7 +55,14 @@ pub(super) fn judge_latency(
     findings.problem(check, text, "Slower requests are sent again, and a leader may lose its lease.", fix);
 }
 
-pub(super) async fn check_record(locks: &LockClient, store: &StoreOptions, name: &str, findings: &mut Findings) {
+/// `may_be_free`: people run the self-test before they start their candidates.
+pub(super) async fn check_record(
+    locks: &LockClient,
+    store: &StoreOptions,
+    name: &str,
+    may_be_free: bool,
+    findings: &mut Findings,
+) {
     let Ok(found) = tokio::time::timeout(HEARTBEAT, verify::latest(locks, name)).await else {
         let error = anyhow::anyhow!(
             "{name} has had no heartbeat for {}: `status --verify` waits for its whole lease",
@@ -67,11 +74,12 @@ pub(super) async fn check_record(locks: &LockClient, store: &StoreOptions, name:
         Ok(None) => Record::absent(name),
         Ok(Some(record)) if record.is_expired() && !record.is_released() && record.pause().is_none() => {
             let what = format!("{} sends no heartbeats, and no process has taken {name} over", record.owner());
+            let take_lock = format!("dynamo-elector lock {} --try -- true", quoted(name));
             return findings.problem(
                 "record",
                 what,
                 "No other candidate runs, or none may write the record.",
-                start(name),
+                if record.candidate_name().is_some() { start(name) } else { take_lock },
             );
         }
         Ok(Some(record)) => {
@@ -86,6 +94,9 @@ pub(super) async fn check_record(locks: &LockClient, store: &StoreOptions, name:
             None => return findings.unknown("record", &error),
         },
     };
+    if may_be_free && record.leader.is_none() && record.state != State::Damaged && record.pause_text().is_none() {
+        return findings.ok("record", format!("no process leads {name} now"));
+    }
     judge_record(&record, name, &locks.timing(), findings);
 }
 
