@@ -252,6 +252,8 @@ fn profile(folder: &Path) -> ProfileFileCredentialsProvider {
 }
 
 const ROLE_VARIABLE: &str = "CREDENTIALS_PART";
+/// It also disables a provider that asks only our mock.
+const METADATA_DISABLED: &str = "AWS_EC2_METADATA_DISABLED";
 
 /// Environment variables belong to a process, so each of these elections runs in its own process.
 async fn lead_in_subprocess(what: String, host: Host, name: &'static str, value: String, time: Duration) -> String {
@@ -289,6 +291,7 @@ fn subprocess_entry_point() {
     let result = Runtime::new().unwrap().block_on(async {
         match name {
             "AWS_ACCESS_KEY_ID" => lead(role.clone(), host, EnvironmentVariableCredentialsProvider::new(), time).await,
+            METADATA_DISABLED => lead(role.clone(), host.clone(), metadata(&host), time).await,
             _ => lead(role.clone(), host, EcsCredentialsProvider::builder().build(), time).await,
         }
     });
@@ -304,7 +307,10 @@ fn run_all(time: Duration, minutes: bool) {
             let host = || Host::start(mode, minutes);
             let of = |source: &str| format!("{source}, {mode:?}");
             let service = host();
-            all.push(lead(of("metadata service"), service.clone(), metadata(&service), time).boxed());
+            all.push(
+                lead_in_subprocess(of("metadata service"), service.clone(), METADATA_DISABLED, "false".into(), time)
+                    .boxed(),
+            );
             all.push(lead(of("credential_process"), host(), process(mode, minutes, folder.path()), time).boxed());
             let container = host();
             let url = format!("{}/credentials", container.url());
