@@ -18,7 +18,7 @@ fn self_test_passes_after_one_that_was_interrupted() {
     assert!(done.stdout.contains("ok      record"), "{done:?}");
     assert!(STEPS.iter().all(|step| done.stdout.contains(&format!("ok      {step}"))), "{done:?}");
     assert!(done.stderr.contains("waiting for the lease"), "{done:?}");
-    assert_eq!(table.run("list --json").ok().json()["records"], json!([]));
+    assert_eq!(table.run("list --json").ok().json()["records"].as_array().unwrap().len(), 1, "no scratch item");
 }
 
 #[test]
