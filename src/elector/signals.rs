@@ -31,6 +31,7 @@ pub async fn termination() -> Result<(), Error> {
     Ok(())
 }
 
+#[cfg(unix)]
 fn not_installed(error: std::io::Error) -> Error {
     Error::new(ErrorKind::InvalidInput, "the handler for signals could not be installed").with_source(error)
 }
