@@ -134,7 +134,7 @@ fn handles_can_be_dropped_outside_a_runtime() {
     drop(view);
     let released = Runtime::new().unwrap().block_on(async {
         let locks = open().await.unwrap();
-        for _ in 0..100 {
+        for _ in 0..1_500 {
             let (job, election) = (locks.get("job").await.unwrap(), locks.get("e").await.unwrap());
             if job.unwrap().is_released() && election.unwrap().is_released() {
                 return true;

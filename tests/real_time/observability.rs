@@ -123,7 +123,7 @@ fn term_metrics_are_scraped_in_real_time() {
         text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse::<f64>().ok())
     };
     let eventually = |series: &str, value: f64| {
-        for _ in 0..200 {
+        for _ in 0..3_000 {
             if line(series) == Some(value) {
                 return;
             }

@@ -58,8 +58,13 @@ impl Table {
     pub(crate) fn lead(&self, name: &str, owner: &str) -> Running {
         let options =
             format!("--timing aggressive --owner {owner} run --name {name} --id {owner} --advertise http://{owner}");
-        let running = Running::start(self.command(&format!("{options} -- sleep 600")));
-        wait_until("the leader", || self.run(&format!("is-leader {name} --owner {owner}")).code == 0);
+        // The record shows a leader before that process has seen its response.
+        let sign = self.folder.path().join(format!("{owner}.leads"));
+        let mut command = self.command(&format!("{options} -- sh -c"));
+        command.arg(r#": > "$0"; exec sleep 600"#).arg(&sign);
+        _ = std::fs::remove_file(&sign);
+        let running = Running::start(command);
+        wait_until("the leader's command", || sign.exists());
         running
     }
 

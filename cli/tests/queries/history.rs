@@ -19,6 +19,8 @@ fn history_has_present_and_past_leaders() {
     first.signal(Signal::TERM);
     first.0.wait().unwrap();
     let crashed = table.lead("billing", "web-2");
+    // Each leader records the term before its own, in the background.
+    wait_until("the entry of the first leader", || terms(&table, "history billing --json").len() == 2);
     drop(crashed);
     let _leader = table.lead("billing", "web-3");
     wait_until("the entry of the crashed leader", || terms(&table, "history billing --json").len() == 3);

@@ -84,11 +84,11 @@ fn at_most_one_process_says_that_it_leads() {
         // A process that stands still must not go on as the leader.
         let stopped = leader();
         // Stopped in a write, it would keep the file locked for the other one.
-        let file = rusqlite::Connection::open(directory.path().join("locks.db")).unwrap();
-        file.execute_batch("BEGIN IMMEDIATE").unwrap();
+        let turn = std::fs::File::open(directory.path().join("locks.db-wal")).unwrap();
+        turn.lock().unwrap();
         replicas[stopped].signal(Signal::STOP);
         thread::sleep(Duration::from_millis(100));
-        drop(file);
+        turn.unlock().unwrap();
         replicas[1 - stopped].wait_for_status("/leader", 200);
         replicas[stopped].signal(Signal::CONT);
 

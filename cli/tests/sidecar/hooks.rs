@@ -50,10 +50,12 @@ fn unhealthy_command_does_not_serve() {
     std::fs::write(&healthy, "").unwrap();
     let check = format!("test -e {healthy}");
     let check = ["--check", &check, "--check-every", "50ms", "--stop-timeout", "1h"];
-    let command = ["--", "sh", "-c", "trap '' TERM; while true; do sleep 0.1; done"];
+    let ready = path(directory.path(), "ready");
+    let command = ["--", "sh", "-c", r#"trap '' TERM; : > "$0"; exec sleep 600"#, &ready];
     let options = [&["run", "--name", "jobs", "--http", "127.0.0.1:0"], &check[..], &command].concat();
     let leader = Replica::with_port(directory.path(), "a", &options);
     leader.wait_for_status("/leader", 200);
+    wait_for("the trap", || std::fs::metadata(&ready).ok());
     std::fs::remove_file(healthy).unwrap();
     leader.wait_for_status("/leader", 503);
     let status = leader.server.get("/v1/status").json();

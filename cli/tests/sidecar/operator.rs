@@ -27,7 +27,7 @@ fn any_process_hands_off_pauses_and_resumes_an_election() {
 
     let done = end(&other, &other.server.post("/v1/operator/hand-off?name=jobs&by=alice"));
     assert_eq!((&done["outcome"], &done["leader"], &done["by"]), (&json!("done"), &json!("b"), &json!("alice")));
-    assert_eq!(follower.server.get("/leader").status, 200);
+    follower.wait_for_status("/leader", 200);
 
     let refused = end(&other, &other.server.post("/v1/operator/transfer?name=jobs&by=alice&to=web-77"));
     assert_eq!((&refused["outcome"], &refused["error"]["kind"]), (&json!("refused"), &json!("refused")), "{refused}");

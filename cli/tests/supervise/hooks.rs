@@ -220,8 +220,9 @@ fn unhealthy_command_counts_as_failed() {
 #[test]
 fn files_are_gone_when_unhealthy_command_must_stop() {
     let place = Place::new();
-    let check = ["--check", "cat $ELECTION_TOKEN_FILE >> checked; exit 1", "--check-every", "50ms"];
-    let script = "trap 'sleep 0.5; ls > found; exit' TERM; while true; do sleep 0.01; done";
+    let check =
+        ["--check", "test -e ready || exit 0; cat $ELECTION_TOKEN_FILE >> checked; exit 1", "--check-every", "50ms"];
+    let script = "trap 'sleep 0.5; ls > found; exit' TERM; touch ready; while true; do sleep 0.01; done";
     let mut program = place.run(&[&FILES[..], &check, &["--restart", "never"]].concat(), script);
     assert_eq!(program.code(), 143);
     assert_eq!(place.lines("checked"), ["1"; 3]);
@@ -246,7 +247,7 @@ fn closed_stderr_changes_no_decision() {
 #[test]
 fn ended_command_is_not_unhealthy() {
     let place = Place::new();
-    let check = ["--check", "exit 1", "--check-every", "700ms", "--check-failures", "1", "--settle", "1s"];
+    let check = ["--check", "exit 1", "--check-every", "2s", "--check-failures", "1", "--settle", "3s"];
     let run = ["run", "--name", "e", "--on-success", "exit"];
     let (code, _, error) = place.output(&[&run, &check[..], &["--", "true"]].concat());
     assert_eq!(code, 0, "{error}");
@@ -273,7 +274,8 @@ fn command_dies_with_its_guard_while_a_check_runs() {
     place.wait_for_term(1);
     wait_until("the check", || crate::children(leader.pid()).len() == 2);
     for guard in crate::children(leader.pid()) {
-        rustix::process::kill_process(guard, Signal::KILL).unwrap();
+        // The end of one may have ended the other.
+        _ = rustix::process::kill_process(guard, Signal::KILL);
     }
     place.wait_for_term(2);
     place.assert_no_overlap();

@@ -90,8 +90,9 @@ fn assert_code_beside_dead_mount(script: &str, expected: i32) {
 #[test]
 fn lease_is_held_while_a_process_cannot_be_killed() {
     let script = r#"
-        timeout 1 "$@" lock k --stop-timeout 100ms -- cat mount/x 2>&1 | true &
-        sleep 2; "$@" lock k --wait 4s -- true; exit $?"#;
+        sh -c 'echo $$ > pid; exec "$@"' sh "$@" lock k --stop-timeout 100ms -- cat mount/x 2>&1 | true &
+        until test -s requests; do sleep 0.05; done
+        kill $(cat pid); sleep 1; "$@" lock k --wait 4s -- true; exit $?"#;
     assert_code_beside_dead_mount(script, 124);
 }
 
