@@ -1,5 +1,6 @@
 //! The verbs. Each has a module with its options.
 
+mod candidate;
 pub(crate) mod doctor;
 pub(crate) mod history;
 pub(crate) mod jobs;

@@ -2,20 +2,20 @@
 
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::anyhow;
 use clap::Args;
 use dynamo_elector::{Elector, Leadership, LockClient};
 use tokio_util::sync::CancellationToken;
 
+use super::candidate::{CandidateOptions, Started};
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::http::{Election, HttpOptions};
-use crate::metrics::MetricsOptions;
+use crate::http::Election;
 use crate::supervisor::{
-    Campaign, CheckOptions, Files, GuardedLease, HookOptions, Next, OnSuccess, Outcome, Restart, RestartLimit,
-    StopOptions, StopSignals, Supervisor, Terms, Until, log_waiting,
+    Campaign, CheckOptions, GuardedLease, Next, OnSuccess, Outcome, Restart, RestartLimit, StopSignals, Supervisor,
+    Terms, Until, log_waiting,
 };
 use crate::view::failure;
 
@@ -27,12 +27,6 @@ pub(crate) struct RunOptions {
     /// The command and its arguments. No shell reads them.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
-    /// What others read about the leader, such as its address.
-    #[arg(long)]
-    advertise: Option<String>,
-    /// The name under which `transfer --to` finds this process. By default, it is that of the host.
-    #[arg(long, value_name = "NAME")]
-    id: Option<String>,
     /// What to do after the command has failed.
     #[arg(long, value_enum, default_value_t)]
     restart: Restart,
@@ -42,68 +36,36 @@ pub(crate) struct RunOptions {
     /// What to do after the command has succeeded.
     #[arg(long, value_enum, default_value_t)]
     on_success: OnSuccess,
-    /// How often the followers read the record while this machine leads, so that one of them soon takes over from a command
-    /// or a machine that has failed. Each read costs half a read unit.
-    #[arg(long, value_name = "DURATION", default_value = "250ms", value_parser = crate::input::duration)]
-    followers_poll: Duration,
-    /// Hands leadership off after this time.
-    #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
-    max_term: Option<Duration>,
+    #[command(flatten)]
+    candidate: CandidateOptions,
     #[command(flatten)]
     check: CheckOptions,
-    #[command(flatten)]
-    hooks: HookOptions,
-    #[command(flatten)]
-    http: HttpOptions,
-    #[command(flatten)]
-    metrics: MetricsOptions,
-    #[command(flatten)]
-    stop: StopOptions,
 }
 
 fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease>) -> anyhow::Result<Elector> {
-    let mut builder = Elector::builder(locks, &options.name)
-        // The supervisor kills in time. The lease stays held as long as a process can't be killed.
-        .drain_timeout(Duration::MAX)
+    let builder = options
+        .candidate
+        .elector(locks, &options.name, lease)?
         // The campaign ends in these cases. Without them, a claim could overtake the shutdown.
         .stop_after_success(options.on_success == OnSuccess::Exit)
         .stop_after_failure(options.restart == Restart::Never)
-        .restart_in_place(options.restart == Restart::InPlace)
-        .followers_poll_every(options.followers_poll);
-    if let Some(lease) = lease {
-        builder = builder.release_file(lease.release_file()?);
-    }
-    if let Some(text) = &options.advertise {
-        builder = builder.advertise(text.as_str());
-    }
-    if let Some(id) = &options.id {
-        builder = builder.candidate_name(id.as_str());
-    }
-    if let Some(time) = options.max_term {
-        builder = builder.max_term(time);
-    }
+        .restart_in_place(options.restart == Restart::InPlace);
     Ok(builder.build()?)
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Result<u8> {
-    let stop = StopSignals::listen(options.stop.stop_signal)?;
-    let start = async {
-        let sidecar = options.http.bind().await?;
-        let metrics = Arc::new(options.metrics.record(sidecar.is_some())?);
-        let files = Files::prepare(&options.hooks.files).await?;
-        anyhow::Ok((sidecar, metrics, files, store.connect(options.stop.grace).await?))
-    };
-    let (sidecar, metrics, files, locks) = match stop.unless_received(start).await {
+    let stop = StopSignals::listen(options.candidate.stop.stop_signal)?;
+    let Started { sidecar, metrics, files, locks } = match stop.unless_received(options.candidate.start(store)).await {
         Ok(started) => started?,
         Err(signal) => return Ok(exit::of_signal(signal)),
     };
-    let lease = GuardedLease::new(store, options.stop.settle);
+    let lease = GuardedLease::new(store, options.candidate.stop.settle);
     let elector = elector(&locks, &options, lease.as_ref())?;
-    let supervisor = Supervisor::new(options.command, &options.stop, &options.name, locks.owner(), &stop)
-        .with_files(&options.hooks.files)
+    let supervisor = Supervisor::new(options.command, &options.candidate.stop, &options.name, locks.owner(), &stop)
+        .with_files(&options.candidate.hooks.files)
         .with_lease(lease);
-    options.hooks.check_command(&supervisor)?;
-    let terms = Terms::new(files, &options.hooks, &supervisor)?;
+    options.candidate.hooks.check_command(&supervisor)?;
+    let terms = Terms::new(files, &options.candidate.hooks, &supervisor)?;
     let check = options.check.hook(&supervisor)?;
     let election = Election::of_command(&elector, &locks, supervisor.running.subscribe());
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));

@@ -1,0 +1,79 @@
+//! What the verbs share that campaign and supervise commands.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use dynamo_elector::{Elector, ElectorBuilder, LockClient};
+
+use crate::connect::StoreOptions;
+use crate::http::{HttpOptions, Sidecar};
+use crate::metrics::{Metrics, MetricsOptions};
+use crate::supervisor::{Files, GuardedLease, HookOptions, StopOptions};
+
+#[derive(Debug, Args)]
+pub(super) struct CandidateOptions {
+    /// What others read about the leader, such as its address.
+    #[arg(long)]
+    pub(super) advertise: Option<String>,
+    /// The name under which `transfer --to` finds this process. By default, it is that of the host.
+    #[arg(long, value_name = "NAME")]
+    pub(super) id: Option<String>,
+    /// How often the followers read the record while this machine leads, so that one of them soon takes over from a command
+    /// or a machine that has failed. Each read costs half a read unit.
+    #[arg(long, value_name = "DURATION", default_value = "250ms", value_parser = crate::input::duration)]
+    pub(super) followers_poll: Duration,
+    /// Hands leadership off after this time.
+    #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
+    pub(super) max_term: Option<Duration>,
+    #[command(flatten)]
+    pub(super) hooks: HookOptions,
+    #[command(flatten)]
+    pub(super) http: HttpOptions,
+    #[command(flatten)]
+    pub(super) metrics: MetricsOptions,
+    #[command(flatten)]
+    pub(super) stop: StopOptions,
+}
+
+/// What a candidate needs before it campaigns.
+pub(super) struct Started {
+    pub(super) sidecar: Option<Sidecar>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) files: Files,
+    pub(super) locks: LockClient,
+}
+
+impl CandidateOptions {
+    pub(super) async fn start(&self, store: &StoreOptions) -> anyhow::Result<Started> {
+        let sidecar = self.http.bind().await?;
+        let metrics = Arc::new(self.metrics.record(sidecar.is_some())?);
+        let files = Files::prepare(&self.hooks.files).await?;
+        Ok(Started { sidecar, metrics, files, locks: store.connect(self.stop.grace).await? })
+    }
+
+    pub(super) fn elector(
+        &self,
+        locks: &LockClient,
+        name: &str,
+        lease: Option<&GuardedLease>,
+    ) -> anyhow::Result<ElectorBuilder> {
+        let mut builder = Elector::builder(locks, name)
+            // The supervisor kills in time. The lease stays held as long as a process can't be killed.
+            .drain_timeout(Duration::MAX)
+            .followers_poll_every(self.followers_poll);
+        if let Some(lease) = lease {
+            builder = builder.release_file(lease.release_file()?);
+        }
+        if let Some(text) = &self.advertise {
+            builder = builder.advertise(text.as_str());
+        }
+        if let Some(id) = &self.id {
+            builder = builder.candidate_name(id.as_str());
+        }
+        if let Some(time) = self.max_term {
+            builder = builder.max_term(time);
+        }
+        Ok(builder)
+    }
+}
