@@ -7,6 +7,7 @@
 //! | What kills a command if this program can't? | [`process`] |
 //! | What does a command depend on, and can it start? | [`lease`], [`command_line`] |
 //! | What else happens in a term? | [`hooks`], [`files`], [`health`] |
+//! | Where does the output of many commands go? | [`lines`] |
 //! | Which signals stop this program? | [`signals`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "no process is started"))]
@@ -18,6 +19,7 @@ mod files;
 mod health;
 mod hooks;
 mod lease;
+mod lines;
 mod options;
 #[cfg_attr(not(target_os = "linux"), path = "supervisor/unsupported.rs")]
 mod process;
@@ -35,3 +37,5 @@ pub(crate) use options::StopOptions;
 pub(crate) use process::{GuardedLease, reap_orphans, run_role};
 pub(crate) use signals::{StopSignals, hold_signals, release_signals};
 pub(crate) use waiting::log_waiting;
+#[allow(unused_imports, reason = "for verbs with many commands")]
+pub(crate) use {lease::Lease, lines::Label, process::raise_file_limit};

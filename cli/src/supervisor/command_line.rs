@@ -20,14 +20,25 @@ const HEAD: u64 = 256;
 pub(crate) struct CommandLine {
     /// The program, and its arguments. No shell reads them.
     pub(crate) words: Vec<OsString>,
-    /// What is added to the environment.
-    pub(crate) variables: Vec<(&'static str, OsString)>,
+    /// What is added to the environment. Of two with one name, the later one counts.
+    pub(crate) variables: Vec<(OsString, OsString)>,
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,
-    /// It runs beside the main command, which has the terminal, stdin, stdout and the signals for itself.
-    pub(crate) is_beside: bool,
+    pub(crate) kind: Kind,
     /// The guard of the main command removes them when no process is left.
     pub(crate) files: FileOptions,
+}
+
+/// What a command shares with this program.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The terminal, stdin, stdout and the signals.
+    #[default]
+    Main,
+    /// Only stderr.
+    Hook,
+    /// Stdout and the signals, with others of its kind.
+    Sibling,
 }
 
 /// Why a program can't be executed.

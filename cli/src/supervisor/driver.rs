@@ -1,6 +1,7 @@
 //! Connects an [`Execution`] to its processes, its lease, the clock and the signals of this program.
 
 use std::ffi::OsString;
+use std::io::PipeWriter;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use dynamo_elector::EndReason;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
 
-use super::command_line::{CommandLine, find_program};
+use super::command_line::{CommandLine, Kind, find_program};
 use super::decide::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy, TermEnd};
 use super::files::FileOptions;
 use super::lease::{Lease, either};
+use super::lines::{Label, with_pipes};
 use super::options::StopOptions;
 use super::process::{GuardedLease, ProcessTree, boot_time, check_system};
 use super::signals::StopSignals;
@@ -23,6 +25,7 @@ use crate::connect::KILL_MARGIN;
 pub(crate) struct Supervisor {
     command: CommandLine,
     policy: StopPolicy,
+    label: Option<Label>,
     guarded: Option<GuardedLease>,
     /// How long the lease is kept after the last process is dead.
     settle: Duration,
@@ -42,11 +45,12 @@ impl Supervisor {
         Self {
             command: CommandLine {
                 words,
-                variables: vec![("ELECTION_NAME", name.into()), ("ELECTION_OWNER", owner.into())],
+                variables: vec![("ELECTION_NAME".into(), name.into()), ("ELECTION_OWNER".into(), owner.into())],
                 allow_new_privileges: options.allow_new_privileges,
                 ..CommandLine::default()
             },
             policy: StopPolicy { signal: options.stop_signal, timeout: options.stop_timeout },
+            label: None,
             guarded: None,
             settle: options.settle,
             running: watch::Sender::new(None),
@@ -56,7 +60,7 @@ impl Supervisor {
 
     /// Files that the command finds. They are removed with its last process, even if this program is gone.
     pub(crate) fn with_files(mut self, files: &FileOptions) -> Self {
-        self.command.variables.extend(files.token_file.iter().map(|file| ("ELECTION_TOKEN_FILE", file.into())));
+        self.command.variables.extend(files.token_file.iter().map(|file| ("ELECTION_TOKEN_FILE".into(), file.into())));
         self.command.files = files.clone();
         self
     }
@@ -70,11 +74,35 @@ impl Supervisor {
     /// Another command under the same lease. Each has its own guard, and is stopped without the others.
     pub(crate) fn beside(&self, words: Vec<OsString>, policy: StopPolicy) -> Self {
         Self {
-            command: CommandLine { words, is_beside: true, ..self.command.clone() },
+            command: CommandLine { words, kind: Kind::Hook, ..self.command.clone() },
             policy,
             running: watch::Sender::new(None),
             ..self.clone()
         }
+    }
+
+    /// One of many equal commands. Each has its own guard, and none has stdin or the terminal.
+    #[allow(dead_code, reason = "for verbs with many commands")]
+    pub(crate) fn sibling(&self) -> Self {
+        let mut sibling = self.beside(self.command.words.clone(), self.policy);
+        sibling.command.kind = Kind::Sibling;
+        sibling
+    }
+
+    /// Adds to the environment of the command, and not to that of its guard.
+    #[allow(dead_code, reason = "for verbs with many commands")]
+    pub(crate) fn with_variables(
+        mut self,
+        variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
+    ) -> Self {
+        self.command.variables.extend(variables.into_iter().map(|(name, value)| (name.into(), value.into())));
+        self
+    }
+
+    /// Marks each line that the command prints.
+    #[allow(dead_code, reason = "for verbs with many commands")]
+    pub(crate) fn with_label(self, label: Label) -> Self {
+        Self { label: Some(label), ..self }
     }
 
     /// Whether this machine can run the command. Call it before campaigning.
@@ -92,13 +120,26 @@ impl Supervisor {
     ///
     /// Dropping the future kills all of them.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<Outcome> {
-        let mut forwarded = self.stop.forwarded();
+        match &self.label {
+            Some(label) => {
+                let ended = either(lease.ended(), self.stop.insisted());
+                with_pipes(label, ended, |pipes| self.execute(lease, Some(pipes))).await?
+            }
+            None => self.execute(lease, None).await,
+        }
+    }
+
+    async fn execute(&self, lease: &impl Lease, pipes: Option<[PipeWriter; 2]>) -> anyhow::Result<Outcome> {
+        let mut forwarded = match self.command.kind {
+            Kind::Main | Kind::Sibling => self.stop.forwarded(),
+            Kind::Hook => futures::stream::pending().boxed(),
+        };
         let mut command = self.command.clone();
         command
             .variables
-            .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN", token.to_string().into())));
+            .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
         let read = || facts(lease, self.stop.signal());
-        let mut tree = ProcessTree::start(&command, self.guarded.as_ref(), || read().first_deadline()).await?;
+        let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || read().first_deadline()).await?;
         let (mut ended, mut insisted) = (lease.ended().fuse(), pin!(self.stop.insisted().fuse()));
         let (mut execution, shown) = (Execution::new(self.policy), Shown(&self.running));
         loop {
@@ -107,7 +148,7 @@ impl Supervisor {
                 () = &mut ended => Event::MustStop,
                 () = &mut insisted => Event::Insisted,
                 event = tree.next() => event?,
-                Some(signal) = forwarded.next(), if !command.is_beside => Event::Signal(signal),
+                Some(signal) = forwarded.next() => Event::Signal(signal),
                 () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => Event::Timer,
             };
             let actions = execution.handle(event, &read());

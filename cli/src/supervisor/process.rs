@@ -27,6 +27,7 @@ pub(crate) use message::boot_time;
 pub(crate) use orphans::reap_orphans;
 pub(crate) use release::GuardedLease;
 use role::Role;
+pub(crate) use shim::raise_file_limit;
 pub(crate) use tree::{ProcessTree, check_system};
 
 /// Runs this process if it is one beside a command.

@@ -24,6 +24,8 @@ pub(crate) fn reap_orphans() -> std::io::Result<()> {
     Ok(())
 }
 
+pub(crate) fn raise_file_limit() {}
+
 pub(crate) fn boot_time() -> Duration {
     Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic)).unwrap_or_default()
 }
@@ -47,6 +49,7 @@ pub(crate) struct ProcessTree(std::convert::Infallible);
 impl ProcessTree {
     pub(crate) async fn start(
         _: &CommandLine,
+        _: Option<[std::io::PipeWriter; 2]>,
         _: Option<&GuardedLease>,
         _: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {

@@ -137,6 +137,26 @@ fn processes_from_before_are_spared() {
     kill_process(helper, Signal::KILL).unwrap();
 }
 
+/// As a `credential_process`, it becomes a child while the command runs, and is in the process group of this program.
+#[test]
+fn later_child_outlives_a_killed_guard() {
+    let place = Place::new();
+    let program = place.command(&["run", "--name", "e", "--", "sh", "-c", WORKER]);
+    let helper =
+        "until test -e journal; do sleep 0.02; kill -0 $$ || exit; done; sleep 100 >&- 2>&- & echo $! > helper";
+    // Without a terminal, which the command would share with the tests.
+    let mut shell = Command::new("setsid");
+    shell.args(["sh", "-c", &format!("({helper}) & exec \"$@\""), "sh"]).arg(program.get_program());
+    let program = Running(shell.args(program.get_args()).current_dir(place.path()).spawn().unwrap());
+    let helper = Pid::from_raw(place.wait_for_line("helper", "").parse().unwrap()).unwrap();
+    wait_until("the adoption", || children(program.pid()).contains(&helper));
+    let is_guard = |pid: &Pid| place.lines(&format!("/proc/{pid}/comm")) == ["elector-guard"];
+    kill_process(children(program.pid()).into_iter().find(is_guard).unwrap(), Signal::KILL).unwrap();
+    place.assert_takeover();
+    assert!(children(program.pid()).contains(&helper), "it was killed with the command");
+    kill_process(helper, Signal::KILL).unwrap();
+}
+
 #[test]
 fn lease_of_killed_supervisor_is_released_after_its_processes() {
     let place = Place::new();

@@ -3,7 +3,6 @@
 //! It is a process of its own with one thread, so that nothing that stops the other program stops it. It fails closed:
 //! without a new deadline, it kills.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -31,7 +30,7 @@ use super::kill::{kill_descendants, open_proc, signal_descendants};
 use super::message::{FromGuard, ToGuard, boot_time, line};
 use super::release::{InheritedLease, LeaseOptions};
 use super::role::Role;
-use super::shim::Shim;
+use super::shim::{Setup, Shim};
 use super::terminal::{Job, end_leader, start_leader};
 use crate::exit;
 use crate::output::report;
@@ -52,7 +51,7 @@ pub(super) struct Guard {
     pub(super) remove: Vec<OsString>,
     /// The command's group gets the terminal from this job, or joins it if other processes there may need the terminal.
     pub(super) job: Option<Job>,
-    pub(super) allow_new_privileges: bool,
+    pub(super) setup: Setup,
     /// If the other program dies, the last guard releases its lease.
     pub(super) lease: Option<LeaseOptions>,
 }
@@ -65,7 +64,7 @@ impl Role for Guard {
         let lease = OnceLock::new();
         let result = std::panic::catch_unwind(|| guard(&self, &command, &lease));
         // Whatever has failed, nothing may go on without a guard.
-        kill_descendants(BTreeSet::new, |_, _| {});
+        kill_descendants(|_, _| {});
         lease.get().into_iter().for_each(InheritedLease::set_dead);
         remove_files();
         let released = lease.into_inner().map_or(Ok(()), InheritedLease::release_if_last);
@@ -104,7 +103,7 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     let group = leader.or_else(|| Pid::from_raw(options.job?.group));
     ensure!(boot_time() < deadline, "the lease ran out before the command could start");
     set(&timer, deadline)?;
-    let shim = Shim { guard: getpid().as_raw_nonzero().get(), allow_new_privileges: options.allow_new_privileges };
+    let shim = Shim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
     let command = shim
         .start()
         .args(command)
@@ -124,7 +123,7 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     tree.watch(&mut supervisor, &timer, &child_ended)?;
     // On a busy machine, it takes long to find all descendants.
     _ = tree.group.map(|group| kill_process_group(group, Signal::KILL));
-    kill_descendants(BTreeSet::new, |pid, status| {
+    kill_descendants(|pid, status| {
         if tree.command.take_if(|command| *command == pid).is_some() {
             supervisor.tell(FromGuard::Exited { code: exit_code(status), has_rest: false });
         }

@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait,
+    waitid, waitpid,
+};
 
 use crate::output::report_aside;
 
@@ -39,33 +42,53 @@ struct Process {
 
 /// Kills all descendants of this process, and returns when none is left. It must be a subreaper, so that orphans become
 /// its children. `ended` gets the status of each direct child.
-///
-/// The children in `spared`, and what they have started, are not touched. It is called again and again.
-pub(crate) fn kill_descendants(spared: impl Fn() -> BTreeSet<i32>, mut ended: impl FnMut(Pid, WaitStatus)) {
-    let (start, mut is_reported, mut times_empty) = (Instant::now(), false, 0);
+pub(super) fn kill_descendants(mut ended: impl FnMut(Pid, WaitStatus)) {
+    kill_until(
+        |_| {},
+        |_| loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => ended(pid, status),
+                Ok(None) => return false,
+                Err(Errno::INTR) => {}
+                // No child is left.
+                Err(_) => return true,
+            }
+        },
+    );
+}
+
+/// The same for a process that has other children too. Those that are spared keep their descendants and their exit codes.
+pub(super) fn kill_descendants_except(is_spared: impl Fn(i32) -> bool) {
+    let (this, mut times_empty) = (getpid().as_raw_nonzero().get(), 0);
+    let spare = |process: &mut Process| {
+        if process.parent == this && process.pid != UNKNOWN && is_spared(process.pid) {
+            // It stays in the table, so that its group is not killed as a whole.
+            process.parent = 0;
+        }
+    };
+    kill_until(spare, |left| {
+        left.iter().copied().filter_map(Pid::from_raw).for_each(|pid| _ = waitpid(Some(pid), WaitOptions::NOHANG));
+        times_empty = if left.is_empty() { times_empty + 1 } else { 0 };
+        let any = waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
+        // A process that was forked meanwhile may be missing in both sources.
+        times_empty > 5 || matches!(any, Err(Errno::CHILD))
+    });
+}
+
+/// `is_done` gets those that were found in each round.
+fn kill_until(spare: impl Fn(&mut Process), mut is_done: impl FnMut(&BTreeSet<i32>) -> bool) {
+    let (start, mut is_reported) = (Instant::now(), false);
     for source in SOURCES.into_iter().cycle() {
         let mut processes = source();
         // After the processes were read, so that it misses none of them.
-        let spared = spared();
-        processes.retain(|process| !spared.contains(&process.pid));
+        processes.iter_mut().for_each(&spare);
         let left = kill_once(&processes);
-        times_empty = if left.is_empty() { times_empty + 1 } else { 0 };
-        // A process that was forked meanwhile may be missing in both sources.
-        if !spared.is_empty() && times_empty > 5 {
+        if is_done(&left) {
             return;
         }
         if !is_reported && start.elapsed() > PATIENCE {
             is_reported = true;
             report_aside(format!("waiting for processes that can't be killed: {left:?}"));
-        }
-        loop {
-            match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) => ended(pid, status),
-                Ok(None) => break,
-                Err(Errno::INTR) => {}
-                // No child is left.
-                Err(_) => return,
-            }
         }
         std::thread::sleep(if is_reported { LONG_PAUSE } else { PAUSE });
     }
@@ -109,10 +132,11 @@ fn descendants(processes: &[Process], ancestor: i32) -> BTreeSet<i32> {
     found
 }
 
-/// The children of this process.
+/// The children of this process. Each start of a command needs them, so the table is read only if there are no lists.
 pub(super) fn children() -> BTreeSet<i32> {
     let parent = getpid().as_raw_nonzero().get();
-    let processes = SOURCES.into_iter().flat_map(|source| source());
+    let has_lists = open(&format!("{parent}/task/{parent}/children")).is_ok();
+    let processes = if has_lists { listed_children(parent) } else { processes() }.into_iter();
     processes.filter(|process| process.parent == parent && process.pid != UNKNOWN).map(|process| process.pid).collect()
 }
 
@@ -125,8 +149,8 @@ pub(super) fn signal_descendants(signal: Signal) {
 
 /// Whether a process is in the process group of this one. In a PID namespace, the group may have no number.
 pub(super) fn is_in_own_group(pid: i32) -> bool {
-    let group = |pid| process(pid).map(|process| process.group);
-    group(pid) == group(getpid().as_raw_nonzero().get())
+    let group = |pid| process(pid).filter(|process| process.pid != UNKNOWN).map(|process| process.group);
+    group(pid).is_some_and(|other| Some(other) == group(getpid().as_raw_nonzero().get()))
 }
 
 /// How many processes a group has.
@@ -139,18 +163,25 @@ pub(super) fn members(group: Pid) -> usize {
 fn listed_descendants() -> Vec<Process> {
     let (mut found, mut open) = (Vec::new(), vec![getpid().as_raw_nonzero().get()]);
     while let Some(parent) = open.pop() {
-        let lists = match numbers(&format!("{parent}/task")) {
-            Ok(threads) => threads.iter().map(|thread| read(&format!("{parent}/task/{thread}/children"))).collect(),
-            Err(error) => vec![Err(error)],
-        };
-        for list in lists {
-            found.extend(list.as_ref().err().and_then(unknown));
-            let list = String::from_utf8(list.unwrap_or_default()).unwrap_or_default();
-            for pid in list.split_whitespace().filter_map(|pid| pid.parse().ok()) {
-                found.push(Process { pid, parent, group: 0 });
-                open.push(pid);
-            }
-        }
+        let children = listed_children(parent);
+        open.extend(children.iter().map(|child| child.pid).filter(|pid| *pid != UNKNOWN));
+        found.extend(children);
+    }
+    found
+}
+
+fn listed_children(parent: i32) -> Vec<Process> {
+    let lists = match numbers(&format!("{parent}/task")) {
+        Ok(threads) => threads.iter().map(|thread| read(&format!("{parent}/task/{thread}/children"))).collect(),
+        Err(error) => vec![Err(error)],
+    };
+    let mut found = Vec::new();
+    for list in lists {
+        found.extend(list.as_ref().err().and_then(unknown));
+        let list = String::from_utf8(list.unwrap_or_default()).unwrap_or_default();
+        found.extend(
+            list.split_whitespace().filter_map(|pid| Some(Process { pid: pid.parse().ok()?, parent, group: 0 })),
+        );
     }
     found
 }

@@ -1,25 +1,61 @@
 //! Becomes the command, after it has set what a child must set itself.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
+use std::sync::OnceLock;
 
 use nix::sys::signal::{SIGTTOU, SigSet};
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use rustix::thread::set_no_new_privs;
 use serde::{Deserialize, Serialize};
 
 use super::role::Role;
 use crate::exit;
 use crate::output::report;
+use crate::supervisor::command_line::CommandLine;
+
+/// Marks the variables that are for the command alone. Under their own names, `AWS_PROFILE` or `LD_PRELOAD` would change
+/// the guard and its release. As arguments, every user could read them.
+const PREFIX: &str = "__ELECTOR_";
+
+/// The limit with which this program was started, if it has raised it.
+static OPEN_FILES: OnceLock<Option<u64>> = OnceLock::new();
+
+/// For many commands at a time: this program has up to five open files for each. They keep the former limit.
+#[allow(dead_code, reason = "for verbs with many commands")]
+pub(crate) fn raise_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).is_ok() {
+        _ = OPEN_FILES.set(limit.current);
+    }
+}
+
+/// The name under which a variable passes the guard.
+pub(super) fn wrapped(name: &OsStr) -> OsString {
+    [PREFIX.as_ref(), name].into_iter().collect()
+}
 
 /// The guard starts it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Shim {
     /// The process id of the guard.
     pub(super) guard: i32,
-    /// Lets the command gain privileges, as `sudo` does.
-    pub(super) allow_new_privileges: bool,
+    pub(super) setup: Setup,
+}
+
+/// What the command has, and its guard has not.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Setup {
+    allow_new_privileges: bool,
+    open_files: Option<u64>,
+}
+
+impl Setup {
+    pub(super) fn of(command: &CommandLine) -> Self {
+        Self { allow_new_privileges: command.allow_new_privileges, open_files: OPEN_FILES.get().copied().flatten() }
+    }
 }
 
 impl Role for Shim {
@@ -41,10 +77,20 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
         return ExitCode::from(exit::FAILED);
     }
     // A process of another user could not be killed.
-    if !options.allow_new_privileges && set_no_new_privs(true).is_err() {
+    if !options.setup.allow_new_privileges && set_no_new_privs(true).is_err() {
         return ExitCode::from(exit::FAILED);
     }
-    let error = Command::new(program).args(arguments).exec();
+    if let current @ Some(_) = options.setup.open_files {
+        // A higher limit harms only few programs.
+        _ = setrlimit(Resource::Nofile, Rlimit { current, ..getrlimit(Resource::Nofile) });
+    }
+    let mut command = Command::new(program);
+    for (wrapped, value) in std::env::vars_os() {
+        if let Some(name) = wrapped.as_bytes().strip_prefix(PREFIX.as_bytes()) {
+            command.env_remove(&wrapped).env(OsStr::from_bytes(name), value);
+        }
+    }
+    let error = command.args(arguments).exec();
     report(format_args!("can't run {}: {error}", program.display()));
     ExitCode::from(exit::of_exec(&error))
 }

@@ -1,7 +1,8 @@
 //! A command with its guard, as the program that campaigns sees them.
 
 use std::collections::BTreeSet;
-use std::os::fd::OwnedFd;
+use std::io::PipeWriter;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener as StdListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper, waitid,
+};
 use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,12 +23,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::guard::Guard;
-use super::kill::{children, kill_descendants};
+use super::kill::{children, is_in_own_group, kill_descendants_except};
 use super::message::{FromGuard, ToGuard, line};
 use super::release::{GuardedLease, Tree};
 use super::role::Role;
+use super::shim::{Setup, wrapped};
 use super::terminal::{Job, take_terminal_back};
-use crate::supervisor::command_line::CommandLine;
+use crate::supervisor::command_line::{CommandLine, Kind};
 use crate::supervisor::decide::Event;
 
 /// How long the guard may take to start.
@@ -63,7 +67,7 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
     guard: Child,
-    _registered: Registered,
+    registered: Option<Registered>,
     tree: Option<Arc<Tree>>,
     messages: Lines<BufReader<OwnedReadHalf>>,
     socket: OwnedWriteHalf,
@@ -82,9 +86,10 @@ pub(crate) struct ProcessTree {
 
 impl ProcessTree {
     /// Starts the command. It is killed at `kill_at` of `boot_time`, unless [`kill_at`](Self::kill_at) moves that time.
-    /// The guard may take long to start, so that time is asked for afterwards.
+    /// The guard may take long to start, so that time is asked for afterwards. `pipes` replace stdout and stderr.
     pub(crate) async fn start(
         command: &CommandLine,
+        pipes: Option<[PipeWriter; 2]>,
         lease: Option<&GuardedLease>,
         kill_at: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {
@@ -93,36 +98,20 @@ impl ProcessTree {
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
         check_system()?;
-        let others = children();
+        let others = &children() - &guards();
         // The command has the terminal for itself.
-        let job = Job::current().filter(|_| !command.is_beside);
-        let files = command.files.paths().filter(|_| !command.is_beside);
+        let job = if command.kind == Kind::Main { Job::current() } else { None };
+        let files = command.files.paths().filter(|_| command.kind == Kind::Main);
         // Before the guard starts, so that no other one overlooks this tree.
         let tree = lease.map(GuardedLease::register).transpose()?.map(Arc::new);
         let guard = Guard {
             socket: name,
             remove: files.map(|path| path.as_os_str().to_owned()).collect(),
             job,
-            allow_new_privileges: command.allow_new_privileges,
+            setup: Setup::of(command),
             lease: tree.as_deref().map(Tree::options),
         };
-        let mut guard = Command::from(guard.start());
-        // Inside another command of this program, it would be the token of the outer term.
-        guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE");
-        guard.args(&command.words).envs(command.variables.iter().cloned());
-        if command.is_beside {
-            // An empty input, for which no /dev/null is needed.
-            guard.stdin(std::io::pipe()?.0).stdout(std::io::stderr());
-        }
-        // Ctrl-C and Ctrl-Z at the terminal are for the command.
-        guard.process_group(0);
-        let (mut guard, registered) = {
-            let mut guards = guards();
-            let guard = guard.spawn().context("can't start the guard")?;
-            let pid = guard.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-            guards.insert(pid);
-            (guard, Registered(pid))
-        };
+        let (mut guard, registered) = spawn(&guard, command, pipes).context("can't start the guard")?;
         let guard_ended = Pid::from_raw(registered.0).context("the guard has ended")?;
         let guard_ended = Arc::new(pidfd_open(guard_ended, PidfdFlags::empty())?);
         let connected = tokio::time::timeout(START, connection_of(&listener, guard.id()));
@@ -134,7 +123,7 @@ impl ProcessTree {
         let (reader, socket) = stream.into_split();
         let mut tree = Self {
             guard,
-            _registered: registered,
+            registered: Some(registered),
             tree,
             messages: BufReader::new(reader).lines(),
             socket,
@@ -212,7 +201,8 @@ impl ProcessTree {
     fn kill_rest(&mut self) -> &mut JoinHandle<()> {
         self.rest.get_or_insert_with(|| {
             let (guard, others) = (Arc::clone(&self.guard_ended), std::mem::take(&mut self.others));
-            let tree = self.tree.clone();
+            let (tree, registered) = (self.tree.clone(), self.registered.take());
+            let is_in_own_job = self.job.is_some_and(|job| job.is_shared);
             tokio::task::spawn_blocking(move || {
                 let has_ended =
                     |limit| poll(&mut [PollFd::new(&*guard, PollFlags::IN)], limit).is_ok_and(|ready| ready > 0);
@@ -221,7 +211,11 @@ impl ProcessTree {
                     _ = pidfd_send_signal(&*guard, Signal::KILL);
                 }
                 while !has_ended(None) {}
-                kill_descendants(|| &others | &guards(), |_, _| {});
+                _ = waitid(WaitId::PidFd(guard.as_fd()), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
+                drop(registered);
+                // The SDK starts `credential_process` at any time, in this program's process group.
+                let is_foreign = |child| others.contains(&child) || !is_in_own_job && is_in_own_group(child);
+                kill_descendants_except(|child| guards().contains(&child) || is_foreign(child));
                 tree.iter().for_each(|tree| tree.set_dead());
             })
         })
@@ -239,6 +233,29 @@ impl Drop for ProcessTree {
             take_terminal_back();
         }
     }
+}
+
+fn spawn(guard: &Guard, command: &CommandLine, pipes: Option<[PipeWriter; 2]>) -> std::io::Result<(Child, Registered)> {
+    let mut guard = Command::from(guard.start());
+    // Inside another command of this program, it would be the token of the outer term.
+    guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE");
+    guard.args(&command.words).envs(command.variables.iter().map(|(name, value)| (wrapped(name), value)));
+    if command.kind != Kind::Main {
+        // An empty input, for which no /dev/null is needed.
+        guard.stdin(std::io::pipe()?.0);
+    }
+    if let Some([stdout, stderr]) = pipes {
+        guard.stdout(stdout).stderr(stderr);
+    } else if command.kind == Kind::Hook {
+        guard.stdout(std::io::stderr());
+    }
+    // Ctrl-C and Ctrl-Z at the terminal are for the command.
+    guard.process_group(0);
+    let mut guards = guards();
+    let guard = guard.spawn()?;
+    let pid = guard.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
+    guards.insert(pid);
+    Ok((guard, Registered(pid)))
 }
 
 /// A guard in [`GUARDS`].
