@@ -1,171 +1,130 @@
-//! Copy this when work is split into shards, tenants or queues, each with one leader, and spread over the replicas.
-//! There is one election per shard. All of them use one lock client, so they share one keeper thread and one connection
-//! pool.
+//! Copy this when work is split into partitions, tenants or queues, each with one owner, and spread over the replicas.
 //!
-//! Each replica prefers a share of the shards and claims those at once. For the other shards it has a `campaign_delay`,
-//! so that the preferred replica wins if it is healthy. It also gives them up after a `max_term`, so that a replica
-//! that returns gets its share back. Replicas do not coordinate: the preference follows from the numbers of the shard
-//! and of the replica.
+//! Each of twelve shards is a queue of numbered items. Its owner goes on from the checkpoint of the owner before it.
+//! Here the members run in one process: two start, a third joins, one leaves and one dies. At the end the example checks
+//! that each item before a checkpoint was processed, and that only the crash has repeated some.
 //!
-//! Here three replicas run in one process. One of them is cut off, the others take over its shards, and then it
-//! returns. Every change is printed from the merged transitions. At the end the example checks that no two terms of a
-//! shard had the same fencing token.
-//!
-//! `cargo run --example shards` uses the embedded engine. Choose a longer `max_term` in production: each change of
-//! leader costs a short pause.
+//! `cargo run --example shards` uses the embedded engine, and short leases so that it ends soon.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use dynamo_elector::shards::{Shard, Shards};
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{ElectorSet, Embedded, LockClient, Timing, Transition};
-use futures::{Stream, StreamExt, stream};
-use tokio::time::{Instant, sleep, timeout};
+use dynamo_elector::{Embedded, LockClient, Timing, WorkResult};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
-const SHARDS: usize = 12;
-const REPLICAS: usize = 3;
+const SHARDS: u32 = 12;
+/// Each save is a write. A crash repeats this many items of a shard at most.
+const SAVE_EVERY: u64 = 20;
 
-struct Replica {
-    name: String,
-    shards: ElectorSet,
+/// Stands in for the effects of your work: the items that were processed in each shard, in order.
+static PROCESSED: Mutex<BTreeMap<String, Vec<u64>>> = Mutex::new(BTreeMap::new());
+
+/// The work of one shard.
+async fn consume(shard: Shard) -> WorkResult {
+    let mut checkpoint = shard.checkpoint().await?;
+    let mut next = position(checkpoint.value())?;
+    // The wait for the next item ends as soon as the shard must stop.
+    while shard.guard(sleep(Duration::from_millis(25))).await.is_ok() && shard.is_valid() {
+        PROCESSED.lock().expect("no panic").entry(shard.name().to_owned()).or_default().push(next);
+        next += 1;
+        if next % SAVE_EVERY == 0 {
+            checkpoint.save(next.to_string()).await?;
+        }
+    }
+    // The shard moves only after this, so the next owner repeats nothing.
+    Ok(checkpoint.save(next.to_string()).await?)
+}
+
+fn position(checkpoint: Option<&[u8]>) -> anyhow::Result<u64> {
+    checkpoint.map_or(Ok(0), |value| Ok(str::from_utf8(value)?.parse()?))
+}
+
+struct Member {
+    name: &'static str,
+    shards: Shards,
+    task: JoinHandle<Result<(), dynamo_elector::Error>>,
     /// The connection to the store, which the example cuts.
     network: Faults,
 }
 
-impl Replica {
-    /// Also returns its transitions, from the first one on.
-    async fn start(
-        engine: &Embedded,
-        number: usize,
-    ) -> anyhow::Result<(Self, impl Stream<Item = Change> + Send + Unpin + use<>)> {
-        let (name, network) = (format!("replica-{number}"), Faults::none());
-        // On AWS: LockClient::builder(&sdk_client, "shards")
-        let builder = LockClient::builder(&engine.client_with_faults(&network), "shards").share_http_client(true);
-        let locks = builder.create_table().owner(&name).timing(Timing::aggressive()).build().await?;
-        let timing = locks.timing();
-        let shards = ElectorSet::new(&locks);
-        let changes = named(&name, &shards);
-        for shard in 0..SHARDS {
-            let elector = shards.elector(format!("shard-{shard:02}"));
-            let elector = match rank(number, shard) {
-                0 => elector,
-                rank => elector.campaign_delay(2 * timing.poll() * rank).max_term(2 * timing.lease()),
-            };
-            elector.start()?; // with .on_elected(..) and .on_demoted(..), or call leadership() where work arrives
-        }
-        Ok((Self { name, shards, network }, changes))
+impl Member {
+    async fn start(engine: &Embedded, name: &'static str) -> anyhow::Result<Self> {
+        let network = Faults::none();
+        let locks = LockClient::builder(&engine.client_with_faults(&network), "locks").share_http_client(true);
+        let locks = locks.create_table().timing(Timing::fast()).build().await?;
+        let shards = Shards::builder(&locks, "orders").count(SHARDS).member_name(name);
+        let shards = shards.rebalance_delay(Duration::from_secs(1)).build()?;
+        let running = shards.clone();
+        Ok(Self { name, shards, task: tokio::spawn(async move { running.run(consume).await }), network })
     }
 
-    /// The shards that this replica leads.
-    fn leads(&self) -> BTreeSet<String> {
-        let leads = |elector: &dynamo_elector::Elector| elector.status().latest().is_leader();
-        self.shards.electors().iter().filter(|elector| leads(elector)).map(|elector| elector.name().into()).collect()
+    async fn leave(self) -> anyhow::Result<()> {
+        self.shards.shutdown().await;
+        Ok(self.task.await??)
     }
 
-    /// The shards that this replica leads when all replicas are healthy.
-    fn prefers(number: usize) -> BTreeSet<String> {
-        (0..SHARDS).filter(|shard| rank(number, *shard) == 0).map(|shard| format!("shard-{shard:02}")).collect()
+    /// Returns the shards that it had.
+    fn die(self) -> Vec<String> {
+        let shards = self.shards.status().running;
+        self.network.set(|_| Fault::LoseRequest);
+        self.task.abort();
+        shards
     }
 }
 
-/// The replica's position in the order of preference for a shard. Every other group of shards uses the reverse order,
-/// so that a dead replica's share is spread over all others.
-fn rank(number: usize, shard: usize) -> u32 {
-    let ahead = (number + REPLICAS - shard % REPLICAS) % REPLICAS;
-    let rank = if ahead == 0 || (shard / REPLICAS).is_multiple_of(2) { ahead } else { REPLICAS - ahead };
-    u32::try_from(rank).unwrap_or(u32::MAX)
+/// Waits until the shares are even, and each shard has processed a further item.
+async fn balanced(what: &str, members: &[&Member]) -> anyhow::Result<()> {
+    let share = SHARDS as usize / members.len();
+    until(|| members.iter().all(|member| member.shards.status().running.len() == share)).await?;
+    let done = |shard: u32| PROCESSED.lock().expect("no panic").get(&shard.to_string())?.iter().max().copied();
+    let before: Vec<_> = (0..SHARDS).map(done).collect();
+    until(|| (0..SHARDS).zip(&before).all(|(shard, before)| done(shard) > *before)).await?;
+    println!("{what}");
+    for member in members {
+        println!("  {} runs {}", member.name, member.shards.status().running.join(" "));
+    }
+    Ok(())
+}
+
+async fn until(holds: impl Fn() -> bool + Send + Sync) -> anyhow::Result<()> {
+    let wait = async {
+        while !holds() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), wait).await.context("the shards are not balanced after a minute")
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let engine = Embedded::in_memory()?;
-    let mut replicas = Vec::new();
-    let mut changes = Vec::new();
-    for number in 0..REPLICAS {
-        let (replica, its_changes) = Replica::start(&engine, number).await?;
-        changes.push(its_changes);
-        replicas.push(replica);
+    let (a, b) = (Member::start(&engine, "a").await?, Member::start(&engine, "b").await?);
+    balanced("a and b have started", &[&a, &b]).await?;
+    let c = Member::start(&engine, "c").await?;
+    balanced("c has joined", &[&a, &b, &c]).await?;
+    a.leave().await?;
+    balanced("a has left", &[&b, &c]).await?;
+    let interrupted = b.die();
+    balanced("b has died", &[&c]).await?;
+    let admin = c.shards.admin();
+    c.leave().await?;
+
+    let processed = std::mem::take(&mut *PROCESSED.lock().expect("no panic"));
+    let (mut total, mut repeated) = (0, 0);
+    for (shard, mut items) in processed {
+        let (end, attempts) = (position(admin.checkpoint(&shard).await?.as_deref())?, items.len() as u64);
+        items.sort_unstable();
+        items.dedup();
+        ensure!(items.into_iter().eq(0..end), "shard {shard} has lost items before its checkpoint {end}");
+        let allowed = if interrupted.contains(&shard) { SAVE_EVERY } else { 0 };
+        ensure!(attempts - end <= allowed, "shard {shard} has repeated {} items", attempts - end);
+        (total, repeated) = (total + end, repeated + attempts - end);
     }
-    let terms_log = tokio::spawn(log_terms(stream::select_all(changes)));
-
-    wait_until("each replica leads what it prefers", || balanced(&replicas)).await?;
-    print(&replicas);
-
-    println!("replica-1 is cut off, which looks like a crash to the others");
-    replicas[1].network.set(|_| Fault::LoseRequest);
-    wait_until("the others lead all shards", || replicas[0].leads().len() + replicas[2].leads().len() == SHARDS)
-        .await?;
-    print(&replicas);
-    ensure!(replicas[1].leads().is_empty(), "the replica still leads after others took over");
-    for (number, replica) in replicas.iter().enumerate().filter(|(number, _)| *number != 1) {
-        ensure!(replica.leads().is_superset(&Replica::prefers(number)), "{} lost shards that it prefers", replica.name);
-    }
-
-    println!("replica-1 is back");
-    replicas[1].network.set(|_| Fault::Deliver);
-    wait_until("each replica leads what it prefers again", || balanced(&replicas)).await?;
-    print(&replicas);
-
-    for replica in &replicas {
-        replica.shards.shutdown().await;
-    }
-    drop(replicas); // this also ends the streams of transitions
-    let terms = terms_log.await?;
-    ensure!(terms.len() == SHARDS);
-    for (shard, tokens) in &terms {
-        let distinct: BTreeSet<_> = tokens.iter().collect();
-        ensure!(distinct.len() == tokens.len(), "{shard} had two leaders with one token: {tokens:?}");
-    }
-    println!("{} terms of {SHARDS} shards, each with its own token", terms.values().map(Vec::len).sum::<usize>());
-    Ok(())
-}
-
-fn balanced(replicas: &[Replica]) -> bool {
-    replicas.iter().enumerate().all(|(number, replica)| replica.leads() == Replica::prefers(number))
-}
-
-fn print(replicas: &[Replica]) {
-    for replica in replicas {
-        let numbers: Vec<_> =
-            replica.leads().iter().map(|shard| shard.trim_start_matches("shard-").to_owned()).collect();
-        println!("    {}  {:<13}  {}", replica.name, "#".repeat(numbers.len()), numbers.join(" "));
-    }
-}
-
-type Change = (String, Option<Arc<str>>, Transition);
-
-/// The merged transitions of all shards of one replica, with the replica's name.
-fn named(replica: &str, shards: &ElectorSet) -> impl Stream<Item = Change> + Send + Unpin + use<> {
-    let name = replica.to_owned();
-    shards.transitions().map(move |change| (name.clone(), change.election, change.transition))
-}
-
-/// Prints each change, and returns the fencing tokens of all terms by shard.
-async fn log_terms(mut changes: impl Stream<Item = Change> + Unpin) -> BTreeMap<Arc<str>, Vec<u64>> {
-    let mut terms = BTreeMap::<Arc<str>, Vec<u64>>::new();
-    while let Some((replica, shard, transition)) = changes.next().await {
-        match (shard, transition) {
-            (Some(shard), Transition::Elected { fencing_token, .. }) => {
-                println!("  {shard}: {replica} leads, term {fencing_token}");
-                terms.entry(shard).or_default().push(fencing_token);
-            }
-            (Some(shard), Transition::Demoted { reason, .. }) => println!("  {shard}: {replica} stops, {reason}"),
-            _ => {}
-        }
-    }
-    terms
-}
-
-async fn wait_until(what: &str, holds: impl Fn() -> bool + Send + Sync) -> anyhow::Result<()> {
-    let start = Instant::now();
-    let waited = async {
-        while !holds() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(Duration::from_secs(20), waited).await.with_context(|| format!("never seen: {what}"))?;
-    println!("{what}, after {:.1} s", start.elapsed().as_secs_f64());
+    println!("{total} items, none lost, {repeated} repeated after the crash");
     Ok(())
 }

@@ -132,8 +132,8 @@ impl Clock {
         }
     }
 
-    /// The wall clock, as the time since 1970. It only decides when scheduled jobs are due.
-    #[cfg(feature = "schedule")]
+    /// The wall clock, as the time since 1970. No lease depends on it.
+    #[cfg(any(feature = "schedule", feature = "shards"))]
     pub(crate) fn wall(self) -> Duration {
         match self {
             #[allow(clippy::disallowed_methods, reason = "nothing about a lease depends on it")]

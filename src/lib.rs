@@ -13,7 +13,8 @@
 //! | lead in straight-line code | [`Elector::campaign`], [`Leadership`] |
 //! | run callbacks in the background | [`ElectorBuilder::start`], [`Service`] |
 //! | serve requests that only the leader may serve | [`Elector::leadership`], the module `web` |
-//! | run many elections, for example one for each shard | [`ElectorSet`] |
+//! | run many elections | [`ElectorSet`] |
+//! | spread thousands of shards over a fleet, with one owner each | [`shards::Shards`] |
 //! | know who leads, without campaigning | [`Observer`] |
 //! | know who led before, and why it ended | [`LockClient::past_terms`] |
 //! | take a lock for one job | [`LockClient::acquire`] |
@@ -66,6 +67,7 @@
 //! - `embedded`: a DynamoDB engine in the process, for tests and for one machine
 //! - `axum`: leader-only routes and probes for web services
 //! - `schedule`: [cron jobs](schedule) on the leader, with a record of what has run
+//! - `shards`: [groups of shards](shards), which their members share evenly
 //! - `serde`: serializable status, transitions and health, and [`Timing`] from configuration files
 //! - `test-util`: scripted elections and fault injection, for tests of your own code
 //! - `unverified-clock`: builds for platforms whose clock is not known to count suspended time
@@ -119,6 +121,8 @@ mod panics;
 mod protocol;
 #[cfg(feature = "schedule")]
 pub mod schedule;
+#[cfg(feature = "shards")]
+pub mod shards;
 mod status;
 mod store;
 mod telemetry;

@@ -8,6 +8,8 @@ mod allocations;
 mod attempts;
 mod attribute;
 mod catch_panic;
+#[cfg(feature = "shards")]
+mod checkpoint;
 mod client;
 mod credentials;
 mod decode;
@@ -45,11 +47,13 @@ mod text_record;
 mod write;
 
 pub(crate) use attempts::{Connect, RequestTimeouts, Urgency};
+#[cfg(feature = "shards")]
+pub(crate) use checkpoint::{CheckpointWrite, StoredCheckpoint};
 pub(crate) use client::Store;
 pub(crate) use credentials::{CredentialsCache, Times};
 pub(crate) use error_codes::cancelled;
 pub(crate) use error_text::breaks_a_line;
-#[cfg(feature = "schedule")]
+#[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) use error_text::{error_chain, truncated};
 pub(crate) use fence_record::Seal;
 pub(crate) use fenced::{Clauses, and, and_set, is_balanced};
@@ -72,7 +76,9 @@ pub(crate) use table::NotEnsured;
 pub use table_options::TableOptions;
 pub use table_report::TableReport;
 #[cfg(feature = "schedule")]
-pub(crate) use text_record::{TextKind, TextRecord, TextWrite, newer_text, unusable_text};
+pub(crate) use text_record::unusable_text;
+#[cfg(any(feature = "schedule", feature = "shards"))]
+pub(crate) use text_record::{TextKind, TextRecord, TextWrite, newer_text};
 
 #[cfg(test)]
 pub(crate) use self::attribute::ALL as RESERVED_ATTRIBUTES;

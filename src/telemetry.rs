@@ -7,6 +7,7 @@ mod former_names;
 mod gauge_state;
 mod meter;
 mod progress;
+mod shards;
 mod trace;
 mod warnings;
 
@@ -23,13 +24,15 @@ pub(crate) use catalog::MetricSource;
 pub(crate) use event::{ElectionLabels, Event, LockEvent, Name};
 #[cfg(feature = "schedule")]
 pub(crate) use event::{JobEvent, JobGauges};
+#[cfg(feature = "shards")]
+pub(crate) use event::{ShardEvent, ShardGauges};
 use gauge_state::GaugeState;
 use meter::Meter;
 use progress::Progress;
 #[cfg(feature = "schedule")]
 pub(crate) use trace::RunSpan;
 use trace::Tracer;
-#[cfg(feature = "schedule")]
+#[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) use warnings::WarningLimit;
 pub(crate) use warnings::Warnings;
 

@@ -1,10 +1,15 @@
 //! For tests of your own code: an election that the test controls, and faults of network and store. Needs the feature
 //! `test-util`.
 
+#[cfg(feature = "shards")]
+mod group;
+
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 
+#[cfg(feature = "shards")]
+pub use self::group::{ScriptedGroup, ScriptedMember};
 use crate::elector::{Elector, ElectorBuilder};
 use crate::embedded::Embedded;
 pub use crate::embedded::{Call, Fault, Faults};

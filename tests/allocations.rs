@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use allocation_counter::measure;
+use dynamo_elector::shards::{Shard, Shards};
 use dynamo_elector::{Elector, Embedded, LockClient};
 use tokio::runtime::Runtime;
 
@@ -80,4 +81,25 @@ fn heartbeats_do_not_accumulate_memory() {
     assert!(lock.is_valid());
     assert!(counted.bytes_current.abs() < 16_384, "memory must not grow: {counted:?}");
     assert!(counted.count_total > 100, "allocations are counted");
+}
+
+/// The task of each shard, its handle with a loaded checkpoint, and its part of the member's state.
+#[test]
+fn running_shard_uses_bounded_memory() {
+    const SHARDS: u32 = 1_000;
+    let runtime = simulated();
+    let shards = runtime.block_on(async { Shards::builder(&client().await, "g").count(SHARDS).build().unwrap() });
+    let work = |shard: Shard| async move {
+        let mut checkpoint = shard.checkpoint().await?;
+        shard.cancelled().await;
+        Ok(checkpoint.save("done").await?)
+    };
+    let mut run = Box::pin(shards.run(work));
+    let counted = measure(|| {
+        runtime.block_on(async { tokio::time::timeout(Duration::from_secs(5), &mut run).await.unwrap_err() });
+    });
+    assert_eq!((shards.status().running.len(), shards.status().failing.len()), (SHARDS as usize, 0));
+    let each = counted.bytes_current / i64::from(SHARDS);
+    println!("{each} bytes for each of {SHARDS} shards");
+    assert!((300..=4_000).contains(&each), "{each} bytes for each shard");
 }

@@ -84,7 +84,7 @@ impl Fence {
     pub(super) const LOST: &str = "the fence record was deleted or restored from a backup, so it refuses every \
                                    transaction: call Leadership::restore_fence, or begin a new term";
 
-    pub(super) fn new(number: u64, check: Option<ConditionCheckBuilder>) -> Self {
+    pub(crate) fn new(number: u64, check: Option<ConditionCheckBuilder>) -> Self {
         Self { number, check: check.map(Arc::new), lost: Arc::default() }
     }
 
@@ -211,7 +211,7 @@ impl Fence {
                 ErrorKind::FencingUnavailable,
                 "there is no fence record to check in a transaction: build the lock client with \
                  fencing_tokens(FencingTokens::FenceRecord), in all processes of the election, or use condition() on \
-                 each item",
+                 each item. For a shard, use the fence of its checkpoint",
             )
         })?;
         ConditionCheckBuilder::clone(check).build().map_err(|error| {

@@ -204,7 +204,7 @@ impl Acquisition<'_> {
     fn collision(&self) -> Option<Error> {
         let key = &self.request.key;
         self.context.with_cached(key, |cached| cached.is_side_record).then(|| {
-            let message = format!("{key} has the schedule or history of another election: choose another name");
+            let message = format!("{key} has the shards, schedule or history of another election: choose another name");
             Error::new(ErrorKind::InvalidInput, message)
         })
     }

@@ -223,6 +223,19 @@ impl Acquire {
         self.send().await
     }
 
+    /// Gives the lock the drain timeout and the watchdog that a leadership has.
+    #[cfg(feature = "shards")]
+    pub(crate) fn for_work(
+        mut self,
+        drain: Duration,
+        watchdog: Arc<crate::lease::Watchdog>,
+        timeout: Duration,
+    ) -> Self {
+        self.request.drain = drain;
+        self.request.watchdog = Some((watchdog, timeout));
+        self
+    }
+
     async fn send(self) -> Result<Option<Lock>, Error> {
         let Self { locks, mut request, callback, safe_time, .. } = self;
         let context = locks.context();

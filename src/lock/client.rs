@@ -123,7 +123,7 @@ impl LockClient {
     }
 
     /// Runs `work` on the keeper. If the caller stops waiting, `work` is dropped.
-    #[cfg(feature = "schedule")]
+    #[cfg(any(feature = "schedule", feature = "shards"))]
     pub(crate) async fn call<T, F>(&self, work: impl FnOnce(Arc<Context>) -> F) -> Result<T, Error>
     where
         T: Send + 'static,

@@ -100,10 +100,15 @@ impl Store {
 
     /// A check for a user's transaction. It holds while `token` is the last token that was sealed for `key`.
     pub(crate) fn fence_check(&self, key: &Key, token: u64) -> ConditionCheckBuilder {
+        self.token_check(&key.fence(), token)
+    }
+
+    /// A check that holds while the record under `key` has this token.
+    pub(crate) fn token_check(&self, key: &Key, token: u64) -> ConditionCheckBuilder {
         let expression = Expression::is_sealed(token);
         ConditionCheck::builder()
             .table_name(&self.schema.table)
-            .set_key(Some(self.key_attributes(&key.fence())))
+            .set_key(Some(self.key_attributes(key)))
             .condition_expression(expression.condition)
             .set_expression_attribute_names(Some(expression.names))
             .set_expression_attribute_values(Some(expression.values))

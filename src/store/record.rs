@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 
+use super::attribute::{CHECKPOINT, SHARD_MAP};
 use super::key::Key;
 use super::lease_format::LeaseFormat;
 use crate::error::{Error, ErrorKind};
@@ -166,9 +167,17 @@ impl LockRecord {
         self.is_of_schedule
     }
 
-    /// Whether an election of another name keeps its schedule or history here.
+    /// Whether this is the map of a group of shards, or a checkpoint. It looks like a released lock, but can't be
+    /// acquired.
+    pub fn is_of_shards(&self) -> bool {
+        let (key, has) = (self.key.partition(), |name| self.attributes.contains_key(name));
+        self.writer != Writer::Ours
+            && ((key.ends_with("#shards") && has(SHARD_MAP)) || (key.contains("#shard#") && has(CHECKPOINT)))
+    }
+
+    /// Whether an election or a group of another name keeps its state here.
     pub(crate) fn is_side_record(&self) -> bool {
-        self.is_of_schedule || self.is_history
+        self.is_of_schedule || self.is_history || self.is_of_shards()
     }
 
     pub(crate) fn writer(&self) -> Writer {

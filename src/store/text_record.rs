@@ -1,4 +1,4 @@
-//! Records that lie beside that of an election, each with a text: those of schedules, and the history of its terms.
+//! Records that lie beside that of an election, each with a text: schedules, maps of shards, histories of terms.
 
 use aws_sdk_dynamodb::Client;
 
@@ -17,6 +17,8 @@ use crate::protocol::{Consistency, Version};
 pub(crate) enum TextKind {
     #[cfg(feature = "schedule")]
     Schedule,
+    #[cfg(feature = "shards")]
+    Shards,
     History,
 }
 
@@ -43,6 +45,8 @@ impl TextKind {
         match self {
             #[cfg(feature = "schedule")]
             Self::Schedule => attribute::SCHEDULE,
+            #[cfg(feature = "shards")]
+            Self::Shards => attribute::SHARD_MAP,
             Self::History => attribute::TERMS,
         }
     }

@@ -128,6 +128,17 @@ catalog! {
     LOCKS_ENDED: Counter "dynamodb_locks_ended_total" [; reason = Reasons] Count, "Plain locks that ended, by reason";
     LOCKS_RELEASED: Counter "dynamodb_locks_released_total" [; outcome = Outcomes] Count, "Releases of plain locks, by outcome";
     LOCKS_RENEW_FAILURES: Counter "dynamodb_locks_renew_failures_total" [; kind = RequestKinds] Count, "Heartbeats of plain locks that failed or were late, by kind of failure";
+    SHARDS: Gauge "leader_election_shards" [name] Count, "Shards of the group";
+    SHARDS_OWNED: Gauge "leader_election_shards_owned" [name] Count, "Shards that this process owns";
+    SHARDS_UNOWNED: Gauge "leader_election_shards_unowned" [name] Count, "Shards of the group that have no owner and are not paused";
+    SHARDS_IMBALANCE: Gauge "leader_election_shards_imbalance" [name] Count, "Shards of the group that their owners still have to give away";
+    SHARDS_FAILING: Gauge "leader_election_shards_failing" [name] Count, "Shards of this process whose work has failed, and has neither succeeded nor run for a minute since";
+    SHARD_MEMBERS: Gauge "leader_election_shard_members" [name] Count, "Members of the group; 0 while this process is none";
+    SHARD_MAP_BYTES: Gauge "leader_election_shard_map_bytes" [name] Bytes, "Size of the map, 65,536 at most";
+    SHARD_STARTS: Counter "leader_election_shard_starts_total" [name] Count, "Starts of work, after a move or in place";
+    SHARD_FAILURES: Counter "leader_election_shard_failures_total" [name] Count, "Work that failed or panicked before it was cancelled";
+    SHARD_EVICTIONS: Counter "leader_election_shard_evictions_total" [name] Count, "Members that this process removed after the end of their leases";
+    SHARD_MAP_ERRORS: Counter "leader_election_shard_map_errors_total" [name] Count, "Failed requests for the map or a slot, and unusable maps";
     JOB_RUNS: Counter "scheduled_job_runs_total" [job_name; outcome = RunOutcomes] Count, "Runs of a scheduled job that ended, by outcome";
     JOB_MISSED: Counter "scheduled_job_missed_total" [job_name; reason = Missed] Count, "Occurrences that never run, by reason";
     JOB_STORE_FAILURES: Counter "scheduled_job_store_failures_total" [job_name; kind = StoreKinds] Count, "Failed requests for the record of a job, by kind";
@@ -163,6 +174,10 @@ impl Metric {
         let own = self.label.zip(value).map(|((label, _), value)| Label::from_static_parts(label, value));
         // Elections with the same name in two tables are unrelated.
         name.into_iter().chain(job).chain(own).chain([shared("table", &labels.source.table)]).collect()
+    }
+
+    fn is_of_group(self) -> bool {
+        self.name.starts_with("leader_election_shard")
     }
 
     fn former_name(self, labels: MetricLabels<'_>) -> Option<&'static str> {
@@ -230,9 +245,14 @@ pub(super) fn register_election(labels: MetricLabels<'_>) {
         name if name == FENCING_TOKEN.name => labels.name.is_some(),
         // Most elections have no schedule.
         name if name == JOB_CLOCK_ERROR.name => false,
-        _ => metric.scope == Scope::Election,
+        _ => metric.scope == Scope::Election && !metric.is_of_group(),
     };
     ALL.iter().filter(has_series).for_each(|metric| metric.register(labels));
+}
+
+/// Creates the series of a group of shards.
+pub(super) fn register_group(labels: MetricLabels<'_>) {
+    ALL.iter().filter(|metric| metric.is_of_group()).for_each(|metric| metric.register(labels));
 }
 
 /// Creates the series of a scheduled job, and that of its schedule.

@@ -64,6 +64,11 @@ pub(crate) enum Event {
         job: Name,
         what: JobEvent,
     },
+    #[cfg_attr(not(feature = "shards"), expect(dead_code, reason = "only groups have shards"))]
+    Shards {
+        name: Name,
+        what: ShardEvent,
+    },
     /// An elector was built.
     Registered {
         name: Name,
@@ -205,6 +210,7 @@ impl Event {
             | Self::TableIncompatible { .. }
             | Self::CredentialsFailed { .. }
             | Self::Job { .. }
+            | Self::Shards { .. }
             | Self::Lock { .. } => None,
         }
     }
@@ -289,4 +295,31 @@ pub(crate) enum JobEvent {
         ahead: f64,
         first: bool,
     },
+}
+
+/// A group of shards, as one member knows it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ShardGauges {
+    pub(crate) shards: usize,
+    pub(crate) owned: usize,
+    pub(crate) unowned: usize,
+    pub(crate) imbalance: usize,
+    pub(crate) failing: usize,
+    pub(crate) members: usize,
+    pub(crate) map_bytes: usize,
+}
+
+/// What happens to a member of a group. Shards are counted together, since an event for each would fill the queue.
+#[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "shards"), expect(dead_code, reason = "only groups have shards"))]
+pub(crate) enum ShardEvent {
+    Gauges(ShardGauges),
+    Joined { key: String },
+    Left { reason: EndReason },
+    Started { number: usize },
+    Failed { number: usize, why: String, first: bool },
+    Dropped { number: usize },
+    Evicted { number: usize },
+    StoreFailed { kind: ErrorKind, why: String, first: bool },
+    Recovered,
 }

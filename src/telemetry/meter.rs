@@ -172,6 +172,7 @@ impl Meter {
             }
             Event::Lock { what, .. } => self.count_lock(what),
             Event::Job { name, job, what } => count_job(MetricLabels { job: Some(job), ..labels(name) }, what),
+            Event::Shards { name, what } => super::shards::count(MetricLabels { name: Some(name), ..client }, what),
             Event::Elected { name, token, .. } => {
                 if labels(name).name.is_some() {
                     #[allow(clippy::cast_precision_loss, reason = "a gauge is a float; exact up to 2^53 terms")]
@@ -209,9 +210,7 @@ impl Meter {
                 catalog::TRANSITIONS.counter(labels(name), Some("stopped")).increment(1);
                 self.watchdog(name, None);
             }
-            Event::Leaderless { name, time } => {
-                catalog::NO_LEADER.histogram(labels(name)).record(time.as_secs_f64());
-            }
+            Event::Leaderless { name, time } => catalog::NO_LEADER.histogram(labels(name)).record(time.as_secs_f64()),
             Event::TokenRegressed { name, .. } => catalog::TOKEN_REGRESSIONS.counter(labels(name), None).increment(1),
             Event::CallbackFailed { name, callback, .. } => {
                 catalog::CALLBACK_FAILURES.counter(labels(name), Some(callback)).increment(1);

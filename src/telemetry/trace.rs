@@ -29,6 +29,7 @@ impl Tracer {
         match event {
             Event::Lock { key, what } => trace_lock(key, what),
             Event::Job { name, job, what } => self.in_term(name, || trace_job(name, job, what)),
+            Event::Shards { name, what } => super::shards::trace(name, what),
             Event::TableUnchecked { .. }
             | Event::TableIncompatible { .. }
             | Event::TableExpires { .. }

@@ -41,12 +41,12 @@ impl Warnings {
 
 /// The same for one kind of event that may come again and again.
 #[derive(Debug, Default)]
-#[cfg(feature = "schedule")]
+#[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) struct WarningLimit {
     latest: Option<Moment>,
 }
 
-#[cfg(feature = "schedule")]
+#[cfg(any(feature = "schedule", feature = "shards"))]
 impl WarningLimit {
     /// Whether to log this one as a warning.
     pub(crate) fn allows(&mut self, now: Moment) -> bool {

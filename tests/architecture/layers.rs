@@ -266,7 +266,7 @@ impl Crate {
 }
 
 /// The layers of the crate from the bottom up. A module may use only the modules that are listed with it.
-const MAY_USE: [(&str, &[&str]); 17] = [
+const MAY_USE: [(&str, &[&str]); 18] = [
     ("protocol", &[]),
     ("panics", &[]),
     ("error", &[]),
@@ -285,11 +285,12 @@ const MAY_USE: [(&str, &[&str]); 17] = [
     ),
     ("web", &["elector", "status"]),
     ("schedule", &["clock", "elector", "error", "lease", "lock", "panics", "protocol", "store", "telemetry"]),
+    ("shards", &["clock", "elector", "error", "lease", "lock", "panics", "protocol", "store", "telemetry"]),
     (
         "deprecated",
         &["elector", "embedded", "error", "lease", "lock", "protocol", "status", "store", "testing", "timing"],
     ),
-    ("testing", &["elector", "embedded", "error", "lock", "schedule", "store", "timing"]),
+    ("testing", &["elector", "embedded", "error", "lock", "schedule", "shards", "store", "timing"]),
 ];
 
 fn sources() -> PathBuf {

@@ -45,6 +45,7 @@ mod roles;
 mod schedule;
 mod scripted;
 mod services;
+mod shards;
 mod shutdown;
 mod starts;
 mod support;

@@ -18,6 +18,7 @@ mod partitions;
 mod random;
 mod random_ends;
 mod records;
+mod shards;
 mod soak;
 mod tables;
 mod timing;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dynamo_elector::schedule::{Job, Schedule};
+use dynamo_elector::shards::Shards;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, EndReason};
 
@@ -41,6 +42,7 @@ impl Scenario {
             Err("broken job".into())
         };
         let schedule = Schedule::builder(&leader).job(tick, work).build().unwrap();
+        Shards::builder(&locks, "group").count(1).build().unwrap();
         Self { locks, elector, schedule }
     }
 

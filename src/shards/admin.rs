@@ -1,0 +1,280 @@
+//! Reads and changes a group from outside.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+
+use super::group::{BLANK, Group, Stored, check_name, check_size, invalid};
+use super::note::Note;
+use super::plan::{Entry, Map, Mark, MemberState, SLOTS, Set, Slot};
+use super::status::{GroupStatus, MemberStatus, ShardMap};
+use crate::error::{Error, ErrorKind};
+use crate::lease::Context;
+use crate::lock::{Lock, LockClient};
+use crate::protocol::Consistency;
+use crate::store::Key;
+
+/// How often a change is tried while other writes come first.
+const MAX_WRITES: u32 = 30;
+/// The longest pause between two of them grows by this.
+const BACKOFF: Duration = Duration::from_millis(50);
+
+/// Reads and changes a group of shards, from any process. Cheap to clone.
+///
+/// A change is one write, which has all of it or nothing, and may be repeated. Members follow it within a poll.
+///
+/// # Errors
+///
+/// Each method fails with [`ErrorKind::NoRecord`] until the first member has created the group, with
+/// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] for a map that it can't read, and with errors of the store.
+///
+/// # Cancel safety
+///
+/// A change may be applied although its future was dropped.
+#[derive(Debug, Clone)]
+pub struct ShardAdmin {
+    pub(super) group: Group,
+}
+
+impl ShardAdmin {
+    /// Sends nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if the name can't be that of a group.
+    pub fn new(locks: &LockClient, group: impl Into<Key>) -> Result<Self, Error> {
+        Ok(Self { group: Group::new(locks, group.into())? })
+    }
+
+    /// Reads the map.
+    ///
+    /// # Errors
+    ///
+    /// Those of [each method](Self#errors).
+    pub async fn map(&self) -> Result<ShardMap, Error> {
+        Ok(ShardMap::new(self.read().await?.map))
+    }
+
+    /// Reads the map, and the lease of each member.
+    ///
+    /// # Errors
+    ///
+    /// Those of [each method](Self#errors).
+    pub async fn status(&self) -> Result<GroupStatus, Error> {
+        let map = self.map().await?;
+        let members = try_join_all(map.map.entries.iter().map(|entry| self.member(&map.map, entry))).await?;
+        Ok(GroupStatus { map, members })
+    }
+
+    async fn member(&self, map: &Map, entry: &Entry) -> Result<MemberStatus, Error> {
+        let record = self.group.locks.get(self.group.slot_key(entry.term.slot)).await?;
+        let record = record.filter(|record| !record.is_released() && record.fencing_token() == Some(entry.term.token));
+        let (note, advertised) = record.as_ref().and_then(|record| Note::decode(record.data()?)).unwrap_or_default();
+        Ok(MemberStatus {
+            slot: entry.term.slot.into(),
+            state: entry.state,
+            weight: entry.weight,
+            max_shards: entry.max,
+            shards: map.cells.iter().filter(|cell| cell.owner == Some(entry.term.slot)).count(),
+            name: record.is_some().then_some(note.name),
+            owner: record.as_ref().map(|record| record.owner().to_owned()),
+            is_expired: record.is_some_and(|record| record.is_expired()),
+            advertised,
+            failing_count: note.failing_count,
+            failing: note.failing,
+        })
+    }
+
+    /// Reads the value of a shard's checkpoint, also of a removed shard. It needs no map, and does not disturb the owner.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] for an invalid name, [`ErrorKind::MalformedRecord`], or the error of the store.
+    pub async fn checkpoint(&self, shard: &str) -> Result<Option<Vec<u8>>, Error> {
+        check_name(shard)?;
+        let key = self.group.checkpoint_key(shard);
+        let read = |context: Arc<Context>| async move { context.store.read_checkpoint(&key).await };
+        Ok(self.group.locks.call(read).await?.and_then(|stored| stored.value))
+    }
+
+    /// Adds named shards. Those that exist stay as they are.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if the shards are numbered, if a name is invalid, or if the map could exceed
+    /// [`MAX_MAP_BYTES`](super::MAX_MAP_BYTES).
+    pub async fn add(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
+        let names = checked(shards)?;
+        self.change(|map| {
+            self.check_named(map)?;
+            names.iter().for_each(|name| map.add(name.as_str().into()));
+            check_size(&map.set)
+        })
+        .await
+    }
+
+    /// Removes named shards, if they exist. Their work drains as for a move, and their checkpoints stay.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if the shards are numbered, or if a name is invalid.
+    pub async fn remove(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
+        let names = checked(shards)?;
+        self.change(|map| {
+            self.check_named(map)?;
+            let indices: Vec<usize> = names.iter().filter_map(|name| map.find(name)).collect();
+            indices.into_iter().for_each(|index| map.cells[index].mark = Mark::Removed);
+            map.forget_removed();
+            Ok(())
+        })
+        .await
+    }
+
+    /// Stops shards until they are resumed. A paused shard has stopped once the map shows no owner for it.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if the group has no such shard.
+    pub async fn pause(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
+        self.mark(checked(shards)?, Mark::Paused).await
+    }
+
+    /// Lets paused shards run again.
+    ///
+    /// # Errors
+    ///
+    /// As [`pause`](Self::pause).
+    pub async fn resume(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
+        self.mark(checked(shards)?, Mark::Run).await
+    }
+
+    async fn mark(&self, names: Vec<String>, mark: Mark) -> Result<(), Error> {
+        self.change(|map| {
+            for name in &names {
+                let index = map.find(name).filter(|index| map.cells[*index].mark != Mark::Removed);
+                let unknown = || invalid(format!("the group {} has no shard {name:?}", self.group.key));
+                map.cells[index.ok_or_else(unknown)?].mark = mark;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes a member give all its shards away, even if no other has room. It takes none until its process restarts.
+    ///
+    /// `member` is a [name](MemberStatus::name), an [owner name](MemberStatus::owner) or else a slot. All members of
+    /// that name are drained.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if the group has no such member.
+    pub async fn drain(&self, member: &str) -> Result<(), Error> {
+        self.change_state(member, |state| if state.receives() { MemberState::Drained } else { state }).await
+    }
+
+    /// Lets a drained member take shards again.
+    ///
+    /// # Errors
+    ///
+    /// As [`drain`](Self::drain).
+    pub async fn undrain(&self, member: &str) -> Result<(), Error> {
+        self.change_state(member, |state| if state == MemberState::Drained { MemberState::Active } else { state }).await
+    }
+
+    async fn change_state(&self, member: &str, next: fn(MemberState) -> MemberState) -> Result<(), Error> {
+        let GroupStatus { map, members } = self.status().await?;
+        let is_called =
+            |status: &MemberStatus| [&status.name, &status.owner].into_iter().flatten().any(|it| it == member);
+        let called = map.map.entries.iter().zip(&members).filter(|(_, status)| is_called(status));
+        let mut terms: Vec<_> = called.map(|(entry, _)| entry.term).collect();
+        if terms.is_empty() {
+            let entry = member.parse().ok().and_then(|slot| map.map.entry(slot));
+            let unknown = || invalid(format!("the group {} has no member {member:?}", self.group.key));
+            terms.push(entry.ok_or_else(unknown)?.term);
+        }
+        self.change(|map| {
+            let entries = map.entries.iter_mut().filter(|entry| terms.contains(&entry.term));
+            entries.for_each(|entry| entry.state = next(entry.state));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Raises the revision above those of a map that was deleted or restored from a backup, and returns it. Work that
+    /// starts from then on has fencing tokens above the lost ones.
+    ///
+    /// A damaged map is replaced with a blank one, which the next member fills from its settings. Added names and
+    /// pauses are lost then; checkpoints stay. That may take a lease.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Held`] if the map is damaged and a member still runs, since its shards are unknown.
+    pub async fn repair(&self) -> Result<u64, Error> {
+        let record = self.group.read_record(Consistency::Strong).await?.ok_or_else(|| self.no_group())?;
+        let version = record.version.clone();
+        let (map, _slots) = match self.group.decode(Some(record)) {
+            Err(error) if error.kind() == ErrorKind::MalformedRecord => {
+                (Map::new(BLANK), try_join_all((0..SLOTS).map(|slot| self.hold_slot(slot))).await?)
+            }
+            stored => (Arc::unwrap_or_clone(stored?.map), Vec::new()),
+        };
+        let revision = self.group.revision_after_loss(map.revision);
+        if self.group.replace(Some(version), Map { revision, ..map }).await?.is_err() {
+            self.change(|map| {
+                map.revision = map.revision.max(revision);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(revision)
+    }
+
+    /// G5: proves that the member in a slot has stopped. `None` if the slot was never used.
+    async fn hold_slot(&self, slot: Slot) -> Result<Option<Lock>, Error> {
+        let key = self.group.slot_key(slot);
+        match self.group.locks.acquire(&key).only_if_exists().take_over_if_dead().try_now().await {
+            Ok(None) => Err(Error::new(ErrorKind::Held, format!("a member still holds {key}: stop all members first"))),
+            Err(error) if error.kind() == ErrorKind::NoRecord => Ok(None),
+            other => other,
+        }
+    }
+
+    async fn read(&self) -> Result<Stored, Error> {
+        let stored = self.group.read(Consistency::Strong).await?;
+        if stored.map.set == BLANK { Err(self.no_group()) } else { Ok(stored) }
+    }
+
+    async fn change(&self, change: impl Fn(&mut Map) -> Result<(), Error> + Send + Sync) -> Result<(), Error> {
+        for attempt in 1..=MAX_WRITES {
+            let Stored { version, map: known } = self.read().await?;
+            let mut map = Map::clone(&known);
+            change(&mut map)?;
+            if map == *known || self.group.replace(version, map.successor()).await?.is_ok() {
+                return Ok(());
+            }
+            self.group.locks.pause((BACKOFF * attempt).mul_f64(self.group.jitter())).await;
+        }
+        Err(Error::new(
+            ErrorKind::Unavailable,
+            format!("the map of {} changed before each write: retry", self.group.key),
+        ))
+    }
+
+    fn check_named(&self, map: &Map) -> Result<(), Error> {
+        let Set::Numbered(count) = map.set else { return Ok(()) };
+        Err(invalid(format!("the group {} has {count} numbered shards, and that count never changes", self.group.key)))
+    }
+
+    fn no_group(&self) -> Error {
+        Error::new(ErrorKind::NoRecord, format!("there is no group {}: its first member creates it", self.group.key))
+    }
+}
+
+/// The names in ascending order, in which adding them is quick.
+fn checked(shards: impl IntoIterator<Item = impl Into<String>>) -> Result<Vec<String>, Error> {
+    let mut names: Vec<String> = shards.into_iter().map(Into::into).collect();
+    names.sort_unstable();
+    names.iter().try_for_each(|name| check_name(name))?;
+    Ok(names)
+}

@@ -1,0 +1,127 @@
+//! The checkpoint of a shard, which each owner leaves to the next (G12).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::group::invalid;
+use super::shard::Shard;
+use crate::elector::Fence;
+use crate::error::{Error, ErrorKind};
+use crate::lease::{Context, no_randomness};
+use crate::store::{CheckpointWrite, StoredCheckpoint};
+
+/// The largest value of a checkpoint.
+pub const MAX_CHECKPOINT_BYTES: usize = 4_096;
+
+/// How far the work of a shard has come: see [`Shard::checkpoint`]. It holds a clone of its [`Shard`].
+///
+/// # Guarantee
+///
+/// Once an owner has loaded it, no save of an earlier owner is applied. No save is applied after a later one. Neither
+/// depends on a clock.
+pub struct Checkpoint {
+    shard: Shard,
+    value: Option<Vec<u8>>,
+}
+
+impl Shard {
+    /// Loads the checkpoint of this shard. That is a write, which shuts earlier owners out.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::NotHeld`] if the shard is no longer valid, or a later owner has loaded the checkpoint.
+    /// - [`ErrorKind::MalformedRecord`] if the record is no checkpoint.
+    /// - Otherwise the error of the store.
+    ///
+    /// # Cancel safety
+    ///
+    /// The value stays as it is.
+    pub async fn checkpoint(&self) -> Result<Checkpoint, Error> {
+        Ok(Checkpoint { value: self.write_checkpoint(None).await?, shard: self.clone() })
+    }
+
+    /// Returns the value after the write.
+    async fn write_checkpoint(&self, value: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
+        let (membership, token) = (&self.0.membership, self.fencing_token());
+        // One request of a shard at a time, so that none refuses another.
+        let _turn = self.0.checkpoint_turn.lock().await;
+        let _permit = membership.checkpoint_permits.acquire().await;
+        // The number first: a handle that is paused here gets none above those of the work that replaces it.
+        let number = membership.checkpoint_number.fetch_add(1, Ordering::SeqCst);
+        if !self.is_valid() {
+            return Err(self.not_held());
+        }
+        // Boxed: the task of each shard would otherwise reserve the memory of a request.
+        let written = Box::pin(self.send_checkpoint(number, value)).await?;
+        written.map(|new| new.value).map_err(|found| {
+            let message = format!(
+                "a later owner has the checkpoint of shard {} (fencing token {}, here {token}): stop its work. If the \
+                 map was deleted or restored from a backup, repair the group",
+                self.name(),
+                found.token
+            );
+            Error::new(ErrorKind::NotHeld, message)
+        })
+    }
+
+    async fn send_checkpoint(
+        &self,
+        number: u64,
+        value: Option<Vec<u8>>,
+    ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
+        let (group, token) = (&self.0.membership.group, self.fencing_token());
+        let key = group.checkpoint_key(self.name());
+        let write = |context: Arc<Context>| async move {
+            let version = context.background_random.version().ok_or_else(no_randomness)?;
+            let owner = &context.settings.owner;
+            let write = CheckpointWrite { token, number, value: value.as_deref(), version: &version, owner };
+            context.store.write_checkpoint(&key, &write).await
+        };
+        group.locks.call(write).await
+    }
+}
+
+impl Checkpoint {
+    /// The value that was loaded or saved last. `None` if no owner has saved one.
+    pub fn value(&self) -> Option<&[u8]> {
+        self.value.as_deref()
+    }
+
+    /// Stores a value for the next owner. It also works while the shard drains, so make it the last step of your work.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] above [`MAX_CHECKPOINT_BYTES`]: nothing is sent then. Otherwise as
+    /// [`Shard::checkpoint`]. After an error of the store the value may be saved all the same.
+    ///
+    /// # Cancel safety
+    ///
+    /// The value may be saved, but never after a later load or save.
+    pub async fn save(&mut self, value: impl Into<Vec<u8>>) -> Result<(), Error> {
+        let value = value.into();
+        if value.len() > MAX_CHECKPOINT_BYTES {
+            return Err(invalid(format!(
+                "the checkpoint of shard {} has {} bytes, above the limit of {MAX_CHECKPOINT_BYTES}: store the data \
+                 elsewhere, and its address here",
+                self.shard.name(),
+                value.len()
+            )));
+        }
+        self.value = self.shard.write_checkpoint(Some(value)).await?;
+        Ok(())
+    }
+
+    /// A fence whose [transactions](Fence::transact) are refused once a later owner has loaded this checkpoint.
+    pub fn fence(&self) -> Fence {
+        let (group, token) = (&self.shard.0.membership.group, self.shard.fencing_token());
+        let check = group.locks.context().store.token_check(&group.checkpoint_key(self.shard.name()), token);
+        Fence::new(token, Some(check))
+    }
+}
+
+impl std::fmt::Debug for Checkpoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Without the value, which may be secret.
+        f.debug_struct("Checkpoint").field("shard", &self.shard).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,208 @@
+//! Drives one membership: does what [`Member`] asks for, and decides nothing itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse};
+
+use super::group::Stored;
+use super::local::Local;
+use super::note::Note;
+use super::plan::{Act, Exit, Member, MemberState, Response, SlotTerm};
+use super::slots::Slots;
+use super::status::ShardMap;
+use super::tasks::{Tasks, Work};
+use crate::error::Error;
+use crate::lock::Lock;
+use crate::protocol::{EndReason, Moment, Version};
+use crate::telemetry::{ShardEvent, ShardGauges};
+
+/// How often the hard deadline is checked once the lease is ending. Timers stand still in a suspend (R9).
+const RECHECK: Duration = Duration::from_millis(50);
+
+/// `Err` inside has the map that refused a write.
+type Answer = Result<Result<Stored, Stored>, Error>;
+
+enum Input {
+    Answer(Answer),
+    Takeover(SlotTerm),
+    Other,
+}
+
+pub(super) struct Driver<'a> {
+    local: &'a Local,
+    lock: &'a Lock,
+    member: Member,
+    tasks: Tasks<'a>,
+    slots: Slots<'a>,
+    request: Fuse<BoxFuture<'a, Answer>>,
+    /// The version of the map in the latest response.
+    version: Option<Version>,
+    is_closing: bool,
+    has_lease_ended: bool,
+    /// When the data of the lease may change next.
+    note_from: Moment,
+}
+
+impl<'a> Driver<'a> {
+    pub(super) fn new(local: &'a Local, work: &'a Work, lock: &'a Lock, member: Member) -> Self {
+        Self {
+            local,
+            lock,
+            member,
+            tasks: Tasks::new(local, work, lock.state()),
+            slots: Slots::new(local),
+            request: Fuse::terminated(),
+            version: None,
+            is_closing: false,
+            has_lease_ended: false,
+            note_from: Moment::default(),
+        }
+    }
+
+    pub(super) async fn drive(mut self) -> Exit {
+        let (clock, lease) = (self.local.clock(), self.lock.state());
+        let mut input = Input::Other;
+        loop {
+            let now = clock.now();
+            self.take_in(input, now);
+            // G10: what is left of the work is dropped with the tasks.
+            if lease.hard_limit_in().is_zero() {
+                return self.lease_exit();
+            }
+            let mut acts = Vec::new();
+            let next = self.member.step(now, &mut acts);
+            self.execute(acts);
+            let wake_at = match next {
+                Ok(due) if self.has_lease_ended => due.min(now.after(RECHECK.min(lease.hard_limit_in()))),
+                Ok(due) => due,
+                Err(exit) => return exit,
+            };
+            input = tokio::select! { biased;
+                () = lease.cancelled(), if !self.has_lease_ended => Input::Other,
+                () = self.local.closing.cancelled(), if !self.is_closing => Input::Other,
+                answer = &mut self.request => Input::Answer(answer),
+                takeover = self.slots.takeover() => Input::Takeover(takeover),
+                () = self.tasks.changed() => Input::Other,
+                () = clock.sleep_until(wake_at), if wake_at != Moment::NEVER => Input::Other,
+            };
+        }
+    }
+
+    fn lease_exit(&self) -> Exit {
+        Exit::LeaseEnded(self.lock.end_reason().unwrap_or(EndReason::Deadline))
+    }
+
+    fn take_in(&mut self, input: Input, now: Moment) {
+        // G2: the lease first, so that no response starts a shard after its end.
+        if !self.has_lease_ended && !self.lock.state().lasts(Duration::ZERO) {
+            self.has_lease_ended = true;
+            self.member.leave(self.lease_exit(), now);
+        }
+        if !self.is_closing && self.local.closing.is_cancelled() {
+            self.is_closing = true;
+            self.member.leave(Exit::ShutDown, now);
+        }
+        self.tasks.inform(&mut self.member, now);
+        match input {
+            Input::Answer(answer) => self.answered(answer, now),
+            Input::Takeover(takeover) => self.member.on_takeover(takeover, now),
+            Input::Other => {}
+        }
+    }
+
+    fn answered(&mut self, answer: Answer, now: Moment) {
+        let mut map_of = |stored: Stored| {
+            self.version.clone_from(&stored.version);
+            stored.or_new(&self.member.ownership().map().set)
+        };
+        let response = match answer {
+            Ok(Ok(stored)) => Response::Done(map_of(stored)),
+            Ok(Err(stored)) => Response::Refused(map_of(stored)),
+            Err(error) => {
+                self.local.store_failed(error);
+                Response::Failed
+            }
+        };
+        let number = self.member.on_response(&response, self.local.group.jitter(), now);
+        if number > 0 {
+            self.local.report(ShardEvent::Evicted { number });
+        }
+        if self.member.reaches_map() {
+            self.local.store_works();
+        }
+        self.publish(now);
+    }
+
+    fn execute(&mut self, acts: Vec<Act>) {
+        let (group, mut started, mut dropped) = (&self.local.group, 0, 0);
+        for act in acts {
+            match act {
+                Act::Read(consistency) => {
+                    self.request = group.read(consistency).map(|read| read.map(Ok)).boxed().fuse()
+                }
+                Act::Write(map) => {
+                    self.request = group.replace(self.version.clone(), Arc::unwrap_or_clone(map)).boxed().fuse();
+                }
+                Act::Start { shard, token } => {
+                    self.tasks.start(shard, token);
+                    started += 1;
+                }
+                Act::Stop { shard, reason, until } => self.tasks.stop(&shard, reason, until),
+                Act::Drop(shard) => {
+                    self.tasks.drop_work(&shard);
+                    dropped += 1;
+                }
+                Act::Watch(terms) => self.slots.watch(&terms),
+            }
+        }
+        if started > 0 {
+            self.local.report(ShardEvent::Started { number: started });
+        }
+        if dropped > 0 {
+            self.local.report(ShardEvent::Dropped { number: dropped });
+        }
+    }
+
+    /// Updates the status, the gauges and the data of the lease. Each poll does, so a dropped event does no harm.
+    fn publish(&mut self, now: Moment) {
+        let (own, settings) = (self.member.ownership(), &self.local.settings);
+        let (map, mut known) = (own.map(), self.local.known.lock());
+        known.entry = own.rank().map(|rank| map.entries[rank]);
+        if map.revision > known.map.as_ref().map_or(0, ShardMap::revision) {
+            known.map = Some(ShardMap::new(Arc::clone(map)));
+        }
+        if let Some(state) = own.state().filter(|state| *state != MemberState::Leaving) {
+            known.is_drained = state == MemberState::Drained;
+        }
+        known.failing = self.member.failing().cloned().collect();
+        self.local.report(ShardEvent::Gauges(ShardGauges {
+            shards: map.cells.len(),
+            owned: own.rank().map_or(0, |rank| own.shares().loads[rank]),
+            unowned: own.shares().unowned,
+            imbalance: own.shares().imbalance(),
+            failing: known.failing.len(),
+            members: map.entries.len(),
+            map_bytes: map.bytes,
+        }));
+        if now >= self.note_from {
+            self.note_from = now.after(self.local.group.locks.timing().heartbeat());
+            let note = Some(Note::encode(&settings.name, &known.failing, &settings.advertised));
+            if note != self.lock.data() {
+                self.lock.set_data(note);
+            }
+        }
+    }
+}
+
+impl Drop for Driver<'_> {
+    fn drop(&mut self) {
+        let mut known = self.local.known.lock();
+        known.entry = None;
+        known.failing.clear();
+        // It knows nothing current of the group from here on.
+        let shards = self.member.ownership().map().cells.len();
+        self.local.report(ShardEvent::Gauges(ShardGauges { shards, ..ShardGauges::default() }));
+    }
+}

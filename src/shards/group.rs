@@ -1,0 +1,158 @@
+//! The records of a group: their keys, and reads and writes of the map.
+
+use std::sync::Arc;
+
+use super::plan::{Map, Set, Slot};
+use super::text::{self, MAX_MAP_BYTES, MAX_SHARDS, Unusable};
+use crate::error::{Error, ErrorKind};
+use crate::lease::{Context, no_randomness};
+use crate::lock::LockClient;
+use crate::protocol::{Consistency, Version};
+use crate::store::{Key, TextKind, TextRecord, TextWrite, Urgency, breaks_a_line, newer_text};
+
+const MAX_NAME_BYTES: usize = 256;
+/// With the longest name of a shard, all keys stay below DynamoDB's 2,048 bytes.
+const MAX_GROUP_BYTES: usize = 1_024;
+
+/// The set of a map that was repaired. The next member replaces it with its own.
+pub(super) const BLANK: Set = Set::Numbered(0);
+
+#[derive(Debug, Clone)]
+pub(super) struct Group {
+    pub(super) locks: LockClient,
+    pub(super) key: Key,
+}
+
+/// A map, and the version that a write must name to replace it.
+#[derive(Debug, Clone)]
+pub(super) struct Stored {
+    /// `None` if there is no record. The map is [blank](BLANK) then.
+    pub(super) version: Option<Version>,
+    pub(super) map: Arc<Map>,
+}
+
+impl Stored {
+    /// The map, or one of `set` in place of a blank one.
+    pub(super) fn or_new(self, set: &Set) -> Arc<Map> {
+        if self.map.set != BLANK {
+            return self.map;
+        }
+        Arc::new(Map { revision: self.map.revision, ..Map::new(set.clone()) })
+    }
+}
+
+impl Group {
+    pub(super) fn new(locks: &LockClient, name: Key) -> Result<Self, Error> {
+        let key = locks.key(name)?;
+        let bytes = key.partition().len();
+        if bytes > MAX_GROUP_BYTES {
+            return Err(invalid(format!("the name of the group has {bytes} bytes: at most {MAX_GROUP_BYTES}")));
+        }
+        Ok(Self { locks: locks.clone(), key })
+    }
+
+    fn beside(&self, suffix: std::fmt::Arguments<'_>) -> Key {
+        let key = Key::new(format!("{}#{suffix}", self.key.partition()));
+        self.key.sort_value().into_iter().fold(key, Key::sort)
+    }
+
+    fn map_key(&self) -> Key {
+        self.beside(format_args!("shards"))
+    }
+
+    pub(super) fn slot_key(&self, slot: Slot) -> Key {
+        self.beside(format_args!("member#{slot}"))
+    }
+
+    pub(super) fn checkpoint_key(&self, shard: &str) -> Key {
+        self.beside(format_args!("shard#{shard}"))
+    }
+
+    pub(super) fn jitter(&self) -> f64 {
+        self.locks.context().background_random.jitter()
+    }
+
+    /// A revision above those that a lost map has reached. A group takes less than one write a millisecond, so the
+    /// wall clock outruns it. That keeps two restores of one backup apart.
+    pub(super) fn revision_after_loss(&self, known: u64) -> u64 {
+        let millis = u64::try_from(self.locks.context().clock.wall().as_millis()).unwrap_or(0);
+        (known + 1_000_000).max(millis)
+    }
+
+    pub(super) async fn read_record(&self, consistency: Consistency) -> Result<Option<TextRecord>, Error> {
+        let key = self.map_key();
+        let read =
+            |context: Arc<Context>| async move { context.store.read_text(&key, TextKind::Shards, consistency).await };
+        self.locks.call(read).await.map_err(|error| match error.kind() {
+            ErrorKind::MalformedRecord => Error::new(
+                ErrorKind::MalformedRecord,
+                format!(
+                    "the record {} is no map of shards, perhaps a lock: name the group differently",
+                    self.map_key()
+                ),
+            ),
+            _ => error,
+        })
+    }
+
+    pub(super) async fn read(&self, consistency: Consistency) -> Result<Stored, Error> {
+        self.decode(self.read_record(consistency).await?)
+    }
+
+    /// G1: replaces the version that was read. `Err` inside has what another write has left.
+    pub(super) async fn replace(&self, known: Option<Version>, map: Map) -> Result<Result<Stored, Stored>, Error> {
+        let (key, content) = (self.map_key(), text::encode(&map));
+        let map = Arc::new(Map { bytes: content.len(), ..map });
+        let write = |context: Arc<Context>| async move {
+            let version = context.background_random.version().ok_or_else(no_randomness)?;
+            let owner = &context.settings.owner;
+            let write = TextWrite { version: &version, replaces: known.as_ref(), owner, content: &content };
+            let written = context.store.write_text(&key, TextKind::Shards, &write, Urgency::Normal).await?;
+            Ok(written.map(|()| version))
+        };
+        match self.locks.call(write).await? {
+            Ok(version) => Ok(Ok(Stored { version: Some(version), map })),
+            Err(other) => Ok(Err(self.decode(other)?)),
+        }
+    }
+
+    pub(super) fn decode(&self, record: Option<TextRecord>) -> Result<Stored, Error> {
+        let Some(record) = record else { return Ok(Stored { version: None, map: Arc::new(Map::new(BLANK)) }) };
+        match text::decode(&record.content) {
+            Ok(map) => Ok(Stored { version: Some(record.version), map: Arc::new(map) }),
+            Err(Unusable::Newer(format)) => Err(newer_text(&self.map_key(), format)),
+            Err(Unusable::Damaged(why)) => Err(Error::new(
+                ErrorKind::MalformedRecord,
+                format!("the map {} is damaged: {why}. Stop the members, then repair the group", self.map_key()),
+            )),
+        }
+    }
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(breaks_a_line) {
+        let rule = format!("use 1 to {MAX_NAME_BYTES} bytes without control characters");
+        return Err(invalid(format!("{name:?} can't be the name of a shard: {rule}")));
+    }
+    Ok(())
+}
+
+/// Checks that a map of this set stays within its limits, whoever owns what.
+pub(super) fn check_size(set: &Set) -> Result<(), Error> {
+    match set {
+        Set::Numbered(1..=MAX_SHARDS) => Ok(()),
+        Set::Numbered(count) => Err(invalid(format!("a group can't have {count} shards: choose 1 to {MAX_SHARDS}"))),
+        Set::Named(names) => match text::largest_size(names) {
+            ..=MAX_MAP_BYTES => Ok(()),
+            bytes => Err(invalid(format!(
+                "with {} names the map could take {bytes} bytes, above its limit of {MAX_MAP_BYTES}: use shorter \
+                 names, several groups, or numbered shards",
+                names.len()
+            ))),
+        },
+    }
+}
+
+pub(super) fn invalid(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidInput, message)
+}

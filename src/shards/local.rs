@@ -1,0 +1,76 @@
+//! What outlives each membership of this process: its settings, and what it reports to callers and to telemetry.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::group::Group;
+use super::plan::{Entry, Pace, Set, ShardId};
+use super::status::ShardMap;
+use crate::clock::Clock;
+use crate::error::{Error, ErrorKind};
+use crate::telemetry::{Event, Name, ShardEvent, Warnings};
+
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) name: String,
+    pub(super) advertised: Vec<u8>,
+    pub(super) weight: u32,
+    pub(super) max: Option<u32>,
+    pub(super) pace: Pace,
+    pub(super) watchdog_timeout: Duration,
+}
+
+pub(super) struct Local {
+    pub(super) group: Group,
+    /// The group, as metrics name it.
+    pub(super) label: Name,
+    /// The shards of a map that this process creates.
+    pub(super) set: Set,
+    pub(super) settings: Settings,
+    pub(super) closing: CancellationToken,
+    pub(super) known: Mutex<Known>,
+}
+
+#[derive(Default)]
+pub(super) struct Known {
+    pub(super) entry: Option<Entry>,
+    /// The newest map of any membership so far.
+    pub(super) map: Option<ShardMap>,
+    /// An operator's drain outlasts a lost lease.
+    pub(super) is_drained: bool,
+    pub(super) running: BTreeSet<ShardId>,
+    pub(super) failing: Vec<ShardId>,
+    pub(super) last_error: Option<Error>,
+    warnings: Warnings,
+}
+
+impl Local {
+    pub(super) fn clock(&self) -> Clock {
+        self.group.locks.context().clock
+    }
+
+    pub(super) fn report(&self, what: ShardEvent) {
+        self.group.locks.context().telemetry.send(Event::Shards { name: Name::clone(&self.label), what });
+    }
+
+    pub(super) fn store_failed(&self, error: Error) {
+        let (kind, why) = (error.kind(), error.to_string());
+        if kind == ErrorKind::ShutDown {
+            return;
+        }
+        let mut known = self.known.lock();
+        known.last_error = Some(error);
+        self.report(ShardEvent::StoreFailed { kind, why, first: known.warnings.failed(kind, self.clock().now()) });
+    }
+
+    pub(super) fn store_works(&self) {
+        let mut known = self.known.lock();
+        known.last_error = None;
+        if known.warnings.recovered() {
+            self.report(ShardEvent::Recovered);
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! One membership, from the acquisition of a slot to its release: when it joins, balances and leaves.
+
+use std::sync::Arc;
+
+use super::act::{Act, Exit, Pace};
+use super::map::{Entry, Map, MemberState, ShardId, SlotTerm};
+use super::ownership::{Intent, Ownership};
+use super::requests::{Request, Requests, Response, spacing, urgent_period};
+use super::runs::Runs;
+use super::watch::Watch;
+use crate::protocol::{EndReason, Moment};
+
+/// A member without shards assigns none until no other has joined for this many polls. Otherwise the first member
+/// after a cold start or an outage would start them all.
+const GATHER_POLLS: u32 = 3;
+/// For how many polls a leaving member tries to write, before its drain and again after it. The release of its slot
+/// frees its shards too, only later.
+const LEAVE_POLLS: u32 = 2;
+
+/// After each input the driver calls [`step`](Self::step), and does what it asks for.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pace: Pace,
+    own: Ownership,
+    runs: Runs,
+    requests: Requests,
+    watch: Watch,
+    exit: Option<Exit>,
+    // Each of these is `NEVER` while it does not apply.
+    active_at: Moment,
+    assign_at: Moment,
+    balance_at: Moment,
+    close_at: Moment,
+    give_up_at: Moment,
+    /// Shards that it expects are late after this, so that reading more often no longer pays.
+    urgent_until: Moment,
+}
+
+impl Member {
+    /// `map` was read before the slot was acquired. `floor` is the lowest revision that the member writes.
+    pub(crate) fn new(me: Entry, map: Arc<Map>, floor: u64, pace: Pace) -> Self {
+        Self {
+            pace,
+            own: Ownership::new(me, map, floor),
+            runs: Runs::new(pace),
+            requests: Requests::default(),
+            watch: Watch::default(),
+            exit: None,
+            active_at: Moment::NEVER,
+            assign_at: Moment::NEVER,
+            balance_at: Moment::NEVER,
+            close_at: Moment::NEVER,
+            give_up_at: Moment::NEVER,
+            urgent_until: Moment::default(),
+        }
+    }
+
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.own
+    }
+
+    pub(crate) fn failing(&self) -> impl ExactSizeIterator<Item = &ShardId> {
+        self.runs.failing()
+    }
+
+    /// Whether its requests succeed, writes included.
+    pub(crate) fn reaches_map(&self) -> bool {
+        !self.requests.is_failing && self.requests.setbacks == 0
+    }
+
+    /// Returns how many members it has evicted. `jitter` is in `0.0..1.0`.
+    pub(crate) fn on_response(&mut self, response: &Response, jitter: f64, now: Moment) -> usize {
+        let has_written = self.requests.in_flight == Some(Request::Write) && matches!(response, Response::Done(_));
+        if self.requests.answered(response, self.own.map(), jitter, now) {
+            self.own.displace();
+            self.leave(Exit::Regressed, now);
+        }
+        let (Response::Done(map) | Response::Refused(map)) = response else { return 0 };
+        let (before, takeovers) = (self.own.map().revision, self.own.takeovers().len());
+        let Some(started) = self.own.observe(map) else { return 0 };
+        self.runs.stop(self.own.unwanted(), EndReason::Paused, &mut self.own, now);
+        started.into_iter().for_each(|shard| self.runs.start(shard, &self.own, now));
+        self.watch.is_outdated = true;
+        self.set_timers(before, now);
+        if has_written && self.own.is_draining() {
+            // Shards that end one after the other share writes.
+            self.requests.hold_writes(now.after(spacing(map) * 3));
+        }
+        if has_written { takeovers - self.own.takeovers().len() } else { 0 }
+    }
+
+    /// The map has changed since the revision `before`.
+    fn set_timers(&mut self, before: u64, now: Moment) {
+        let Some(rank) = self.own.rank() else { return };
+        let (map, shares, pace) = (self.own.map(), self.own.shares(), self.pace);
+        if self.active_at == Moment::NEVER {
+            self.active_at = now.after(pace.rebalance_delay);
+            // Only owners: in a cold start each member would otherwise read the lease of every other.
+            let owners = map.entries.iter().zip(&shares.loads).filter(|(_, load)| **load > 0);
+            self.watch.widen(owners.map(|(entry, _)| entry.term).collect(), now.after(pace.lease * 2));
+        }
+        if self.own.has_work() {
+            self.assign_at = now;
+        } else if map.entries.iter().any(|entry| entry.joined > before) {
+            self.assign_at = now.after(pace.poll * GATHER_POLLS).min(self.active_at);
+        }
+        self.urgent_until = now.after(pace.drain).after(pace.lease);
+        // G6: work goes on until the receivers have read the map, and poll more often.
+        let noticed = now.after(pace.poll + pace.poll / 10);
+        let state = map.entries[rank].state;
+        if state == MemberState::Leaving {
+            self.close_at = self.close_at.min(noticed);
+        }
+        // Donors take turns, so that their writes do not refuse each other.
+        let turn = (0..rank).filter(|other| shares.surplus(*other) > 0).map(|_| spacing(map)).sum();
+        self.balance_at = match state {
+            _ if shares.surplus(rank) == 0 => Moment::NEVER,
+            MemberState::Leaving => Moment::NEVER,
+            MemberState::Drained => self.balance_at.min(noticed),
+            MemberState::New | MemberState::Active => self.balance_at.min(now.after(turn)),
+        };
+    }
+
+    /// This process has acquired the slot of a member that it watched.
+    pub(crate) fn on_takeover(&mut self, takeover: SlotTerm, now: Moment) {
+        if self.own.took_over(takeover) {
+            let all = self.own.map().entries.iter().map(|entry| entry.term).collect();
+            self.watch.widen(all, now.after(self.pace.lease * 2));
+        }
+    }
+
+    /// The future of a shard's work has ended. Returns whether that counts as a failure.
+    pub(crate) fn on_returned(&mut self, shard: ShardId, has_failed: bool, now: Moment) -> bool {
+        let counts = self.runs.returned(shard, has_failed, now);
+        if counts && self.runs.all_fail() && self.has_successor() {
+            self.leave(Exit::Failing, now);
+        }
+        counts
+    }
+
+    /// The work of a shard and all its handles are gone.
+    pub(crate) fn on_ended(&mut self, shard: &ShardId, now: Moment) {
+        self.runs.ended(shard, &mut self.own, now);
+    }
+
+    fn has_successor(&self) -> bool {
+        let mut entries = self.own.map().entries.iter().enumerate();
+        entries.any(|(rank, entry)| Some(rank) != self.own.rank() && entry.state.receives())
+    }
+
+    /// Begins to leave. The first reason stands.
+    pub(crate) fn leave(&mut self, exit: Exit, now: Moment) {
+        self.exit.get_or_insert(exit);
+        if matches!(exit, Exit::ShutDown | Exit::Failing) && self.own.has_work() && self.has_successor() {
+            self.close_at = self.close_at.min(now.after(self.pace.poll * LEAVE_POLLS));
+        } else {
+            self.close(exit, now);
+        }
+    }
+
+    fn close(&mut self, exit: Exit, now: Moment) {
+        self.own.close();
+        self.runs.stop(self.own.running().iter().cloned().collect(), exit.reason(), &mut self.own, now);
+        self.watch.is_outdated = true;
+    }
+
+    /// Adds what is to do now to `acts`. Returns when to call it again, or why the membership is over.
+    pub(crate) fn step(&mut self, now: Moment, acts: &mut Vec<Act>) -> Result<Moment, Exit> {
+        if self.own.is_displaced() {
+            self.leave(Exit::Displaced, now);
+        }
+        if let Some(exit) = self.exit.filter(|_| now >= self.close_at) {
+            self.close(exit, now);
+        }
+        // A shard that stops while the map is out of reach would stay stopped (G4).
+        if now >= self.balance_at && !self.requests.is_failing {
+            self.balance_at = Moment::NEVER;
+            self.runs.stop(self.own.surplus(), EndReason::HandedOff, &mut self.own, now);
+        }
+        self.runs.step(&mut self.own, now);
+        acts.append(&mut self.runs.acts);
+        acts.extend(self.watch.step(&self.own, now).map(Act::Watch));
+        if let Some(exit) = self.exit.filter(|_| self.own.is_closed() && !self.own.has_work()) {
+            self.give_up_at = self.give_up_at.min(now.after(self.pace.poll * LEAVE_POLLS));
+            let may_be_listed = self.own.rank().is_some() || self.requests.in_flight == Some(Request::Write);
+            if !may_be_listed || now >= self.give_up_at {
+                return Err(exit);
+            }
+        }
+        let request_at = self.request(now).map(|act| acts.push(act)).err();
+        let timers = [self.active_at, self.assign_at, self.balance_at, self.close_at, self.give_up_at];
+        let timers = timers.into_iter().chain(request_at).chain(self.runs.wake_at()).chain(self.watch.wake_at());
+        Ok(timers.filter(|due| *due > now).min().unwrap_or(Moment::NEVER))
+    }
+
+    fn request(&mut self, now: Moment) -> Result<Act, Moment> {
+        let intent =
+            Intent { activates: now >= self.active_at, assigns: now >= self.assign_at, leaves: self.exit.is_some() };
+        let is_urgent = now < self.urgent_until
+            && !self.requests.is_failing
+            && self.own.rank().is_some_and(|rank| self.own.shares().expects(rank));
+        let period = if is_urgent { urgent_period(self.own.map(), self.pace.poll) } else { self.pace.poll };
+        Ok(match self.requests.next(self.own.wants_write(intent), period, now)? {
+            Request::Read(consistency) => Act::Read(consistency),
+            Request::Write => Act::Write(Arc::new(self.own.next_map(intent))),
+        })
+    }
+}

@@ -1,0 +1,240 @@
+//! What one member may start, and what it may write: G1 to G7. It knows no time, so the model check can try every order.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::map::{Entry, Map, Mark, MemberState, ShardId, SlotTerm};
+use super::shares::Shares;
+
+/// The changes of the map that depend on time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Intent {
+    pub(crate) activates: bool,
+    pub(crate) assigns: bool,
+    pub(crate) leaves: bool,
+}
+
+/// Each shard that the map lists under this member is running, draining or idle.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Ownership {
+    /// The entry with which it joins.
+    me: Entry,
+    map: Arc<Map>,
+    shares: Shares,
+    /// The lowest revision that it writes.
+    floor: u64,
+    has_joined: bool,
+    /// It starts nothing any more.
+    is_closed: bool,
+    /// It writes nothing any more.
+    is_displaced: bool,
+    running: BTreeSet<ShardId>,
+    draining: BTreeSet<ShardId>,
+    idle: BTreeSet<ShardId>,
+    /// Acquisitions by this process that prove a listed member gone.
+    takeovers: BTreeSet<SlotTerm>,
+}
+
+impl Ownership {
+    /// `map` was read before the slot was acquired.
+    pub(crate) fn new(me: Entry, map: Arc<Map>, floor: u64) -> Self {
+        Self {
+            me,
+            shares: Shares::of(&map),
+            floor,
+            has_joined: false,
+            is_closed: false,
+            is_displaced: map.entry(me.term.slot).is_some_and(|entry| entry.term.token >= me.term.token),
+            map,
+            running: BTreeSet::new(),
+            draining: BTreeSet::new(),
+            idle: BTreeSet::new(),
+            takeovers: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn map(&self) -> &Arc<Map> {
+        &self.map
+    }
+
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.shares
+    }
+
+    /// The position of its entry. G2: the entry of an earlier term in the same slot is not its own.
+    pub(crate) fn rank(&self) -> Option<usize> {
+        let rank = self.map.rank(self.me.term.slot).filter(|_| !self.is_displaced)?;
+        (self.map.entries[rank].term == self.me.term).then_some(rank)
+    }
+
+    pub(crate) fn state(&self) -> Option<MemberState> {
+        self.rank().map(|rank| self.map.entries[rank].state)
+    }
+
+    /// G2: the fencing token for work that starts now.
+    pub(crate) fn token(&self) -> u64 {
+        self.map.revision
+    }
+
+    pub(crate) fn running(&self) -> &BTreeSet<ShardId> {
+        &self.running
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.running.is_empty() || self.is_draining()
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        !self.draining.is_empty()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    pub(super) fn is_displaced(&self) -> bool {
+        self.is_displaced
+    }
+
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(super) fn displace(&mut self) {
+        self.is_displaced = true;
+    }
+
+    /// Takes in a map, and returns the shards to start. `None` if the map is nothing new.
+    pub(crate) fn observe(&mut self, map: &Arc<Map>) -> Option<Vec<ShardId>> {
+        // G1: an older map may list a shard that was given away since.
+        if map.revision < self.map.revision {
+            return None;
+        }
+        // G4: a write that gives idle shards away may still replace this revision.
+        if map.revision == self.map.revision {
+            return None;
+        }
+        self.is_displaced |= !map.set.agrees_with(&self.map.set);
+        (self.map, self.shares) = (Arc::clone(map), Shares::of(map));
+        self.takeovers.retain(|takeover| evicts(map, *takeover));
+        self.idle.clear();
+        let Some(rank) = self.rank() else {
+            let is_taken = map.rank(self.me.term.slot).is_some() && !evicts(map, self.me.term);
+            self.is_displaced |= self.has_joined || is_taken;
+            return Some(Vec::new());
+        };
+        self.has_joined = true;
+        let owner = Some(self.me.term.slot);
+        let is_listed = |shard| map.index(shard).is_some_and(|index| map.cells[index].owner == owner);
+        self.is_displaced |= !self.running.iter().chain(&self.draining).all(is_listed);
+        let target = if self.is_closed || self.is_displaced { 0 } else { self.shares.targets[rank] };
+        let room = target.saturating_sub(self.marked(true).count());
+        let mut started = Vec::new();
+        for (index, cell) in map.cells.iter().enumerate().filter(|(_, cell)| cell.owner == owner) {
+            let shard = map.id(index);
+            if self.running.contains(&shard) || self.draining.contains(&shard) {
+                continue;
+            }
+            if cell.mark == Mark::Run && started.len() < room {
+                self.running.insert(shard.clone());
+                started.push(shard);
+            } else {
+                self.idle.insert(shard);
+            }
+        }
+        Some(started)
+    }
+
+    /// The indices of the running shards that operators want to run, or of the others.
+    fn marked(&self, to_run: bool) -> impl Iterator<Item = usize> {
+        let indices = self.running.iter().filter_map(|shard| self.map.index(shard));
+        indices.filter(move |index| (self.map.cells[*index].mark == Mark::Run) == to_run)
+    }
+
+    /// Running shards that are paused or removed.
+    pub(super) fn unwanted(&self) -> Vec<ShardId> {
+        self.marked(false).map(|index| self.map.id(index)).collect()
+    }
+
+    /// Running shards above its target.
+    pub(super) fn surplus(&self) -> Vec<ShardId> {
+        let target = self.rank().map_or(0, |rank| self.shares.targets[rank]);
+        let indices: Vec<usize> = self.marked(true).collect();
+        Shares::choose(&indices, target).into_iter().map(|index| self.map.id(index)).collect()
+    }
+
+    /// The work of a shard is told to stop, for good.
+    pub(crate) fn stop(&mut self, shard: &ShardId) {
+        self.draining.extend(self.running.take(shard));
+    }
+
+    /// Its work and its handles have ended.
+    pub(crate) fn drained(&mut self, shard: &ShardId) {
+        self.idle.extend(self.draining.take(shard));
+    }
+
+    /// This process has acquired another slot. Returns whether that evicts a member.
+    pub(crate) fn took_over(&mut self, takeover: SlotTerm) -> bool {
+        evicts(&self.map, takeover) && self.takeovers.insert(takeover)
+    }
+
+    pub(super) fn takeovers(&self) -> &BTreeSet<SlotTerm> {
+        &self.takeovers
+    }
+
+    pub(crate) fn wants_write(&self, intent: Intent) -> bool {
+        let Some(state) = self.state() else { return !self.is_displaced && !self.is_closed };
+        // G4: only a newer revision lets an idle shard start again, so the write is repeated even if it changes nothing.
+        !self.idle.is_empty()
+            || !self.takeovers.is_empty()
+            || next_state(state, intent) != state
+            || (intent.assigns && self.shares.can_assign())
+            || self.may_leave()
+    }
+
+    /// G6: the entry goes last.
+    fn may_leave(&self) -> bool {
+        self.is_closed && !self.has_work()
+    }
+
+    /// The map to write, with everything that is drained or proven so far. Only if it [wants to](Self::wants_write).
+    pub(crate) fn next_map(&self, intent: Intent) -> Map {
+        let (mut map, slot) = (self.map.successor(), self.me.term.slot);
+        map.revision = map.revision.max(self.floor);
+        if let Some(rank) = self.rank() {
+            map.entries[rank].state = next_state(map.entries[rank].state, intent);
+        } else {
+            // G5: an entry in its own slot is of an earlier term, or this member would be displaced.
+            map.vacate(slot);
+            map.entries.push(Entry { joined: map.revision, ..self.me });
+            map.entries.sort_by_key(|entry| entry.term.slot);
+        }
+        self.takeovers.iter().for_each(|takeover| map.vacate(takeover.slot));
+        if self.may_leave() {
+            map.vacate(slot);
+        }
+        let shares = Shares::of(&map);
+        // G3: only shards without work.
+        for index in self.idle.iter().filter_map(|shard| self.map.index(shard)) {
+            map.cells[index].owner = None;
+        }
+        if intent.assigns || !self.idle.is_empty() {
+            shares.assign(&mut map);
+        }
+        map.forget_removed();
+        map
+    }
+}
+
+/// G5: only a later term of the same slot proves that a member has stopped.
+fn evicts(map: &Map, takeover: SlotTerm) -> bool {
+    map.entry(takeover.slot).is_some_and(|entry| entry.term.token < takeover.token)
+}
+
+fn next_state(state: MemberState, intent: Intent) -> MemberState {
+    match state {
+        _ if intent.leaves => MemberState::Leaving,
+        MemberState::New if intent.activates => MemberState::Active,
+        state => state,
+    }
+}

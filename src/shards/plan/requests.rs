@@ -1,0 +1,100 @@
+//! When a member reads and writes the map. One request is in flight at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::map::Map;
+use crate::protocol::{Consistency, Moment};
+
+/// What became of the request in flight.
+#[derive(Debug, Clone)]
+pub(crate) enum Response {
+    /// The map that was read or written.
+    Done(Arc<Map>),
+    /// The map that refused a write.
+    Refused(Arc<Map>),
+    /// A write may still be applied.
+    Failed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Request {
+    Read(Consistency),
+    Write,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    pub(super) in_flight: Option<Request>,
+    /// The latest request has failed.
+    pub(super) is_failing: bool,
+    sent_at: Moment,
+    write_from: Moment,
+    /// A strong read has just arrived. A refused write costs as much as an applied one, so each write follows one.
+    is_fresh: bool,
+    /// The latest read was older than what is known, so the next one is strong.
+    doubts: bool,
+    /// Refusals and failures since the last write that was applied, or became needless.
+    pub(super) setbacks: u32,
+}
+
+impl Requests {
+    /// The request to send now, or else when to ask again.
+    pub(super) fn next(&mut self, wants_write: bool, period: Duration, now: Moment) -> Result<Request, Moment> {
+        if self.in_flight.is_some() {
+            return Err(Moment::NEVER);
+        }
+        if !wants_write {
+            self.setbacks = 0;
+        }
+        let is_fresh = std::mem::take(&mut self.is_fresh);
+        let write_at = if wants_write { self.write_from } else { Moment::NEVER };
+        let read_at = self.sent_at.after(period);
+        let request = if now >= write_at {
+            if is_fresh { Request::Write } else { Request::Read(Consistency::Strong) }
+        } else if now >= read_at {
+            Request::Read(if self.doubts { Consistency::Strong } else { Consistency::Eventual })
+        } else {
+            return Err(read_at.min(write_at));
+        };
+        (self.in_flight, self.sent_at) = (Some(request), now);
+        Ok(request)
+    }
+
+    /// Returns whether the response proves that the map went back behind `known`.
+    pub(super) fn answered(&mut self, response: &Response, known: &Map, jitter: f64, now: Moment) -> bool {
+        let request = self.in_flight.take();
+        let is_poll = request == Some(Request::Read(Consistency::Eventual));
+        self.is_failing = matches!(response, Response::Failed);
+        match response {
+            Response::Done(_) if request == Some(Request::Write) => self.setbacks = 0,
+            Response::Done(_) => self.is_fresh = !is_poll,
+            Response::Refused(_) | Response::Failed => {
+                // A refusal means that another member got on. A failure may mean that the table has no capacity left.
+                let (doublings, share) = if self.is_failing { (6, 0.5 + jitter / 2.0) } else { (3, jitter) };
+                let longest = (spacing(known) * (1 << self.setbacks.min(doublings))).min(Duration::from_secs(4));
+                self.hold_writes(now.after(longest.mul_f64(share)));
+                self.setbacks = self.setbacks.saturating_add(1);
+            }
+        }
+        if let Response::Done(map) | Response::Refused(map) = response {
+            self.doubts = map.revision < known.revision;
+        }
+        self.doubts && !is_poll && !self.is_failing
+    }
+
+    pub(super) fn hold_writes(&mut self, until: Moment) {
+        self.write_from = self.write_from.max(until);
+    }
+}
+
+/// The time between two writes that uses a fifth of a partition's 1,000 write units a second, and 50 ms at least.
+pub(super) fn spacing(map: &Map) -> Duration {
+    Duration::from_millis((5 * map.bytes.div_ceil(1_024) as u64).max(50))
+}
+
+/// The period of a member that expects shards. If all members do, they use 1,000 read units a second at most.
+pub(super) fn urgent_period(map: &Map, poll: Duration) -> Duration {
+    let affordable = Duration::from_micros(500 * (map.entries.len() * map.bytes.div_ceil(4_096)) as u64);
+    affordable.clamp(poll / 10, poll)
+}

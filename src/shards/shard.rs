@@ -1,0 +1,228 @@
+//! The right to work on one shard, while it lasts.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Semaphore, mpsc};
+use tokio_util::sync::CancellationToken;
+
+use super::group::Group;
+use super::plan::ShardId;
+use crate::elector::Fence;
+use crate::error::{Error, ErrorKind};
+use crate::lease::{LeaseState, WorkGuard, current_runtime};
+use crate::panics::catch_panic;
+use crate::protocol::{EndReason, Moment};
+
+/// What all shards of one membership share.
+pub(super) struct Membership {
+    pub(super) group: Group,
+    pub(super) lease: Arc<LeaseState>,
+    pub(super) events: mpsc::UnboundedSender<(Arc<Run>, RunEvent)>,
+    /// G12: the number of the next request for a checkpoint. Work that restarts may have the same fencing token.
+    pub(super) checkpoint_number: AtomicU64,
+    pub(super) checkpoint_permits: Semaphore,
+}
+
+pub(super) enum RunEvent {
+    /// With the reason, if the work has failed.
+    Returned(Option<String>),
+    /// The last handle was dropped.
+    Ended,
+}
+
+/// One start of a shard's work.
+pub(super) struct Run {
+    pub(super) id: ShardId,
+    name: String,
+    token: u64,
+    /// A child of the lease's token, so the keeper cancels it when the lease ends (R10).
+    cancel: CancellationToken,
+    /// Why it was told to stop, and when it becomes invalid.
+    stopped: OnceLock<(EndReason, Moment)>,
+}
+
+impl Run {
+    pub(super) fn stop(&self, reason: EndReason, until: Moment) {
+        self.stopped.get_or_init(|| (reason, until));
+        catch_panic(|| self.cancel.cancel());
+    }
+}
+
+pub(super) struct Handle {
+    pub(super) run: Arc<Run>,
+    pub(super) membership: Arc<Membership>,
+    pub(super) checkpoint_turn: Mutex<()>,
+    /// G5: the release of the slot frees all shards, so it waits for each handle.
+    _work_guard: WorkGuard,
+}
+
+impl Handle {
+    pub(super) fn send(&self, event: RunEvent) {
+        // The membership may be over.
+        let _ = self.membership.events.send((Arc::clone(&self.run), event));
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.send(RunEvent::Ended);
+    }
+}
+
+/// One shard that this process owns. Clone it for sub-tasks.
+///
+/// # Guarantee
+///
+/// For each shard, at most one process sees [`is_valid`](Self::is_valid) return `true` at a time, under the assumptions
+/// of a [`Leadership`](crate::Leadership#guarantee).
+///
+/// A shard moves when its work has returned, and each clone and [`Checkpoint`](super::Checkpoint) is dropped. One that
+/// outlasts the [drain timeout](super::ShardsBuilder::drain_timeout) becomes invalid, and the shard moves a lease later.
+#[derive(Clone)]
+pub struct Shard(pub(super) Arc<Handle>);
+
+impl Shard {
+    pub(super) fn new(id: ShardId, token: u64, membership: &Arc<Membership>) -> Self {
+        // I5: in this order, either the keeper sees the guard, or the token is cancelled from the start.
+        let work_guard = WorkGuard::new(&membership.lease);
+        let cancel = membership.lease.user_token().child_token();
+        let run = Arc::new(Run { name: id.to_string(), id, token, cancel, stopped: OnceLock::new() });
+        let membership = Arc::clone(membership);
+        Self(Arc::new(Handle { run, membership, checkpoint_turn: Mutex::new(()), _work_guard: work_guard }))
+    }
+
+    /// Its name. Numbered shards are called `0`, `1` and so on.
+    pub fn name(&self) -> &str {
+        &self.0.run.name
+    }
+
+    /// Its number. `None` in a group of named shards.
+    pub fn number(&self) -> Option<u32> {
+        match self.0.run.id {
+            ShardId::Number(number) => number.try_into().ok(),
+            ShardId::Name(_) => None,
+        }
+    }
+
+    /// Larger than the fencing token of every earlier owner of this shard. Work that restarts in place has the same or
+    /// a larger one. Tokens of different shards can't be compared.
+    pub fn fencing_token(&self) -> u64 {
+        self.0.run.token
+    }
+
+    /// Makes writes carry the fencing token. For transactions use [`Checkpoint::fence`](super::Checkpoint::fence).
+    pub fn fence(&self) -> Fence {
+        Fence::new(self.fencing_token(), None)
+    }
+
+    /// See [`Leadership::is_valid`](crate::Leadership::is_valid). It stays `true` while work drains for a move.
+    pub fn is_valid(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    /// See [`Leadership::remaining`](crate::Leadership::remaining).
+    pub fn remaining(&self) -> Duration {
+        self.0.membership.lease.remaining().min(self.drain_left(Duration::ZERO))
+    }
+
+    /// See [`Leadership::hard_limit_in`](crate::Leadership::hard_limit_in).
+    pub fn hard_limit_in(&self) -> Duration {
+        let membership = &self.0.membership;
+        membership.lease.hard_limit_in().min(self.drain_left(membership.group.locks.timing().guard()))
+    }
+
+    /// G10: read from the clock, since the runtime that would drop the work may be blocked.
+    fn drain_left(&self, margin: Duration) -> Duration {
+        let left = |(_, until): &(_, Moment)| until.after(margin).since(self.0.membership.lease.clock().now());
+        self.0.run.stopped.get().map_or(Duration::MAX, left)
+    }
+
+    /// Why work must stop, once it must: [`HandedOff`](EndReason::HandedOff) if the shard moves,
+    /// [`Paused`](EndReason::Paused) if it was paused or removed, or the reason for which the membership ends.
+    pub fn end_reason(&self) -> Option<EndReason> {
+        self.0.run.stopped.get().map(|(reason, _)| *reason).or_else(|| self.0.membership.lease.reason())
+    }
+
+    /// See [`Leadership::ensure`](crate::Leadership::ensure).
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::NotHeld`] if the ownership does not last that long, or if it is ending.
+    pub fn ensure(&self, duration: Duration) -> Result<(), Error> {
+        let lasts = self.0.run.stopped.get().is_none() && self.0.membership.lease.lasts(duration);
+        if lasts { Ok(()) } else { Err(self.not_held()) }
+    }
+
+    pub(super) fn not_held(&self) -> Error {
+        let reason = self.end_reason().map_or("too little of the lease is left", EndReason::as_str);
+        Error::new(
+            ErrorKind::NotHeld,
+            format!("shard {} is not held for certain ({reason}): stop its work", self.name()),
+        )
+    }
+
+    /// See [`Leadership::cancelled`](crate::Leadership::cancelled).
+    pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        self.0.run.cancel.clone().cancelled_owned()
+    }
+
+    /// See [`Leadership::token`](crate::Leadership::token).
+    pub fn token(&self) -> CancellationToken {
+        self.0.run.cancel.child_token()
+    }
+
+    /// See [`Leadership::guard`](crate::Leadership::guard).
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::NotHeld`] if work had to stop first.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    pub async fn guard<F: Future>(&self, work: F) -> Result<F::Output, Error> {
+        tokio::select! { biased;
+            () = self.0.run.cancel.cancelled() => Err(self.not_held()),
+            output = work => Ok(output),
+        }
+    }
+
+    /// See [`Leadership::guard_blocking`](crate::Leadership::guard_blocking).
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::NotHeld`] if work had to stop first; [`ErrorKind::InvalidInput`] outside of a tokio runtime.
+    ///
+    /// # Panics
+    ///
+    /// If `work` does.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not stop the thread.
+    pub async fn guard_blocking<T, F>(&self, work: F) -> Result<T, Error>
+    where
+        F: FnOnce(Self) -> T + Send + 'static,
+        T: Send + 'static,
+    {
+        self.ensure(Duration::ZERO)?;
+        let runtime = current_runtime("blocking work runs on a tokio runtime's threads: call it inside of one")?;
+        let shard = self.clone();
+        // The thread keeps a handle, even if `work` drops the one that it gets.
+        let done = self.guard(runtime.spawn_blocking(move || work(shard.clone()))).await?;
+        done.map_err(|error| {
+            error.try_into_panic().map_or_else(|_| self.not_held(), |panic| std::panic::resume_unwind(panic))
+        })
+    }
+}
+
+impl std::fmt::Debug for Shard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shard")
+            .field("name", &self.name())
+            .field("token", &self.fencing_token())
+            .finish_non_exhaustive()
+    }
+}

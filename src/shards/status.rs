@@ -1,0 +1,213 @@
+//! What is known about a group, as plain data.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use super::plan::{Cell, Map, Mark, MemberState, Shares};
+use crate::error::Error;
+
+/// The number of the shard that `key` belongs to, in a group of `count` numbered shards.
+///
+/// It is the CRC-32 of the key, as zlib calculates it, modulo `count`. That never changes, and most languages have it.
+///
+/// # Panics
+///
+/// If `count` is 0.
+///
+/// # Examples
+///
+/// ```
+/// // In Python: zlib.crc32(b"123456789") % 10_000
+/// assert_eq!(dynamo_elector::shards::shard_of("123456789", 10_000), 262);
+/// ```
+pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
+    let shift = |crc: u32, _| (crc >> 1) ^ (0xEDB8_8320 * (crc & 1));
+    !key.as_ref().iter().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift)) % count
+}
+
+/// Who owned which shard when the map was read. Cheap to clone.
+///
+/// Use it to route and to report. Only a [`Shard`](super::Shard) is the right to act.
+#[derive(Debug, Clone)]
+pub struct ShardMap {
+    pub(super) map: Arc<Map>,
+    /// The indices of the shards that are about to move. Members get many maps for which no caller asks this.
+    moving: Arc<OnceLock<BTreeSet<usize>>>,
+}
+
+impl ShardMap {
+    pub(super) fn new(map: Arc<Map>) -> Self {
+        Self { map, moving: Arc::default() }
+    }
+
+    /// Rises with each change of the map.
+    pub fn revision(&self) -> u64 {
+        self.map.revision
+    }
+
+    /// The number of numbered shards. `None` if the shards have names.
+    pub fn count(&self) -> Option<u32> {
+        self.map.set.count().and_then(|count| count.try_into().ok())
+    }
+
+    /// The size of its text, [`MAX_MAP_BYTES`](super::MAX_MAP_BYTES) at most.
+    pub fn bytes(&self) -> usize {
+        self.map.bytes
+    }
+
+    /// All shards, in the order of their numbers or names.
+    pub fn shards(&self) -> impl Iterator<Item = ShardStatus> + '_ {
+        (0..self.map.cells.len()).map(|index| self.status(index))
+    }
+
+    /// The shard with this name or number.
+    pub fn shard(&self, name: &str) -> Option<ShardStatus> {
+        self.map.find(name).map(|index| self.status(index))
+    }
+
+    /// The shard that `key` belongs to: by [`shard_of`] if shards are numbered, else the one that has it as its name.
+    pub fn shard_of(&self, key: impl AsRef<[u8]>) -> Option<ShardStatus> {
+        match self.count() {
+            Some(count) => Some(self.status(shard_of(key, count) as usize)),
+            None => self.shard(str::from_utf8(key.as_ref()).ok()?),
+        }
+    }
+
+    /// How many shards are [moving](ShardState::Moving).
+    pub fn imbalance(&self) -> usize {
+        self.moving().len()
+    }
+
+    /// Whether it lists this many members, and each shard has an owner if one has room.
+    #[cfg(feature = "test-util")]
+    pub(crate) fn is_complete_with(&self, members: usize) -> bool {
+        self.map.entries.len() == members && !Shares::of(&self.map).can_assign()
+    }
+
+    fn moving(&self) -> &BTreeSet<usize> {
+        self.moving.get_or_init(|| {
+            let (map, shares) = (&self.map, Shares::of(&self.map));
+            let surplus = |rank: usize| {
+                let own = Cell { owner: Some(map.entries[rank].term.slot), mark: Mark::Run };
+                let indices: Vec<usize> = (0..map.cells.len()).filter(|index| map.cells[*index] == own).collect();
+                Shares::choose(&indices, shares.targets[rank])
+            };
+            (0..map.entries.len()).filter(|rank| shares.surplus(*rank) > 0).flat_map(surplus).collect()
+        })
+    }
+
+    fn status(&self, index: usize) -> ShardStatus {
+        let Cell { owner, mark } = self.map.cells[index];
+        let state = match mark {
+            Mark::Paused => ShardState::Paused,
+            Mark::Removed => ShardState::Removing,
+            Mark::Run if owner.is_none() => ShardState::Unowned,
+            Mark::Run if self.moving().contains(&index) => ShardState::Moving,
+            Mark::Run => ShardState::Owned,
+        };
+        ShardStatus { name: self.map.id(index).to_string(), owner: owner.map(u32::from), state }
+    }
+}
+
+/// One shard of a [`ShardMap`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardStatus {
+    /// Its name, or its number as text.
+    pub name: String,
+    /// The [slot](MemberStatus::slot) of its owner.
+    pub owner: Option<u32>,
+    /// What happens to it.
+    pub state: ShardState,
+}
+
+/// What happens to a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ShardState {
+    /// It stays with its owner.
+    Owned,
+    /// Its owner is to give it away.
+    Moving,
+    /// It waits for an owner.
+    Unowned,
+    /// An operator has paused it. It has an owner until its work has stopped.
+    Paused,
+    /// An operator has removed it, and its work has not stopped yet.
+    Removing,
+}
+
+impl ShardState {
+    /// The text used in output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Owned => "owned",
+            Self::Moving => "moving",
+            Self::Unowned => "unowned",
+            Self::Paused => "paused",
+            Self::Removing => "removing",
+        }
+    }
+}
+
+/// A map, and the members that it lists: see [`ShardAdmin::status`](super::ShardAdmin::status).
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// Who owns which shard.
+    pub map: ShardMap,
+    /// In the order of their slots.
+    pub members: Vec<MemberStatus>,
+}
+
+impl GroupStatus {
+    /// The owner of [the shard that `key` belongs to](ShardMap::shard_of).
+    pub fn owner_of(&self, key: impl AsRef<[u8]>) -> Option<&MemberStatus> {
+        let slot = self.map.shard_of(key)?.owner?;
+        self.members.iter().find(|member| member.slot == slot)
+    }
+}
+
+/// One member of a group.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The number of its lease. Later members use it again.
+    pub slot: u32,
+    /// Which shards it receives.
+    pub state: MemberState,
+    /// See [`ShardsBuilder::weight`](super::ShardsBuilder::weight).
+    pub weight: u32,
+    /// See [`ShardsBuilder::max_shards`](super::ShardsBuilder::max_shards).
+    pub max_shards: Option<u32>,
+    /// How many shards it owns.
+    pub shards: usize,
+    /// See [`ShardsBuilder::member_name`](super::ShardsBuilder::member_name). `None` if it no longer has its slot.
+    pub name: Option<String>,
+    /// The [owner name](crate::LockClient::owner) of its lock client. `None` if it no longer has its slot.
+    pub owner: Option<String>,
+    /// Whether this client has seen no heartbeat of it for a lease, as [`LockRecord::is_expired`](crate::LockRecord::is_expired).
+    pub is_expired: bool,
+    /// See [`ShardsBuilder::advertise`](super::ShardsBuilder::advertise).
+    pub advertised: Vec<u8>,
+    /// How many of its shards are [failing](LocalStatus::failing).
+    pub failing_count: usize,
+    /// The first of them.
+    pub failing: Vec<String>,
+}
+
+/// What this process does in its group: see [`Shards::status`](super::Shards::status).
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct LocalStatus {
+    /// Its slot. `None` while it is no member.
+    pub slot: Option<u32>,
+    /// Which shards it receives. `None` while it is no member.
+    pub state: Option<MemberState>,
+    /// The shards whose work runs or drains here.
+    pub running: Vec<String>,
+    /// The shards whose work has failed, and has neither succeeded nor run for a minute since.
+    pub failing: Vec<String>,
+    /// Why the map or a slot can't be used. `None` once that is over.
+    pub last_error: Option<Error>,
+}

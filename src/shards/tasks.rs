@@ -1,0 +1,128 @@
+//! The tasks that run the work of a member's shards.
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::AbortHandle;
+
+use super::local::Local;
+use super::plan::{Member, ShardId};
+use super::shard::{Membership, Run, RunEvent, Shard};
+use crate::elector::WorkResult;
+use crate::error::{Error, ErrorKind};
+use crate::lease::LeaseState;
+use crate::panics::describe_panic;
+use crate::protocol::{EndReason, Moment};
+use crate::store::{error_chain, truncated};
+use crate::telemetry::{ShardEvent, WarningLimit};
+
+/// Half of the client's requests. Thousands of shards load their checkpoints at once, and the map must not wait for them.
+const MAX_CHECKPOINT_REQUESTS: usize = 128;
+const MAX_REASON_CHARS: usize = 1_000;
+
+pub(super) type Work = Arc<dyn Fn(Shard) -> BoxFuture<'static, WorkResult> + Send + Sync>;
+
+pub(super) struct Tasks<'a> {
+    local: &'a Local,
+    work: &'a Work,
+    membership: Arc<Membership>,
+    runs: BTreeMap<ShardId, (Arc<Run>, AbortHandle)>,
+    events: mpsc::UnboundedReceiver<(Arc<Run>, RunEvent)>,
+    received: Vec<(Arc<Run>, RunEvent)>,
+    warnings: WarningLimit,
+}
+
+impl<'a> Tasks<'a> {
+    pub(super) fn new(local: &'a Local, work: &'a Work, lease: &Arc<LeaseState>) -> Self {
+        let (sender, events) = mpsc::unbounded_channel();
+        let membership = Arc::new(Membership {
+            group: local.group.clone(),
+            lease: Arc::clone(lease),
+            events: sender,
+            checkpoint_number: AtomicU64::new(1),
+            checkpoint_permits: Semaphore::new(MAX_CHECKPOINT_REQUESTS),
+        });
+        let warnings = WarningLimit::default();
+        Self { local, work, membership, runs: BTreeMap::new(), events, received: Vec::new(), warnings }
+    }
+
+    pub(super) fn start(&mut self, id: ShardId, token: u64) {
+        let shard = Shard::new(id.clone(), token, &self.membership);
+        let run = Arc::clone(&shard.0.run);
+        self.local.known.lock().running.insert(id.clone());
+        self.runs.insert(id, (run, tokio::spawn(run_work(Arc::clone(self.work), shard)).abort_handle()));
+    }
+
+    pub(super) fn stop(&self, id: &ShardId, reason: EndReason, until: Moment) {
+        if let Some((run, _)) = self.runs.get(id) {
+            run.stop(reason, until);
+        }
+    }
+
+    pub(super) fn drop_work(&self, id: &ShardId) {
+        self.local.known.lock().running.remove(id);
+        if let Some((_, task)) = self.runs.get(id) {
+            task.abort();
+        }
+    }
+
+    /// Waits until work has returned or ended. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        self.events.recv_many(&mut self.received, usize::MAX).await;
+    }
+
+    /// Passes on what has changed.
+    pub(super) fn inform(&mut self, member: &mut Member, now: Moment) {
+        let (mut number, mut last_failure) = (0, None);
+        for (run, event) in std::mem::take(&mut self.received) {
+            // A handle that was given up may be dropped after its shard has started again.
+            if !self.runs.get(&run.id).is_some_and(|(current, _)| Arc::ptr_eq(current, &run)) {
+                continue;
+            }
+            match event {
+                RunEvent::Returned(failure) => {
+                    number += usize::from(member.on_returned(run.id.clone(), failure.is_some(), now));
+                    last_failure = failure.map(|why| format!("shard {}: {why}", run.id)).or(last_failure);
+                }
+                RunEvent::Ended => {
+                    self.runs.remove(&run.id);
+                    self.local.known.lock().running.remove(&run.id);
+                    member.on_ended(&run.id, now);
+                }
+            }
+        }
+        if let Some(why) = last_failure {
+            self.local.report(ShardEvent::Failed { number, why, first: self.warnings.allows(now) });
+        }
+    }
+}
+
+impl Drop for Tasks<'_> {
+    fn drop(&mut self) {
+        let (reason, now) = (self.membership.lease.reason().unwrap_or(EndReason::Resigned), self.local.clock().now());
+        for (run, task) in self.runs.values() {
+            run.stop(reason, now);
+            task.abort();
+        }
+        self.local.known.lock().running.clear();
+    }
+}
+
+/// G3: this task keeps a handle until the future of the work is gone, whatever the work does with its own.
+async fn run_work(work: Work, shard: Shard) {
+    let attempt = async {
+        // The task may begin late, for example after a pause of the process.
+        shard.ensure(Duration::ZERO).ok()?;
+        let error = work(shard.clone()).await.err()?;
+        let is_not_held = error.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::NotHeld);
+        (!is_not_held || shard.ensure(Duration::ZERO).is_ok()).then(|| error_chain(&*error))
+    };
+    let failure = AssertUnwindSafe(attempt).catch_unwind().await.unwrap_or_else(|panic| Some(describe_panic(panic)));
+    shard.0.send(RunEvent::Returned(failure.map(|why| truncated(&why, MAX_REASON_CHARS))));
+}

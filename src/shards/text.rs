@@ -1,0 +1,194 @@
+//! The text of a map, and the limits that keep it small. `docs/wire.md` describes it.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::{Cell, Entry, Map, Mark, MemberState, SLOTS, Set, Slot, SlotTerm};
+use crate::protocol::MAX_TOKEN;
+
+/// The most shards in a group.
+pub const MAX_SHARDS: usize = 10_000;
+/// The most members in a group.
+pub const MAX_MEMBERS: usize = SLOTS as usize;
+/// The size that a map never exceeds. It limits named shards to about 2,200 names of 20 bytes.
+pub const MAX_MAP_BYTES: usize = 65_536;
+pub(super) const MAX_WEIGHT: u32 = 1_000;
+
+const FORMAT: u64 = 1;
+/// `[127,TOKEN,JOINED,1000,10000,"leaving"],` with two numbers of 19 digits.
+const MAX_ENTRY_BYTES: usize = 67;
+/// Field names, brackets and the revision.
+const MAX_FRAME_BYTES: usize = 100;
+/// The two letters of an owner are a number to the base 26. This one is `zz`.
+const NO_OWNER: u16 = 26 * 26 - 1;
+
+/// What is common to all formats.
+#[derive(Deserialize)]
+struct Header {
+    format: u64,
+}
+
+/// Slot, token, joining revision, weight, maximum and state.
+type EntryText = (Slot, u64, u64, u32, Option<u32>, String);
+
+#[derive(Serialize, Deserialize)]
+struct Text {
+    format: u64,
+    revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    names: Option<Vec<Arc<str>>>,
+    members: Vec<EntryText>,
+    owners: String,
+}
+
+#[derive(Debug)]
+pub(super) enum Unusable {
+    Newer(u64),
+    Damaged(String),
+}
+
+fn damaged(why: impl ToString) -> Unusable {
+    Unusable::Damaged(why.to_string())
+}
+
+/// The size of a map with these names and all members, if no two neighbours have the same owner.
+pub(super) fn largest_size(names: &[Arc<str>]) -> usize {
+    // Quotes, a comma and two letters. Names have no other characters that JSON escapes.
+    let size = |name: &Arc<str>| name.len() + name.matches(['"', '\\']).count() + 5;
+    MAX_FRAME_BYTES + MAX_MEMBERS * MAX_ENTRY_BYTES + names.iter().map(size).sum::<usize>()
+}
+
+pub(super) fn encode(map: &Map) -> String {
+    let entry = |&Entry { term, joined, weight, max, state }: &Entry| {
+        (term.slot, term.token, joined, weight, max, state.as_str().to_owned())
+    };
+    let text = Text {
+        format: FORMAT,
+        revision: map.revision,
+        count: map.set.count(),
+        names: if let Set::Named(names) = &map.set { Some(names.clone()) } else { None },
+        members: map.entries.iter().map(entry).collect(),
+        owners: encode_cells(&map.cells),
+    };
+    serde_json::to_string(&text).expect("it has only numbers, texts and lists")
+}
+
+fn encode_cells(cells: &[Cell]) -> String {
+    let mut text = String::new();
+    for equal in cells.chunk_by(PartialEq::eq) {
+        let Cell { owner, mark } = equal[0];
+        let digits = owner.map_or([25, 25], |slot| [slot / 26, slot % 26]);
+        for (digit, capital) in digits.into_iter().zip([Mark::Paused, Mark::Removed]) {
+            text.push(char::from(if mark == capital { b'A' } else { b'a' } + digit));
+        }
+        if equal.len() > 1 {
+            let _ = write!(text, "{}", equal.len());
+        }
+    }
+    text
+}
+
+/// Checks everything that the plan relies on.
+pub(super) fn decode(content: &str) -> Result<Map, Unusable> {
+    // The format first: a newer one may have other content.
+    let Header { format } = serde_json::from_str(content).map_err(damaged)?;
+    if format > FORMAT {
+        return Err(Unusable::Newer(format));
+    }
+    let Text { revision, count, names, members, owners, .. } = serde_json::from_str(content).map_err(damaged)?;
+    let (shards, set) = match (count, names) {
+        (Some(count), None) => (count, Set::Numbered(count)),
+        (None, Some(names)) if names.is_sorted_by(|one, next| one < next) => (names.len(), Set::Named(names)),
+        _ => return Err(damaged("it has neither just a count, nor just names in ascending order")),
+    };
+    let entries = members.into_iter().map(decode_entry).collect::<Option<Vec<Entry>>>();
+    let entries = entries.filter(|entries| entries.is_sorted_by(|one, next| one.term.slot < next.term.slot));
+    let entries = entries.ok_or_else(|| damaged("a member is invalid, or out of order"))?;
+    let cells = decode_cells(&owners).filter(|cells| cells.len() == shards);
+    let cells = cells.ok_or_else(|| damaged("its owners do not match its shards"))?;
+    let map = Map { revision, set, cells, entries, bytes: content.len() };
+    if map.cells.chunk_by(PartialEq::eq).filter_map(|equal| equal[0].owner).any(|slot| map.rank(slot).is_none()) {
+        return Err(damaged("an owner is no member"));
+    }
+    if !(1..=MAX_TOKEN).contains(&revision) {
+        return Err(damaged("its revision is out of range"));
+    }
+    Ok(map)
+}
+
+fn decode_entry((slot, token, joined, weight, max, state): EntryText) -> Option<Entry> {
+    let states = [MemberState::New, MemberState::Active, MemberState::Drained, MemberState::Leaving];
+    let state = states.into_iter().find(|known| known.as_str() == state)?;
+    let is_valid = slot < SLOTS && token <= MAX_TOKEN && (1..=MAX_WEIGHT).contains(&weight);
+    is_valid.then_some(Entry { term: SlotTerm { slot, token }, joined, weight, max, state })
+}
+
+fn decode_cells(mut text: &str) -> Option<Vec<Cell>> {
+    let mut cells = Vec::new();
+    while let [first, second, ..] = *text.as_bytes() {
+        let digit = |letter: u8| letter.is_ascii_alphabetic().then(|| u16::from(letter.to_ascii_lowercase() - b'a'));
+        let owner = match digit(first)? * 26 + digit(second)? {
+            NO_OWNER => None,
+            slot => Some(Slot::try_from(slot).ok()?),
+        };
+        let mark = match (first.is_ascii_uppercase(), second.is_ascii_uppercase()) {
+            (false, false) => Mark::Run,
+            (true, false) => Mark::Paused,
+            (false, true) => Mark::Removed,
+            (true, true) => return None,
+        };
+        let rest = text[2..].trim_start_matches(|c: char| c.is_ascii_digit());
+        let digits = &text[2..text.len() - rest.len()];
+        let length: usize = if digits.is_empty() { 1 } else { digits.parse().ok()? };
+        cells.resize(length.checked_add(cells.len()).filter(|total| *total <= MAX_SHARDS)?, Cell { owner, mark });
+        text = rest;
+    }
+    text.is_empty().then_some(cells)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn crowded(set: Set) -> Map {
+        let entry = |slot| Entry {
+            term: SlotTerm { slot, token: MAX_TOKEN },
+            joined: MAX_TOKEN,
+            weight: MAX_WEIGHT,
+            max: Some(10_000),
+            state: MemberState::Leaving,
+        };
+        let mut map = Map { revision: MAX_TOKEN, entries: (0..SLOTS).map(entry).collect(), ..Map::new(set) };
+        map.cells.iter_mut().zip((0..SLOTS).cycle()).for_each(|(cell, slot)| cell.owner = Some(slot));
+        map
+    }
+
+    #[test]
+    fn most_scattered_maps_stay_within_their_sizes() {
+        assert!(encode(&crowded(Set::Numbered(MAX_SHARDS))).len() <= 28 * 1_024);
+        let names: Vec<Arc<str>> = (1_000..3_000).map(|number| format!("\"tënant\\{number}").into()).collect();
+        let size = encode(&crowded(Set::Named(names.clone()))).len();
+        assert!((size..size + 200).contains(&largest_size(&names)), "{size}, {}", largest_size(&names));
+    }
+
+    proptest! {
+        #[test]
+        fn map_is_read_as_it_was_written(cells in prop::collection::vec((prop::option::of(0..SLOTS), 0..3_usize, 1..12_usize), 0..30)) {
+            let marks = [Mark::Run, Mark::Paused, Mark::Removed];
+            let cells: Vec<Cell> = cells.into_iter().flat_map(|(owner, mark, n)| vec![Cell { owner, mark: marks[mark] }; n]).collect();
+            let map = Map { cells: cells.clone(), ..crowded(Set::Numbered(cells.len())) };
+            prop_assert_eq!(Map { bytes: 0, ..decode(&encode(&map)).unwrap() }, map);
+        }
+
+        #[test]
+        fn arbitrary_owners_are_refused_or_bounded(text in "([abzAZé-]{1,2}[0-9]{0,21}){0,4}") {
+            prop_assert!(decode_cells(&text).is_none_or(|cells| cells.len() <= MAX_SHARDS));
+        }
+    }
+}

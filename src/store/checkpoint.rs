@@ -1,0 +1,91 @@
+//! The checkpoint of a shard: a value, and the position of the last request that was applied to it.
+
+use aws_sdk_dynamodb::Client;
+use aws_sdk_dynamodb::primitives::Blob;
+use aws_sdk_dynamodb::types::AttributeValue;
+
+use super::attempts::Urgency;
+use super::attribute::{self, Item};
+use super::client::Store;
+use super::decode::token;
+use super::expression::Expression;
+use super::key::Key;
+use super::lease_format::LeaseFormat;
+use super::operation::Op;
+use crate::error::{Error, ErrorKind};
+use crate::protocol::{Consistency, Version};
+
+/// A load or a save.
+#[derive(Debug)]
+pub(crate) struct CheckpointWrite<'a> {
+    pub(crate) token: u64,
+    /// Orders the requests that have one token.
+    pub(crate) number: u64,
+    /// `None` keeps the value.
+    pub(crate) value: Option<&'a [u8]>,
+    pub(crate) version: &'a Version,
+    pub(crate) owner: &'a str,
+}
+
+/// A record, as it was read.
+#[derive(Debug)]
+pub(crate) struct StoredCheckpoint {
+    pub(crate) token: u64,
+    pub(crate) value: Option<Vec<u8>>,
+}
+
+impl Expression {
+    /// G12: no request is applied after a later one. A record without a number is not a checkpoint, and stays as it is.
+    fn checkpoint(write: &CheckpointWrite<'_>, partition_key: &str) -> Self {
+        let mut this = Self::new();
+        this.version(write.version);
+        this.token(write.token);
+        this.set("#number", attribute::CHECKPOINT, ":number", AttributeValue::N(write.number.to_string()));
+        this.like_released_lock(write.owner, LeaseFormat::Milliseconds);
+        if let Some(value) = write.value {
+            this.set("#data", attribute::DATA, ":data", AttributeValue::B(Blob::new(value)));
+        }
+        this.name("#key", partition_key);
+        let earlier_owner = "#token < :token AND attribute_exists(#number)";
+        let earlier_request = "#token = :token AND #number <= :number";
+        this.condition = format!("attribute_not_exists(#key) OR ({earlier_owner}) OR ({earlier_request})");
+        this.finish();
+        this
+    }
+}
+
+impl Store {
+    pub(crate) async fn read_checkpoint(&self, key: &Key) -> Result<Option<StoredCheckpoint>, Error> {
+        self.read_item(key, Consistency::Strong, None).await?.map(|item| decode(&item, key)).transpose()
+    }
+
+    /// Returns the record after the write. `Err` inside has the record that refused it.
+    pub(crate) async fn write_checkpoint(
+        &self,
+        key: &Key,
+        write: &CheckpointWrite<'_>,
+    ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
+        let permit = self.permit(None).await?;
+        let attempt = |client: Client| {
+            let expression = Expression::checkpoint(write, &self.schema.partition_key);
+            async move { self.update_item(&client, key, expression, true).await }
+        };
+        Ok(match self.attempts.send(Op::UpdateItem, Some(permit), Urgency::Normal, attempt).await? {
+            Ok(new) => Ok(decode(&new.unwrap_or_default(), key)?),
+            Err(old) => Err(decode(&old.unwrap_or_default(), key)?),
+        })
+    }
+}
+
+fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
+    let value = item.get(attribute::DATA).map(AttributeValue::as_b).transpose();
+    match (item.get(attribute::CHECKPOINT), token(item), value) {
+        (Some(AttributeValue::N(_)), Ok(Some(token)), Ok(value)) => {
+            Ok(StoredCheckpoint { token, value: value.map(|value| value.as_ref().to_vec()) })
+        }
+        _ => Err(Error::new(
+            ErrorKind::MalformedRecord,
+            format!("the record {key} is no checkpoint: it is damaged, or belongs to a lock with this key"),
+        )),
+    }
+}

@@ -1,0 +1,166 @@
+//! Groups of shards: members join, leave and die. `tests/faults/shards.rs` has large groups.
+
+mod checkpoints;
+mod fleet;
+mod input;
+mod operators;
+mod work;
+
+use dynamo_elector::shards::{Shard, ShardState, Shards};
+use dynamo_elector::testing::{Call, Fault, ScriptedGroup};
+use dynamo_elector::{EndReason, ErrorKind, LockClient, WorkResult};
+use metrics_exporter_prometheus::PrometheusBuilder;
+use tokio::sync::mpsc;
+
+use self::fleet::{Fleet, until};
+use crate::support::{at, key_of, millis, sleep, slow, snapshot, within};
+
+async fn idle(shard: Shard) -> WorkResult {
+    shard.cancelled().await;
+    Ok(())
+}
+
+/// A group whose work hands a clone of each shard to the test.
+async fn handing_out() -> (ScriptedGroup, mpsc::UnboundedReceiver<Shard>) {
+    let (sender, started) = mpsc::unbounded_channel();
+    let work = move |shard: Shard| {
+        let _ = sender.send(shard.clone());
+        idle(shard)
+    };
+    (ScriptedGroup::new("g", work).await.unwrap(), started)
+}
+
+async fn client(group: &ScriptedGroup) -> LockClient {
+    LockClient::embedded(group.engine(), "locks").simulated(1_000).build().await.unwrap()
+}
+
+fn writes_map(call: &Call) -> bool {
+    call.operation == "UpdateItem" && key_of(call) == "g#shards"
+}
+
+#[tokio::test(start_paused = true)]
+async fn cold_start_starts_each_shard_once() {
+    let fleet = Fleet::new().await;
+    for _ in 0..4 {
+        fleet.start(|member| member.count(10)).await;
+        sleep(2_000).await;
+    }
+    assert_eq!(fleet.shares().await, [2, 2, 3, 3]);
+    assert_eq!(fleet.journal().starts, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn join_leave_and_crash_move_only_what_must_move() {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let _counted = metrics::set_default_local_recorder(&recorder);
+    let fleet = Fleet::new().await;
+    let [one, two] = fleet.members(12).await;
+    let [_three] = fleet.members(12).await;
+    assert_eq!(fleet.shares().await, [4, 4, 4]);
+    assert_eq!(fleet.journal().last_reason, Some(EndReason::HandedOff));
+    one.leave().await.unwrap();
+    assert_eq!(fleet.shares().await, [6, 6]);
+    assert_eq!(fleet.journal().last_reason, Some(EndReason::ShutDown));
+    assert!(fleet.journal().longest_gap < millis(500));
+    two.crash().await;
+    assert_eq!(fleet.shares().await, [12]);
+    assert_eq!(fleet.journal().starts, 12 + 4 + 4 + 6);
+
+    let metrics = snapshot(&recorder);
+    let names = ["s", "s_owned", "s_unowned", "_members", "_starts_total", "_evictions_total", "_failures_total"];
+    let values = names.map(|name| at(&metrics, &format!("leader_election_shard{name}{{name=g}}")));
+    assert_eq!(values, [12.0, 12.0, 0.0, 1.0, 26.0, 1.0, 0.0]);
+    assert!(!metrics.keys().any(|series| series.contains("master_status")), "a free slot must not raise an alert");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shares_follow_weights_and_limits() {
+    let fleet = Fleet::new().await;
+    fleet.start(|member| member.count(14).weight(9).max_shards(2)).await;
+    assert_eq!(fleet.shares().await, [2]);
+    let map = fleet.admin().map().await.unwrap();
+    assert_eq!(map.shards().filter(|shard| shard.state == ShardState::Unowned).count(), 12);
+    fleet.start(|member| member.count(14)).await;
+    assert_eq!(fleet.shares().await, [2, 12]);
+    fleet.start(|member| member.count(14).weight(3)).await;
+    assert_eq!(fleet.shares().await, [2, 3, 9]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_fleet_replaces_a_dead_one_within_a_lease() {
+    let fleet = Fleet::new().await;
+    for member in fleet.members::<8>(16).await {
+        member.crash().await;
+    }
+    fleet.measure();
+    fleet.members::<2>(16).await;
+    assert_eq!(fleet.shares().await, [8, 8]);
+    assert_eq!(fleet.journal().starts, 16);
+    assert!(fleet.journal().longest_gap < millis(14_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shards_start_once_after_an_outage() {
+    let fleet = Fleet::new().await;
+    let members = fleet.members::<3>(12).await;
+    members.iter().for_each(|member| member.faults().set(|_| Fault::ServerError));
+    sleep(30_000).await;
+    assert_eq!(fleet.journal().running, 0);
+    assert_eq!(members[0].shards().status().last_error.unwrap().kind(), ErrorKind::Unavailable);
+    fleet.measure();
+    members.iter().for_each(|member| member.faults().set(|_| slow(5, 5)));
+    assert_eq!(fleet.shares().await, [4, 4, 4]);
+    assert_eq!(fleet.journal().starts, 12);
+    assert!(members[0].shards().status().last_error.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaver_that_cannot_write_the_map_frees_its_shards_by_its_release() {
+    let fleet = Fleet::new().await;
+    let [one, _two] = fleet.members(4).await;
+    one.faults().set(|call| if writes_map(call) { Fault::Throttle } else { Fault::Deliver });
+    within(5_000, one.leave()).await.unwrap();
+    assert_eq!(fleet.shares().await, [4]);
+    assert!(fleet.journal().longest_gap < millis(5_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_of_the_lock_client_ends_the_run() {
+    let fleet = Fleet::new().await;
+    let locks = client(&fleet).await;
+    let shards = Shards::builder(&locks, "g").count(4).build().unwrap();
+    fleet.start(|member| member.count(4)).await;
+    let stop = async {
+        until(|| shards.status().running.len() == 2).await;
+        assert_eq!(shards.run(idle).await.unwrap_err().kind(), ErrorKind::Busy);
+        locks.shutdown().await
+    };
+    let (result, report) = within(20_000, async { tokio::join!(shards.run(idle), stop) }).await;
+    result.unwrap();
+    assert_eq!(report.unreleased().count(), 0);
+    assert_eq!(fleet.shares().await, [4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_keeper_is_an_error() {
+    let fleet = Fleet::new().await;
+    let [member] = fleet.members(2).await;
+    member.locks().fail_keeper();
+    sleep(5_000).await;
+    assert_eq!(fleet.journal().running, 0);
+    assert_eq!(member.leave().await.unwrap_err().kind(), ErrorKind::KeeperFailed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_member_keeps_neither_its_shards_nor_the_slot_that_it_watches() {
+    let fleet = Fleet::new().await;
+    let blocked = Shards::builder(&client(&fleet).await, "g").count(4).build().unwrap();
+    let dead = fleet.start(|member| member.count(4)).await;
+    let mut run = Box::pin(blocked.run(idle));
+    assert!(tokio::time::timeout(millis(15_000), &mut run).await.is_err());
+    // From here on `run` is not polled, but its keeper wins the slot of the dead member.
+    dead.crash().await;
+    sleep(15_000).await;
+    fleet.members::<1>(4).await;
+    assert_eq!(fleet.shares().await, [4]);
+}

@@ -1,0 +1,119 @@
+//! Work that fails (G9), or does not stop (G10).
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dynamo_elector::shards::{Shard, Shards};
+use dynamo_elector::testing::{Fault, ScriptedGroup};
+use dynamo_elector::{EndReason, ErrorKind};
+use tokio::time::Instant;
+
+use super::fleet::{Fleet, until};
+use super::{client, handing_out, idle};
+use crate::support::{drop_after, kind, millis, sleep, within};
+
+#[tokio::test(start_paused = true)]
+async fn failing_shard_restarts_in_place_beside_its_siblings() {
+    let starts: Arc<Mutex<[Vec<Instant>; 4]>> = Arc::default();
+    let noted = Arc::clone(&starts);
+    let work = move |shard: Shard| {
+        noted.lock().unwrap()[shard.number().unwrap() as usize].push(Instant::now());
+        async move {
+            match shard.name() {
+                "0" => Err("poison".into()),
+                "1" => std::panic::resume_unwind(Box::new("poison")),
+                "2" => Ok(()),
+                _ => idle(shard).await,
+            }
+        }
+    };
+    let group = ScriptedGroup::new("g", work).await.unwrap();
+    let member = group.join(|member| member.count(4)).await.unwrap();
+    sleep(130_000).await;
+    let pauses = |starts: Vec<Instant>| starts.windows(2).map(|two| (two[1] - two[0]).as_secs()).collect::<Vec<_>>();
+    let [failing, panicking, returning, healthy] = starts.lock().unwrap().clone().map(pauses);
+    assert_eq!([failing, panicking], [[1, 2, 4, 8, 16, 32, 60]; 2]);
+    assert_eq!((&returning[..100], healthy.len()), (&[1; 100][..], 0));
+    assert_eq!(member.shards().status().failing, ["0", "1"]);
+    assert_eq!(group.admin().status().await.unwrap().members[0].failing, ["0", "1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_on_which_everything_fails_leaves_and_returns() {
+    let fleet = Fleet::new().await;
+    let broken = Shards::builder(&client(&fleet).await, "g").count(4).build().unwrap();
+    let running = broken.clone();
+    tokio::spawn(async move { running.run(|_| async { Err("no disk".into()) }).await });
+    fleet.start(|member| member.count(4)).await;
+    until(|| broken.status().failing.len() == 2).await;
+    within(5_000, until(|| fleet.journal().running == 4)).await;
+    sleep(10_000).await;
+    assert_eq!(broken.status().slot, None);
+    until(|| broken.status().slot.is_some()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_is_dropped_at_the_drain_timeout() {
+    let fleet = Fleet::draining_for(3_600_000).await;
+    let [one, _two] = fleet.members(4).await;
+    let begin = fleet.measure();
+    one.leave().await.unwrap();
+    assert_eq!(begin.elapsed().as_secs(), 1 + 5);
+    assert_eq!(fleet.shares().await, [4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_is_dropped_at_the_hard_deadline_of_a_lost_lease() {
+    let fleet = Fleet::draining_for(3_600_000).await;
+    let one = fleet.start(|member| member.count(4).drain_timeout(Duration::MAX)).await;
+    let [two] = fleet.members(4).await;
+    one.faults().set(|_| Fault::LoseRequest);
+    until(|| two.shards().status().running.len() == 4).await;
+    assert_eq!(fleet.journal().last_reason, Some(EndReason::Deadline));
+}
+
+#[tokio::test(start_paused = true)]
+async fn surviving_handle_becomes_invalid_a_lease_before_its_shard_moves() {
+    let (group, mut started) = handing_out().await;
+    group.join(|member| member.count(1)).await.unwrap();
+    let stuck = started.recv().await.unwrap();
+    group.join(|member| member.count(1)).await.unwrap();
+    group.admin().drain("member-1").await.unwrap();
+    stuck.cancelled().await;
+    assert_eq!(kind(stuck.ensure(Duration::ZERO)), ErrorKind::NotHeld);
+    sleep(4_990).await;
+    assert!(stuck.is_valid());
+    sleep(20).await;
+    assert!(!stuck.is_valid());
+    assert_eq!(kind(stuck.checkpoint().await), ErrorKind::NotHeld);
+    assert!(drop_after(9_900, started.recv()).await.is_none());
+    assert!(within(2_000, started.recv()).await.unwrap().fencing_token() > stuck.fencing_token());
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_is_invalid_at_once_after_a_suspend() {
+    let (group, mut started) = handing_out().await;
+    let member = group.join(|member| member.count(1)).await.unwrap();
+    let shard = started.recv().await.unwrap();
+    assert!(shard.guard_blocking(|shard| shard.name() == "0").await.unwrap() && shard.is_valid());
+    member.locks().suspend(millis(9_000));
+    assert!(!shard.is_valid());
+    assert_eq!(kind(shard.guard(sleep(300)).await), ErrorKind::NotHeld);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_run_releases_its_slot_only_after_the_last_handle() {
+    let fleet = Fleet::new().await;
+    let locks = client(&fleet).await;
+    let shards = Shards::builder(&locks, "g").count(1).build().unwrap();
+    let kept = Arc::new(Mutex::new(None));
+    let keeps = Arc::clone(&kept);
+    drop_after(5_000, shards.run(move |shard| idle(keeps.lock().unwrap().insert(shard).clone()))).await;
+    let handle = kept.lock().unwrap().take().unwrap();
+    assert!(!handle.is_valid() && handle.token().is_cancelled());
+    fleet.start(|member| member.count(1).rebalance_delay(Duration::ZERO)).await;
+    sleep(4_000).await;
+    assert_eq!(fleet.journal().running, 0);
+    drop(handle);
+    within(3_000, until(|| fleet.journal().running == 1)).await;
+}
