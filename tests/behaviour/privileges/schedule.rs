@@ -35,5 +35,7 @@ pub(super) async fn operates_jobs() -> Faults {
     operator.pause("sweep", "ops", "a test").await.unwrap();
     operator.trigger("sweep").await.unwrap();
     assert!(operator.jobs().await.unwrap()[0].paused.is_some());
+    // `jobs list` tells whether there is a leader.
+    assert!(locks.get("nightly-billing").await.unwrap().is_some());
     faults
 }
