@@ -53,6 +53,8 @@ pub(crate) use client::Store;
 pub(crate) use credentials::{CredentialsCache, Times};
 pub(crate) use error_codes::cancelled;
 pub(crate) use error_text::breaks_a_line;
+#[cfg(feature = "schedule")]
+pub(crate) use error_text::shortened;
 #[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) use error_text::{error_chain, truncated};
 pub(crate) use fence_record::Seal;

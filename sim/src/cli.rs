@@ -58,7 +58,7 @@ enum Command {
         #[arg(default_value_t = 200)]
         followers: usize,
     },
-    /// Simulates three replicas with five scheduled jobs under random combinations of faults.
+    /// Simulates three replicas with six scheduled jobs under random combinations of faults.
     Schedule {
         days: u64,
         #[arg(long, default_value_t = simulator::threads())]

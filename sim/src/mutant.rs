@@ -92,6 +92,10 @@ pub(crate) enum Mutant {
     ResumeDropsAll,
     /// S6 broken: a new timetable drops all that is due, even what it has too.
     RescheduleDropsAll,
+    /// S6 broken: only the latest of a backlog runs, although the job wants all.
+    BacklogCutShort,
+    /// S2 broken: a removed job forgets its runs, and starts them again when it returns.
+    RetiresWhileRunning,
 
     // In the driver, the settings or the store of the simulator and the model check.
     /// The margin for clocks and for noticing is gone: the holder believes in the whole lease.

@@ -3,15 +3,15 @@
 use std::time::SystemTime;
 
 use futures::StreamExt;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::job_clock::JobClock;
-use super::job_status::JobStatus;
+use super::job_status::{JobStatus, ScheduleSummary};
 use super::ledger::Record;
-use super::plan::{Backfill, Control, JobState, Occurrence, RequestKind, Timetable};
+use super::plan::{Backfill, Control, JobState, Occurrence, RequestKind};
 use crate::error::{Error, ErrorKind};
 use crate::lock::LockClient;
-use crate::store::{Key, truncated};
+use crate::store::{Key, shortened, truncated};
 
 /// How often a change is tried while others change the same record.
 const MAX_TRIES: usize = 10;
@@ -19,6 +19,8 @@ const MAX_TRIES: usize = 10;
 const READS: usize = 16;
 /// How many characters of its author and reason a pause keeps. All jobs share one item.
 const MAX_TEXT: usize = 1_000;
+/// How long a removed job is listed although it has left nothing behind.
+const REMOVED_LISTED: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Operates the jobs of a schedule from any process. The leader notices a change within its
 /// [control poll](super::ScheduleBuilder::control_poll).
@@ -54,23 +56,36 @@ impl ScheduleAdmin {
         Self { locks: locks.clone(), key: key.clone(), clock }
     }
 
-    /// Shows all jobs of the present leader in the order of their names, and removed ones that are paused or have runs
-    /// left. It reads one record for each job, and one more.
+    /// Reads the names and the digest of the latest leader's jobs, from one record. Empty before the first leader.
+    ///
+    /// # Errors
+    ///
+    /// As [`jobs`](Self::jobs).
+    pub async fn summary(&self) -> Result<ScheduleSummary, Error> {
+        let Control { digest, jobs, paused, .. } = self.read_control().await?;
+        Ok(ScheduleSummary { digest, jobs: jobs.into_iter().collect(), paused: paused.into_keys().collect() })
+    }
+
+    /// Shows all jobs of the present leader in the order of their names. Removed ones are among them for a week, and
+    /// while they are paused or have runs left. It reads one record for each job, and one more.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] if the list of jobs can't be read; otherwise the error
     /// of the store. [`JobStatus::error`] has what is wrong with the record of a single job.
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, Error> {
-        let control = self.control().read::<Control>().await?.map(|stored| stored.content).unwrap_or_default();
+        let control = self.read_control().await?;
         let reads = control.known_jobs().into_iter().map(|job| self.status(job, &control));
         let read: Vec<Result<Option<JobStatus>, Error>> = futures::stream::iter(reads).buffered(READS).collect().await;
         read.into_iter().filter_map(Result::transpose).collect()
     }
 
     async fn status(&self, job: String, control: &Control) -> Result<Option<JobStatus>, Error> {
+        let removed = control.removed.iter().find(|(name, _)| *name == job);
+        let is_recent = removed.is_some_and(|(_, since)| self.now().duration_since(*since) < REMOVED_LISTED);
+        let is_listed = |job: &JobStatus| is_recent || !job.is_gone();
         match self.state(&job).await {
-            Ok(state) => Ok(state.map(|state| JobStatus::new(&job, &state, control)).filter(|job| !job.is_gone())),
+            Ok(state) => Ok(state.map(|state| JobStatus::new(&job, &state, control)).filter(is_listed)),
             // The others can still be shown.
             Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => {
                 Ok(control.jobs.contains(&job).then(|| JobStatus::unusable(&job, control.paused.get(&job), &error)))
@@ -88,7 +103,7 @@ impl ScheduleAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] if the schedule has never had such a job; otherwise the error of the store.
     pub async fn pause(&self, job: &str, by: &str, reason: &str) -> Result<(), Error> {
-        let [by, reason] = [by, reason].map(|text| text.chars().take(MAX_TEXT).collect::<String>());
+        let [by, reason] = [by, reason].map(|text| shortened(text, MAX_TEXT));
         self.change(job, Among::All, |control| control.pause(job, &by, &reason, self.now())).await
     }
 
@@ -131,10 +146,8 @@ impl ScheduleAdmin {
             return Err(invalid("ends in the future: those occurrences run anyway"));
         }
         let state = self.state(job).await?.ok_or_else(|| invalid("can't begin: the job has not run yet"))?;
-        let timetable: Timetable =
-            state.timetable.parse().map_err(|_| invalid("needs a newer version of this crate"))?;
-        let range = Backfill::new(from, until, None);
-        let number = timetable.between(range.after, range.until).take(Backfill::MAX + 1).count();
+        let number = Backfill::new(from, until, None).left(&state.timetable);
+        let number = number.ok_or_else(|| invalid("needs a newer version of this crate"))?;
         if number > Backfill::MAX {
             return Err(invalid("has more than 10,000 occurrences: choose a shorter range"));
         }
@@ -162,6 +175,10 @@ impl ScheduleAdmin {
 
     fn control(&self) -> Record {
         Record { locks: self.locks.clone(), key: self.key.schedule() }
+    }
+
+    async fn read_control(&self) -> Result<Control, Error> {
+        Ok(self.control().read().await?.map(|stored| stored.content).unwrap_or_default())
     }
 
     async fn state(&self, job: &str) -> Result<Option<JobState>, Error> {

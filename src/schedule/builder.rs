@@ -1,18 +1,14 @@
 //! A schedule: the jobs of one election.
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use jiff::Timestamp;
-use parking_lot::Mutex;
-
 use super::admin::ScheduleAdmin;
-use super::driver::{JobDriver, Work};
+use super::definitions::Definitions;
 use super::job::Job;
 use super::job_clock::JobClock;
+use super::job_set::{JobSet, Work};
 use super::ledger::Record;
 use super::reporter::Reporter;
 use super::run::Run;
@@ -23,9 +19,6 @@ use crate::error::{Error, ErrorKind};
 /// How soon a leader sees what operators ask for.
 const CONTROL_POLL: Duration = Duration::from_secs(10);
 const MIN_CONTROL_POLL: Duration = Duration::from_millis(100);
-
-/// The bytes that the list of jobs may take in an item of 400 KB. The rest is for what operators ask for.
-const MAX_NAMES: usize = 380_000;
 
 /// The job's name in metrics and traces of what concerns all jobs. No job can have it.
 const ALL_JOBS: &str = "*";
@@ -73,14 +66,15 @@ pub struct Schedule {
 #[must_use = "call build() to get a schedule"]
 pub struct ScheduleBuilder {
     elector: Elector,
-    jobs: Vec<(Job, Work)>,
+    jobs: JobSet,
     control_poll: Duration,
+    drain_limit: Duration,
     clock: JobClock,
 }
 
 impl std::fmt::Debug for ScheduleBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let jobs: Vec<&Job> = self.jobs.iter().map(|(job, _)| job).collect();
+        let jobs: Vec<&Job> = self.jobs.jobs.iter().map(|(job, _)| job).collect();
         f.debug_struct("ScheduleBuilder").field("jobs", &jobs).finish_non_exhaustive()
     }
 }
@@ -89,7 +83,13 @@ impl Schedule {
     /// A schedule whose jobs run on the leader of this election.
     pub fn builder(elector: &Elector) -> ScheduleBuilder {
         let clock = JobClock::new(elector.locks().context().clock);
-        ScheduleBuilder { elector: elector.clone(), jobs: Vec::new(), control_poll: CONTROL_POLL, clock }
+        ScheduleBuilder {
+            elector: elector.clone(),
+            jobs: JobSet::new(),
+            control_poll: CONTROL_POLL,
+            drain_limit: Duration::MAX,
+            clock,
+        }
     }
 
     /// Campaigns, and runs what is due whenever this process leads, for as long as the service lives.
@@ -143,6 +143,46 @@ impl Schedule {
         self.jobs.lead(leadership).await;
     }
 
+    /// Replaces all jobs of this process at once, whether it leads or not. Other replicas keep theirs.
+    ///
+    /// Jobs are matched by name. Runs in progress go on, also those of removed jobs, and no occurrence is lost that both
+    /// versions of a job have. Further attempts and runs call the new work.
+    ///
+    /// ```
+    /// # use dynamo_elector::schedule::{Job, JobSet, Schedule};
+    /// # fn reload(schedule: &Schedule) -> Result<(), dynamo_elector::Error> {
+    /// let billing = Job::cron("billing", "0 3 * * *").at_most_once();
+    /// schedule.replace_jobs(JobSet::new().job(billing, async |_| Ok(())).digest("v2"))
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// As [`ScheduleBuilder::build`]. Then nothing has changed.
+    pub fn replace_jobs(&self, jobs: JobSet) -> Result<(), Error> {
+        self.jobs.definitions.replace(jobs)
+    }
+
+    /// Adds one job, or replaces that of its name, as [`replace_jobs`](Self::replace_jobs) would. It clears the digest.
+    ///
+    /// # Errors
+    ///
+    /// As [`ScheduleBuilder::build`]. Then nothing has changed.
+    #[allow(clippy::needless_pass_by_value, reason = "as ScheduleBuilder::job")]
+    pub fn set_job<F, Fut>(&self, job: Job, work: F) -> Result<(), Error>
+    where
+        F: Fn(Run) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = WorkResult> + Send + 'static,
+    {
+        self.jobs.definitions.set(&job, &Work::new(work))
+    }
+
+    /// Removes one job, as [`replace_jobs`](Self::replace_jobs) would, and clears the digest. `false` if there is no such
+    /// job. Its record stays, so nothing is repeated if it returns.
+    pub fn remove_job(&self, name: &str) -> bool {
+        self.jobs.definitions.remove(name)
+    }
+
     /// Pauses, resumes and triggers the jobs of this schedule, and shows what they do.
     pub fn admin(&self) -> ScheduleAdmin {
         ScheduleAdmin::of(self.elector.locks(), self.elector.key(), self.jobs.clock.clone())
@@ -158,7 +198,14 @@ impl ScheduleBuilder {
         F: Fn(Run) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = WorkResult> + Send + 'static,
     {
-        self.jobs.push((job, Arc::new(move |run| work(run).boxed())));
+        self.jobs = self.jobs.job(job, work);
+        self
+    }
+
+    /// Adds all these jobs, and takes their digest.
+    pub fn jobs(mut self, jobs: JobSet) -> Self {
+        self.jobs.jobs.extend(jobs.jobs);
+        self.jobs.digest = jobs.digest;
         self
     }
 
@@ -167,6 +214,14 @@ impl ScheduleBuilder {
     /// It is also the longest time until the leader notices that its clock was set.
     pub fn control_poll(mut self, period: Duration) -> Self {
         self.control_poll = period;
+        self
+    }
+
+    /// Says that your work stops its runs this long after the end of a term, before the
+    /// [drain timeout](crate::ElectorBuilder::drain_timeout) would. While one run drains, only those start that should
+    /// finish by then.
+    pub fn drain_limit(mut self, limit: Duration) -> Self {
+        self.drain_limit = limit;
         self
     }
 
@@ -188,51 +243,21 @@ impl ScheduleBuilder {
     ///
     /// [`ErrorKind::InvalidInput`] for a job with an invalid name, expression, time zone or interval, for a job without
     /// [`Delivery`](super::Delivery), and for two jobs of one name. Also if `ELECTION#job#JOB` or `ELECTION#schedule`
-    /// has more than the 2,048 bytes of a key, or if all names, with 3 bytes more for each, exceed 380,000 bytes.
+    /// has more than the 2,048 bytes of a key, if all names, with 3 bytes more for each, exceed 380,000 bytes, or
+    /// the digest 128.
     pub fn build(self) -> Result<Schedule, Error> {
-        let Self { elector, jobs, control_poll, clock } = self;
+        let Self { elector, jobs, control_poll, drain_limit, clock } = self;
         if control_poll < MIN_CONTROL_POLL {
             let why = format!("the control poll {control_poll:?} is too short: use at least {MIN_CONTROL_POLL:?}");
             return Err(Error::new(ErrorKind::InvalidInput, why));
         }
         let (locks, key) = (elector.locks().clone(), elector.key().clone());
         key.check_room_for(&key.schedule())?;
-        let size: usize = jobs.iter().map(|(job, _)| job.name.len() + r#""","#.len()).sum();
-        if size > MAX_NAMES {
-            let why =
-                format!("the names of the jobs need {size} of {MAX_NAMES} bytes: shorten them, or use more elections");
-            return Err(Error::new(ErrorKind::InvalidInput, why));
-        }
-        let mut names = BTreeSet::new();
-        let drivers = jobs.into_iter().map(|(job, work)| {
-            let job = job.check()?;
-            if !names.insert(job.name.clone()) {
-                let why = format!("there are two jobs called {:?}: their records would be one", job.name);
-                return Err(Error::new(ErrorKind::InvalidInput, why));
-            }
-            let record = Record { locks: locks.clone(), key: key.job(&job.name) };
-            key.check_room_for(&record.key)?;
-            let reporter = Reporter::new(&locks, elector.name(), &job.name);
-            if let Some(why) = job.doubt {
-                reporter.doubtful(why);
-            }
-            let served = Mutex::new(Timestamp::UNIX_EPOCH);
-            Ok(JobDriver {
-                elector: elector.clone(),
-                record,
-                job,
-                work,
-                clock: clock.clone(),
-                control_poll,
-                reporter,
-                served,
-                resumed: Mutex::default(),
-            })
-        });
-        let drivers = drivers.collect::<Result<Vec<_>, Error>>()?;
+        let definitions = Definitions::new(&elector);
+        definitions.replace(jobs)?;
         #[cfg(feature = "test-util")]
         if let JobClock::Test(clock) = &clock {
-            clock.add_schedule(elector.status(), drivers.len());
+            clock.add_schedule(elector.status(), Arc::clone(&definitions.number));
         }
         let reporter = Reporter::new(&locks, elector.name(), ALL_JOBS);
         let jobs = Jobs {
@@ -240,9 +265,9 @@ impl ScheduleBuilder {
             control: Record { locks, key: key.schedule() },
             clock,
             reporter,
-            names,
-            drivers,
+            definitions,
             control_poll,
+            drain_limit,
         };
         Ok(Schedule { elector, jobs: Arc::new(jobs) })
     }

@@ -1,26 +1,26 @@
 //! Runs one job while this process leads. It does what [`JobTerm`] returns, and decides nothing itself.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::{Id, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::job::CheckedJob;
+use super::definitions::Definition;
 use super::job_clock::JobClock;
+use super::job_set::Work;
 use super::ledger::{Record, Stored};
 use super::overtime::Overtime;
-use super::plan::{Control, JobState, JobTerm, Occurrence, OpenRun, Planner, Step};
+use super::plan::{JobControl, JobState, JobTerm, Occurrence, OpenRun, Planner, Step};
 use super::reporter::Reporter;
 use super::run::Run;
-use crate::elector::{Elector, LeadershipView, WorkResult};
+use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::panics::describe_panic;
 use crate::protocol::Version;
@@ -31,36 +31,53 @@ use crate::telemetry::RunSpan;
 const MAX_LOGGED: usize = 2_000;
 const MAX_STORED: usize = 160;
 
-pub(super) type Work = Arc<dyn Fn(Run) -> BoxFuture<'static, WorkResult> + Send + Sync>;
+/// What one job is to do.
+#[derive(Clone)]
+pub(super) struct Orders {
+    /// `None`: it was removed.
+    pub(super) definition: Option<Arc<Definition>>,
+    pub(super) control: JobControl,
+}
 
-/// One job of a schedule.
+impl PartialEq for Orders {
+    fn eq(&self, other: &Self) -> bool {
+        let version = |orders: &Self| orders.definition.as_ref().map(Arc::as_ptr);
+        version(self) == version(other) && self.control == other.control
+    }
+}
+
+/// How far a job has followed its operators.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// The id of the last request that it has served.
+    pub(super) served: Timestamp,
+    /// The id of the end of the last pause that it has followed.
+    pub(super) resumed: Timestamp,
+}
+
+/// What all jobs of one term share.
 pub(super) struct JobDriver {
     pub(super) elector: Elector,
-    pub(super) record: Record,
-    pub(super) job: CheckedJob,
-    pub(super) work: Work,
+    pub(super) leadership: LeadershipView,
+    pub(super) overtime: Overtime,
     pub(super) clock: JobClock,
     /// How long it may take to notice that the clock was set, or that a failing store works again.
     pub(super) control_poll: Duration,
-    pub(super) reporter: Reporter,
-    /// The id of the last request of an operator that this job has served.
-    pub(super) served: Mutex<Timestamp>,
-    /// The id of the end of the last pause that it has followed.
-    pub(super) resumed: Mutex<Timestamp>,
-}
-
-impl std::fmt::Debug for JobDriver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("JobDriver").field("job", &self.job).finish_non_exhaustive()
-    }
+    /// What the control record may not show yet.
+    pub(super) progress: Mutex<BTreeMap<String, Progress>>,
 }
 
 /// The job during one term.
 struct Leading<'a> {
     driver: &'a JobDriver,
     overtime: &'a Overtime,
-    leadership: LeadershipView,
-    control: watch::Receiver<Control>,
+    leadership: &'a LeadershipView,
+    record: Record,
+    reporter: Reporter,
+    orders: watch::Receiver<Orders>,
+    /// The latest one, also after the job was removed.
+    definition: Arc<Definition>,
+    has_retired: bool,
     job: JobTerm,
     /// The version of the record that `job` knows.
     version: Option<Version>,
@@ -72,28 +89,29 @@ struct Leading<'a> {
 }
 
 impl JobDriver {
-    /// Runs the job until the term ends, and waits for the end of its runs.
-    pub(super) async fn lead(
-        &self,
-        leadership: LeadershipView,
-        control: watch::Receiver<Control>,
-        overtime: &Overtime,
-    ) {
-        let (timetable, policy) = (self.job.timetable.clone(), self.job.policy);
-        let planner = Planner { timetable, policy, token: leadership.fencing_token() };
+    /// Runs a job until it is removed or the term ends, and waits for the end of its runs. Returns its name if it has
+    /// [retired](Step::Retire).
+    pub(super) async fn lead(&self, definition: Arc<Definition>, orders: watch::Receiver<Orders>) -> Option<String> {
+        let (timetable, policy) = (definition.job.timetable.clone(), definition.job.policy);
+        let planner = Planner { timetable, policy, token: self.leadership.fencing_token() };
         let mut leading = Leading {
             driver: self,
-            overtime,
-            leadership,
-            control,
-            job: JobTerm::new(planner).with_timeout(self.job.timeout),
+            overtime: &self.overtime,
+            leadership: &self.leadership,
+            record: Record { locks: self.elector.locks().clone(), key: self.elector.key().job(&definition.job.name) },
+            reporter: definition.reporter.clone(),
+            orders,
+            definition,
+            has_retired: false,
+            job: JobTerm::new(planner).added_at(self.clock.now()),
             version: None,
             reported: None,
             tasks: JoinSet::new(),
             runs: HashMap::new(),
         };
-        self.reporter.led();
+        leading.reporter.led();
         while leading.step().await {}
+        leading.has_retired.then(|| leading.definition.job.name.clone())
     }
 }
 
@@ -101,14 +119,24 @@ impl Leading<'_> {
     /// Does the next step. `false` if nothing is left to do in this term.
     async fn step(&mut self) -> bool {
         self.notice_end();
-        let control = self.control.borrow_and_update().of(&self.driver.job.name);
+        let Orders { definition, control } = self.orders.borrow_and_update().clone();
         let now = self.driver.clock.now();
+        if let Some(definition) = definition {
+            if !definition.reporter.is(&self.definition.reporter) {
+                // It was away, however briefly, and its gauges need the record again.
+                self.job.remove();
+            }
+            self.job.set(definition.job.timetable.clone(), definition.job.policy, definition.job.timeout);
+            self.definition = definition;
+        } else {
+            self.job.remove();
+        }
         match self.job.next(&control, now) {
-            Step::Read => match self.driver.record.read().await {
+            Step::Read => match self.record.read().await {
                 Ok(stored) => self.known(stored),
                 Err(error) => return self.failed(&error).await,
             },
-            Step::Write(state) => match self.driver.record.replace(self.version.clone(), *state).await {
+            Step::Write(state) => match self.record.replace(self.version.clone(), *state).await {
                 Ok(written) => self.known(written.map_or_else(|other| other, Some)),
                 Err(error) => return self.failed(&error).await,
             },
@@ -121,8 +149,9 @@ impl Leading<'_> {
             Step::Done if !self.is_leading() => return false,
             Step::Done if self.driver.elector.is_leaving() => self.leadership.cancelled().await,
             Step::Done => return self.superseded().await,
+            Step::Retire => self.has_retired = true,
         }
-        true
+        !self.has_retired
     }
 
     fn is_leading(&self) -> bool {
@@ -143,14 +172,14 @@ impl Leading<'_> {
         self.version = version;
         // What the next leader has written is its own news.
         if let Some(state) = state.as_ref().filter(|state| state.token <= self.leadership.fencing_token()) {
-            let timetable = &self.driver.job.timetable;
+            let timetable = &self.definition.job.timetable;
             let next = match &state.gaps[..] {
                 [] => timetable.next_after(state.decided),
                 gaps => timetable.without(gaps).next_after(state.decided),
             };
-            self.driver.reporter.changed(self.reported.as_ref(), state, next);
-            *self.driver.served.lock() = state.served;
-            *self.driver.resumed.lock() = state.resumed;
+            self.reporter.changed(self.reported.as_ref(), state, next);
+            let progress = Progress { served: state.served, resumed: state.resumed };
+            self.driver.progress.lock().insert(self.definition.job.name.clone(), progress);
             self.reported = Some(state.clone());
         }
         self.job.on_record(state, self.driver.clock.now());
@@ -159,8 +188,8 @@ impl Leading<'_> {
     /// The store has failed, or the record can't be used. `false` if there is no time to try again.
     async fn failed(&mut self, error: &Error) -> bool {
         self.job.on_failure();
-        self.driver.reporter.store_failed(error);
-        let pause = self.driver.record.locks.timing().poll();
+        self.reporter.store_failed(error);
+        let pause = self.record.locks.timing().poll();
         tokio::time::sleep(pause).await;
         self.is_leading() || !self.runs.is_empty() || !self.overtime.over.is_cancelled()
     }
@@ -176,7 +205,7 @@ impl Leading<'_> {
                     "a leader with a larger fencing token than {} has written {}: was the record of the election deleted \
                      or restored? Delete the job's record to begin anew",
                     self.leadership.fencing_token(),
-                    self.driver.record.key,
+                    self.record.key,
                 );
                 self.failed(&Error::new(ErrorKind::MalformedRecord, why)).await
             }
@@ -196,10 +225,10 @@ impl Leading<'_> {
             return self.job.on_run_end(run.occurrence, false);
         };
         let (occurrence, token) = (run.occurrence, leadership.token());
-        self.driver.reporter.started(run);
-        let run = Run::new(&self.driver.job.name, run, leadership, token.clone());
-        let (reporter, span) = (self.driver.reporter.clone(), RunSpan::new(run.id(), run.attempt()));
-        let (work, timeout) = (Arc::clone(&self.driver.work), self.driver.job.timeout);
+        self.reporter.started(run);
+        let run = Run::new(&self.definition.job.name, run, leadership, token.clone());
+        let (reporter, span) = (self.reporter.clone(), RunSpan::new(run.id(), run.attempt()));
+        let (work, timeout) = (self.definition.work.clone(), self.definition.job.timeout);
         let run = async move {
             let _earlier = earlier;
             run_work(work, run, timeout).await.map_err(|why| {
@@ -231,14 +260,14 @@ impl Leading<'_> {
             () = self.leadership.cancelled(), if is_leading => {}
             () = begun.cancelled(), if !is_leading && !begun.is_cancelled() => {}
             () = over.cancelled(), if !is_leading && !over.is_cancelled() => {}
-            Ok(()) = self.control.changed() => {}
+            Ok(()) = self.orders.changed() => {}
             () = self.driver.clock.wait(until, self.driver.control_poll, is_busy) => {}
         }
     }
 }
 
 /// Runs user code to its end. `Err` has the reason for people.
-async fn run_work(work: Work, run: Run, timeout: Option<Duration>) -> Result<(), String> {
+async fn run_work(Work(work): Work, run: Run, timeout: Option<Duration>) -> Result<(), String> {
     // Also what runs before the future of the work exists, and its destructors.
     let work = AssertUnwindSafe(async move { work(run).await.map_err(|error| error_chain(&*error)) }).catch_unwind();
     let result = match timeout {

@@ -1,8 +1,11 @@
 //! The definition of a job.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use super::plan::{CatchUp, Delivery, Overlap, Policy, Retries, Timetable, translate};
+use jiff::Timestamp;
+
+use super::plan::{CatchUp, Delivery, Overlap, Policy, Retries, Timetable, TimetableError, translate};
+use super::time::system_time;
 use crate::error::{Error, ErrorKind};
 use crate::store::truncated;
 
@@ -11,11 +14,11 @@ const MAX_NAME: usize = 100;
 
 /// When a job runs, and what happens when it can't.
 ///
-/// Mistakes are reported by [`ScheduleBuilder::build`](super::ScheduleBuilder::build).
+/// Mistakes are reported by [`validate`](Self::validate) and [`ScheduleBuilder::build`](super::ScheduleBuilder::build).
 #[derive(Debug, Clone)]
 #[must_use = "a job runs only as part of a schedule"]
 pub struct Job {
-    pub(super) name: String,
+    name: String,
     times: Times,
     delivery: Option<Delivery>,
     catch_up: CatchUp,
@@ -30,6 +33,8 @@ pub struct Job {
 enum Times {
     Cron { expression: String, time_zone: Option<String> },
     Every { period: Duration, offset: Duration },
+    Once(SystemTime),
+    OnTrigger,
 }
 
 /// A job whose settings are valid.
@@ -52,8 +57,8 @@ impl Job {
 
     /// Runs at the times of a cron expression, by default in UTC.
     ///
-    /// It has five fields (minute, hour, day of the month, month, day of the week), or six with seconds first. If both
-    /// day fields are set, either may match; `+MON` demands both.
+    /// It has five fields (minute, hour, day of the month, month, day of the week), six with seconds first, or seven
+    /// with the year last. If both day fields are set, either may match; `+MON` demands both.
     ///
     /// `@daily`, `@every 5m`, a prefix `CRON_TZ=Europe/Berlin`, `cron(0 2 * * ? *)` and `rate(5 minutes)` work too.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>) -> Self {
@@ -65,6 +70,19 @@ impl Job {
         Self::new(name.into(), Times::Every { period, offset: Duration::ZERO })
     }
 
+    /// Runs once. If the time has passed when a leader first sees the job, it runs as [`catch_up`](Self::catch_up)
+    /// allows: by default at once.
+    ///
+    /// Give all replicas the same time, because a later one is another occurrence.
+    pub fn once(name: impl Into<String>, at: SystemTime) -> Self {
+        Self::new(name.into(), Times::Once(at))
+    }
+
+    /// Runs only when it is [triggered](super::ScheduleAdmin::trigger).
+    pub fn on_trigger(name: impl Into<String>) -> Self {
+        Self::new(name.into(), Times::OnTrigger)
+    }
+
     /// Reads the cron expression in an IANA time zone, such as `Europe/Berlin`.
     ///
     /// When clocks go forward, a time that does not exist runs right after the gap. When they go back, a time that
@@ -74,6 +92,7 @@ impl Job {
         match &mut self.times {
             Times::Cron { time_zone, .. } => *time_zone = Some(name.into()),
             Times::Every { .. } => self.misfit = Some("has an interval, which has no time zone"),
+            _ => self.misfit = Some("has no cron expression, and so no time zone"),
         }
         self
     }
@@ -85,6 +104,7 @@ impl Job {
         match &mut self.times {
             Times::Every { offset, .. } => *offset = time,
             Times::Cron { .. } => self.misfit = Some("has a cron expression, which has no offset"),
+            _ => self.misfit = Some("has no interval, and so no offset"),
         }
         self
     }
@@ -134,28 +154,70 @@ impl Job {
         self
     }
 
-    pub(super) fn check(self) -> Result<CheckedJob, Error> {
-        let name = self.name;
-        let invalid = |why: String| {
-            Error::new(
-                ErrorKind::InvalidInput,
-                format!("the job {:?} {}", truncated(&name, MAX_NAME), truncated(&why, 1_000)),
-            )
-        };
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(plain) {
-            return Err(invalid(format!("has no valid name: use 1 to {MAX_NAME} letters, digits, '-', '_' or '.'")));
-        }
+    /// The name, which identifies its record, its pause and its runs.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Checks the job without a schedule. Returns a warning if other schedulers read its expression differently.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] for an invalid name, expression, time zone, interval or time, and without a
+    /// [`Delivery`].
+    pub fn validate(&self) -> Result<Option<&'static str>, Error> {
+        self.check().map(|job| job.doubt)
+    }
+
+    /// The times after this one at which the job is due, in order.
+    ///
+    /// ```
+    /// use std::time::{Duration, UNIX_EPOCH};
+    ///
+    /// let job = dynamo_elector::schedule::Job::cron("billing", "0 2 * * *");
+    /// assert_eq!(job.times_after(UNIX_EPOCH)?.nth(1), Some(UNIX_EPOCH + Duration::from_secs(26 * 3_600)));
+    /// # Ok::<(), dynamo_elector::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] for an invalid expression, time zone, interval or time.
+    pub fn times_after(&self, time: SystemTime) -> Result<impl Iterator<Item = SystemTime> + Send + use<>, Error> {
+        let (timetable, _) = self.timetable()?;
+        let time = Timestamp::try_from(time).map_err(|_| self.invalid("has no times after one that is no date"))?;
+        let first = timetable.next_after(time);
+        Ok(std::iter::successors(first, move |last| timetable.next_after(*last)).map(system_time))
+    }
+
+    fn invalid(&self, why: &str) -> Error {
+        let why = format!("the job {:?} {}", truncated(&self.name, MAX_NAME), truncated(why, 1_000));
+        Error::new(ErrorKind::InvalidInput, why)
+    }
+
+    fn timetable(&self) -> Result<(Timetable, Option<&'static str>), Error> {
         if let Some(misfit) = self.misfit {
-            return Err(invalid(misfit.into()));
+            return Err(self.invalid(misfit));
         }
+        let certain = |timetable| (timetable, None);
         let timetable = match &self.times {
             Times::Cron { expression, time_zone } => translate(expression, time_zone.as_deref()),
-            Times::Every { period, offset } => Timetable::every(*period, *offset).map(|timetable| (timetable, None)),
+            Times::Every { period, offset } => Timetable::every(*period, *offset).map(certain),
+            Times::Once(at) => Timestamp::try_from(*at).map_or(Err(TimetableError::Time), Timetable::once).map(certain),
+            Times::OnTrigger => Ok(certain(Timetable::on_trigger())),
         };
-        let (timetable, doubt) = timetable.map_err(|error| invalid(format!("can't be scheduled: {error}")))?;
+        timetable.map_err(|error| self.invalid(&format!("can't be scheduled: {error}")))
+    }
+
+    pub(super) fn check(&self) -> Result<CheckedJob, Error> {
+        let name = self.name.clone();
+        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(plain) {
+            let why = format!("has no valid name: use 1 to {MAX_NAME} letters, digits, '-', '_' or '.'");
+            return Err(self.invalid(&why));
+        }
+        let (timetable, doubt) = self.timetable()?;
         let Some(delivery) = self.delivery else {
-            return Err(invalid("needs at_most_once() or at_least_once(): may an interrupted run be repeated?".into()));
+            return Err(self.invalid("needs at_most_once() or at_least_once(): may an interrupted run be repeated?"));
         };
         let policy = Policy { delivery, catch_up: self.catch_up, overlap: self.overlap, retries: self.retries };
         Ok(CheckedJob { name, timetable, doubt, policy, timeout: self.timeout })

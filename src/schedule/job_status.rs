@@ -9,15 +9,28 @@ use super::plan::{
 use super::time::system_time;
 use crate::error::Error;
 
+/// What the record of a schedule says of all its jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct ScheduleSummary {
+    /// The [digest](super::JobSet::digest) of the latest leader's jobs, if they have one.
+    pub digest: Option<String>,
+    /// The names of these jobs, in order.
+    pub jobs: Vec<String>,
+    /// The names of all paused jobs, removed ones too.
+    pub paused: Vec<String>,
+}
+
 /// One job, as its record has it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct JobStatus {
     /// The name of the job.
     pub name: String,
-    /// Such as `cron 0 2 * * * Europe/Berlin` or `every 300s`.
+    /// Such as `cron 0 2 * * * Europe/Berlin`, `every 300s`, `once 2026-12-01T01:00:00Z` or `on trigger`.
     pub timetable: String,
-    /// When it is due next. `None` while it is paused or removed. A time in the past means that it is overdue.
+    /// When it is due next. `None` while it is paused or removed, or has no further time. A time in the past
+    /// means that it is overdue.
     pub next: Option<SystemTime>,
     /// Who has paused it, and why.
     pub paused: Option<PauseStatus>,
@@ -35,6 +48,8 @@ pub struct JobStatus {
     pub last_failure: Option<String>,
     /// Occurrences of backfills that have not started yet.
     pub backfill_left: usize,
+    /// Those of the same backfills that have.
+    pub backfill_started: usize,
     /// Triggered runs that have not started yet.
     pub triggers_left: usize,
     /// The latest leader does not have this job. What it has left to do waits for a leader that has.
@@ -69,6 +84,8 @@ pub struct RunStatus {
     pub ended: Option<SystemTime>,
     /// What has become of it.
     pub state: RunState,
+    /// Why it has [failed](RunState::Failed), in up to 160 characters.
+    pub reason: Option<String>,
 }
 
 /// What has become of a run.
@@ -132,10 +149,6 @@ impl JobStatus {
                 RequestKind::Backfill(from, until) => ranges.push(Backfill::new(from, until, request.timetable)),
             }
         }
-        let left = ranges.iter().filter_map(|range| {
-            let timetable: Timetable = range.timetable.as_ref().unwrap_or(&state.timetable).parse().ok()?;
-            Some(timetable.between(range.after, range.until).take(Backfill::MAX).count())
-        });
         // The leader may not have seen the end of a pause yet.
         let pauses = asked.pauses.into_iter().map(|(after, until)| Gap { after, until, except: None });
         let gaps: Vec<Gap> = state.gaps.iter().cloned().chain(pauses).collect();
@@ -147,12 +160,13 @@ impl JobStatus {
             next: timetable.and_then(|timetable| timetable.without(&gaps).next_after(state.decided)).map(system_time),
             paused: pause.map(PauseStatus::new),
             open: state.open.iter().map(RunStatus::open).collect(),
-            past: state.past.iter().map(RunStatus::past).collect(),
+            past: state.past_with_reasons().map(RunStatus::past).collect(),
             failures: state.failures,
-            runs: RunOutcome::ALL.into_iter().map(|outcome| totals.ended(outcome)).sum(),
+            runs: state.runs(),
             missed: Missed::ALL.into_iter().map(|why| totals.missed(why)).sum(),
             last_failure: state.failure.clone(),
-            backfill_left: left.sum(),
+            backfill_left: ranges.iter().filter_map(|range| range.left(&state.timetable)).sum(),
+            backfill_started: ranges.iter().map(|range| range.started).sum(),
             triggers_left,
             is_removed,
             error: None,
@@ -187,17 +201,19 @@ impl RunStatus {
             attempts: run.attempt,
             started: system_time(run.at),
             ended: None,
+            reason: None,
             state: if run.is_in_progress() { RunState::Running } else { RunState::Retrying },
         }
     }
 
-    fn past(run: &PastRun) -> Self {
+    fn past((run, reason): (&PastRun, Option<&str>)) -> Self {
         Self {
             run: run.occurrence.to_string(),
             attempts: run.attempts,
             started: system_time(run.started),
             ended: Some(system_time(run.ended)),
             state: run.outcome.into(),
+            reason: reason.map(str::to_owned),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! While a long run delays a planned end of the term, no other process can lead. So this one goes on with the other jobs.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::elector::{Elector, LeadershipView};
@@ -16,6 +18,9 @@ const RECHECK: Duration = Duration::from_millis(50);
 
 pub(super) struct Overtime {
     elector: Elector,
+    /// How long runs go on after the end of the term, if not until the drain timeout.
+    limit: Duration,
+    term_ended: OnceLock<Instant>,
     /// For the runs that start in overtime.
     pub(super) leadership: LeadershipView,
     /// Each run from before the end holds a receiver. Later ones do not, or they could keep each other going.
@@ -26,10 +31,18 @@ pub(super) struct Overtime {
 }
 
 impl Overtime {
-    pub(super) fn new(elector: &Elector, leadership: &LeadershipView) -> Self {
+    pub(super) fn new(elector: &Elector, leadership: &LeadershipView, limit: Duration) -> Self {
         let (leadership, over) = leadership.in_overtime();
         let begun = CancellationToken::new();
-        Self { elector: elector.clone(), leadership, earlier_runs: watch::Sender::new(()), begun, over }
+        Self {
+            elector: elector.clone(),
+            limit,
+            term_ended: OnceLock::new(),
+            leadership,
+            earlier_runs: watch::Sender::new(()),
+            begun,
+            over,
+        }
     }
 
     /// The time that a new run has. `None` outside of overtime.
@@ -38,13 +51,15 @@ impl Overtime {
     }
 
     fn drain_left(&self) -> Option<Duration> {
-        self.elector.drain_left(&self.leadership)?.checked_sub(MARGIN)
+        let allowed = self.limit.saturating_sub(self.term_ended.get()?.elapsed());
+        self.elector.drain_left(&self.leadership)?.min(allowed).checked_sub(MARGIN)
     }
 
     /// Begins and ends the overtime of this term.
     pub(super) async fn follow(&self, term: &LeadershipView) {
         let _over = self.over.clone().drop_guard();
         term.cancelled().await;
+        self.term_ended.get_or_init(Instant::now);
         let lasts = async {
             tokio::time::sleep(BEGINS_AFTER).await;
             while self.drain_left().is_some() {

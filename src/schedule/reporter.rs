@@ -44,6 +44,11 @@ impl Reporter {
         reporter
     }
 
+    /// Whether one is a copy of the other. A job that was removed returns with a new reporter.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.log, &other.log)
+    }
+
     fn send(&self, what: JobEvent) {
         self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: Name::clone(&self.job), what });
     }
@@ -51,6 +56,11 @@ impl Reporter {
     /// Other schedulers read the job's expression differently.
     pub(super) fn doubtful(&self, why: &'static str) {
         self.send(JobEvent::Doubtful { why });
+    }
+
+    /// The schedule no longer has the job.
+    pub(super) fn removed(&self) {
+        self.send(JobEvent::Removed);
     }
 
     /// This process runs the job from now on.

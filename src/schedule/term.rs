@@ -1,13 +1,18 @@
 //! All jobs of a schedule while this process leads, and the control record that they share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
-use jiff::Timestamp;
+use futures::StreamExt;
+use futures::future::join;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::driver::JobDriver;
+use super::definitions::{Current, Definitions};
+use super::driver::{JobDriver, Orders};
 use super::job_clock::JobClock;
 use super::ledger::Record;
 use super::overtime::Overtime;
@@ -24,9 +29,9 @@ pub(super) struct Jobs {
     pub(super) clock: JobClock,
     /// For failures of the control record.
     pub(super) reporter: Reporter,
-    pub(super) names: BTreeSet<String>,
-    pub(super) drivers: Vec<JobDriver>,
+    pub(super) definitions: Definitions,
     pub(super) control_poll: Duration,
+    pub(super) drain_limit: Duration,
 }
 
 impl Jobs {
@@ -40,44 +45,90 @@ impl Jobs {
             ));
             return leadership.cancelled().await;
         }
-        // S5: a job may be paused, so none starts before the control record was read.
+        let driver = JobDriver {
+            elector: self.elector.clone(),
+            overtime: Overtime::new(&self.elector, &leadership, self.drain_limit),
+            leadership,
+            clock: self.clock.clone(),
+            control_poll: self.control_poll,
+            progress: Mutex::default(),
+        };
+        let mut current = self.definitions.watch();
         let first = async {
             loop {
-                if let Some(control) = self.refresh().await {
+                if let Some(control) = self.refresh(&driver, &mut current).await {
                     return control;
                 }
                 tokio::time::sleep(self.control.locks.timing().poll()).await;
             }
         };
-        let Ok(control) = leadership.guard(first).await else { return };
+        let Ok(control) = driver.leadership.guard(first).await else { return };
         let (control, receiver) = watch::channel(control);
-        let overtime = Overtime::new(&self.elector, &leadership);
-        let jobs = self.drivers.iter().map(|job| job.lead(leadership.clone(), receiver.clone(), &overtime));
         tokio::select! { biased;
-            _ = join(overtime.follow(&leadership), join_all(jobs)) => {}
-            never = self.follow_control(&control) => match never {},
+            _ = join(driver.overtime.follow(&driver.leadership), self.drive(&driver, receiver)) => {}
+            never = self.follow_control(&driver, current, &control) => match never {},
         }
     }
 
-    async fn follow_control(&self, control: &watch::Sender<Control>) -> std::convert::Infallible {
+    /// Leads each job from when it is added, and tells it what changes.
+    async fn drive(&self, driver: &JobDriver, mut control: watch::Receiver<Control>) {
+        let mut current = self.definitions.watch();
+        // S2: a name leaves only when its job has retired, so no second driver finds the runs of the first.
+        let mut led = BTreeMap::<String, watch::Sender<Orders>>::new();
+        let mut jobs = FuturesUnordered::new();
         loop {
-            let period = self.poll_period(&control.borrow());
-            tokio::time::sleep(period).await;
-            // While the store fails, the last answer counts.
-            if let Some(latest) = self.refresh().await {
-                control.send_if_modified(|known| std::mem::replace(known, latest.clone()) != latest);
+            let mut wanted = current.borrow_and_update().jobs.clone();
+            {
+                let control = control.borrow_and_update();
+                // S5: a job may be paused, so it starts only when the control record was read since it came.
+                wanted.retain(|name, _| control.jobs.contains(name));
+                for (name, orders) in &led {
+                    publish(orders, Orders { definition: wanted.remove(name), control: control.of(name) });
+                }
+                for (name, definition) in wanted {
+                    let orders = Orders { definition: Some(Arc::clone(&definition)), control: control.of(&name) };
+                    let (orders, receiver) = watch::channel(orders);
+                    jobs.push(driver.lead(definition, receiver));
+                    led.insert(name, orders);
+                }
+            }
+            loop {
+                let is_idle = jobs.is_empty();
+                tokio::select! { biased;
+                    () = driver.overtime.over.cancelled(), if is_idle => return,
+                    Ok(()) = current.changed() => break,
+                    Ok(()) = control.changed() => break,
+                    Some(retired) = jobs.next() => drop(retired.and_then(|name| led.remove(&name))),
+                }
             }
         }
     }
 
-    /// The end of a pause must be noticed before the next occurrence is too late to run.
-    fn poll_period(&self, control: &Control) -> Duration {
-        let paused = self.drivers.iter().filter(|driver| control.paused.contains_key(&driver.job.name));
-        paused.map(|driver| driver.job.policy.most_late() / 2).fold(self.control_poll, Duration::min)
+    async fn follow_control(
+        &self,
+        driver: &JobDriver,
+        mut current: watch::Receiver<Current>,
+        control: &watch::Sender<Control>,
+    ) -> Infallible {
+        loop {
+            let period = self.poll_period(&current.borrow(), &control.borrow());
+            let _ = tokio::time::timeout(period, current.changed()).await;
+            // While the store fails, the last answer counts.
+            if let Some(latest) = self.refresh(driver, &mut current).await {
+                publish(control, latest);
+            }
+        }
     }
 
-    async fn refresh(&self) -> Option<Control> {
-        match self.update_control().await {
+    /// The end of a pause must be noticed before the next occurrence is too late to run, and new jobs wait for a read.
+    fn poll_period(&self, current: &Current, control: &Control) -> Duration {
+        let paused = control.paused.keys().filter_map(|name| current.jobs.get(name));
+        let retry = current.jobs.keys().ne(&control.jobs).then(|| self.control.locks.timing().poll());
+        paused.map(|paused| paused.job.policy.most_late() / 2).chain(retry).fold(self.control_poll, Duration::min)
+    }
+
+    async fn refresh(&self, driver: &JobDriver, current: &mut watch::Receiver<Current>) -> Option<Control> {
+        match self.update_control(driver, current).await {
             Ok(control) => {
                 if let Some(time) = self.control.locks.context().store.time() {
                     self.reporter.clock_corrected(self.clock.correct(time));
@@ -92,27 +143,39 @@ impl Jobs {
         }
     }
 
-    /// Reads the control record, and replaces it if the names of the jobs have changed or requests were served.
-    async fn update_control(&self) -> Result<Control, Error> {
+    /// Reads the control record, and replaces it if the jobs have changed or requests were served.
+    async fn update_control(
+        &self,
+        driver: &JobDriver,
+        current: &mut watch::Receiver<Current>,
+    ) -> Result<Control, Error> {
         loop {
             let (version, before) = match self.control.read::<Control>().await? {
                 Some(stored) => (Some(stored.version), stored.content),
                 None => (None, Control::default()),
             };
             let mut control = before.clone();
-            control.set_jobs(&self.names);
-            self.drivers.iter().for_each(|driver| control.remove_followed(&driver.job.name, *driver.resumed.lock()));
-            control.remove_served(&self.served());
-            if control == before && version.is_some() {
-                return Ok(control);
+            {
+                let current = current.borrow_and_update();
+                control.set_jobs(current.jobs.keys().cloned().collect(), self.clock.now());
+                control.digest.clone_from(&current.digest);
             }
-            if let Ok(stored) = self.control.replace(version, control).await? {
-                return Ok(stored.content);
+            let progress = driver.progress.lock().clone();
+            progress.iter().for_each(|(job, progress)| control.remove_followed(job, progress.resumed));
+            control.remove_served(&progress.iter().map(|(job, progress)| (job.clone(), progress.served)).collect());
+            if control != before || version.is_none() {
+                let Ok(stored) = self.control.replace(version, control).await? else { continue };
+                control = stored.content;
             }
+            driver.progress.lock().retain(|job, latest| progress.get(job) != Some(latest));
+            return Ok(control);
         }
     }
+}
 
-    fn served(&self) -> BTreeMap<String, Timestamp> {
-        self.drivers.iter().map(|driver| (driver.job.name.clone(), *driver.served.lock())).collect()
+/// Wakes the receivers only if the value is another one.
+fn publish<T: PartialEq>(sender: &watch::Sender<T>, latest: T) {
+    if *sender.borrow() != latest {
+        sender.send_replace(latest);
     }
 }

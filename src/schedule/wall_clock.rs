@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jiff::{SignedDuration, Timestamp};
@@ -59,7 +60,7 @@ pub struct WallClock {
 #[derive(Debug)]
 struct Shared {
     now: watch::Sender<Timestamp>,
-    schedules: Mutex<Vec<(StatusWatch, usize)>>,
+    schedules: Mutex<Vec<(StatusWatch, Arc<AtomicUsize>)>>,
     waiting: Mutex<Waiting>,
 }
 
@@ -106,7 +107,7 @@ impl WallClock {
     }
 
     /// This schedule follows the clock, with so many jobs.
-    pub(super) fn add_schedule(&self, elector: StatusWatch, jobs: usize) {
+    pub(super) fn add_schedule(&self, elector: StatusWatch, jobs: Arc<AtomicUsize>) {
         self.shared.schedules.lock().push((elector, jobs));
     }
 
@@ -132,7 +133,8 @@ impl Shared {
         loop {
             tokio::time::sleep(SETTLE).await;
             let schedules = self.schedules.lock();
-            let led = schedules.iter().filter(|(elector, _)| elector.latest().is_leader()).map(|(_, jobs)| jobs).sum();
+            let led = schedules.iter().filter(|(elector, _)| elector.latest().is_leader());
+            let led = led.map(|(_, jobs)| jobs.load(Ordering::Relaxed)).sum();
             let (waiting, now) = (self.waiting.lock(), *self.now.borrow());
             if waiting.until.len() >= led && waiting.until.values().flatten().all(|until| *until > now) {
                 return;

@@ -15,8 +15,12 @@ pub(super) fn one_line(text: &str) -> String {
 
 /// The same, with at most `max` characters of the text.
 pub(crate) fn truncated(text: &str, max: usize) -> String {
-    let clean = text.chars().map(|c| if breaks_a_line(c) { ' ' } else { c });
-    let mut short: String = clean.take(max).collect();
+    shortened(text, max).replace(breaks_a_line, " ")
+}
+
+/// The first `max` characters, with a mark if there were more.
+pub(crate) fn shortened(text: &str, max: usize) -> String {
+    let mut short: String = text.chars().take(max).collect();
     if text.chars().nth(max).is_some() {
         short.push('…');
     }

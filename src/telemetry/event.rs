@@ -239,8 +239,9 @@ pub(crate) struct JobGauges {
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "schedule"), expect(dead_code, reason = "only schedules have jobs"))]
 pub(crate) enum JobEvent {
-    /// A schedule with the job was built.
+    /// A schedule has got the job.
     Registered,
+    Removed,
     /// Other schedulers read its expression differently.
     Doubtful {
         why: &'static str,

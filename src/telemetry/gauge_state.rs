@@ -52,18 +52,25 @@ impl GaugeState {
                 let mut current = self.current();
                 current.locks_held = current.locks_held.saturating_sub(1);
             }
-            Event::Job { name, job, what: JobEvent::Registered } => self.change_job(name, job, |_| {}),
-            Event::Job { name, job, what: JobEvent::Recorded(gauges) } => self.change_job(name, job, |known| {
-                // The record keeps the latest runs only.
-                *known = JobGauges { last_success: gauges.last_success.max(known.last_success), ..*gauges };
-            }),
+            Event::Job { name, job, what } => self.change_job(name, job, what),
             _ => {}
         }
     }
 
-    fn change_job(&self, name: &Name, job: &Name, change: impl FnOnce(&mut JobGauges)) {
-        let mut current = self.current();
-        change(current.jobs.entry(Name::clone(name)).or_default().entry(Name::clone(job)).or_default());
+    fn change_job(&self, name: &Name, job: &Name, what: &JobEvent) {
+        let jobs = &mut self.current().jobs;
+        match what {
+            JobEvent::Registered => _ = jobs.entry(Name::clone(name)).or_default().entry(Name::clone(job)).or_default(),
+            JobEvent::Removed => _ = jobs.get_mut(name).and_then(|jobs| jobs.remove(job)),
+            JobEvent::Recorded(gauges) => {
+                // The last run of a removed job must not bring its gauges back.
+                if let Some(known) = jobs.get_mut(name).and_then(|jobs| jobs.get_mut(job)) {
+                    // The record keeps the latest runs only.
+                    *known = JobGauges { last_success: gauges.last_success.max(known.last_success), ..*gauges };
+                }
+            }
+            _ => {}
+        }
     }
 
     fn change(&self, name: &Name, change: impl FnOnce(&mut ElectionState)) {

@@ -101,7 +101,8 @@ impl Meter {
         for name in names {
             self.update_election(&name);
         }
-        for (name, job) in self.gauges.jobs() {
+        let reported = self.jobs.iter().flat_map(|(name, jobs)| jobs.keys().map(|job| (name.clone(), job.clone())));
+        for (name, job) in reported.chain(self.gauges.jobs()).collect::<BTreeSet<_>>() {
             self.update_job(&name, &job);
         }
         self.update_locks();
@@ -129,7 +130,12 @@ impl Meter {
     }
 
     fn update_job(&mut self, name: &Name, job: &Name) {
-        let Some(current) = self.gauges.job(name, job) else { return };
+        let known = self.gauges.job(name, job);
+        if known.is_none() && !self.jobs.get(name).is_some_and(|jobs| jobs.contains_key(job)) {
+            return;
+        }
+        // A removed job must not look overdue.
+        let current = known.unwrap_or_default();
         let source = self.source.clone();
         let labels = MetricLabels { job: Some(job), ..labels(&source, self.election_labels, name) };
         let jobs = self.jobs.entry(Name::clone(name)).or_default();
@@ -143,6 +149,9 @@ impl Meter {
             catalog::JOB_FAILURES.gauge(labels, None).set(current.failures);
         }
         *reported = current;
+        if known.is_none() {
+            jobs.remove(job);
+        }
     }
 
     fn update_locks(&mut self) {
@@ -272,6 +281,7 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         }
         JobEvent::ClockCorrected { ahead, .. } => catalog::JOB_CLOCK_ERROR.gauge(labels, None).set(*ahead),
         JobEvent::Registered
+        | JobEvent::Removed
         | JobEvent::Doubtful { .. }
         | JobEvent::Led
         | JobEvent::Recorded(_)

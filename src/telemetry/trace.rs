@@ -170,7 +170,7 @@ macro_rules! warn_first {
 
 fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
     match what {
-        JobEvent::Registered | JobEvent::Recorded(_) => {}
+        JobEvent::Registered | JobEvent::Removed | JobEvent::Recorded(_) => {}
         JobEvent::Doubtful { why } => tracing::warn!(%name, %job, %why, "the expression may not mean what you expect"),
         JobEvent::Led => tracing::debug!(%name, %job, "this process runs the job"),
         JobEvent::Started { run, .. } => tracing::debug!(%name, %job, %run, "run started"),

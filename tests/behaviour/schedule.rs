@@ -4,6 +4,7 @@ mod input;
 mod losses;
 mod operators;
 mod records;
+mod reloads;
 mod terms;
 
 use std::collections::BTreeMap;

@@ -70,12 +70,12 @@ struct BusyTime {
 }
 
 impl Busy {
-    pub(super) fn written(&mut self, state: &JobState, decision: &Decision) {
-        self.ended(state.token, decision.now);
-        let most = most_runs(decision.policy);
+    pub(super) fn written(&mut self, state: &JobState, policy: Policy, now: i64) {
+        self.ended(state.token, now);
+        let most = most_runs(policy);
         if state.open.len() >= most {
             let is_backfilling = state.open.iter().filter(|run| !run.occurrence.is_backfilled()).count() < most;
-            self.0.push(BusyTime { token: state.token, from: decision.now, until: i64::MAX, is_backfilling });
+            self.0.push(BusyTime { token: state.token, from: now, until: i64::MAX, is_backfilling });
         }
     }
 
@@ -104,7 +104,8 @@ impl Busy {
         let mut decided: Vec<Timestamp> = timetable.between(before.decided, until).collect();
         if until > after.decided {
             let kept: Vec<Timestamp> = owed(after)?.between(after.decided, until).collect();
-            if let Some(at) = kept.iter().find(|at| decided.binary_search(at).is_err()) {
+            let once = owed(after)?.only_time();
+            if let Some(at) = kept.iter().find(|at| decided.binary_search(at).is_err() && Some(**at) != once) {
                 return Some(format!("S3: {at} was not due before"));
             }
             decided.retain(|at| kept.binary_search(at).is_err());
@@ -175,5 +176,7 @@ pub(super) fn overdue(name: &str, state: &JobState, control: &Control, decision:
     let may_wait = matches!(decision.policy.overlap, Overlap::Queue | Overlap::Cancel) || next <= state.backlog;
     let may_wait = may_wait || state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled());
     let may_wait = may_wait || state.open.iter().filter_map(|run| state.delay(run)).any(|delay| next + delay > recent);
+    // The record shows a backlog only after its leader's first write, which may be the start of a retry.
+    let may_wait = may_wait || (running == 0 && decision.true_time(next) <= decision.calm_since + SLACK);
     (state.open.is_empty() || !may_wait).then(|| format!("liveness: {next} is neither started nor left out"))
 }

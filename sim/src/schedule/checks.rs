@@ -6,6 +6,7 @@ use std::ops::Range;
 use jiff::{SignedDuration, Timestamp};
 
 use super::audit::{Busy, Decision, SLACK, most_runs, overdue, owed};
+use super::scenario::Release;
 use super::store::StoredJob;
 use super::world::name;
 use crate::plan::{Control, Delivery, JobState, Missed, Occurrence, Policy, RunOutcome};
@@ -16,6 +17,7 @@ use crate::simulator::grouped;
 pub(crate) struct Counts {
     days: u64,
     terms: u64,
+    reloads: u64,
     started: u64,
     repeated: u64,
     interrupted: u64,
@@ -27,6 +29,7 @@ impl Counts {
     pub(crate) fn add(&mut self, other: &Self) {
         self.days += other.days;
         self.terms += other.terms;
+        self.reloads += other.reloads;
         self.started += other.started;
         self.repeated += other.repeated;
         self.interrupted += other.interrupted;
@@ -35,12 +38,13 @@ impl Counts {
     }
 
     pub(crate) fn text(&self) -> String {
-        let Self { days, terms, started, repeated, interrupted, left_out, requested } = *self;
-        let [days, terms, started, repeated, interrupted, left_out, requested] =
-            [days, terms, started, repeated, interrupted, left_out, requested].map(grouped);
+        let Self { days, terms, reloads, started, repeated, interrupted, left_out, requested } = *self;
+        let [days, terms, reloads, started, repeated, interrupted, left_out, requested] =
+            [days, terms, reloads, started, repeated, interrupted, left_out, requested].map(grouped);
         format!(
-            "{days} days of five jobs in {terms} terms: {started} runs started, of these {repeated} repeated and \
-             {requested} on request; {interrupted} interrupted and not repeated, {left_out} occurrences left out"
+            "{days} days of six jobs in {terms} terms with {reloads} reloads: {started} runs started, of these \
+             {repeated} repeated and {requested} on request; {interrupted} interrupted and not repeated, \
+             {left_out} occurrences left out"
         )
     }
 }
@@ -96,7 +100,7 @@ impl Truth {
         Self { runs, alive: Vec::new(), busy, pauses, counts: Counts::default(), broken: None }
     }
 
-    fn check(&mut self, holds: bool, what: impl FnOnce() -> String) {
+    pub(super) fn check(&mut self, holds: bool, what: impl FnOnce() -> String) {
         if !holds && self.broken.is_none() {
             self.broken = Some(what());
         }
@@ -128,6 +132,16 @@ impl Truth {
         self.check(!is_ending, || format!("S5: started while the term ends: {text}"));
         let is_asked_for = matches!(occurrence, Occurrence::Triggered(_));
         self.check(!is_long_paused || is_asked_for, || format!("S5: started while paused: {text}"));
+    }
+
+    /// Another policy may make a job busy without a write.
+    pub(super) fn reloaded(&mut self, token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
+        self.counts.reloads += 1;
+        for ((busy, job), record) in self.busy.iter_mut().zip(jobs).zip(records) {
+            if let Some(state) = record.state.as_ref().filter(|state| state.token == token) {
+                busy.written(state, job.policy, now);
+            }
+        }
     }
 
     /// An operator has ended this pause.
@@ -201,7 +215,7 @@ impl Truth {
         self.check(totals.scheduled + totals.requested == ended + open, || {
             format!("S3: some runs of job {job} have no result, and are not open: {after:?}")
         });
-        self.busy[job].written(after, decision);
+        self.busy[job].written(after, decision.policy, decision.now);
     }
 
     fn written_run(&mut self, job: usize, before: Option<&JobState>, after: &JobState, delivery: Delivery) {

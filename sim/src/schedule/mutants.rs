@@ -9,7 +9,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 500;
 
 /// Each broken rule, what it means, and the invariants that may break first.
-const EXPECTED: [(Mutant, &str, &[&str]); 17] = [
+const EXPECTED: [(Mutant, &str, &[&str]); 19] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
     (Mutant::InterruptedRepeated, "an at-most-once run is repeated after a crash", &["S2"]),
@@ -27,6 +27,8 @@ const EXPECTED: [(Mutant, &str, &[&str]); 17] = [
     (Mutant::StartsWhileEnding, "runs start after the end of the term was noticed", &["S5"]),
     (Mutant::ResumeDropsAll, "the end of a pause drops all that is due", &["S6"]),
     (Mutant::RescheduleDropsAll, "a new timetable drops all that is due", &["S6"]),
+    (Mutant::BacklogCutShort, "only the latest of a backlog runs, although the job wants all", &["S6"]),
+    (Mutant::RetiresWhileRunning, "a removed job forgets its runs", &["S2"]),
 ];
 
 /// A table of the first seed that notices each broken rule, and whether all were noticed as expected.

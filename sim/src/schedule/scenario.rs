@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::plan::{CatchUp, Delivery, Overlap, Policy, Retries, Timetable};
 
@@ -18,6 +19,8 @@ const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia
 pub(super) struct SimulatedJob {
     pub(super) timetable: Timetable,
     pub(super) policy: Policy,
+    /// This version does not have it.
+    pub(super) is_removed: bool,
     /// How long most of its runs take.
     usual_length: i64,
     /// How long one in twenty may take.
@@ -57,14 +60,18 @@ fn policy(rng: &mut Rng) -> Policy {
 /// All jobs, as one version of the program has them.
 pub(super) type Release = Vec<SimulatedJob>;
 
-/// The timetable of one of the five jobs: each few minutes, each hour, at a fixed time of the day, in working hours, and
-/// at an interval.
+/// The job that runs once, or only on a trigger.
+pub(super) const ONE_TIME: usize = 5;
+
+/// The timetable of one of the six jobs: each few minutes, each hour, at a fixed time of the day, in working hours, at an
+/// interval, and never.
 fn timetable(job: usize, rng: &mut Rng) -> Timetable {
     let cron = match job {
         0 => format!("*/{} * * * *", rng.u8(3..20)),
         1 => "0 * * * *".to_owned(),
         2 => format!("{} {} * * *", rng.u8(..60), rng.u8(..4)),
         3 => "0 9-17 * * MON-FRI".to_owned(),
+        ONE_TIME => return Timetable::on_trigger(),
         _ => {
             let (period, offset) = (Duration::from_secs(rng.u64(300..5_000)), Duration::from_secs(rng.u64(..300)));
             return Timetable::every(period, offset).expect("a valid interval");
@@ -77,13 +84,14 @@ pub(super) fn first_release(rng: &mut Rng) -> Release {
     let job = |job| SimulatedJob {
         timetable: timetable(job, rng),
         policy: policy(rng),
+        is_removed: false,
         usual_length: rng.i64(SECOND..5 * MINUTE),
         longest: 120 * MINUTE,
     };
-    (0..5).map(job).collect()
+    (0..=ONE_TIME).map(job).collect()
 }
 
-/// Five at-most-once jobs with the defaults of the crate. Their runs end before the next ones are due.
+/// At-most-once jobs with the defaults of the crate. Their runs end before the next ones are due.
 #[cfg(test)]
 pub(super) fn plain_release(rng: &mut Rng) -> Release {
     let mut jobs = first_release(rng);
@@ -107,16 +115,21 @@ pub(super) fn clock_error(rng: &mut Rng, may_be_wrong: bool) -> i64 {
     rng.i64(-most..most)
 }
 
-/// One job has another timetable, other policies, or both. All expressions are spelt differently.
-pub(super) fn next_release(last: &[SimulatedJob], rng: &mut Rng) -> Release {
+/// One job has another timetable, other policies, or both. All expressions are spelt differently. Jobs come and go.
+pub(super) fn next_release(last: &[SimulatedJob], now: Timestamp, rng: &mut Rng) -> Release {
     let mut release = last.to_vec();
     for job in &mut release {
         // With or without the field for seconds.
         let text = job.timetable.as_str();
         let (old, new) = if text.starts_with("cron 00 ") { ("cron 00 ", "cron ") } else { ("cron ", "cron 00 ") };
         job.timetable = text.replace(old, new).parse().expect("a valid timetable");
+        job.is_removed = rng.u8(..if job.is_removed { 3 } else { 10 }) == 0;
     }
-    let index = rng.usize(..release.len());
+    if rng.bool() {
+        let at = now + SignedDuration::from_millis(rng.i64(-DAY / 4..DAY));
+        release[ONE_TIME].timetable = Timetable::once(at).expect("a valid time");
+    }
+    let index = if rng.u8(..3) == 0 { 0 } else { rng.usize(..release.len()) };
     let job = &mut release[index];
     if rng.bool() {
         job.timetable = timetable(index, rng);

@@ -13,9 +13,9 @@ use super::DAYS;
 use super::audit::Decision;
 use super::checks::{AliveRun, Counts, Truth};
 use super::oracle::Oracle;
-use super::scenario::{DAY, MINUTE, Release, SECOND, first_release, start};
+use super::scenario::{DAY, MINUTE, Release, SECOND, SimulatedJob, first_release, start};
 use super::store::{Request, StoredJob};
-use crate::plan::{Control, JobTerm};
+use crate::plan::{Control, JobTerm, Planner, Policy};
 use crate::simulator::Queue;
 
 /// How long a leader may not notice what operators ask for, and that its clock was set.
@@ -68,6 +68,8 @@ enum Event {
     Resume,
     /// A rollout begins.
     Release,
+    /// The leader gets the next version within its term.
+    Reload,
     Audit,
     SeeControl {
         token: u64,
@@ -77,13 +79,33 @@ enum Event {
 /// What one leader knows of one job.
 struct Leading {
     job: JobTerm,
+    /// That of the last version that had the job.
+    policy: Policy,
     version: u64,
     /// The request in flight.
     flight: Option<u64>,
     wake_at: i64,
     is_done: bool,
+    /// Its leader does not have the job, and nothing of it is left.
+    has_retired: bool,
     /// No fault has disturbed it since.
     calm_since: i64,
+}
+
+impl Leading {
+    fn new(job: &SimulatedJob, token: u64, clock: Timestamp, now: i64) -> Self {
+        let planner = Planner { timetable: job.timetable.clone(), policy: job.policy, token };
+        Self {
+            job: JobTerm::new(planner).added_at(clock),
+            policy: job.policy,
+            version: 0,
+            flight: None,
+            wake_at: i64::MAX,
+            is_done: false,
+            has_retired: job.is_removed,
+            calm_since: now,
+        }
+    }
 }
 
 struct Term {
@@ -141,6 +163,7 @@ impl World {
         for (event, most) in [(Event::Operator, DAY), (Event::Release, 10 * DAY), (Event::Audit, DAY)] {
             world.after(0..most, event);
         }
+        world.after(DAY..3 * DAY, Event::Reload);
         world
     }
 
@@ -240,6 +263,7 @@ impl World {
             Event::Pause => self.control.pause(&name(0), "", "", self.time(self.now)),
             Event::Resume => self.resume_all(),
             Event::Release => self.release(),
+            Event::Reload => self.reload(),
             Event::Audit => self.audit(),
             Event::Wake { token, .. }
             | Event::Answer { token, .. }

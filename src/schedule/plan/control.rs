@@ -13,6 +13,9 @@ const MAX_REMOVED: usize = 100;
 pub(crate) struct Control {
     /// The jobs of the present leader.
     pub(crate) jobs: BTreeSet<String>,
+    /// What the leader calls this version of its jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) digest: Option<String>,
     /// Paused jobs. They stay paused if a leader does not know them, as during a rollout.
     pub(crate) paused: BTreeMap<String, Pause>,
     /// The id of the request that ended the last pause of each job. Perhaps nobody has led during that pause.
@@ -24,9 +27,9 @@ pub(crate) struct Control {
     /// The id of the request that last cancelled the backfills of each job.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) cancelled: BTreeMap<String, Timestamp>,
-    /// Jobs that only earlier leaders had, the latest first.
+    /// Jobs that leaders no longer have, and since when, the latest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) removed: Vec<String>,
+    pub(crate) removed: Vec<(String, Timestamp)>,
     /// Requests that the leader may not have served yet, in order.
     pub(crate) requests: Vec<Request>,
     /// The id of the latest request. Ids increase, whatever the clocks of the operators show.
@@ -100,16 +103,18 @@ impl Control {
         true
     }
 
-    /// Another leader has these jobs.
-    pub(crate) fn set_jobs(&mut self, jobs: &BTreeSet<String>) {
-        let earlier = std::mem::replace(&mut self.jobs, jobs.clone()).into_iter().chain(self.removed.drain(..));
-        self.removed = earlier.filter(|job| !jobs.contains(job)).take(MAX_REMOVED).collect();
+    /// The leader has these jobs now.
+    pub(crate) fn set_jobs(&mut self, jobs: BTreeSet<String>, now: Timestamp) {
+        let earlier = std::mem::replace(&mut self.jobs, jobs).into_iter().map(|job| (job, now));
+        let earlier = earlier.chain(self.removed.drain(..));
+        self.removed = earlier.filter(|(job, _)| !self.jobs.contains(job)).take(MAX_REMOVED).collect();
     }
 
     /// All jobs of which the record knows.
     pub(crate) fn known_jobs(&self) -> BTreeSet<String> {
         let requested = self.requests.iter().map(|request| &request.job);
-        self.jobs.iter().chain(&self.removed).chain(self.paused.keys()).chain(requested).cloned().collect()
+        let removed = self.removed.iter().map(|(job, _)| job);
+        self.jobs.iter().chain(removed).chain(self.paused.keys()).chain(requested).cloned().collect()
     }
 
     /// Asks for the occurrences that this timetable has from the first time until the second one.

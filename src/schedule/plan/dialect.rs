@@ -19,16 +19,18 @@ struct Field {
 
 const MONTHS: &str = "JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
 const WEEKDAYS: &str = "SUNDAY MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY";
-const FIELDS: [Field; 6] = [
+const FIELDS: [Field; 7] = [
     Field { name: "second", first: 0, last: 59, words: "" },
     Field { name: "minute", first: 0, last: 59, words: "" },
     Field { name: "hour", first: 0, last: 23, words: "" },
     Field { name: "day of the month", first: 1, last: 31, words: "" },
     Field { name: "month", first: 1, last: 12, words: MONTHS },
     Field { name: "day of the week", first: 0, last: 6, words: WEEKDAYS },
+    Field { name: "year", first: 1970, last: 2199, words: "" },
 ];
 const DAY: usize = 3;
 const WEEKDAY: usize = 5;
+const YEAR: usize = 6;
 
 /// Reads an expression as a user has written it. `zone` is the job's setting.
 pub(crate) fn translate(expression: &str, zone: Option<&str>) -> Result<Translation, TimetableError> {
@@ -59,10 +61,14 @@ pub(crate) fn translate(expression: &str, zone: Option<&str>) -> Result<Translat
         return Ok((Timetable::cron(&text, zone)?, None));
     }
     let written = inside("cron(").map_or_else(|| cron_fields(&text), event_bridge_fields).map_err(invalid)?;
-    let places = FIELDS.len() - written.len()..;
+    let places = YEAR.saturating_sub(written.len())..;
     let fields = written.iter().zip(places).map(|(text, place)| translate_field(place, text));
     let fields = fields.collect::<Result<Vec<_>, _>>().map_err(|why| invalid(&why))?;
-    Ok((Timetable::cron(&fields.join(" "), zone)?, doubt(&fields, &written)))
+    let before_year = ..fields.len().min(YEAR);
+    // Its own form says what the numbers mean.
+    let is_ambiguous = inside("cron(").is_none() && has_numbers(&written[before_year.end - 1]);
+    let doubt = doubt(&fields[before_year], is_ambiguous);
+    Ok((Timetable::cron(&fields.join(" "), zone)?, doubt))
 }
 
 fn rate(text: &str) -> Option<Duration> {
@@ -76,7 +82,7 @@ fn rate(text: &str) -> Option<Duration> {
     number.parse::<u64>().ok()?.checked_mul(seconds).map(Duration::from_secs)
 }
 
-/// Five fields, or six with seconds first.
+/// Five fields, six with seconds first, or seven with the year last.
 fn cron_fields(text: &str) -> Result<Vec<String>, &'static str> {
     let fields: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
     match fields.len() {
@@ -84,16 +90,19 @@ fn cron_fields(text: &str) -> Result<Vec<String>, &'static str> {
         7 if has_numbers(&fields[WEEKDAY]) => {
             Err("schedulers with seven fields differ in the number of each day of the week: write names such as MON")
         }
-        7 => without_year(fields),
+        7 => Ok(with_year_if_needed(fields)),
         _ => {
             Err("write five fields (minute, hour, day of the month, month, day of the week), or six with seconds first")
         }
     }
 }
 
-fn without_year(mut fields: Vec<String>) -> Result<Vec<String>, &'static str> {
-    fields.pop_if(|year| year == "*").ok_or("the year can't be restricted: write *")?;
-    Ok(fields)
+/// The last field is the year. Records have it only if it is restricted, and then they have seconds too.
+fn with_year_if_needed(mut fields: Vec<String>) -> Vec<String> {
+    if fields.pop_if(|year| year == "*").is_none() && fields.len() < FIELDS.len() {
+        fields.insert(0, "0".to_owned());
+    }
+    fields
 }
 
 /// There the year comes last, and Sunday is 1.
@@ -109,12 +118,11 @@ fn event_bridge_fields(text: &str) -> Result<Vec<String>, &'static str> {
         shifted.push(match c {
             '1'..='7' if is_day && !shifted.ends_with(char::is_numeric) => char::from(c as u8 - 1),
             '0'..='9' if is_day => return Err("for the day of the week, write 1 to 7 or SUN to SAT"),
-            'L' if weekdays.len() == 1 => '6',
             _ => c,
         });
     }
     *weekdays = shifted;
-    without_year(fields)
+    Ok(with_year_if_needed(fields))
 }
 
 fn translate_field(place: usize, written: &str) -> Result<String, String> {
@@ -126,13 +134,21 @@ fn translate_field(place: usize, written: &str) -> Result<String, String> {
         }
     }
     let is_valid = |text: &str| {
-        let mut alone = ["*"; 6];
+        let mut alone = ["*"; FIELDS.len()];
         alone[place] = text;
         !text.is_empty() && !matches!(Timetable::cron(&alone.join(" "), "UTC"), Err(TimetableError::Expression { .. }))
     };
     if matches!(place, DAY | WEEKDAY) && text == "*/1" {
         // As a restriction it would match every day, whatever the other day field has.
         return Ok("*".to_owned());
+    }
+    if place == WEEKDAY && text.eq_ignore_ascii_case("L") {
+        // The last day of the week, in Quartz and EventBridge.
+        return Ok("6".to_owned());
+    }
+    if place == YEAR {
+        // Their steps count from 1970.
+        text = text.replace("*/", "1970/");
     }
     if text == "*" || is_valid(&text) {
         return Ok(text);
@@ -155,12 +171,13 @@ impl Field {
         (self.first..=self.last).contains(&value).then_some(value)
     }
 
-    /// Rewrites a step without an end, and a range that wraps around. `None` for anything else.
+    /// Rewrites a step without an end or a start, and a range that wraps around. `None` for anything else.
     fn spell_out(&self, item: &str) -> Option<String> {
         let (range, step) = item.split_once('/').unwrap_or((item, "1"));
         let step = step.parse::<usize>().ok().filter(|step| *step > 0)?;
         let Some((from, to)) = range.split_once('-') else {
-            let from = self.value(range).filter(|_| range != item)?;
+            let from = if range.is_empty() { Some(self.first) } else { self.value(range) };
+            let from = from.filter(|_| range != item)?;
             let is_whole_time = from == 0 && self.words.is_empty();
             return Some(if is_whole_time { format!("*/{step}") } else { format!("{from}-{}/{step}", self.last) });
         };
@@ -175,17 +192,17 @@ fn has_numbers(weekdays: &str) -> bool {
     weekdays.split(',').filter_map(|item| item.split(['#', '/']).next()).any(|days| days.contains(char::is_numeric))
 }
 
-fn doubt(fields: &[String], written: &[String]) -> Option<&'static str> {
+fn doubt(fields: &[String], has_numbered_weekdays: bool) -> Option<&'static str> {
     let [.., day, _, weekday] = fields else { return None };
-    let has_seconds = fields.len() == FIELDS.len();
+    let has_seconds = fields.len() == YEAR;
     let is_either =
         [day, weekday].iter().all(|field| !matches!(field.as_str(), "*" | "?")) && !weekday.starts_with('+');
-    let has_long_step = fields.iter().rev().zip(FIELDS.iter().rev()).any(|(text, field)| {
+    let has_long_step = fields.iter().rev().zip(FIELDS[..YEAR].iter().rev()).any(|(text, field)| {
         text.rsplit_once('/').and_then(|(_, step)| step.parse::<usize>().ok()).is_some_and(|step| step > field.last + 1)
     });
     if is_either && (has_seconds || day.starts_with('*') || weekday.starts_with('*')) {
         Some("either day field may match here, but other schedulers demand both: for that, write +MON instead of MON")
-    } else if has_seconds && has_numbers(written.last()?) {
+    } else if has_seconds && has_numbered_weekdays {
         Some("Sunday is 0 here, but 1 in Quartz and the cron crate: write names such as MON")
     } else {
         has_long_step.then_some(

@@ -3,9 +3,10 @@
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::backfill::Backfill;
 use super::occurrence::Occurrence;
 use super::policy::Retries;
-use super::timetable::{Gap, just_before};
+use super::timetable::Gap;
 
 /// How many finished runs a record keeps. With more, each write would use more than one capacity unit.
 const HISTORY: usize = 5;
@@ -183,27 +184,6 @@ impl Totals {
     }
 }
 
-/// A range of occurrences that an operator has asked for.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Backfill {
-    /// All occurrences until here were started.
-    pub(crate) after: Timestamp,
-    pub(crate) until: Timestamp,
-    /// The timetable of the request. `None`: that of the record.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) timetable: Option<String>,
-}
-
-impl Backfill {
-    /// It has at most this many occurrences: more are probably a mistake.
-    pub(crate) const MAX: usize = 10_000;
-
-    /// From the first time until the second one. Both belong to the range.
-    pub(crate) fn new(from: Timestamp, until: Timestamp, timetable: Option<String>) -> Self {
-        Self { after: just_before(from), until, timetable }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct JobState {
     /// The fencing token of the leader that has written it.
@@ -241,6 +221,9 @@ pub(crate) struct JobState {
     /// Why the last failed attempt has failed, until a run succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) failure: Option<String>,
+    /// Earlier values of `failure` that runs in `past` need, each with the number of runs that had ended when it changed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) reasons: Vec<(u64, Option<String>)>,
 }
 
 /// Such values are left out of the record, so that a write uses one capacity unit.
@@ -267,6 +250,7 @@ impl JobState {
             gaps: Vec::new(),
             held: None,
             failure: None,
+            reasons: Vec::new(),
         }
     }
 
@@ -299,6 +283,35 @@ impl JobState {
             _ => self.delay(run).and_then(|delay| now.checked_sub(delay).ok()),
         };
         self.held = from.map(|from| (from, now)).or(self.held.filter(|(_, until)| *until > self.decided));
+    }
+
+    /// All runs that have ended.
+    pub(crate) fn runs(&self) -> u64 {
+        RunOutcome::ALL.into_iter().map(|outcome| self.totals.ended(outcome)).sum()
+    }
+
+    /// The latest runs, each with its number among all that have ended, from 1.
+    fn numbered(&self) -> impl Iterator<Item = (u64, &PastRun)> {
+        (self.runs().saturating_sub(self.past.len() as u64) + 1..).zip(&self.past)
+    }
+
+    /// The latest runs, and why those have failed that did.
+    pub(crate) fn past_with_reasons(&self) -> impl Iterator<Item = (&PastRun, Option<&str>)> {
+        self.numbered().map(|(number, run)| {
+            let why = self.reasons.iter().find(|(last, _)| number <= *last).map_or(&self.failure, |(_, why)| why);
+            (run, why.as_deref().filter(|_| run.outcome == RunOutcome::Failed))
+        })
+    }
+
+    /// An attempt has failed for this reason, or has succeeded. A reason that repeats is stored once.
+    pub(super) fn note_failure(&mut self, why: Option<String>) {
+        let earlier = std::mem::replace(&mut self.failure, why);
+        let failed =
+            self.numbered().filter(|(_, run)| run.outcome == RunOutcome::Failed).map(|(number, _)| number).last();
+        if earlier != self.failure && failed > self.reasons.last().map(|(last, _)| *last) {
+            self.reasons.pop_if(|(_, why)| *why == earlier);
+            self.reasons.push((self.runs(), earlier));
+        }
     }
 
     /// Counts occurrences that never run.
@@ -361,5 +374,7 @@ impl JobState {
         self.failures = if outcome == RunOutcome::Succeeded { 0 } else { self.failures.saturating_add(1) };
         self.past.push(PastRun { occurrence, outcome, attempts, started, ended: now });
         self.past.drain(..self.past.len().saturating_sub(HISTORY));
+        let forgotten = self.runs().saturating_sub(HISTORY as u64);
+        self.reasons.retain(|(last, _)| *last > forgotten);
     }
 }

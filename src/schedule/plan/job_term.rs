@@ -9,6 +9,8 @@ use super::control::JobControl;
 use super::job_state::{JobState, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
 use super::planner::{Plan, Planner};
+use super::policy::Policy;
+use super::timetable::Timetable;
 
 /// What the leader has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub(crate) enum Step {
     Wait(Option<Timestamp>),
     /// The term ends, and nothing is left to do.
     Done,
+    /// The job was removed, and the record shows the end of all its runs. If it returns, a new `JobTerm` may lead it.
+    Retire,
 }
 
 /// A run that this process has started.
@@ -53,6 +57,11 @@ pub(crate) struct JobTerm {
     timeout: Option<Duration>,
     /// Why the latest attempts have failed, until the record shows it.
     failures: BTreeMap<Occurrence, String>,
+    /// Whether it has ever seen the record. Until then it has written nothing.
+    has_read: bool,
+    is_removed: bool,
+    /// When the job was added to the term, until the record shows that as the end of its backlog.
+    added: Option<Timestamp>,
 }
 
 impl JobTerm {
@@ -65,15 +74,47 @@ impl JobTerm {
             overtime: None,
             timeout: None,
             failures: BTreeMap::new(),
+            has_read: false,
+            is_removed: false,
+            added: None,
         }
     }
 
-    pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Self {
-        Self { timeout, ..self }
+    /// The job had no leader until this time, even if its record is of this term.
+    pub(crate) fn added_at(self, now: Timestamp) -> Self {
+        Self { added: Some(now), ..self }
     }
 
-    /// The next step. Call it again after each step, until it returns [`Step::Done`].
+    /// The job has these settings from now on, and runs in progress go on. If it was removed, it reads its record again.
+    pub(crate) fn set(&mut self, timetable: Timetable, policy: Policy, timeout: Option<Duration>) {
+        (self.planner.timetable, self.planner.policy, self.timeout) = (timetable, policy, timeout);
+        if std::mem::take(&mut self.is_removed) {
+            self.record = None;
+        }
+    }
+
+    /// Nothing is planned any more. Runs that the record shows as started go on, and their results are recorded.
+    pub(crate) fn remove(&mut self) {
+        self.is_removed = true;
+    }
+
+    /// S2: a later `JobTerm` would start each run again that the record shows under this fencing token.
+    fn may_retire(&self) -> bool {
+        let is_settled = |state: &JobState| state.open.iter().all(|run| run.token != Some(self.planner.token));
+        self.is_removed && self.runs.is_empty() && self.record.as_ref().map_or(!self.has_read, is_settled)
+    }
+
+    /// S2, S4: whether this start was decided under a policy that allowed more, or promised something else.
+    fn is_outdated(&self, run: &OpenRun) -> bool {
+        let in_progress = self.runs.values().filter(|run| !matches!(run, LocalRun::Ended(..))).count();
+        run.is_repeatable != self.planner.repeats() || in_progress >= self.planner.policy.most_runs()
+    }
+
+    /// The next step. Call it again after each step, until it returns [`Step::Done`] or [`Step::Retire`].
     pub(crate) fn next(&mut self, control: &JobControl, now: Timestamp) -> Step {
+        if self.may_retire() {
+            return Step::Retire;
+        }
         let token = self.planner.token;
         let Some(state) = &self.record else { return Step::Read };
         if state.token > token {
@@ -85,8 +126,8 @@ impl JobTerm {
         // S1: the record decides which runs start. So a start whose response was lost begins exactly once.
         let is_own = |run: &&OpenRun| run.token == Some(token);
         if let Some(run) = state.open.iter().filter(is_own).find(|run| !self.runs.contains_key(&run.occurrence)) {
-            if is_ending {
-                // It has never begun, so the next leader may start it under either policy.
+            if is_ending || self.is_outdated(run) {
+                // It has never begun, so it may start later under either policy.
                 let mut state = state.clone();
                 state.try_again(run.occurrence, now);
                 return write(state);
@@ -103,7 +144,7 @@ impl JobTerm {
             let mut state = state.clone();
             state.note_held(occurrence, at);
             if outcome != RunOutcome::Cancelled {
-                state.failure = self.failures.get(&occurrence).cloned();
+                state.note_failure(self.failures.get(&occurrence).cloned());
             }
             state.end(occurrence, outcome, self.planner.policy.retries, at);
             return write(state);
@@ -119,9 +160,9 @@ impl JobTerm {
             let is_over = self.runs.values().all(|run| *run == LocalRun::Interrupted);
             return if is_over { Step::Done } else { Step::Wait(None) };
         }
-        // Somebody has deleted the record. The job begins anew after these runs (S4).
+        // If somebody has deleted the record, the job begins anew after these runs (S4).
         let is_open = |occurrence| state.open_run(occurrence).is_some();
-        if !self.runs.keys().copied().all(is_open) {
+        if self.is_removed || !self.runs.keys().copied().all(is_open) {
             return Step::Wait(None);
         }
         match self.planner.plan(state, control, now) {
@@ -140,6 +181,9 @@ impl JobTerm {
     /// The record was read or written. `None`: there is none, so the job is new.
     pub(crate) fn on_record(&mut self, state: Option<JobState>, now: Timestamp) {
         let mut state = state.unwrap_or_else(|| JobState::new(String::new(), now));
+        self.has_read = true;
+        self.added = self.added.filter(|added| state.backlog < *added && *added <= now);
+        state.backlog = self.added.unwrap_or(state.backlog);
         if state.token != self.planner.token {
             // Nobody could start runs until now.
             state.backlog = now;

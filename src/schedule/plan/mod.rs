@@ -24,6 +24,7 @@
 //! - S5 no run starts while its job is paused, except on request
 //! - S6 an occurrence runs unless it was due in a pause, has left the timetable, or a policy of its job drops it
 
+mod backfill;
 mod control;
 mod dialect;
 mod job_state;
@@ -34,13 +35,14 @@ mod planner;
 mod policy;
 mod timetable;
 
-pub(crate) use control::{Control, Pause, RequestKind};
+pub(crate) use backfill::Backfill;
+pub(crate) use control::{Control, JobControl, Pause, RequestKind};
 pub(crate) use dialect::translate;
-pub(crate) use job_state::{Backfill, JobState, Missed, OpenRun, PastRun, RunOutcome};
+pub(crate) use job_state::{JobState, Missed, OpenRun, PastRun, RunOutcome};
 pub(crate) use job_term::{JobTerm, Step};
 pub(crate) use news::News;
 pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
-pub(crate) use timetable::{Gap, Timetable};
+pub(crate) use timetable::{Gap, Timetable, TimetableError};

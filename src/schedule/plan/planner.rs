@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use super::backfill::Backfill;
 use super::control::{JobControl, RequestKind};
-use super::job_state::{Backfill, JobState, Missed, OpenRun, RunOutcome};
+use super::job_state::{JobState, Missed, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
 use super::policy::{CatchUp, Delivery, Overlap, Policy};
 use super::timetable::{Gap, Timetable, just_before};
@@ -97,7 +98,8 @@ impl Planner {
         (control.is_paused != state.is_paused).then(|| changed(state, |state| state.is_paused = control.is_paused))
     }
 
-    /// S6: of the occurrences until now, those stay that both timetables have.
+    /// S6: of the occurrences until now, those stay that both timetables have. The time of a one-time job stays
+    /// too: no later occurrence would make up for it.
     fn reschedule(&self, state: &JobState, now: Timestamp) -> Plan {
         let earlier = state.timetable.parse::<Timetable>().ok().map(|earlier| earlier.without(&state.gaps));
         let until = state.gaps.iter().map(|gap| gap.until).fold(now, Timestamp::max);
@@ -111,9 +113,16 @@ impl Planner {
             for range in &mut state.backfills {
                 range.timetable.get_or_insert_with(|| earlier.clone());
             }
+            let once = self.timetable.only_time();
+            if let Some(at) = once.filter(|_| earlier.is_empty()) {
+                // S2: only a new record proves that it has not run.
+                state.decided = state.decided.min(just_before(at));
+            }
+            let earlier = if once.is_some() { state.timetable.clone() } else { earlier };
             let gap = Gap { after: state.decided, until, except: Some(earlier) };
             self.add_gap(state, gap);
             let kept = self.timetable.without(&state.gaps).between(state.decided, until).count();
+            let kept = if once.is_some_and(|once| due().all(|at| at != once)) { 0 } else { kept };
             state.miss(Missed::Rescheduled, before.saturating_sub(kept) as u64);
         })
     }
@@ -169,7 +178,7 @@ impl Planner {
         Some(changed(state, |state| state.repeat(occurrence, at)))
     }
 
-    fn repeats(&self) -> bool {
+    pub(super) fn repeats(&self) -> bool {
         self.policy.delivery == Delivery::AtLeastOnce
     }
 
@@ -275,6 +284,7 @@ impl Planner {
         }
         changed(state, |state| {
             state.backfills[0].after = at;
+            state.backfills[0].started = range.started.saturating_add(1);
             self.begin(state, Occurrence::Backfilled(at), now);
         })
     }

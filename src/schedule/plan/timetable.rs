@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use croner::JobType;
@@ -38,10 +39,16 @@ pub(super) fn just_before(time: Timestamp) -> Timestamp {
 
 #[derive(Debug, Clone)]
 enum Rule {
-    /// A cron expression, read in a time zone.
-    Cron(Box<croner::Cron>, TimeZone),
+    /// A cron expression, read in a time zone. It has some kilobytes, so copies share it.
+    Cron(Arc<croner::Cron>, TimeZone),
     /// So many seconds after the Unix epoch, and then again after each period of so many seconds.
-    Every { period: i64, offset: i64 },
+    Every {
+        period: i64,
+        offset: i64,
+    },
+    Once(Timestamp),
+    /// No occurrences.
+    OnTrigger,
 }
 
 /// Why a cron expression, a time zone or an interval can't be used.
@@ -57,6 +64,8 @@ pub(crate) enum TimetableError {
     NoZones(String),
     #[error("the interval {0:?} can't be used: it needs whole seconds, at least one and at most a year")]
     Interval(Duration),
+    #[error("its time must be between the years 1970 and 4999")]
+    Time,
     #[error("{0:?} is no timetable")]
     Text(String),
 }
@@ -66,15 +75,17 @@ const MAX_PERIOD: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 const END: Timestamp = Timestamp::constant(95_617_584_000, 0);
 const CRON: &str = "cron ";
 const EVERY: &str = "every ";
+const ONCE: &str = "once ";
+const ON_TRIGGER: &str = "on trigger";
 
 impl Timetable {
-    /// A cron expression with five fields, or six with seconds first, and an IANA time zone.
+    /// A cron expression with five fields, six with seconds first, or seven with the year last, and an IANA time zone.
     pub(crate) fn cron(text: &str, zone: &str) -> Result<Self, TimetableError> {
         // Times that do not exist run at the end of the gap, and times that exist twice run at the first. `*` and steps
         // run by elapsed time.
         let parser = CronParser::builder()
             .seconds(Seconds::Optional)
-            .year(Year::Disallowed)
+            .year(Year::Optional)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -83,7 +94,7 @@ impl Timetable {
             .map_err(|error| TimetableError::Expression { expression: text.clone(), why: error.to_string() })?;
         let time_zone = time_zone(jiff::tz::db(), zone)?;
         let timetable = Self {
-            rule: Rule::Cron(Box::new(expression), time_zone),
+            rule: Rule::Cron(Arc::new(expression), time_zone),
             text: format!("{CRON}{text} {zone}"),
             gaps: Vec::new(),
         };
@@ -107,6 +118,23 @@ impl Timetable {
             _ => format!("{EVERY}{period_seconds}s {offset}s"),
         };
         Ok(Self { rule: Rule::Every { period: period_seconds, offset }, text, gaps: Vec::new() })
+    }
+
+    /// A single occurrence.
+    pub(crate) fn once(at: Timestamp) -> Result<Self, TimetableError> {
+        if !(Timestamp::UNIX_EPOCH..END).contains(&at) {
+            return Err(TimetableError::Time);
+        }
+        Ok(Self { rule: Rule::Once(at), text: format!("{ONCE}{at}"), gaps: Vec::new() })
+    }
+
+    pub(crate) fn on_trigger() -> Self {
+        Self { rule: Rule::OnTrigger, text: ON_TRIGGER.to_owned(), gaps: Vec::new() }
+    }
+
+    /// The time of a one-time job.
+    pub(crate) fn only_time(&self) -> Option<Timestamp> {
+        if let Rule::Once(at) = self.rule { Some(at) } else { None }
     }
 
     /// The text in records, such as `cron 0 2 * * * Europe/Berlin` or `every 300s`.
@@ -155,6 +183,8 @@ impl Timetable {
                 let periods = (second - offset).div_euclid(*period) + 1;
                 Timestamp::from_second(periods.checked_mul(*period)?.checked_add(*offset)?).ok()
             }
+            Rule::Once(at) => (*at > time).then_some(*at),
+            Rule::OnTrigger => None,
         }
     }
 
@@ -214,6 +244,12 @@ impl FromStr for Timetable {
         let unknown = || TimetableError::Text(text.to_owned());
         if let Some((expression, zone)) = text.strip_prefix(CRON).and_then(|cron| cron.rsplit_once(' ')) {
             return Self::cron(expression, zone);
+        }
+        if let Some(at) = text.strip_prefix(ONCE) {
+            return Self::once(at.parse().map_err(|_| unknown())?);
+        }
+        if text == ON_TRIGGER {
+            return Ok(Self::on_trigger());
         }
         let times = text.strip_prefix(EVERY).ok_or_else(unknown)?;
         let mut seconds = times.split(' ').map(|time| time.strip_suffix('s').and_then(|number| number.parse().ok()));

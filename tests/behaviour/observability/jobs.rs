@@ -235,3 +235,20 @@ async fn store_failures_of_job_are_counted_and_logged_once() {
     assert_eq!(logged(&lines, "the record of the job can be used again"), 1, "{}", lines.text());
     within(60_000, service.shutdown()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn removed_job_is_neither_due_nor_failing() {
+    let recorder = recorder();
+    let _counted = metrics::set_default_local_recorder(&recorder);
+    let locks = scheduler().await;
+    let (schedule, _service) = run_job(&locks, tick(), async |_| {
+        sleep(5_000).await;
+        Err("a failure".into())
+    });
+    let gauges = |next, failures| [("next_run_timestamp_seconds", "", next), ("consecutive_failures", "", failures)];
+    sleep(22_000).await;
+    assert_values(&Scrape::of(&recorder), &gauges(30.0, 1.0));
+    schedule.remove_job("tick");
+    sleep(10_000).await;
+    assert_values(&Scrape::of(&recorder), &gauges(0.0, 0.0));
+}

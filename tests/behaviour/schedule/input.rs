@@ -38,6 +38,43 @@ async fn expressions_keep_the_meaning_of_their_source() {
     assert_eq!(jobs[5].next, Some(SystemTime::UNIX_EPOCH + MINUTE * 60 * (4 * 24 + 9)), "the first Monday");
 }
 
+/// The meanings are those of the manuals of EventBridge and Quartz. August 2026 begins on a Saturday.
+#[test]
+fn next_times_are_those_of_event_bridge_and_quartz() {
+    let from: SystemTime = "2026-07-31T12:00Z".parse::<jiff::Timestamp>().unwrap().try_into().unwrap();
+    let table = [
+        ("cron(1/10 * * * ? *)", "26-07-31 12:01, 26-07-31 12:11"),
+        ("cron(0/30 20-2 ? * SAT *)", "26-08-01 00:00, 26-08-01 00:30"),
+        ("cron(0 9 ? * 1 *)", "26-08-02 09:00, 26-08-09 09:00"),
+        ("cron(0 9 ? * 7-1 *)", "26-08-01 09:00, 26-08-02 09:00"),
+        ("cron(0 9 ? * 2/3 *)", "26-08-03 09:00, 26-08-06 09:00"),
+        ("cron(0 9 ? * 3#2 *)", "26-08-11 09:00, 26-09-08 09:00"),
+        ("cron(0 9 ? * 1L *)", "26-08-30 09:00, 26-09-27 09:00"),
+        ("cron(0 9 ? * L *)", "26-08-01 09:00, 26-08-08 09:00"),
+        ("cron(0 9 L * ? *)", "26-08-31 09:00, 26-09-30 09:00"),
+        ("cron(0 9 15W * ? *)", "26-08-14 09:00, 26-09-15 09:00"),
+        ("cron(0 9 ? * 6L 2027-2028)", "27-01-29 09:00, 27-02-26 09:00"),
+        ("cron(0 9 1 1 ? 2030)", "30-01-01 09:00"),
+        ("cron(0 9 1 1 ? */2)", "28-01-01 09:00, 30-01-01 09:00"),
+        ("0 0 9 1W * ?", "26-08-03 09:00, 26-09-01 09:00"),
+        ("0 0 9 LW 10 ?", "26-10-30 09:00, 27-10-29 09:00"),
+        ("0 0 9 1/3 * ?", "26-08-01 09:00, 26-08-04 09:00"),
+        ("0 0 9 1 7/6 ?", "27-07-01 09:00, 28-07-01 09:00"),
+        ("0 /35 * * * ?", "26-07-31 12:35, 26-07-31 13:00"),
+        ("0 0 9 ? * L", "26-08-01 09:00, 26-08-08 09:00"),
+        ("0 0 9 ? * FRIL", "26-08-28 09:00, 26-09-25 09:00"),
+        ("0 0 9 ? * FRI#5", "26-10-30 09:00, 27-01-29 09:00"),
+        ("0 0 9 * * ? 2005", ""),
+    ];
+    let shown = |time| jiff::Timestamp::try_from(time).unwrap().to_string()[2..16].replace('T', " ");
+    let next = |text| match Job::cron("j", text).times_after(from) {
+        Ok(times) => times.take(2).map(shown).collect::<Vec<_>>().join(", "),
+        Err(error) => error.to_string(),
+    };
+    let wrong = table.into_iter().filter(|(text, times)| next(*text) != *times);
+    assert_eq!(wrong.map(|(text, _)| (text, next(text))).collect::<Vec<_>>(), []);
+}
+
 #[tokio::test(start_paused = true)]
 async fn refusal_names_the_field_and_what_to_write() {
     let locks = scheduler().await;
@@ -46,8 +83,9 @@ async fn refusal_names_the_field_and_what_to_write() {
         ("0 5-1/0 * * *", "the hour"),
         ("0 0 * * Mö", "the day of the week"),
         ("cron(0 2 ? * 0 *)", "write 1 to 7"),
-        ("cron(0 2 * * ? 2030)", "the year"),
+        ("cron(0 2 * * ? soon)", "the year"),
         ("0 0 9 ? * 2 *", "names"),
+        ("0 0 9 L-3 * ?", "the day of the month"),
         ("* * *", "five fields"),
         ("@every day", "@every 1h30m"),
         ("rate(5 weeks)", "rate(5 minutes)"),

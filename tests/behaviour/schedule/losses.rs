@@ -243,3 +243,18 @@ async fn cancelled_backfill_stops_and_a_later_one_runs() {
     sleep(120_000).await;
     assert_eq!(times(&log), ["00:01", "00:02", "00:20"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn beside_a_draining_run_only_those_start_that_fit_the_drain_limit() {
+    let (locks, log) = (scheduler().await, Log::default());
+    let elector = Elector::builder(&locks, "e").drain_timeout(Duration::MAX).build().unwrap();
+    let schedule = Schedule::builder(&elector)
+        .drain_limit(MINUTE * 2)
+        .job(Job::once("long", at(10)).at_most_once(), |_| takes(600))
+        .job(Job::cron("hourly", "2 * * * *").at_most_once(), log.work())
+        .job(minutely(), log.work());
+    let service = schedule.build().unwrap().start().unwrap();
+    sleep(70_000).await;
+    service.shutdown().await.unwrap();
+    assert_eq!(times(&log), ["00:01", "00:02", "00:03"]);
+}

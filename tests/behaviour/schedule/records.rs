@@ -138,3 +138,22 @@ async fn record_of_larger_token_stops_job_without_ending_terms() {
     assert!(log.ids().len() > runs);
     within(60_000, service.shutdown()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_of_the_last_runs_keeps_its_reason() {
+    const REASONS: [&str; 15] = ["a", "a", "", "b", "c", "", "c", "c", "", "a", "", "", "", "", ""];
+    let (locks, runs) = (scheduler().await, AtomicU32::new(0));
+    let (schedule, _service) = super::run_job(&locks, tick(), move |_| {
+        let why = REASONS[runs.fetch_add(1, Relaxed) as usize];
+        async move { if why.is_empty() { Ok(()) } else { Err(why.into()) } }
+    });
+    sleep(1_000).await;
+    for ended in 1..=REASONS.len() {
+        sleep(5_000).await;
+        let shown = super::status(&schedule).await.past.into_iter().map(|run| run.reason.unwrap_or_default());
+        assert_eq!(shown.collect::<Vec<_>>(), REASONS[ended.saturating_sub(5)..ended]);
+        let stored = raw(&locks.engine, "e#job#tick").await.unwrap()["scheduleState"].as_s().unwrap().clone();
+        assert_eq!(stored.contains(r#""failure":"c","reasons":[[2,"a"],[4,"b"]]"#), ended == 5, "{stored}");
+        assert_eq!(stored.contains("reasons"), (3..15).contains(&ended), "{stored}");
+    }
+}

@@ -125,7 +125,7 @@ impl Job {
                     self.term.on_run_end(occurrence, false);
                 }
                 Step::Wait(until) => return until,
-                Step::Done => return None,
+                Step::Done | Step::Retire => return None,
             }
         }
         panic!("it writes forever: {:?}", self.record);

@@ -162,7 +162,7 @@ proptest! {
                     prop_assert!(until.is_none_or(|until| until > now), "it waits for the past: {until:?}");
                     return Ok(());
                 }
-                Step::Done => prop_assert!(false, "it stops while it leads: {state:?}"),
+                Step::Done | Step::Retire => prop_assert!(false, "it stops while it leads: {state:?}"),
             }
         }
         prop_assert!(false, "it writes forever: {state:?}");

@@ -1,8 +1,11 @@
-//! Clocks that are set, and what operators ask for.
+//! Clocks that are set, new versions of the jobs, and what operators ask for.
 
+use std::time::Duration;
+
+use super::terms::OVERTIME;
 use super::*;
 use crate::plan::RequestKind;
-use crate::schedule::scenario::{clock_error, next_release};
+use crate::schedule::scenario::{ONE_TIME, clock_error, next_release};
 
 impl World {
     pub(super) fn step_clock(&mut self) {
@@ -34,17 +37,64 @@ impl World {
     /// The jobs get a new version. Processes of the earlier one may lead for a while.
     pub(super) fn release(&mut self) {
         if !self.is_quiet() {
-            let release = next_release(self.releases.last().map_or(&[], Vec::as_slice), &mut self.rng);
-            self.releases.push(release);
-            self.released_at = self.now;
+            self.add_release();
             self.after(DAY..10 * DAY, Event::Release);
+        }
+    }
+
+    fn add_release(&mut self) {
+        let now = self.time(self.now);
+        let mut release = next_release(self.releases.last().map_or(&[], Vec::as_slice), now, &mut self.rng);
+        release.iter_mut().for_each(|job| job.is_removed &= !self.is_quiet());
+        self.releases.push(release);
+        self.released_at = self.now;
+    }
+
+    /// The last reload brings all jobs back, when the quiet days begin.
+    pub(super) fn reload(&mut self) {
+        self.add_release();
+        let (token, release) = (self.last_token, self.releases.len() - 1);
+        let clock = self.local_time(token);
+        if let Some(term) = self.terms.get_mut(&token).filter(|term| term.is_valid) {
+            (term.release, term.control) = (release, self.control.clone());
+            for (leading, job) in term.jobs.iter_mut().zip(&self.releases[release]) {
+                if job.is_removed {
+                    leading.job.remove();
+                } else if leading.has_retired {
+                    *leading = Leading::new(job, token, clock, self.now);
+                    if term.is_in_overtime {
+                        leading.job.go_on(Duration::from_millis(OVERTIME as u64));
+                    } else if term.hands_off {
+                        leading.job.end();
+                    }
+                } else {
+                    leading.job.set(job.timetable.clone(), job.policy, None);
+                    (leading.policy, leading.calm_since) = (job.policy, leading.calm_since.max(self.now));
+                }
+            }
+            self.oracle.reloaded(release, self.start + self.now);
+            self.truth.reloaded(token, &self.releases[release], &self.records, self.start + self.now);
+            self.trace(|| format!("term {token} reloads, version {release}"));
+            self.drive_all(token);
+        }
+        if !self.is_quiet() {
+            let most = [SECOND, 10 * MINUTE, 6 * DAY][self.rng.usize(..3)];
+            let mut wait = self.rng.i64(1..most);
+            if self.rng.bool() {
+                // While the most frequent job starts.
+                let due = clock + jiff::SignedDuration::from_millis(wait);
+                let next = self.releases[release][0].timetable.next_after(due).unwrap_or(due);
+                wait += next.as_millisecond() - due.as_millisecond() + self.rng.i64(-20..100);
+            }
+            let wait = wait.clamp(1, self.quiet_from() + 1 - self.now);
+            self.after(wait..wait + 1, Event::Reload);
         }
     }
 
     /// An operator deletes the record of a job, so that it begins anew.
     fn delete(&mut self, job: usize) {
-        // The very first write may still be on its way.
-        if self.now > DAY {
+        // The very first write may still be on its way, and a one-time job would run again.
+        if self.now > DAY && job != ONE_TIME {
             self.trace(|| format!("the record of job {job} is deleted"));
             self.records[job] = StoredJob::default();
             self.truth.forget(job);

@@ -3,12 +3,15 @@
 use super::*;
 use crate::plan::{OpenRun, Step};
 use crate::schedule::audit::AFTERMATH;
+use crate::schedule::scenario::ONE_TIME;
 use crate::schedule::store::JobWrite;
 
 impl World {
     pub(super) fn drive_all(&mut self, token: u64) {
         (0..self.records.len()).for_each(|job| self.drive(token, job));
-        let is_done = self.terms.get(&token).is_some_and(|term| term.jobs.iter().all(|job| job.is_done));
+        let is_done = self.terms.get(&token).is_some_and(|term| {
+            term.jobs.iter().all(|job| job.is_done || job.has_retired) && term.jobs.iter().any(|job| job.is_done)
+        });
         if is_done {
             self.drop_term(token);
         }
@@ -20,12 +23,15 @@ impl World {
         loop {
             let Some(term) = self.terms.get_mut(&token) else { return };
             let leading = &mut term.jobs[job];
-            if leading.flight.is_some() {
+            if leading.flight.is_some() || leading.has_retired {
                 return;
             }
             match leading.job.next(&term.control.of(&name(job)), now) {
                 Step::Read => return self.send(token, job, Request::Read),
                 Step::Write(state) => {
+                    let is_start = state.open.iter().any(|run| run.token == Some(token) && run.at == now);
+                    let is_removed = self.releases[term.release][job].is_removed && leading.calm_since < self.now;
+                    self.truth.check(!(is_start && is_removed), || format!("S5: the removed job {job} starts a run"));
                     let version = self.flights + 1;
                     let replaces = leading.version;
                     let Some(decision) = self.decision(token, job) else { return };
@@ -55,6 +61,7 @@ impl World {
                     }
                     return;
                 }
+                Step::Retire => leading.has_retired = true,
                 Step::Done => {
                     leading.is_done = true;
                     return;
@@ -67,9 +74,10 @@ impl World {
     fn decision(&self, token: u64, job: usize) -> Option<Decision> {
         let term = self.terms.get(&token)?;
         let is_leading = term.is_valid && !term.is_frozen && !term.hands_off;
+        let is_leading = is_leading && !self.releases[term.release][job].is_removed;
         let true_time = |time: i64| time.saturating_add(self.start);
         Some(Decision {
-            policy: self.releases[term.release][job].policy,
+            policy: term.jobs[job].policy,
             now: true_time(self.now),
             ahead: self.ahead[term.replica],
             calm_since: if is_leading { true_time(term.jobs[job].calm_since) } else { i64::MAX },
@@ -105,11 +113,12 @@ impl World {
         let Some(term) = self.terms.get(&token) else { return };
         let is_steady = self.steady_since < self.now - AFTERMATH;
         let (is_ending, job) = (term.hands_off && !term.is_in_overtime, &self.releases[term.release][job]);
-        let (policy, length) = (job.policy, job.length(&mut self.rng));
+        let (policy, length) = (term.jobs[alive.job].policy, job.length(&mut self.rng));
         let now = self.start + self.now;
         self.oracle.job(alive.job).started(run.occurrence, run.attempt, now..now + length);
         self.truth.start(alive, policy, is_long_paused, is_ending);
-        if is_steady && run.attempt == 1 {
+        // A one-time job may get its time after the pause.
+        if is_steady && run.attempt == 1 && alive.job != ONE_TIME {
             self.truth.check_pauses(alive);
         }
         let has_succeeded = self.rng.u8(..6) > 0;

@@ -5,30 +5,23 @@ use std::time::Duration;
 use jiff::SignedDuration;
 
 use super::*;
-use crate::plan::Planner;
-use crate::schedule::scenario::{SimulatedJob, TermEnd, term_end};
+use crate::schedule::scenario::{TermEnd, term_end};
 
 /// How long runs may go on after a voluntary end.
 const DRAIN: i64 = 30 * SECOND;
 /// The same with a long drain timeout.
-const OVERTIME: i64 = 15 * MINUTE;
+pub(super) const OVERTIME: i64 = 15 * MINUTE;
 
 impl World {
     pub(super) fn elect(&mut self) {
         self.last_token += 1;
         let token = self.last_token;
-        let is_rollout = self.now - self.released_at < 60 * MINUTE && self.releases.len() > 1;
+        let is_rollout = self.now - self.released_at < 60 * MINUTE && self.releases.len() > 1 && !self.is_quiet();
         let release = self.releases.len() - if is_rollout && self.rng.bool() { 2 } else { 1 };
-        let leading = |job: &SimulatedJob| Leading {
-            job: JobTerm::new(Planner { timetable: job.timetable.clone(), policy: job.policy, token }),
-            version: 0,
-            flight: None,
-            wake_at: i64::MAX,
-            is_done: false,
-            calm_since: self.now,
-        };
+        let replica = self.rng.usize(..3);
+        let leading = |job| Leading::new(job, token, self.time(self.now + self.ahead[replica]), self.now);
         let term = Term {
-            replica: self.rng.usize(..3),
+            replica,
             release,
             jobs: self.releases[release].iter().map(leading).collect(),
             control: self.control.clone(),

@@ -1,0 +1,138 @@
+//! The jobs that this process has now, whether it leads or not. A change is checked whole before any of it applies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::watch;
+
+use super::job::{CheckedJob, Job};
+use super::job_set::{JobSet, Work};
+use super::reporter::Reporter;
+use crate::elector::Elector;
+use crate::error::{Error, ErrorKind};
+
+/// The bytes that the list of jobs may take in an item of 400 KB. The rest is for what operators ask for.
+const MAX_NAMES: usize = 380_000;
+const MAX_DIGEST: usize = 128;
+
+/// One version of a job.
+#[derive(Debug)]
+pub(super) struct Definition {
+    pub(super) job: CheckedJob,
+    pub(super) work: Work,
+    pub(super) reporter: Reporter,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Current {
+    pub(super) jobs: BTreeMap<String, Arc<Definition>>,
+    pub(super) digest: Option<String>,
+    /// The bytes of all names in the schedule's record.
+    size: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Definitions {
+    elector: Elector,
+    current: watch::Sender<Current>,
+    /// For the clock of a test, which waits for all jobs.
+    pub(super) number: Arc<AtomicUsize>,
+}
+
+impl Definitions {
+    pub(super) fn new(elector: &Elector) -> Self {
+        Self { elector: elector.clone(), current: watch::Sender::default(), number: Arc::default() }
+    }
+
+    pub(super) fn watch(&self) -> watch::Receiver<Current> {
+        self.current.subscribe()
+    }
+
+    pub(super) fn replace(&self, JobSet { jobs, digest }: JobSet) -> Result<(), Error> {
+        if digest.as_ref().is_some_and(|digest| digest.len() > MAX_DIGEST) {
+            let why = format!("the digest of the jobs has more than {MAX_DIGEST} bytes: use a hash");
+            return Err(Error::new(ErrorKind::InvalidInput, why));
+        }
+        let size = check_size(jobs.iter().map(|(job, _)| stored_size(job.name())).sum())?;
+        let mut checked = BTreeMap::new();
+        for (job, work) in jobs {
+            if checked.insert(job.name().to_owned(), (self.check(&job)?, work)).is_some() {
+                let why = format!("there are two jobs called {:?}: their records would be one", job.name());
+                return Err(Error::new(ErrorKind::InvalidInput, why));
+            }
+        }
+        self.change(|current| {
+            let removed = current.jobs.values().filter(|known| !checked.contains_key(&known.job.name));
+            removed.for_each(|known| known.reporter.removed());
+            let jobs = checked.into_iter().map(|(name, (job, work))| (name, self.define(current, job, work))).collect();
+            Some(std::mem::replace(current, Current { jobs, digest, size }))
+        });
+        Ok(())
+    }
+
+    pub(super) fn set(&self, job: &Job, work: &Work) -> Result<(), Error> {
+        let job = self.check(job)?;
+        let mut size = Ok(0);
+        self.change(|current| {
+            let more = if current.jobs.contains_key(&job.name) { 0 } else { stored_size(&job.name) };
+            size = check_size(current.size + more);
+            (current.size, current.digest) = (*size.as_ref().ok()?, None);
+            let definition = self.define(current, job, work.clone());
+            Some(current.jobs.insert(definition.job.name.clone(), definition))
+        });
+        size.map(drop)
+    }
+
+    pub(super) fn remove(&self, name: &str) -> bool {
+        self.change(|current| {
+            let removed = current.jobs.remove(name)?;
+            removed.reporter.removed();
+            (current.size, current.digest) = (current.size - stored_size(name), None);
+            Some(removed)
+        })
+    }
+
+    /// `change` returns what it has replaced, or `None` if it has changed nothing. That is dropped outside of the lock,
+    /// because the destructors of users' work may call the schedule.
+    fn change<T>(&self, change: impl FnOnce(&mut Current) -> Option<T>) -> bool {
+        let mut replaced = None;
+        self.current.send_if_modified(|current| {
+            replaced = change(current);
+            // Relaxed: no other memory depends on it.
+            self.number.store(current.jobs.len(), Ordering::Relaxed);
+            replaced.is_some()
+        })
+    }
+
+    fn check(&self, job: &Job) -> Result<CheckedJob, Error> {
+        let (job, key) = (job.check()?, self.elector.key());
+        key.check_room_for(&key.job(&job.name))?;
+        Ok(job)
+    }
+
+    fn define(&self, current: &Current, job: CheckedJob, work: Work) -> Arc<Definition> {
+        let known = current.jobs.get(&job.name);
+        let reporter = match known {
+            Some(known) => known.reporter.clone(),
+            None => Reporter::new(self.elector.locks(), self.elector.name(), &job.name),
+        };
+        if let Some(why) = job.doubt.filter(|_| known.is_none_or(|known| known.job.doubt != job.doubt)) {
+            reporter.doubtful(why);
+        }
+        Arc::new(Definition { job, work, reporter })
+    }
+}
+
+fn stored_size(name: &str) -> usize {
+    name.len() + r#""","#.len()
+}
+
+fn check_size(size: usize) -> Result<usize, Error> {
+    if size > MAX_NAMES {
+        let why =
+            format!("the names of the jobs need {size} of {MAX_NAMES} bytes: shorten them, or use more elections");
+        return Err(Error::new(ErrorKind::InvalidInput, why));
+    }
+    Ok(size)
+}
