@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+#[path = "architecture/futures.rs"]
+mod futures;
 #[path = "architecture/layers.rs"]
 mod layers;
 #[path = "architecture/observability.rs"]

@@ -1,0 +1,62 @@
+//! Users can spawn each public future. The signature of an `async fn` does not say so, and its body can change that.
+
+use aws_sdk_dynamodb::operation::put_item::builders::PutItemFluentBuilder;
+use dynamo_elector::schedule::{Run, Schedule, ScheduleAdmin};
+use dynamo_elector::testing::{ScriptedElection, WallClock};
+use dynamo_elector::*;
+
+/// Stands for an argument. The calls are only compiled.
+fn any<T>() -> T {
+    unreachable!()
+}
+
+fn spawnable<F: Future + Send + 'static>(_: impl FnOnce() -> F) {}
+
+/// Compiles only if a task can await each call. Returns the names of the functions.
+macro_rules! spawnable {
+    ($($owner:ident: $($function:ident($($argument:expr),*)),+;)+) => {
+        [$($({
+            spawnable(|| async { _ = $owner::$function($($argument),*).await });
+            concat!(stringify!($owner), "::", stringify!($function))
+        }),+),+]
+    };
+}
+
+#[test]
+fn public_futures_are_send() {
+    spawnable(termination);
+    let checked = spawnable! {
+        Acquire: try_now(any());
+        Elector: campaign(any()), hand_off(any()), pause(any()), shutdown(any()), past_terms(any()), stopped(any()),
+            wait_for_leader(any()), wait_for_leadership(any()), run(any(), async |_| Ok(()));
+        ElectorSet: shutdown(any());
+        Embedded: dispatch(any(), "", any());
+        Fence: transact(any(), any());
+        FenceCondition: send(any(), any::<PutItemFluentBuilder>());
+        Leadership: at_risk(any()), guard(any(), async {}), guard_blocking(any(), drop), hand_off(any()), resign(any()),
+            restore_fence(any());
+        LeadershipView: guard(any(), async {}), guard_blocking(any(), drop);
+        Lock: at_risk(any()), extend(any(), any()), guard(any(), async {}), set_lease(any(), any()), restore_fence(any());
+        LockClient: try_acquire(any(), ""), shutdown(any()), force_release(any(), ""), retire(any(), ""), get(any(), ""),
+            past_terms(any(), ""), release(any(), ""), release_from_file(any(), any());
+        LockClientBuilder: build(any());
+        LockTable: check(any()), ensure(any(), any()), exists(any());
+        Observer: wait_for_leader(any(), "");
+        Operator: hand_off(any(), ""), pause(any(), ""), pause_after_term(any(), ""), resign(any(), ""), resume(any(), ""),
+            transfer(any(), "", "");
+        Run: cancelled(any());
+        Schedule: lead(any(), any()), run(any());
+        ScheduleAdmin: backfill(any(), "", any(), any()), cancel_backfill(any(), ""), jobs(any()), pause(any(), "", "", ""),
+            resume(any(), ""), summary(any()), trigger(any(), "");
+        ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()), recover(any()), with_timing("", any());
+        ServiceHandle: join(any()), shutdown(any());
+        StatusWatch: changed(any()), wait_for(any(), |_| true);
+        WallClock: advance(any(), any());
+    };
+    // The trait of axum demands it of an extractor.
+    let others = ["termination", "LeaderOnly::from_request_parts"];
+    let api = include_str!("../../docs/public-api.txt").lines();
+    let public = api.filter_map(|line| line.strip_prefix("pub async fn ")?.split(['(', '<']).next());
+    let is_checked = |path: &str| checked.iter().chain(&others).any(|name| path.ends_with(&format!("::{name}")));
+    assert_eq!(public.filter(|path| !is_checked(path)).collect::<Vec<_>>(), [""; 0], "add them above");
+}
