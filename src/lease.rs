@@ -56,7 +56,10 @@ pub(crate) use record_cache::DEFAULT_CACHED_RECORDS;
 pub(crate) use record_content::RecordContent;
 pub use registry::HeldLock;
 pub(crate) use release_file::ReleaseFile;
-pub(crate) use request::{AcquireRequest, Candidacy, Creation, Pending, Reentry, WaitPolicy};
+pub(crate) use request::{
+    AcquireRequest, Candidacy, Creation, ElectionRequest, LockRequest, Pending, Purpose, Reentry, WaitPolicy,
+    WorkLimits,
+};
 pub(crate) use runtime::current_runtime;
 pub(crate) use state::{LeaseState, WorkGuard};
 pub(crate) use table_monitor::watch as watch_table;

@@ -8,7 +8,7 @@ use super::leadership::{Leadership, Scope};
 use super::term::TermControl;
 use super::{Elector, InUse};
 use crate::error::{Error, ErrorKind};
-use crate::lease::{AcquireRequest, Candidacy, LeaseEvent, LeaseObserver, WaitPolicy};
+use crate::lease::{AcquireRequest, Candidacy, ElectionRequest, LeaseEvent, LeaseObserver, Purpose, WorkLimits};
 use crate::lock::Lock;
 use crate::protocol::{CandidateNames, ClaimBackoff, EndReason, EndedTerm, MOST_PAUSE};
 use crate::status::StopReason;
@@ -121,7 +121,7 @@ impl Elector {
     async fn campaign_once(&self) -> Result<(Lock, TermControl), Error> {
         let inner = &self.inner;
         let over = Completion::default();
-        let request = AcquireRequest { _over: Some(over.when_dropped()), ..self.request() };
+        let request = self.request(&over);
         // In this order: either a shutdown sees this campaign, or this campaign sees the shutdown.
         self.in_use().campaign = Some(over);
         if inner.closing.is_cancelled() {
@@ -152,15 +152,12 @@ impl Elector {
         error
     }
 
-    fn request(&self) -> AcquireRequest {
+    fn request(&self, over: &Completion) -> AcquireRequest {
         let inner = &self.inner;
         let settings = &inner.settings;
         let watchdog = settings.watchdog_timeout.map(|timeout| (Arc::clone(inner.publisher.watchdog()), timeout));
-        AcquireRequest {
-            // Always set or cleared, so that no leader inherits the address of an earlier one.
-            data: settings.advertised.clone().map_or(DataChange::Clear, DataChange::Set),
+        let election = ElectionRequest {
             first_miss_ends: settings.first_miss_ends,
-            drain: settings.drain_timeout,
             notice: settings.handoff_notice.unwrap_or_else(|| MAX_NOTICE.min(inner.locks.timing().heartbeat() * 2)),
             candidacy: Candidacy::Pausable(inner.paused.subscribe()),
             names: Some(CandidateNames {
@@ -170,12 +167,16 @@ impl Elector {
             polled_every: settings.polled_every,
             claim_backoff: self.claim_backoff(),
             given_up: inner.closing.clone(),
-            max_term: settings.max_term,
-            watchdog,
             on_drain_timeout: settings.on_drain_timeout,
             release_file: settings.release_file.clone(),
+            _over: Some(over.when_dropped()),
+        };
+        AcquireRequest {
+            // Always set or cleared, so that no leader inherits the address of an earlier one.
+            data: settings.advertised.clone().map_or(DataChange::Clear, DataChange::Set),
+            limits: Some(Box::new(WorkLimits { drain: settings.drain_timeout, max_term: settings.max_term, watchdog })),
             observer: Arc::clone(&inner.publisher) as Arc<dyn LeaseObserver>,
-            ..AcquireRequest::new(inner.key.clone(), WaitPolicy::Election)
+            ..AcquireRequest::new(inner.key.clone(), Purpose::Election(Box::new(election)))
         }
     }
 

@@ -9,7 +9,7 @@ use super::status_watch::StatusWatch;
 use super::transition_buffer::TransitionBuffer;
 use super::transitions::MergedTransitions;
 use crate::error::{Error, ErrorKind};
-use crate::lease::{AcquireRequest, Candidacy, LeaseObserver, Pending, WaitPolicy};
+use crate::lease::{AcquireRequest, ElectionRequest, LeaseObserver, Pending, Purpose};
 use crate::lock::LockClient;
 use crate::status::{LeaderInfo, StopReason};
 use crate::store::Key;
@@ -168,10 +168,9 @@ impl ObserverBuilder {
             let publisher = Arc::new(publisher);
             publisher.campaigning();
             let request = AcquireRequest {
-                candidacy: Candidacy::Never,
                 refresh: self.poll,
                 observer: Arc::clone(&publisher) as Arc<dyn LeaseObserver>,
-                ..AcquireRequest::new(key, WaitPolicy::Election)
+                ..AcquireRequest::new(key, Purpose::Election(Box::new(ElectionRequest::observing())))
             };
             let followed = Followed { publisher, _pending: self.locks.send(request)? };
             if elections.insert(Arc::clone(&name), followed).is_some() {

@@ -49,9 +49,9 @@ async fn win(
 ) -> Option<(Box<LeaseDriver>, oneshot::Sender<AcquireResult>)> {
     let mut acquisition = begin(context, request);
     loop {
-        let (out_of_time, given_up) = (acquisition.out_of_time(), acquisition.request.given_up.clone());
+        let (out_of_time, given_up) = (acquisition.out_of_time(), acquisition.request.given_up());
         let waited = tokio::select! { biased;
-            () = withdrawn(&given_up, &mut answer) => return None,
+            () = withdrawn(given_up, &mut answer) => return None,
             waited = acquisition.until_claim() => waited,
             // This drops a request that hangs. The next `until_claim` returns the error.
             () = out_of_time => continue,
@@ -95,16 +95,20 @@ async fn win(
 
 fn begin(context: Arc<Context>, request: &mut AcquireRequest) -> Acquisition<'_> {
     let settings = &context.settings;
-    let create_first = settings.delete_on_release && request.creation == Creation::Allowed;
+    let create_first = settings.delete_on_release && request.lock().creation == Creation::Allowed;
     let poll = request.refresh.unwrap_or(settings.timing.poll());
-    let candidate = Candidate::new(poll, settings.absence(), create_first).with_claim_backoff(request.claim_backoff);
-    let candidate = candidate.with_names(request.names.clone());
+    let candidate = Candidate::new(poll, settings.absence(), create_first);
+    let candidate = match request.election() {
+        Some(election) => candidate.with_claim_backoff(election.claim_backoff).with_names(election.names.clone()),
+        None => candidate,
+    };
     // A caller that sets a period gets exactly that. All others poll once after each heartbeat of the holder.
     let candidate = if request.refresh.is_none() { candidate.phase_locked() } else { candidate };
-    let may_lead = request.wait_policy == WaitPolicy::Election && !matches!(request.candidacy, Candidacy::Never);
+    let may_lead = request.election().is_some_and(|election| !matches!(election.candidacy, Candidacy::Never));
     let is_permitted = context.with_cached(&request.key, |cached| cached.may_claim);
     let end = if let WaitPolicy::Until(end) = request.wait_policy { Some(end) } else { None };
     Acquisition {
+        takes_over_if_dead: request.lock().takes_over_if_dead,
         context,
         request,
         candidate,

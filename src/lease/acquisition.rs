@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::event::LeaseEvent;
@@ -36,6 +35,8 @@ pub(super) struct Acquisition<'a> {
     pub(super) last_term: Option<PastTerm>,
     /// When to check next whether this client may claim at all.
     pub(super) check_permission_at: Moment,
+    /// The next read extends the wait for as long as the holder is silent.
+    pub(super) takes_over_if_dead: bool,
     /// Boxed: few acquisitions have one, and every lock would reserve its size.
     pub(super) silent_holder: Option<Box<SilentHolder>>,
 }
@@ -48,9 +49,9 @@ pub(super) struct SilentHolder {
 }
 
 /// Waits until the caller has gone, or has withdrawn the request.
-pub(super) async fn withdrawn(given_up: &CancellationToken, answer: &mut oneshot::Sender<AcquireResult>) {
+pub(super) async fn withdrawn(given_up: impl Future<Output = ()>, answer: &mut oneshot::Sender<AcquireResult>) {
     tokio::select! { biased;
-        () = given_up.cancelled() => {}
+        () = given_up => {}
         () = answer.closed() => {}
     }
 }

@@ -41,20 +41,23 @@ impl Acquisition<'_> {
     fn fields(&self, expected: Option<&Version>, token_trusted: bool) -> RecordFields {
         let (settings, request) = (&self.context.settings, &self.request);
         let others = self.last_read.iter().flat_map(|(_, names)| names);
-        let replaced = others.filter(|name| !request.attributes.iter().any(|(kept, _)| kept == *name));
+        let replaced = others.filter(|name| !request.lock().attributes.iter().any(|(kept, _)| kept == *name));
         RecordFields {
             owner: settings.owner.clone(),
             lease_format: self.lease_format(expected),
             data: request.data.clone(),
-            candidate: request.names.as_ref().map(|names| Arc::clone(&names.id)),
-            attributes: request.attributes.clone(),
-            removed: request.removed.iter().chain(replaced).cloned().collect(),
+            candidate: request
+                .election()
+                .and_then(|election| election.names.as_ref())
+                .map(|names| Arc::clone(&names.id)),
+            attributes: request.lock().attributes.clone(),
+            removed: request.lock().removed.iter().chain(replaced).cloned().collect(),
             acquired_at: self.context.clock.wall_text(),
             token: fencing::token_change(settings.fencing, token_trusted),
             sealed: None,
             end: None,
             is_crash: false,
-            delete_on_release: settings.delete_on_release || request.delete_on_release,
+            delete_on_release: settings.delete_on_release || request.lock().delete_on_release,
         }
     }
 
@@ -85,16 +88,19 @@ impl Acquisition<'_> {
         let token_trusted = self.token_is_trusted(expected.as_ref());
         let fields = self.fields(expected.as_ref(), token_trusted);
         let holder = Holder::claim(expected, token, settings.holder_timing(settings.timing), self.now());
-        let holder = holder.polled_every(self.request.polled_every);
-        let holder = if self.request.names.is_some() { holder.listening() } else { holder };
+        let (holder, release_file) = match self.request.election() {
+            Some(election) => (holder.polled_every(election.polled_every).listening(), election.release_file.clone()),
+            // R15: nobody can ask a lock to step down, since its user may be in the middle of something.
+            None => (holder, None),
+        };
         let observer = Arc::clone(&self.request.observer);
         LeaseDriver::new(Arc::clone(&self.context), self.request.key.clone(), holder, token_trusted, fields, observer)
-            .with_release_file(self.request.release_file.clone())
+            .with_release_file(release_file)
     }
 
     /// The term that a claim on this version ends. Only elections have a history.
     fn term_that_ends(&self, expected: Option<&Version>) -> Option<PastTerm> {
-        let version = expected.filter(|_| self.request.wait_policy == WaitPolicy::Election)?;
+        let version = expected.filter(|_| self.request.is_election())?;
         let seen = |cached: &mut CachedRecord| cached.seen.as_ref()?.replaced_by_claim_on(version);
         self.context.with_cached(&self.request.key, seen)
     }
@@ -104,11 +110,11 @@ impl Acquisition<'_> {
         driver: &mut LeaseDriver,
         answer: &mut oneshot::Sender<AcquireResult>,
     ) -> Claim {
-        let (closing, given_up) = (self.context.closing.clone(), self.request.given_up.clone());
+        let closing = self.context.closing.clone();
         while driver.phase() == Phase::Claiming {
             let out_of_time = self.out_of_time();
             tokio::select! { biased;
-                () = withdrawn(&given_up, answer) => return Claim::GiveUp(None),
+                () = withdrawn(self.request.given_up(), answer) => return Claim::GiveUp(None),
                 () = closing.cancelled() => return Claim::GiveUp(Some(self.shut_down())),
                 () = out_of_time => return Claim::GiveUp(self.claim_error.take().or_else(|| Some(self.too_slow()))),
                 () = driver.turn() => {}
@@ -145,14 +151,13 @@ impl Acquisition<'_> {
         }
         if self.context.settings.fencing == FencingTokens::FenceRecord {
             let (context, closing) = (Arc::clone(&self.context), self.context.closing.clone());
-            let given_up = self.request.given_up.clone();
             if self.request.wait_policy == WaitPolicy::Try {
                 // A try waits for one read, one claim, and one operation that seals the token.
                 self.end = Some(self.now().after(context.settings.timing.operation_timeout()));
             }
             let out_of_time = self.out_of_time();
             let sealed = tokio::select! { biased;
-                () = withdrawn(&given_up, answer) => return Claim::GiveUp(None),
+                () = withdrawn(self.request.given_up(), answer) => return Claim::GiveUp(None),
                 () = closing.cancelled() => return Claim::GiveUp(Some(self.shut_down())),
                 () = out_of_time => return Claim::GiveUp(Some(self.too_slow())),
                 // Boxed: most clients seal nothing, and every lock would reserve its size.
@@ -184,7 +189,7 @@ impl Acquisition<'_> {
         driver: &mut LeaseDriver,
         answer: oneshot::Sender<AcquireResult>,
     ) -> Option<oneshot::Sender<AcquireResult>> {
-        let election = self.request.wait_policy == WaitPolicy::Election;
+        let election = self.request.is_election();
         let permanent = self.last_error.as_ref().is_some_and(|error| !error.kind().is_transient());
         let is_last_claim = self.request.wait_policy == WaitPolicy::Try || permanent;
         let mut release = pin!(release_claim(driver));

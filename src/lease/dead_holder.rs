@@ -7,11 +7,11 @@ use super::request::WaitPolicy;
 impl Acquisition<'_> {
     /// Follows what was read last. Returns whether the holder has shown life after the caller's own time was over.
     pub(super) fn watch_holder(&mut self) -> bool {
-        let begins = self.request.takes_over_if_dead && self.has_read && self.last_error.is_none();
+        let begins = self.takes_over_if_dead && self.has_read && self.last_error.is_none();
         if !begins && self.silent_holder.is_none() {
             return false;
         }
-        self.request.takes_over_if_dead = false;
+        self.takes_over_if_dead = false;
         let now = self.now();
         let expiring = self.context.with_cached(&self.request.key, |cached| {
             cached.observation.expiring().map(|(version, expires)| (version.clone(), expires))
@@ -22,7 +22,7 @@ impl Acquisition<'_> {
                 let own_end = match self.request.wait_policy {
                     WaitPolicy::Try => now,
                     WaitPolicy::Until(end) => end,
-                    WaitPolicy::Unlimited | WaitPolicy::Election => return false,
+                    WaitPolicy::Unlimited => return false,
                 };
                 // The claim gets as long as its answer is of use.
                 let end = own_end.max(expires.max(now).after(self.context.settings.timing.validity()));

@@ -9,7 +9,7 @@ use super::driver::LeaseDriver;
 use super::event::{Acquired, LeaseEvent};
 use super::fencing::FencingTokens;
 use super::held_lease::HeldLease;
-use super::request::{AcquireRequest, AcquireResult, WaitPolicy};
+use super::request::{AcquireRequest, AcquireResult};
 use super::state::LeaseState;
 use crate::panics::catch_panic;
 
@@ -43,7 +43,7 @@ pub(super) fn grant(
         renewal: context.settings.renewal,
     });
     // A leadership is unique; the same client may acquire any other lock once more.
-    let reentrant = if request.wait_policy == WaitPolicy::Election { Weak::new() } else { Arc::downgrade(&lease) };
+    let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };
     context.held.add(key, state, reentrant);
     catch_panic(|| drop(answer.send(Ok(Some(lease)))));
 }

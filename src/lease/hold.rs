@@ -12,7 +12,7 @@ use super::event::LeaseEvent;
 use super::grant::grant;
 use super::held_lease::not_held;
 use super::late_release::LateRelease;
-use super::request::{AcquireRequest, AcquireResult, WaitPolicy};
+use super::request::{AcquireRequest, AcquireResult};
 use super::seen_term::SeenTerm;
 use super::sleep::sleep_until;
 use super::state::LeaseState;
@@ -56,13 +56,13 @@ pub(super) async fn hold(
         driver,
         request,
         state: Arc::clone(&state),
-        handle_exists: request.wait_policy != WaitPolicy::Election,
+        handle_exists: !request.is_election(),
         waiters: HeartbeatWaiters::default(),
     };
     hold.drive(&context, &requests).await;
     let outcome = hold.driver.outcome().unwrap_or(ReleaseOutcome::Unknown);
     hold.waiters.answer(Moment::NEVER, &Err(not_held()));
-    if outcome == ReleaseOutcome::Released && request.wait_policy == WaitPolicy::Election {
+    if outcome == ReleaseOutcome::Released && request.is_election() {
         context.with_cached(&request.key, |cached| {
             // Nothing was awaited since the response, so this is the version of the release.
             let version = cached.observation.version().cloned();
@@ -73,7 +73,7 @@ pub(super) async fn hold(
     // The status is up to date before anyone who waits for the outcome is woken.
     hold.driver.observer().on_event(LeaseEvent::Released { outcome });
     state.finish(outcome);
-    let (driver, on_drop) = (hold.driver, request.wait_policy != WaitPolicy::Election);
+    let (driver, on_drop) = (hold.driver, !request.is_election());
     match (outcome, context.report(&request.key, outcome)) {
         (ReleaseOutcome::Unknown, Some(reported_at)) => {
             Some(Unreleased::Unconfirmed(UnconfirmedRelease { reported_at, driver }))
@@ -104,7 +104,7 @@ impl Hold<'_> {
                     self.serve(request);
                 }
                 () = context.closing.cancelled(), if !ending => self.leave(EndReason::ShutDown),
-                () = self.request.given_up.cancelled(), if !ending => self.leave(EndReason::ShutDown),
+                () = self.request.given_up(), if !ending => self.leave(EndReason::ShutDown),
                 () = sleep_until(state.clock(), wake_at) => {}
                 _ = jumped.changed() => self.term.clock_jumped(),
                 () = state.work_ended(), if draining && !served_user => served_user = true,

@@ -24,10 +24,8 @@ pub(crate) enum WaitPolicy {
     Try,
     /// Until this moment.
     Until(Moment),
-    /// For ever, unless an error needs an operator.
+    /// For ever. An error that needs an operator ends the wait for a lock, but an elector survives every error.
     Unlimited,
-    /// For ever, whatever happens: an elector survives every error of the store.
-    Election,
 }
 
 /// Whether the caller gets another handle of a lock that this client already holds.
@@ -44,10 +42,9 @@ pub(crate) enum Creation {
     Refused,
 }
 
-/// Whether a free lock is claimed.
+/// Whether a free record is claimed.
 #[derive(Debug, Clone)]
 pub(crate) enum Candidacy {
-    Open,
     /// Not while this is `true`.
     Pausable(watch::Receiver<bool>),
     /// Never: an observer.
@@ -57,7 +54,6 @@ pub(crate) enum Candidacy {
 impl Candidacy {
     pub(crate) fn is_paused(&self) -> bool {
         match self {
-            Self::Open => false,
             Self::Pausable(paused) => *paused.borrow(),
             Self::Never => true,
         }
@@ -78,9 +74,34 @@ impl Candidacy {
 pub(crate) struct AcquireRequest {
     pub(crate) key: Key,
     pub(crate) wait_policy: WaitPolicy,
+    pub(crate) data: DataChange,
+    /// The polling period while waiting; `None`: it follows from the record and the timing.
+    pub(crate) refresh: Option<Duration>,
+    /// Of leaderships and of the leases of shards. The locks of users have none.
+    pub(crate) limits: Option<Box<WorkLimits>>,
+    pub(crate) observer: Arc<dyn LeaseObserver>,
+    pub(crate) purpose: Purpose,
+}
+
+/// When the keeper ends the work under a lease.
+pub(crate) struct WorkLimits {
+    pub(crate) drain: Duration,
+    pub(crate) max_term: Option<Duration>,
+    /// The watchdog of the work, and its timeout.
+    pub(crate) watchdog: Option<(Arc<Watchdog>, Duration)>,
+}
+
+/// What the lease is for.
+pub(crate) enum Purpose {
+    Lock(LockRequest),
+    /// Boxed: every lock would reserve its size.
+    Election(Box<ElectionRequest>),
+}
+
+/// The settings that only locks have.
+pub(crate) struct LockRequest {
     /// Whether the first read extends the wait for as long as the holder is silent.
     pub(crate) takes_over_if_dead: bool,
-    pub(crate) data: DataChange,
     pub(crate) attributes: Vec<(String, AttributeValue)>,
     /// Attributes that the claim removes from the record.
     pub(crate) removed: Vec<String>,
@@ -90,22 +111,19 @@ pub(crate) struct AcquireRequest {
     pub(crate) delete_on_release: bool,
     pub(crate) reentry: Reentry,
     pub(crate) creation: Creation,
-    /// The polling period while waiting; `None`: the one of the timing.
-    pub(crate) refresh: Option<Duration>,
+}
+
+/// The settings that only elections have.
+pub(crate) struct ElectionRequest {
     pub(crate) first_miss_ends: bool,
-    pub(crate) drain: Duration,
     /// The longest delay of a planned end, until followers have read its announcement.
     pub(crate) notice: Duration,
     pub(crate) candidacy: Candidacy,
-    /// The names under which operators can nominate this candidate, and the only kind of holder that they can ask to
-    /// step down (R15). `None` for locks: their users may be in the middle of something.
+    /// The names under which operators can nominate this candidate, or ask it to step down (R15). An observer has none.
     pub(crate) names: Option<CandidateNames>,
     /// How often followers are to read the record while this client holds it, at least.
     pub(crate) polled_every: Option<Duration>,
     pub(crate) claim_backoff: ClaimBackoff,
-    pub(crate) max_term: Option<Duration>,
-    /// The watchdog of the work, and its timeout.
-    pub(crate) watchdog: Option<(Arc<Watchdog>, Duration)>,
     pub(crate) on_drain_timeout: OnDrainTimeout,
     /// Has the release for the case that this process dies.
     pub(crate) release_file: Option<Arc<ReleaseFile>>,
@@ -113,59 +131,105 @@ pub(crate) struct AcquireRequest {
     pub(crate) given_up: CancellationToken,
     /// Dropped when nothing of this request is left: no claim in flight, no lease, no release.
     pub(crate) _over: Option<CompletionGuard>,
-    pub(crate) observer: Arc<dyn LeaseObserver>,
 }
 
 /// The drain timeout of work under [`Lock::guard`](crate::Lock::guard): the same as the default for leaders.
 const DRAIN: Duration = Duration::from_secs(5);
 
-impl AcquireRequest {
-    /// An acquisition with default settings.
-    pub(crate) fn new(key: Key, wait_policy: WaitPolicy) -> Self {
+impl LockRequest {
+    pub(crate) const DEFAULT: Self = Self {
+        takes_over_if_dead: false,
+        attributes: Vec::new(),
+        removed: Vec::new(),
+        replaces_attributes: false,
+        delete_on_release: false,
+        reentry: Reentry::Refused,
+        creation: Creation::Allowed,
+    };
+}
+
+impl ElectionRequest {
+    /// Follows an election, and never claims.
+    pub(crate) fn observing() -> Self {
         Self {
-            key,
-            wait_policy,
-            takes_over_if_dead: false,
-            data: DataChange::Keep,
-            attributes: Vec::new(),
-            removed: Vec::new(),
-            replaces_attributes: false,
-            delete_on_release: false,
-            reentry: Reentry::Refused,
-            creation: Creation::Allowed,
-            refresh: None,
             first_miss_ends: false,
-            drain: DRAIN,
             notice: Duration::ZERO,
-            candidacy: Candidacy::Open,
+            candidacy: Candidacy::Never,
             names: None,
             polled_every: None,
             claim_backoff: ClaimBackoff::default(),
-            max_term: None,
-            watchdog: None,
             on_drain_timeout: OnDrainTimeout::LetExpire,
             release_file: None,
             given_up: CancellationToken::new(),
             _over: None,
-            observer: Arc::new(NoopObserver),
+        }
+    }
+}
+
+impl AcquireRequest {
+    /// An acquisition that waits without a limit.
+    pub(crate) fn new(key: Key, purpose: Purpose) -> Self {
+        let observer = Arc::new(NoopObserver);
+        Self {
+            key,
+            wait_policy: WaitPolicy::Unlimited,
+            data: DataChange::Keep,
+            refresh: None,
+            limits: None,
+            observer,
+            purpose,
+        }
+    }
+
+    /// An election treats its record as a lock with default settings does.
+    pub(super) fn lock(&self) -> &LockRequest {
+        static DEFAULT: LockRequest = LockRequest::DEFAULT;
+        if let Purpose::Lock(lock) = &self.purpose { lock } else { &DEFAULT }
+    }
+
+    pub(super) fn election(&self) -> Option<&ElectionRequest> {
+        if let Purpose::Election(election) = &self.purpose { Some(election) } else { None }
+    }
+
+    pub(super) fn is_election(&self) -> bool {
+        self.election().is_some()
+    }
+
+    /// Waits until an elector withdraws the request.
+    pub(super) fn given_up(&self) -> impl Future<Output = ()> + Send + use<> {
+        let given_up = self.election().map(|election| election.given_up.clone());
+        async move {
+            match &given_up {
+                Some(given_up) => given_up.cancelled().await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Waits until a candidate may have been paused or resumed.
+    pub(super) async fn candidacy_changed(&mut self) {
+        match &mut self.purpose {
+            Purpose::Election(election) => election.candidacy.changed().await,
+            Purpose::Lock(_) => std::future::pending().await,
         }
     }
 
     pub(super) fn term_policy(&self, settings: &ClientSettings) -> TermPolicy {
+        let (election, limits) = (self.election(), self.limits.as_ref());
         TermPolicy {
             poll: settings.timing.poll(),
-            notice: self.notice,
+            notice: election.map_or(Duration::ZERO, |election| election.notice),
             // A little longer than the drain timeout: a lease whose work was dropped at the timeout is still released.
-            drain: self.drain.saturating_add(settings.timing.guard()),
-            on_drain_timeout: self.on_drain_timeout,
-            end_at_first_miss: self.first_miss_ends,
-            max_term: self.max_term,
-            watchdog_timeout: self.watchdog.as_ref().map(|(_, timeout)| *timeout),
+            drain: limits.map_or(DRAIN, |limits| limits.drain).saturating_add(settings.timing.guard()),
+            on_drain_timeout: election.map_or(OnDrainTimeout::LetExpire, |election| election.on_drain_timeout),
+            end_at_first_miss: election.is_some_and(|election| election.first_miss_ends),
+            max_term: limits.and_then(|limits| limits.max_term),
+            watchdog_timeout: limits.and_then(|limits| limits.watchdog.as_ref()).map(|(_, timeout)| *timeout),
         }
     }
 
     pub(super) fn watchdog_fed(&self) -> Option<Moment> {
-        self.watchdog.as_ref().and_then(|(watchdog, _)| watchdog.last_fed())
+        self.limits.as_ref()?.watchdog.as_ref().and_then(|(watchdog, _)| watchdog.last_fed())
     }
 }
 

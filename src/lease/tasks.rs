@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::embedded::{Embedded, Faults};
     use crate::error::ErrorKind;
-    use crate::lease::request::{Candidacy, WaitPolicy};
+    use crate::lease::request::{Candidacy, ElectionRequest, LockRequest, Purpose};
     use crate::lock::LockClient;
     use crate::protocol::EndReason;
 
@@ -231,7 +231,7 @@ mod tests {
         let observer = Arc::new(PanickingObserver { panic_at: Some("renewed"), ..PanickingObserver::default() });
         let request = AcquireRequest {
             observer: Arc::clone(&observer) as Arc<dyn LeaseObserver>,
-            ..AcquireRequest::new(Key::new("job"), WaitPolicy::Unlimited)
+            ..AcquireRequest::new(Key::new("job"), Purpose::Lock(LockRequest::DEFAULT))
         };
         let lock = locks.request(request).await.unwrap().unwrap();
         tokio::time::timeout(Duration::from_secs(20), lock.cancelled()).await.expect("the token is cancelled");
@@ -247,13 +247,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn panicking_campaign_does_not_fail_keeper() {
         let locks = client().await;
-        for candidacy in [Candidacy::Open, Candidacy::Never] {
+        for candidacy in [Candidacy::Pausable(tokio::sync::watch::channel(false).1), Candidacy::Never] {
             let observer =
                 Arc::new(PanickingObserver { panic_at: Some("store_answered"), ..PanickingObserver::default() });
+            let election = Box::new(ElectionRequest { candidacy, ..ElectionRequest::observing() });
             let request = AcquireRequest {
-                candidacy,
                 observer: Arc::clone(&observer) as Arc<dyn LeaseObserver>,
-                ..AcquireRequest::new(Key::new("job"), WaitPolicy::Election)
+                ..AcquireRequest::new(Key::new("job"), Purpose::Election(election))
             };
             assert_eq!(locks.request(request).await.unwrap_err().kind(), ErrorKind::Unavailable);
             assert_eq!(*observer.events.lock().unwrap(), ["store_answered", "task_failed"]);

@@ -37,7 +37,7 @@ impl Acquisition<'_> {
                 return Ok(WaitOutcome::Reentered(lock));
             }
             let now = self.now();
-            self.candidate.set_paused(self.request.candidacy.is_paused());
+            self.candidate.set_paused(self.request.election().is_some_and(|election| election.candidacy.is_paused()));
             let (next, expired) = self.context.with_cached(&self.request.key, |cached| {
                 let expired = cached.observation.held_until().is_some_and(|until| now >= until);
                 (self.candidate.next(&cached.observation, now), expired)
@@ -100,13 +100,13 @@ impl Acquisition<'_> {
     }
 
     fn reenter(&self) -> Option<Arc<HeldLease>> {
-        let wanted = self.request.reentry == Reentry::Allowed;
+        let wanted = self.request.lock().reentry == Reentry::Allowed;
         wanted.then(|| self.context.held.reenter(&self.request.key)).flatten()
     }
 
     /// Checks everything else that a claim needs. Returns its token, or `None` if the record must be read again first.
     async fn check_claim(&mut self, expected: Option<&Version>, token: u64) -> Result<Option<u64>, Error> {
-        if expected.is_none() && self.request.creation == Creation::Refused {
+        if expected.is_none() && self.request.lock().creation == Creation::Refused {
             // A failed read does not show that the record is absent.
             if self.has_read && self.last_error.is_none() {
                 let message = format!("there is no record under {}, and none was to be created", self.request.key);
@@ -116,7 +116,7 @@ impl Acquisition<'_> {
             self.read(Consistency::Strong).await;
             return Ok(None);
         }
-        if self.request.replaces_attributes
+        if self.request.lock().replaces_attributes
             && expected.is_some()
             && expected != self.last_read.as_ref().map(|(version, _)| version)
         {
@@ -138,14 +138,14 @@ impl Acquisition<'_> {
         if let Some(error) = self.context.table_state.obstacle().or(collision) {
             // Nothing new is claimed in a table that no longer guarantees mutual exclusion, nor over other state.
             self.request.observer.on_event(LeaseEvent::Obstacle(Some(&error)));
-            if self.request.wait_policy != WaitPolicy::Election {
+            if !self.request.is_election() {
                 return Err(error);
             }
             self.candidate.blocked(self.now());
             return Ok(None);
         }
         let settings = &self.context.settings;
-        if self.request.wait_policy == WaitPolicy::Election
+        if self.request.is_election()
             && let Some(error) = self.fencing_obstacle(expected)
         {
             // A leadership always has a token. The record may change, so the candidate keeps polling, but rarely.
@@ -219,7 +219,7 @@ impl Acquisition<'_> {
         if self.context.closing.is_cancelled() {
             return Err(Error::new(ErrorKind::ShutDown, "the lock client was shut down: build a new one"));
         }
-        if self.request.wait_policy == WaitPolicy::Election {
+        if self.request.is_election() {
             return Ok(());
         }
         if let Some(error) = self.last_error.take_if(|error| !error.kind().is_transient()) {
@@ -248,14 +248,15 @@ impl Acquisition<'_> {
         let mut jumped = self.context.jumped.subscribe();
         tokio::select! { biased;
             _ = jumped.changed() => {}
-            () = self.request.candidacy.changed() => {}
+            () = self.request.candidacy_changed() => {}
             () = self.context.clock.sleep_until(until) => {}
         }
     }
 
     async fn read(&mut self, consistency: Consistency) {
         // A caller that must not create the record needs to know whether it exists now.
-        let consistency = if self.request.creation == Creation::Refused { Consistency::Strong } else { consistency };
+        let consistency =
+            if self.request.lock().creation == Creation::Refused { Consistency::Strong } else { consistency };
         let sent = SentAt(self.now());
         let result = self.read_record(consistency).await;
         let now = self.now();
@@ -264,7 +265,7 @@ impl Acquisition<'_> {
         match result {
             Ok(found) => {
                 self.last_error = found.obstacle(key);
-                if let (true, StoredItem::Record(record)) = (self.request.replaces_attributes, &found) {
+                if let (true, StoredItem::Record(record)) = (self.request.lock().replaces_attributes, &found) {
                     let names = record.attributes().keys().cloned().collect();
                     self.last_read = Some((record.observed().version, names));
                 }

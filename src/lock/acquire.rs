@@ -12,7 +12,9 @@ use super::handle::Lock;
 use super::lock_events::LockEvents;
 use super::session_monitor::{Callback, Monitor};
 use crate::error::{Error, ErrorKind};
-use crate::lease::{AcquireRequest, Creation, FencingTokens, Reentry, WaitPolicy, deletes_tokens};
+use crate::lease::{
+    AcquireRequest, Creation, FencingTokens, LockRequest, Purpose, Reentry, WaitPolicy, WorkLimits, deletes_tokens,
+};
 use crate::store::{DataChange, Key};
 
 /// A pending [`LockClient::acquire`]; await it.
@@ -20,7 +22,11 @@ use crate::store::{DataChange, Key};
 pub struct Acquire {
     locks: LockClient,
     wait: Option<Duration>,
-    request: AcquireRequest,
+    key: Key,
+    data: DataChange,
+    refresh: Option<Duration>,
+    settings: LockRequest,
+    limits: Option<Box<WorkLimits>>,
     callback: Option<Callback>,
     safe_time: Option<Duration>,
 }
@@ -73,8 +79,8 @@ impl LockClient {
 
 impl Acquire {
     pub(super) fn new(locks: LockClient, key: Key) -> Self {
-        let request = AcquireRequest::new(key, WaitPolicy::Unlimited);
-        Self { locks, wait: None, request, callback: None, safe_time: None }
+        let (data, settings) = (DataChange::Keep, LockRequest::DEFAULT);
+        Self { locks, wait: None, key, data, refresh: None, settings, limits: None, callback: None, safe_time: None }
     }
 
     /// Gives up with [`ErrorKind::Timeout`] after this time. Zero reads once and does not wait. Default: no limit.
@@ -101,7 +107,7 @@ impl Acquire {
     /// # lock.release().await?; Ok(()) }
     /// ```
     pub fn take_over_if_dead(mut self) -> Self {
-        self.request.takes_over_if_dead = true;
+        self.settings.takes_over_if_dead = true;
         self
     }
 
@@ -111,35 +117,35 @@ impl Acquire {
     /// announces no heartbeats. The next read notices a release, so a short period is for locks that change hands
     /// within seconds. An expired lock is taken over by its own timer, independent of this period.
     pub fn refresh_every(mut self, period: Duration) -> Self {
-        self.request.refresh = Some(period);
+        self.refresh = Some(period);
         self
     }
 
     /// Stores this data in the record. Default: the record keeps its data.
     pub fn data(mut self, data: impl Into<Vec<u8>>) -> Self {
-        self.request.data = DataChange::Set(data.into());
+        self.data = DataChange::Set(data.into());
         self
     }
 
     /// Stores this data in the record if it has none. It keeps existing data, such as the checkpoint of the last
     /// holder.
     pub fn data_if_absent(mut self, data: impl Into<Vec<u8>>) -> Self {
-        self.request.data = DataChange::SetIfAbsent(data.into());
+        self.data = DataChange::SetIfAbsent(data.into());
         self
     }
 
     /// Deletes the record's data.
     pub fn clear_data(mut self) -> Self {
-        self.request.data = DataChange::Clear;
+        self.data = DataChange::Clear;
         self
     }
 
     /// Sets an additional attribute of the record. Its other attributes are kept, and later holders keep this one.
     pub fn attribute(mut self, name: impl Into<String>, value: AttributeValue) -> Self {
         let name = name.into();
-        self.request.removed.retain(|other| *other != name);
-        self.request.attributes.retain(|(other, _)| *other != name);
-        self.request.attributes.push((name, value));
+        self.settings.removed.retain(|other| *other != name);
+        self.settings.attributes.retain(|(other, _)| *other != name);
+        self.settings.attributes.push((name, value));
         self
     }
 
@@ -150,16 +156,16 @@ impl Acquire {
 
     /// Removes all additional attributes of the record that are not set here. May cost one more read.
     pub fn replace_attributes(mut self) -> Self {
-        self.request.replaces_attributes = true;
+        self.settings.replaces_attributes = true;
         self
     }
 
     /// Removes an additional attribute from the record, if it exists.
     pub fn remove_attribute(mut self, name: impl Into<String>) -> Self {
         let name = name.into();
-        self.request.attributes.retain(|(other, _)| *other != name);
-        self.request.removed.retain(|other| *other != name);
-        self.request.removed.push(name);
+        self.settings.attributes.retain(|(other, _)| *other != name);
+        self.settings.removed.retain(|other| *other != name);
+        self.settings.removed.push(name);
         self
     }
 
@@ -169,20 +175,20 @@ impl Acquire {
     /// For all locks of a client:
     /// [`LockClientBuilder::delete_on_release`](crate::LockClientBuilder::delete_on_release).
     pub fn delete_on_release(mut self, delete: bool) -> Self {
-        self.request.delete_on_release = delete;
+        self.settings.delete_on_release = delete;
         self
     }
 
     /// Returns another handle if this client already holds the lock, with data and attributes unchanged. The lock is
     /// released with its last handle. Without this setting a client waits for itself.
     pub fn reentrant(mut self) -> Self {
-        self.request.reentry = Reentry::Allowed;
+        self.settings.reentry = Reentry::Allowed;
         self
     }
 
     /// Creates no record: fails with [`ErrorKind::NoRecord`] if there is none, or if it is deleted meanwhile.
     pub fn only_if_exists(mut self) -> Self {
-        self.request.creation = Creation::Refused;
+        self.settings.creation = Creation::Refused;
         self
     }
 
@@ -218,9 +224,8 @@ impl Acquire {
     /// # Cancel safety
     ///
     /// As [`LockClient::acquire`].
-    pub async fn try_now(mut self) -> Result<Option<Lock>, Error> {
-        self.request.wait_policy = WaitPolicy::Try;
-        self.send().await
+    pub async fn try_now(self) -> Result<Option<Lock>, Error> {
+        self.send(WaitPolicy::Try).await
     }
 
     /// Gives the lock the drain timeout and the watchdog that a leadership has.
@@ -231,22 +236,21 @@ impl Acquire {
         watchdog: Arc<crate::lease::Watchdog>,
         timeout: Duration,
     ) -> Self {
-        self.request.drain = drain;
-        self.request.watchdog = Some((watchdog, timeout));
+        self.limits = Some(Box::new(WorkLimits { drain, max_term: None, watchdog: Some((watchdog, timeout)) }));
         self
     }
 
-    async fn send(self) -> Result<Option<Lock>, Error> {
-        let Self { locks, mut request, callback, safe_time, .. } = self;
+    async fn send(self, wait_policy: WaitPolicy) -> Result<Option<Lock>, Error> {
+        let Self { locks, key, data, refresh, settings, limits, callback, safe_time, .. } = self;
         let context = locks.context();
-        request.key = context.store.key(request.key)?;
-        context.store.check_content(&request.data, &request.attributes, &request.removed)?;
-        request.attributes.iter().try_for_each(|(name, _)| context.table_state.check_attribute(name))?;
-        if request.delete_on_release && context.settings.fencing != FencingTokens::Disabled {
+        let key = context.store.key(key)?;
+        context.store.check_content(&data, &settings.attributes, &settings.removed)?;
+        settings.attributes.iter().try_for_each(|(name, _)| context.table_state.check_attribute(name))?;
+        if settings.delete_on_release && context.settings.fencing != FencingTokens::Disabled {
             return Err(deletes_tokens());
         }
         let timing = context.settings.timing;
-        if let Some(period) = request.refresh.filter(|period| *period < MIN_REFRESH || *period > timing.lease()) {
+        if let Some(period) = refresh.filter(|period| *period < MIN_REFRESH || *period > timing.lease()) {
             return Err(Error::new(
                 ErrorKind::InvalidInput,
                 format!(
@@ -255,10 +259,12 @@ impl Acquire {
                 ),
             ));
         }
-        request.observer = Arc::new(LockEvents::new(&request.key, context.telemetry.clone(), context.clock));
+        let observer = Arc::new(LockEvents::new(&key, context.telemetry.clone(), context.clock));
         let armed = callback
             .map(|callback| Monitor { callback, safe_time }.arm(timing, context.settings.renewal))
             .transpose()?;
+        let request =
+            AcquireRequest { key, wait_policy, data, refresh, limits, observer, purpose: Purpose::Lock(settings) };
         let lock = locks.request(request).await?;
         if let (Some(armed), Some(lock)) = (armed, &lock) {
             armed.watch(lock.state());
@@ -273,21 +279,23 @@ impl IntoFuture for Acquire {
     type Output = Result<Lock, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    fn into_future(mut self) -> Self::IntoFuture {
+    fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let now = self.locks.context().clock.now();
-            self.request.wait_policy = match self.wait {
+            let wait_policy = match self.wait {
                 None => WaitPolicy::Unlimited,
                 Some(Duration::ZERO) => WaitPolicy::Try,
                 Some(wait) => WaitPolicy::Until(now.after(wait)),
             };
-            self.send().await?.ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is held by somebody else"))
+            self.send(wait_policy)
+                .await?
+                .ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is held by somebody else"))
         })
     }
 }
 
 impl std::fmt::Debug for Acquire {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Acquire").field("key", &self.request.key).field("wait", &self.wait).finish_non_exhaustive()
+        f.debug_struct("Acquire").field("key", &self.key).field("wait", &self.wait).finish_non_exhaustive()
     }
 }

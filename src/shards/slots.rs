@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt};
 
 use super::local::Local;
 use super::plan::SlotTerm;
-use crate::lease::{AcquireRequest, WaitPolicy};
+use crate::lease::{AcquireRequest, LockRequest, Purpose, WorkLimits};
 
 pub(super) struct Slots<'a> {
     local: &'a Local,
@@ -49,8 +49,12 @@ async fn take_over(local: &Local, term: SlotTerm) -> SlotTerm {
     loop {
         let request = AcquireRequest {
             // The keeper releases it at once. A watcher whose runtime is blocked would otherwise keep all others out.
-            max_term: Some(Duration::ZERO),
-            ..AcquireRequest::new(local.group.slot_key(term.slot), WaitPolicy::Unlimited)
+            limits: Some(Box::new(WorkLimits {
+                drain: Duration::ZERO,
+                max_term: Some(Duration::ZERO),
+                watchdog: None,
+            })),
+            ..AcquireRequest::new(local.group.slot_key(term.slot), Purpose::Lock(LockRequest::DEFAULT))
         };
         match local
             .group
