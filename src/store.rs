@@ -13,6 +13,7 @@ mod checkpoint;
 mod client;
 mod credentials;
 mod decode;
+mod delay;
 mod error_codes;
 mod error_text;
 mod expression;

@@ -158,6 +158,9 @@ impl Timing {
     /// the lease is over. No attempt is given up while its response can be of use. But a client has at most 256
     /// unanswered attempts: a request beyond that fails.
     ///
+    /// While all responses are equally late, further attempts wait until that delay has passed. Only a heartbeat gets
+    /// one before, or two if an attempt was lost in the last minute.
+    ///
     /// With [`share_http_client`](crate::LockClientBuilder::share_http_client), or with an HTTP client from
     /// [`sdk_factory`](crate::LockClientBuilder::sdk_factory), you control the connections. A further attempt may then
     /// use an old one.

@@ -2,7 +2,8 @@
 //!
 //! An attempt is *overdue* when it has had no answer for [`RequestTimeouts::resend`]. It is not cancelled: a further
 //! attempt is sent beside it on a new connection, and the first answer counts (request hedging). So a slow answer
-//! still counts, a connection that is being made is kept, and a dead connection costs one pause.
+//! still counts, a connection that is being made is kept, and a dead connection costs one pause. Where every answer is
+//! equally late, few further attempts are sent before it is expected.
 //!
 //! A refusal, a throttled request and a failed connection are answers too. The SDK's own retries handle those.
 
@@ -16,6 +17,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::delay::Delays;
 use super::operation::Op;
 use super::permits::Permit;
 use crate::error::{Error, ErrorKind};
@@ -76,18 +78,22 @@ pub(super) struct Attempts {
     overdue: Arc<Semaphore>,
     /// Separate, so that overdue reads of followers never cause a heartbeat to be cancelled.
     overdue_renewals: Arc<Semaphore>,
+    delays: Mutex<Delays>,
+    /// Separate, since writes may be slow while reads are not.
+    renewal_delays: Mutex<Delays>,
 }
 
-type Attempt<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+type Attempt<'a, T> = Pin<Box<dyn Future<Output = (Instant, Result<T, Error>)> + Send + 'a>>;
 
-/// An attempt that keeps its permit until it ends.
+/// An attempt that keeps its permit until it ends. Its answer comes with the time at which it was `sent`.
 fn with_permit<'a, T>(
     permit: OwnedSemaphorePermit,
+    sent: Instant,
     attempt: impl Future<Output = Result<T, Error>> + Send + 'a,
 ) -> Attempt<'a, T> {
     Box::pin(async move {
         let _permit = permit;
-        attempt.await
+        (sent, attempt.await)
     })
 }
 
@@ -100,6 +106,8 @@ impl Attempts {
             table: table.to_owned(),
             overdue: Arc::new(Semaphore::new(MAX_OVERDUE)),
             overdue_renewals: Arc::new(Semaphore::new(MAX_OVERDUE)),
+            delays: Mutex::default(),
+            renewal_delays: Mutex::default(),
         }
     }
 
@@ -113,6 +121,11 @@ impl Attempts {
 
     fn current(&self) -> MutexGuard<'_, CurrentClient> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn delays(&self, urgency: Urgency) -> MutexGuard<'_, Delays> {
+        let delays = if matches!(urgency, Urgency::Lease(_)) { &self.renewal_delays } else { &self.delays };
+        delays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A client without the connections of the pool `overdue`: one of them did not answer, so none of them is trusted.
@@ -151,7 +164,7 @@ impl Attempts {
         let sent = Instant::now();
         let mut first = Box::pin(make(client));
         match timeout(self.timeouts.resend, &mut first).await {
-            Ok(answer) => answer,
+            Ok(answer) => answer.inspect(|_| self.delays(urgency).answered(sent.elapsed(), true)),
             Err(_) => {
                 drop(permit);
                 // Boxed: few operations get here, and the future of every operation would reserve memory for it.
@@ -181,28 +194,38 @@ impl Attempts {
             Urgency::Low => sent,
         };
         let (mut next, mut last_error) = (Instant::now(), None);
+        let delays = *self.delays(urgency);
+        let expected = sent + delays.expected();
+        let mut spare = if matches!(urgency, Urgency::Lease(_)) { delays.spare_attempts() } else { 0 };
         let mut attempts: FuturesUnordered<Attempt<'_, T>> = FuturesUnordered::new();
         let overdue = match urgency {
             Urgency::Lease(_) => &self.overdue_renewals,
             Urgency::Normal | Urgency::Low => &self.overdue,
         };
         let Ok(permit) = Arc::clone(overdue).try_acquire_owned() else { return Err(self.unanswered(op)) };
-        attempts.push(with_permit(permit, first));
+        attempts.push(with_permit(permit, sent, first));
         loop {
             let now = Instant::now();
+            if spare == 0 {
+                next = next.max(expected);
+            }
             if now >= next && now < no_attempt_after {
                 if let Ok(permit) = Arc::clone(overdue).try_acquire_owned() {
                     let current = self.client_without(generation);
                     generation = current.generation;
-                    attempts.push(with_permit(permit, make(current.client)));
+                    attempts.push(with_permit(permit, now, make(current.client)));
+                    spare = spare.saturating_sub(1);
                 }
                 next = now + self.pause(urgency, no_attempt_after - now);
             }
             // Timers may fire late: with a `next` in the past and no attempt left to send, this would be a busy loop.
             let wake = if now < no_attempt_after && next < no_attempt_after { next } else { deadline };
             tokio::select! { biased;
-                Some(answer) = attempts.next() => match answer {
-                    Ok(answer) => return Ok(answer),
+                Some((its_send, answer)) = attempts.next() => match answer {
+                    Ok(answer) => {
+                        self.delays(urgency).answered(its_send.elapsed(), its_send == sent);
+                        return Ok(answer);
+                    }
                     // An overdue attempt may have been applied, whatever the error of this one means.
                     Err(error) => last_error = Some(error.maybe_applied()),
                 },

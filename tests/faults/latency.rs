@@ -321,3 +321,21 @@ async fn lost_requests_are_noticed_quickly_despite_long_lease() {
     assert!(locks.try_acquire("third").await.unwrap().is_some());
     assert!(start.elapsed() <= millis(3_000), "{:?}", start.elapsed());
 }
+
+/// Every response is 1.5 s late. Then requests are lost too: single ones, and two in a row.
+#[tokio::test(start_paused = true)]
+async fn steadily_slow_store_is_not_flooded() {
+    let [.., (_, timing)] = profiles();
+    let locks = lock_user().with(|settings| settings.timing(timing)).await;
+    let lock = locks.acquire("job").await.unwrap();
+    locks.faults.set(|_| late(millis(1_500)));
+    sleep(10_900).await;
+    for (lost, limit) in [(0, 2), (1, 3), (2, 3)] {
+        let from = locks.faults.calls().len();
+        locks.faults.set(move |call| if call.number % 11 < lost { Fault::LoseRequest } else { late(millis(1_500)) });
+        sleep(60_000).await;
+        let writes = locks.faults.calls().len() - from;
+        println!("{lost} of 11 requests lost: {writes} writes in 60 heartbeats");
+        assert!(lock.is_valid() && writes <= 60 * limit);
+    }
+}
