@@ -12,7 +12,7 @@ use crate::telemetry::Telemetry;
 /// What this client knows about the table.
 #[derive(Debug, Default)]
 pub(crate) struct TableState {
-    pub(super) allow_mrec: bool,
+    pub(crate) allow_mrec: bool,
     checked: AtomicBool,
     /// Claims wait for a check.
     pending: AtomicBool,

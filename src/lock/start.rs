@@ -81,7 +81,7 @@ pub(super) async fn prepare(
     if let Some(options) = &start.create_table {
         create_table(&store, options, &own).await?;
     }
-    let checked = check_table(&store, &own, start.allow_mrec, &table_state, &telemetry).await?;
+    let checked = check_table(&store, &own, &table_state, &telemetry).await?;
     let check = table_state.note(&checked);
     let context = Arc::new(Context::new(store, clock, random, settings, telemetry, table_state));
     let table_monitor = watch_table(Arc::clone(&context), check).boxed();
@@ -92,13 +92,12 @@ pub(super) async fn prepare(
 async fn check_table(
     store: &Store,
     credentials: &CredentialsCache,
-    allow_mrec: bool,
     table_state: &TableState,
     telemetry: &Telemetry,
 ) -> Result<Result<(), Error>, Error> {
     match credentials.after_load(|| store.with_timeout(store.table_report())).await {
         Ok(report) => {
-            report.check(allow_mrec)?;
+            report.check(table_state.allow_mrec)?;
             table_state.note_expiry(store.with_timeout(store.ttl_attribute()).await, telemetry);
             Ok(Ok(()))
         }
