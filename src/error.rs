@@ -129,6 +129,7 @@ pub struct Error {
     source: Option<Arc<dyn std::error::Error + Send + Sync + 'static>>,
     /// Whether the failed write has certainly changed nothing, and never will.
     never_applied: bool,
+    paused: bool,
 }
 
 impl Error {
@@ -142,7 +143,13 @@ impl Error {
             let middle = message.floor_char_boundary(BEGINNING)..message.ceil_char_boundary(message.len() - END);
             message.replace_range(middle, "…");
         }
-        Self { kind, message, source: None, never_applied: false }
+        Self { kind, message, source: None, never_applied: false, paused: false }
+    }
+
+    /// The time to wait for this lock is over.
+    pub(crate) fn not_free(key: impl fmt::Display, paused: bool) -> Self {
+        let why = if paused { "paused by an operator: resume it" } else { "still held by somebody else" };
+        Self { paused, ..Self::new(ErrorKind::Timeout, format!("lock {key} is {why}")) }
     }
 
     pub(crate) fn never_applied(mut self) -> Self {
@@ -169,6 +176,11 @@ impl Error {
     /// The kind of this error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
+    }
+
+    /// Whether this is the [`Timeout`](ErrorKind::Timeout) of a wait for a lock that an operator has paused.
+    pub fn is_paused(&self) -> bool {
+        self.paused
     }
 }
 

@@ -69,13 +69,19 @@ async fn win(
                 return None;
             }
         };
+        let claimed = acquisition.now();
         let mut driver = Box::new(acquisition.begin_claim(expected, token));
         match acquisition.claim(&mut driver, &mut answer).await {
-            Claim::Won => return Some((driver, answer)),
+            Claim::Won => {
+                let now = acquisition.now();
+                acquisition.context.with_cached(&acquisition.request.key, |cached| cached.contention.won(claimed, now));
+                return Some((driver, answer));
+            }
             Claim::TryAgain => {}
             Claim::GiveUp(Some(error)) => {
                 acquisition.claim_error = Some(error.clone());
                 acquisition.last_error = Some(error);
+                acquisition.report_progress();
                 let unanswered = acquisition.take_back(&mut driver, answer).await;
                 *unconfirmed = UnconfirmedRelease::of_claim(&acquisition.request.key, driver);
                 answer = unanswered?;
@@ -102,12 +108,16 @@ fn begin(context: Arc<Context>, request: &mut AcquireRequest) -> Acquisition<'_>
         Some(election) => candidate.with_claim_backoff(election.claim_backoff).with_names(election.names.clone()),
         None => candidate,
     };
-    // A caller that sets a period gets exactly that. All others poll once after each heartbeat of the holder.
+    // A caller that sets a period gets exactly that. All others follow the heartbeats of the holder.
     let candidate = if request.refresh.is_none() { candidate.phase_locked() } else { candidate };
     let may_lead = request.election().is_some_and(|election| !matches!(election.candidacy, Candidacy::Never));
     let is_permitted = context.with_cached(&request.key, |cached| cached.may_claim);
     let end = if let WaitPolicy::Until(end) = request.wait_policy { Some(end) } else { None };
+    // Elections and shards keep their leases for long, so early reads would only cost.
+    let queues = !request.is_election() && request.limits.is_none() && request.wait_policy != WaitPolicy::Try;
     Acquisition {
+        place: queues.then(|| context.join_queue(&request.key)),
+        has_waited: false,
         takes_over_if_dead: request.lock().takes_over_if_dead,
         context,
         request,

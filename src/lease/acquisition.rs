@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use super::context::Context;
 use super::event::LeaseEvent;
+use super::queue::Place;
 use super::request::{AcquireRequest, AcquireResult};
 use super::sleep::sleep_until;
 use crate::error::{Error, ErrorKind};
@@ -16,6 +17,10 @@ pub(super) struct Acquisition<'a> {
     pub(super) context: Arc<Context>,
     pub(super) request: &'a mut AcquireRequest,
     pub(super) candidate: Candidate,
+    /// Of a caller that waits for a lock.
+    pub(super) place: Option<Place>,
+    /// The lock was not to be had at once.
+    pub(super) has_waited: bool,
     /// At least one read or claim has ended, with or without an answer.
     pub(super) has_read: bool,
     /// The lock is free, and its claim waits for another request.
@@ -70,6 +75,7 @@ impl Acquisition<'_> {
         self.request.observer.on_event(LeaseEvent::Failed { error: &error, renewal: false });
         self.candidate.failed(error.kind().is_transient(), self.now(), self.context.random.jitter());
         self.last_error = Some(error);
+        self.report_progress();
     }
 
     /// Waits until the caller's time to wait is over, or the client is shut down.

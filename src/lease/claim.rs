@@ -16,7 +16,9 @@ use super::seal::seal;
 use super::term_history::record_in_background;
 use crate::error::{Error, ErrorKind};
 use crate::panics::catch_panic;
-use crate::protocol::{CLAIM_TRIES, ClaimFailure, Holder, ObserveOutcome, Phase, Plan, Version, Write, WriteKind};
+use crate::protocol::{
+    CLAIM_TRIES, ClaimFailure, Holder, Moment, ObserveOutcome, Phase, Plan, Version, Write, WriteKind,
+};
 use crate::store::{PastTerm, RecordFields, Urgency};
 
 /// How a claim ends.
@@ -110,19 +112,20 @@ impl Acquisition<'_> {
         driver: &mut LeaseDriver,
         answer: &mut oneshot::Sender<AcquireResult>,
     ) -> Claim {
-        let closing = self.context.closing.clone();
+        let (closing, began) = (self.context.closing.clone(), self.now());
         while driver.phase() == Phase::Claiming {
             let out_of_time = self.out_of_time();
             tokio::select! { biased;
                 () = withdrawn(self.request.given_up(), answer) => return Claim::GiveUp(None),
                 () = closing.cancelled() => return Claim::GiveUp(Some(self.shut_down())),
-                () = out_of_time => return Claim::GiveUp(self.claim_error.take().or_else(|| Some(self.too_slow()))),
+                () = out_of_time => return Claim::GiveUp(Some(self.claim_cut_short(began))),
                 () = driver.turn() => {}
             }
             if let Some(error) = driver.last_error.take() {
                 self.has_read = true;
                 let transient = error.kind().is_transient();
                 self.claim_failed(claim_failure(&error));
+                self.report_failure(&error);
                 let tries = if self.request.wait_policy == WaitPolicy::Try { 1 } else { CLAIM_TRIES };
                 // A claim that the store refused is not repeated here, and leaves nothing to take back.
                 if !transient || error.was_never_applied() || driver.holder().misses() >= tries {
@@ -140,7 +143,19 @@ impl Acquisition<'_> {
         let observed = if driver.phase() == Phase::Refused { driver.last_observed } else { ObserveOutcome::Same };
         let now = self.now();
         self.candidate.refused(observed, now);
+        self.context.with_cached(&self.request.key, |cached| cached.contention.lost());
+        self.note_demand(now);
         if driver.phase() == Phase::Refused { Claim::TryAgain } else { Claim::GiveUp(Some(self.too_slow())) }
+    }
+
+    /// The caller's time is over during a claim. The store is not to blame if the time went into waiting for the lock.
+    fn claim_cut_short(&mut self, began: Moment) -> Error {
+        let is_overdue = self.now().since(began) >= self.context.settings.timing.attempt_timeout();
+        match self.claim_error.take() {
+            Some(error) => error,
+            None if self.has_waited && !is_overdue => self.timed_out_in_queue(),
+            None => self.too_slow(),
+        }
     }
 
     /// The claim succeeded. R6: if tokens come from a fence record, the caller gets the lock only with a sealed one.

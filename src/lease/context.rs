@@ -9,15 +9,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::event::{LeaseEvent, LeaseObserver};
 use super::fencing::FencingTokens;
+use super::queue::Place;
 use super::random::Random;
 use super::record_cache::{CachedRecord, RecordCache};
 use super::registry::Registry;
 use super::seen_term::SeenTerm;
 use super::table_state::TableState;
 use crate::clock::Clock;
+use crate::error::Error;
 use crate::protocol::{
-    Absence, Consistency, HolderTiming, Moment, ObserveOutcome, ReadResult, ReceivedAt, ReleaseOutcome, Renewal,
-    SentAt, lease_to_wait,
+    Absence, Consistency, EarlyReads, HolderTiming, Moment, ObserveOutcome, ReadResult, ReceivedAt, ReleaseOutcome,
+    Renewal, SentAt, lease_to_wait,
 };
 use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem};
 use crate::telemetry::Telemetry;
@@ -72,6 +74,7 @@ pub(crate) struct Context {
     pub(crate) jumped: watch::Sender<()>,
     pub(crate) closing: CancellationToken,
     pub(crate) held: Registry,
+    pub(super) early_reads: parking_lot::Mutex<EarlyReads>,
     records: RecordCache,
     report: Mutex<Vec<(Key, ReleaseOutcome)>>,
 }
@@ -112,6 +115,7 @@ impl Context {
             jumped: watch::Sender::new(()),
             closing: CancellationToken::new(),
             held: Registry::default(),
+            early_reads: parking_lot::Mutex::default(),
             report: Mutex::default(),
         }
     }
@@ -141,6 +145,26 @@ impl Context {
     pub(crate) fn follow(self: &Arc<Self>, key: &Key) -> Following {
         self.with_cached(key, |cached| cached.followers += 1);
         Following { context: Arc::clone(self), key: key.clone() }
+    }
+
+    pub(super) fn join_queue(&self, key: &Key) -> Place {
+        self.with_cached(key, |cached| {
+            let queue = cached.queue.upgrade().unwrap_or_default();
+            cached.queue = Arc::downgrade(&queue);
+            queue.join()
+        })
+    }
+
+    /// Call it after a change of [`held`](Self::held).
+    pub(super) fn wake_queue(&self, key: &Key) {
+        if let Some(queue) = self.records.peek(key, |cached| cached.queue.upgrade()).flatten() {
+            queue.wake();
+        }
+    }
+
+    /// The error of a caller that has not got the lock in its time, by what was read last.
+    pub(crate) fn not_free(&self, key: &Key) -> Error {
+        Error::not_free(key, self.records.peek(key, |cached| cached.observation.is_paused()) == Some(true))
     }
 
     /// Adds to a record how long it has been unchanged, without caching it.

@@ -5,9 +5,13 @@ use super::acquisition::{Acquisition, SilentHolder};
 use super::request::WaitPolicy;
 
 impl Acquisition<'_> {
+    fn knows_record(&self) -> bool {
+        if self.has_read { self.last_error.is_none() } else { self.has_waited && self.progress_ahead().is_ok() }
+    }
+
     /// Follows what was read last. Returns whether the holder has shown life after the caller's own time was over.
     pub(super) fn watch_holder(&mut self) -> bool {
-        let begins = self.takes_over_if_dead && self.has_read && self.last_error.is_none();
+        let begins = self.takes_over_if_dead && self.knows_record();
         if !begins && self.silent_holder.is_none() {
             return false;
         }

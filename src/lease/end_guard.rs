@@ -42,6 +42,7 @@ impl EndGuard {
 impl Drop for EndGuard {
     fn drop(&mut self) {
         self.context.held.remove(&self.key, &self.state);
+        self.context.wake_queue(&self.key);
         if !self.released {
             // R10: nothing renews this lease any more, so its user must stop.
             let (reason, outcome) = (EndReason::KeeperFailed, ReleaseOutcome::Unknown);

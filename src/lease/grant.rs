@@ -45,5 +45,6 @@ pub(super) fn grant(
     // A leadership is unique; the same client may acquire any other lock once more.
     let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };
     context.held.add(key, state, reentrant);
+    context.wake_queue(key);
     catch_panic(|| drop(answer.send(Ok(Some(lease)))));
 }

@@ -68,6 +68,11 @@ pub(super) async fn hold(
             let version = cached.observation.version().cloned();
             cached.seen = version.map(|version| SeenTerm::released(version, hold.driver.ended_term()));
         });
+    } else if outcome == ReleaseOutcome::Released {
+        let (now, timing, jitter) = (context.clock.now(), context.settings.timing, context.background_random.jitter());
+        context.with_cached(&request.key, |cached| {
+            cached.contention.released(&cached.observation, now, timing.poll(), timing.heartbeat(), jitter);
+        });
     }
     guard.disarm();
     // The status is up to date before anyone who waits for the outcome is woken.

@@ -1,12 +1,13 @@
 //! What a client knows about the records that it has read, across acquisitions (R12).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use super::queue::Queue;
 use super::seen_term::SeenTerm;
 use crate::clock::Clock;
-use crate::protocol::{Moment, Observation};
+use crate::protocol::{Contention, Moment, Observation};
 use crate::store::{Key, LeaseFormat};
 
 /// How many records a client caches by default that no acquisition follows. An evicted record costs a read. If its
@@ -33,6 +34,8 @@ pub(crate) struct CachedRecord {
     pub(super) is_side_record: bool,
     /// The last term in the record, for the history of its election.
     pub(super) seen: Option<Box<SeenTerm>>,
+    pub(super) contention: Contention,
+    pub(super) queue: Weak<Queue>,
     /// The acquisitions that follow the record.
     pub(super) followers: usize,
     last_used: Moment,

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::held_lease::HeldLease;
 use super::state::LeaseState;
+use crate::protocol::Moment;
 use crate::store::Key;
 
 /// A lock that this client holds.
@@ -61,6 +62,11 @@ impl Registry {
         let entries = self.entries();
         let held = entries.get(key)?.iter().find(|entry| is_held(&entry.state))?;
         held.shared.upgrade()
+    }
+
+    /// When the latest acquisition of `key` began whose release is not over.
+    pub(super) fn since(&self, key: &Key) -> Option<Moment> {
+        Some(self.entries().get(key)?.last()?.state.since())
     }
 
     pub(crate) fn holds(&self, key: &Key) -> bool {

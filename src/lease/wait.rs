@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
+
 use super::acquisition::Acquisition;
 use super::claim::claim_failure;
 use super::event::LeaseEvent;
@@ -36,9 +38,15 @@ impl Acquisition<'_> {
             if let Some(lock) = self.reenter() {
                 return Ok(WaitOutcome::Reentered(lock));
             }
+            if self.wait_behind_others().await {
+                continue;
+            }
             let now = self.now();
             self.candidate.set_paused(self.request.election().is_some_and(|election| election.candidacy.is_paused()));
             let (next, expired) = self.context.with_cached(&self.request.key, |cached| {
+                if self.place.is_some() {
+                    self.candidate.yield_until(cached.contention.yields_until(self.end.unwrap_or(Moment::NEVER)));
+                }
                 let expired = cached.observation.held_until().is_some_and(|until| now >= until);
                 (self.candidate.next(&cached.observation, now), expired)
             });
@@ -235,19 +243,20 @@ impl Acquisition<'_> {
 
     /// Why the time to wait was not enough, although no request has failed.
     fn timed_out(&self) -> Error {
-        let key = &self.request.key;
-        let why = match self.context.with_cached(key, |cached| cached.observation.is_paused()) {
-            _ if !self.has_read || self.prepares_claim => return self.too_slow(),
-            true => "paused by an operator: resume it",
-            false => "still held by somebody else",
-        };
-        Error::new(ErrorKind::Timeout, format!("lock {key} is {why}"))
+        match (self.prepares_claim, self.has_read) {
+            (true, _) => self.too_slow(),
+            (false, true) => self.context.not_free(&self.request.key),
+            (false, false) => self.timed_out_in_queue(),
+        }
     }
 
     async fn wait(&mut self, until: Moment) {
+        self.has_waited = true;
+        let news = OptionFuture::from(self.place.as_mut().map(|place| place.changed(true)));
         let mut jumped = self.context.jumped.subscribe();
         tokio::select! { biased;
             _ = jumped.changed() => {}
+            Some(()) = news => {}
             () = self.request.candidacy_changed() => {}
             () = self.context.clock.sleep_until(until) => {}
         }
@@ -278,6 +287,7 @@ impl Acquisition<'_> {
                     self.candidate.answered(&cached.observation, sent, now);
                     self.candidate.nomination(&cached.observation, now).cloned()
                 });
+                self.note_demand(now);
                 if let (Some(names), StoredItem::Record(record)) = (accepts, &found) {
                     Box::pin(self.accept(&names, record)).await;
                 }

@@ -34,6 +34,9 @@ pub struct Acquire {
 impl LockClient {
     /// Waits for the lock on `key`, for ever unless [limited](Acquire::wait_up_to).
     ///
+    /// Callers of one client get the lock in the order of their arrival, and only the first of them reads the record.
+    /// A client that takes a lock again and again leaves it free now and then, so that other clients get a turn.
+    ///
     /// # Errors
     ///
     /// When awaited:
@@ -54,7 +57,7 @@ impl LockClient {
         Acquire::new(self.clone(), key.into())
     }
 
-    /// Acquires the lock on `key` if it is free now. `None` if it is held.
+    /// Acquires the lock on `key` if it is free now. `None` if it is held. A try lets no waiter go first.
     ///
     /// The lock of a dead holder is taken over once it has been observed for as long as its lease, by this call or
     /// earlier ones of this client. **So the first try of a new process never gets it**: short-lived processes need
@@ -113,9 +116,10 @@ impl Acquire {
 
     /// The period at which the record is read while waiting.
     ///
-    /// Default: once after each heartbeat of the holder, or every [`Timing::poll`](crate::Timing::poll) if the record
-    /// announces no heartbeats. The next read notices a release, so a short period is for locks that change hands
-    /// within seconds. An expired lock is taken over by its own timer, independent of this period.
+    /// By default a waiter reads within 20 ms when the lock has changed hands, and less often the longer one holder keeps
+    /// it. After 35 s it reads once a heartbeat, or every [`Timing::poll`](crate::Timing::poll) if the record announces
+    /// none. Where several callers of one client wait, the period of the first one applies. Neither a release by this
+    /// client nor the end of a lease waits for the next read.
     pub fn refresh_every(mut self, period: Duration) -> Self {
         self.refresh = Some(period);
         self
@@ -287,9 +291,8 @@ impl IntoFuture for Acquire {
                 Some(Duration::ZERO) => WaitPolicy::Try,
                 Some(wait) => WaitPolicy::Until(now.after(wait)),
             };
-            self.send(wait_policy)
-                .await?
-                .ok_or_else(|| Error::new(ErrorKind::Timeout, "the lock is held by somebody else"))
+            let (locks, key) = (self.locks.clone(), self.locks.key(self.key.clone())?);
+            self.send(wait_policy).await?.ok_or_else(|| locks.context().not_free(&key))
         })
     }
 }

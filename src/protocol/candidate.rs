@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::contention::EarlyReads;
 use super::end_reason::EndReason;
 use super::follower::{Absence, Observation, ObserveOutcome, Verdict};
 use super::instructions::{CandidateNames, yields_for};
@@ -29,7 +30,7 @@ pub(crate) enum Next {
 /// takeover, so it cannot harm safety.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct ClaimBackoff {
-    /// Claims nothing before this moment, because its work has failed.
+    /// Claims nothing before this moment, because its work has failed or it has had its turn at a lock.
     pub(crate) not_before: Moment,
     /// Claims a record only after it was seen free for this long.
     pub(crate) delay: Duration,
@@ -155,6 +156,27 @@ impl Candidate {
     /// A paused candidate goes on reading, and claims nothing.
     pub(crate) fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
+    }
+
+    /// The waiter of a lock claims nothing before this moment, so that other clients get a turn.
+    pub(crate) fn yield_until(&mut self, until: Moment) {
+        self.claim_backoff.not_before = until;
+    }
+
+    /// The waiter of a lock reads at `wanted` already, as far as `budget` allows. R13: it does not after a failure, nor
+    /// where it waits for an operator.
+    pub(crate) fn read_early(&mut self, known: &Observation, wanted: Moment, budget: &mut EarlyReads, now: Moment) {
+        let needs_operator = known.is_paused() || matches!(known.verdict(now, self.absence), Verdict::Blocked(_));
+        let is_failing = self.failures > 0 || self.claims_fail(now);
+        let waits = known.held_until() > Some(now) || now < self.claim_backoff.not_before;
+        if waits
+            && !needs_operator
+            && !is_failing
+            && let Some(at) = budget.book(wanted, self.not_before, now)
+        {
+            self.not_before = at;
+            self.polls.next_is_early();
+        }
     }
 
     /// Notes since when the record could be claimed, as far as this campaign has read it.

@@ -16,6 +16,7 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | When is a record read, when claimed? | [`Candidate`], with what [`Observation`] knows |
+//! | How do the clients of a lock take turns? | [`Contention`] |
 //! | When is a lease held, until when, and when is it lost? | [`Holder`]; what an answer proves: `holder/responses.rs` |
 //! | What can operators ask for? | [`Instructions`], which change no lease |
 //! | When must work stop, and when is the lease released? | [`Term`] |
@@ -39,6 +40,7 @@
 //! response time.
 
 mod candidate;
+mod contention;
 mod cut;
 mod end_reason;
 mod follower;
@@ -52,6 +54,7 @@ mod term;
 mod types;
 
 pub(crate) use candidate::*;
+pub(crate) use contention::*;
 pub(crate) use cut::Cut;
 pub use end_reason::{EndReason, ReleaseOutcome};
 pub(crate) use follower::*;

@@ -45,8 +45,8 @@ pub(crate) struct PollSchedule {
     read_budget: Option<ReadBudget>,
     schedule: Option<Schedule>,
     release: Option<AnnouncedRelease>,
-    /// The next read is for an announced release. Such reads have their own limit and leave the budget for finding the
-    /// next leader's schedule.
+    /// The next read is early, or for an announced release. Such reads have their own limit and leave the budget for
+    /// finding the next leader's schedule.
     urgent: bool,
 }
 
@@ -79,6 +79,10 @@ impl PollSchedule {
 
     pub(super) fn poll(&self) -> Duration {
         self.poll
+    }
+
+    pub(super) fn next_is_early(&mut self) {
+        self.urgent = true;
     }
 
     /// A read was answered; returns when to read next. `held`: the record, if this crate holds it, and since when its

@@ -36,6 +36,7 @@ mod operators;
 mod orphans;
 mod panics;
 mod privileges;
+mod queue;
 mod reading;
 mod release_file;
 mod released;
@@ -61,6 +62,8 @@ mod watching;
 mod web;
 mod work_failures;
 mod work_limits;
+#[allow(dead_code, reason = "the fault tests use the rest")]
+mod workers;
 
 use dynamo_elector::testing::Faults;
 

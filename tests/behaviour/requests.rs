@@ -213,7 +213,7 @@ async fn waiters_and_observers_read_once_per_heartbeat() {
     let campaign = tokio::spawn(async move { (candidate.campaign().await.unwrap(), Instant::now()) });
     let reader = connect(4).await;
     let observer = Observer::builder(&reader).election("election").start().unwrap();
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
     let from = [&waiter, &standby, &reader].map(|locks| locks.faults.calls().len());
     tokio::time::sleep(Duration::from_secs(1_000)).await;
     for (locks, from) in [&waiter, &standby, &reader].into_iter().zip(from) {

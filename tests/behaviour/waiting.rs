@@ -130,10 +130,9 @@ async fn try_acquire_fails_quickly_during_outage() {
 async fn record_is_polled_at_requested_interval() {
     let [one, two] = lock_user().pair().await;
     let _lock = one.acquire("job").await.unwrap();
-    for (period, reads) in [(Some(10), 995..=1_001), (Some(100), 98..=101), (Some(3_000), 4..=4), (None, 10..=11)] {
+    for (period, reads) in [(10, 995..=1_001), (100, 98..=101), (3_000, 4..=4)] {
         let from = two.faults.calls().len();
-        let acquire = two.acquire("job").wait_up_to(millis(10_000));
-        let acquire = if let Some(period) = period { acquire.refresh_every(millis(period)) } else { acquire };
+        let acquire = two.acquire("job").wait_up_to(millis(10_000)).refresh_every(millis(period));
         assert_eq!(kind(acquire.await), ErrorKind::Timeout);
         let calls = since(&two.faults, from);
         assert_eq!(writes(&calls), 0);

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
 
+mod contention;
 mod denied;
 mod herd;
 mod hostile;
@@ -33,3 +34,5 @@ mod roles;
 #[allow(dead_code, reason = "the behaviour tests use the rest")]
 #[path = "../behaviour/support.rs"]
 mod support;
+#[path = "../behaviour/workers.rs"]
+mod workers;

@@ -65,8 +65,7 @@ async fn acquire(locks: &LockClient, options: &LockOptions) -> anyhow::Result<Op
         Ok(lock) => Ok(Some(lock)),
         Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Held) => {
             // A busy lock is no news for cron. A paused one runs on no machine.
-            let record = locks.get(options.key.as_str()).await.ok().flatten();
-            if record.is_some_and(|record| record.pause().is_some()) {
+            if error.is_paused() {
                 tracing::error!("the lock is paused: `dynamo-elector resume` ends that");
             }
             Ok(None)

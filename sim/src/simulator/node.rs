@@ -7,7 +7,8 @@ use super::store::Acquisition;
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Candidate, Consistency, EndReason, Holder, Moment, Observation, SentAt, Term, Version, Work, Write,
+    Candidate, Consistency, Contention, EarlyReads, EndReason, Holder, Moment, Observation, SentAt, Term, Version,
+    Work, Write,
 };
 use crate::timing::Timing;
 
@@ -109,6 +110,7 @@ pub(crate) struct Leasing {
     pub(crate) holder: Holder,
     pub(crate) acquisition: Acquisition,
     pub(crate) candidate: Candidate,
+    pub(crate) claimed: Moment,
     /// Once the lease was handed out.
     pub(crate) held: Option<Held>,
     /// What releases the lease if the process dies.
@@ -159,6 +161,8 @@ pub(crate) struct Node {
     pub(crate) timing: Timing,
     pub(crate) at_tolerance: bool,
     pub(crate) observation: Observation,
+    pub(crate) contention: Contention,
+    pub(crate) early_reads: EarlyReads,
     pub(crate) activity: Activity,
     pub(crate) in_flight: Vec<InFlight>,
     pub(crate) timers: Timers,
@@ -201,6 +205,8 @@ impl Node {
             useful: 0,
             at_tolerance,
             observation: Observation::default(),
+            contention: Contention::default(),
+            early_reads: EarlyReads::default(),
             activity: Activity::Down,
             in_flight: Vec::new(),
             timers: Timers::NONE,

@@ -124,6 +124,8 @@ pub(crate) struct Scenario {
     pub(crate) phase_locked: bool,
     /// Users hold locks instead of leading.
     pub(crate) locks: bool,
+    /// They release each lock after this time.
+    pub(crate) turn: Option<Duration>,
     /// A planned end is a handoff: the leader stays out until another candidate has led, for a lease at most.
     pub(crate) hands_off: bool,
     /// Processes have guards, which release their leases when they die.
@@ -225,6 +227,7 @@ impl Scenario {
             third_parties_delete: false,
             phase_locked: true,
             locks: false,
+            turn: None,
             hands_off: false,
             guarded: false,
             nags: false,
@@ -305,6 +308,7 @@ impl Scenario {
             third_parties_delete: third_parties > 0 && rng.u8(0..4) == 0,
             phase_locked: rng.u8(0..4) > 0,
             locks,
+            turn: None,
             hands_off: rng.u8(0..4) == 0,
             guarded: rng.u8(0..3) == 0,
             nags: rng.u8(0..6) == 0,

@@ -8,6 +8,7 @@ mod network;
 mod operator;
 mod outside;
 mod term;
+mod turns;
 mod will;
 
 use std::ops::Range;

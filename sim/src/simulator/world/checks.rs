@@ -1,12 +1,15 @@
 //! What must hold, at every step.
 
 use super::*;
+use crate::protocol::SETTLED;
 use crate::record::is_instructed;
 
 /// I7: how many requests a node may send besides polls and heartbeats, for each of its terms.
 const PER_TERM: u64 = 12;
 /// I7: the same for each announced end, since followers poll urgently then.
 const PER_END: u64 = 20;
+/// I7: the early reads of a waiter for a lock, for each holder, until they are nearly as rare as polls.
+const PER_HOLDER: u64 = 70;
 /// How late a timer may fire, and the keeper's comparison after a suspend.
 const LATE: u64 = 2_000_000;
 
@@ -160,6 +163,12 @@ impl World {
         }
     }
 
+    /// I7: how many reads more than polls a node may send while one holder keeps a lock.
+    fn early_reads(&self, node: &Node) -> u64 {
+        let reads_early = self.scenario.locks && self.scenario.phase_locked;
+        if reads_early { PER_HOLDER + nanos(SETTLED) / nanos(node.timing.poll()) } else { 0 }
+    }
+
     /// I7: once nothing fails any more, nodes send only polls and heartbeats.
     pub(super) fn check_calm_budget(&mut self) {
         // With a slow store, overdue heartbeats and reads that search for them fall together now and then.
@@ -172,7 +181,7 @@ impl World {
             let period = if leads { node.timing.heartbeat() } else { self.scenario.period(node.timing.poll()) };
             let settled = node.requests - node.unsettled_requests;
             // A follower may read earlier than it would poll, for a while.
-            let burst = if leads { 2 } else { 10 };
+            let burst = if leads { 2 } else { 10 + self.early_reads(node) };
             let due = self.end.saturating_sub(self.led_from) / node.clock.span(period).max(1) + burst;
             if settled > due {
                 self.fail(format!("I7: node {index} sent {settled} requests in a calm time, {due} were due"));
@@ -192,6 +201,7 @@ impl World {
             // Whoever is asked to step down may announce it.
             let often = PER_TERM * node.terms + PER_END * (counts.announced + counts.asked + counts.accepted);
             let allowed = self.end / nanos(fastest).max(1) + often + 50;
+            let allowed = allowed + self.early_reads(node) * (counts.terms + u64::from(node.life) + 1);
             let requests = node.requests;
             if requests > allowed {
                 self.fail(format!("I7: node {index} sent {requests} requests, {allowed} are allowed"));

@@ -118,6 +118,7 @@ impl World {
             && current.is_some_and(|record| node.observation.known_since(&record.version).is_some());
         self.stats.lag.note_all(is_new.then(|| self.now - self.written_at));
         candidate.answered(&node.observation, sent, now);
+        self.note_demand(index, now);
         self.accept(index);
     }
 
@@ -224,6 +225,7 @@ impl World {
             holder,
             acquisition: self.acquisitions,
             candidate,
+            claimed: now,
             held: None,
             will: None,
             attempted: Vec::new(),
@@ -312,7 +314,7 @@ impl World {
             None => leasing.candidate,
             Some(held) => {
                 let holder = timing.holder_timing(Renewal::Scheduled);
-                let backoff = held.cancelled.map_or_else(ClaimBackoff::default, |reason| {
+                let backoff = held.cancelled.filter(|_| !held.is_lock).map_or_else(ClaimBackoff::default, |reason| {
                     let last = EndedTerm {
                         at: now,
                         reason,
@@ -329,6 +331,9 @@ impl World {
             }
         };
         self.nodes[index].activity = Activity::Following(candidate);
+        if self.scenario.locks {
+            self.turn_over(index, phase, leasing.held.is_some(), now);
+        }
         self.forget_fence_read(index);
         self.trace(index, || format!("acquisition {} is over: {phase:?}", leasing.acquisition));
     }

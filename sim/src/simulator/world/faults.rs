@@ -211,6 +211,7 @@ impl World {
         node.activity = Activity::Down;
         node.last_term = None;
         node.observation = Observation::default();
+        (node.contention, node.early_reads) = Default::default();
         node.paused_until = 0;
         node.set_back = None;
     }

@@ -12,6 +12,9 @@ impl World {
             let Some(held) = &mut leasing.held else { return };
             if held.work_ends.is_some_and(|ends| now >= ends) {
                 held.working = false;
+                if self.scenario.turn.is_some() && !held.term.is_ending() {
+                    held.term.leave(EndReason::Resigned, &mut leasing.holder, now);
+                }
             }
             let act = held.term.step(&mut leasing.holder, held.work(), now);
             let (held_until, before) = (leasing.holder.held_until(), held.valid_until);
@@ -56,8 +59,10 @@ impl World {
         let Some(leasing) = node.leasing_mut() else { return };
         let (token, acquisition) = (leasing.holder.token(), leasing.acquisition);
         let valid_until = leasing.holder.held_until();
-        leasing.held = Some(Held::new(term, is_lock, valid_until));
+        let (claimed, work_ends) = (leasing.claimed, self.scenario.turn.map(|turn| now.after(turn)));
+        leasing.held = Some(Held { work_ends, ..Held::new(term, is_lock, valid_until) });
         let valid_until = valid_until.filter(|_| leasing.stopped.is_none()).map(|until| node.clock.true_time(until));
+        node.contention.won(claimed, now);
         node.terms += 1;
         node.last_term = valid_until.map(|valid_until| LastTerm { acquisition, valid_until, cancelled_at: None });
         let life = node.life;

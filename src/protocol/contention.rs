@@ -1,0 +1,148 @@
+//! How the clients of one lock take turns: when a waiter reads early, and when a holder lets others go first.
+//!
+//! Waiters write nothing, so a holder cannot see them. And the client that releases a lock knows first that it is free,
+//! so it would win every race. Both sides therefore use one measure, a tenth of the time for which the lock was kept:
+//! waiters read at least that often, and a client that wants the lock again leaves it free for that long.
+//!
+//! This only adds reads and delays claims, so it cannot harm safety (R13). Elections do not use it.
+
+use std::time::Duration;
+
+use super::follower::Observation;
+use super::poll_schedule::all_poll_within;
+use super::types::{Moment, Version};
+
+/// The time for which a lock was kept, divided by this, is the pause between reads and the time left to others.
+const SHARE: u32 = 10;
+/// The pause between reads after the lock has changed hands. A poll period above a second lengthens it in proportion.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+/// When one holder has kept the lock for this long, waiters only follow its heartbeats.
+pub(crate) const SETTLED: Duration = Duration::from_secs(35);
+/// Each lost race adds this to the pause, and each won race takes off an eighth. All who read within a round trip of a
+/// release claim, so a crowd must read more rarely. Doubling would favour the last winner.
+const CROWD_STEP: Duration = Duration::from_millis(8);
+/// A client that knows of no rival leaves the lock free after this many turns and this time, or up to twice as much.
+/// The jitter keeps a rival with a fixed period from missing every pause.
+const STREAK_TURNS: u32 = 3;
+const STREAK_TIME: Duration = Duration::from_secs(1);
+/// What was read longer ago says nothing about who wants the lock now.
+const MEMORY: Duration = Duration::from_secs(60);
+/// The time between two early reads of a client, over all its keys.
+const EARLY_READ_SPACING: Duration = Duration::from_millis(2);
+
+/// What one client knows about the demand for one lock, across acquisitions.
+#[derive(Debug, Default)]
+pub(crate) struct Contention {
+    /// The next token and whether the lock is held: one of them changes with the holder.
+    hands: Option<(u64, bool)>,
+    changed_hands: Moment,
+    last_seen: Moment,
+    /// The least pause between reads, learnt from lost races.
+    crowd: Duration,
+    /// Another client has had the lock while this one wanted it.
+    has_rival: bool,
+    streak: Streak,
+    /// From a release until somebody takes the lock.
+    opening: Option<Opening>,
+    /// How long the last claim took.
+    round_trip: Duration,
+}
+
+/// Turns of this client between which no other one had a chance.
+#[derive(Debug, Default)]
+struct Streak {
+    since: Moment,
+    turns: u32,
+}
+
+/// The time after a release in which other clients can notice it.
+#[derive(Debug)]
+struct Opening {
+    version: Option<Version>,
+    from: Moment,
+    until: Moment,
+    /// This client claims nothing in that time.
+    yields: bool,
+}
+
+impl Contention {
+    /// A read or a refusal has shown the record, which this client does not hold. Returns when to read it early.
+    pub(crate) fn observed(&mut self, known: &Observation, now: Moment, poll: Duration, jitter: f64) -> Option<Moment> {
+        if now.since(std::mem::replace(&mut self.last_seen, now)) > MEMORY.max(poll.saturating_mul(2)) {
+            (self.hands, self.crowd) = (None, Duration::ZERO);
+        }
+        let is_held = known.held_until().is_some();
+        let taken = self.opening.take_if(|opening| opening.version.as_ref() != known.version());
+        self.has_rival |= is_held || taken.is_some_and(|opening| opening.yields);
+        let hands = Some((known.next_token(), is_held));
+        if std::mem::replace(&mut self.hands, hands) != hands {
+            self.changed_hands = now;
+        }
+        let pause = self.pause(now.since(self.changed_hands), poll)?;
+        Some(now.after(pause.mul_f64(0.5 + 0.5 * jitter)))
+    }
+
+    /// The longest pause between early reads of a lock that was kept for this time.
+    fn pause(&self, kept: Duration, poll: Duration) -> Option<Duration> {
+        (kept < SETTLED).then(|| (kept / SHARE).max(self.first_pause(poll)).min(poll * 4 / 5))
+    }
+
+    fn first_pause(&self, poll: Duration) -> Duration {
+        FIRST_PAUSE.max(poll / 50).max(self.crowd).min(poll)
+    }
+
+    /// A claim was refused.
+    pub(crate) fn lost(&mut self) {
+        self.crowd = self.crowd.saturating_add(CROWD_STEP);
+        self.hands = None;
+    }
+
+    /// The claim that began at `claimed` has succeeded.
+    pub(crate) fn won(&mut self, claimed: Moment, now: Moment) {
+        if self.opening.take().is_none_or(|opening| opening.yields || claimed >= opening.until) {
+            self.streak = Streak { since: now, turns: 0 };
+        }
+        self.streak.turns = self.streak.turns.saturating_add(1);
+        self.crowd -= self.crowd / 8;
+        (self.hands, self.round_trip) = (None, now.since(claimed));
+    }
+
+    /// This client has released the lock, and `known` shows that.
+    pub(crate) fn released(&mut self, known: &Observation, now: Moment, poll: Duration, beat: Duration, jitter: f64) {
+        let (kept, longest) = (now.since(self.streak.since), all_poll_within(poll, beat));
+        // Rivals may have lost more races, and their reads take time.
+        let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
+        let (length, yields) = if std::mem::take(&mut self.has_rival) {
+            (self.pause(kept, poll).unwrap_or(longest) + margin, true)
+        } else {
+            let is_long = f64::from(self.streak.turns) > f64::from(STREAK_TURNS) * (1.0 + jitter)
+                && kept >= STREAK_TIME.mul_f64(1.0 + jitter);
+            ((kept / SHARE).clamp(margin, longest + margin), is_long)
+        };
+        self.opening = Some(Opening { version: known.version().cloned(), from: now, until: now.after(length), yields });
+    }
+
+    /// Until when a caller that waits until `end` lets others go first. It keeps enough of its time to claim.
+    pub(crate) fn yields_until(&self, end: Moment) -> Moment {
+        self.opening.as_ref().filter(|opening| opening.yields).map_or_else(Moment::default, |opening| {
+            let spare = end.since(opening.from).saturating_sub(self.round_trip.saturating_mul(4));
+            opening.until.min(opening.from.after(spare / 2))
+        })
+    }
+}
+
+/// Limits the early reads of one client to 500 a second, however many keys it waits for.
+#[derive(Debug, Default)]
+pub(crate) struct EarlyReads {
+    booked_until: Moment,
+}
+
+impl EarlyReads {
+    /// When a read may be sent that is `wanted` at that moment. `None` if the `scheduled` one comes first.
+    pub(super) fn book(&mut self, wanted: Moment, scheduled: Moment, now: Moment) -> Option<Moment> {
+        let slot = self.booked_until.max(now).after(EARLY_READ_SPACING);
+        let at = Some(wanted.max(slot)).filter(|at| *at < scheduled)?;
+        self.booked_until = slot;
+        Some(at)
+    }
+}
