@@ -1,6 +1,7 @@
 //! The verbs. Each has a module with its options.
 
 mod candidate;
+pub(crate) mod cron;
 pub(crate) mod doctor;
 pub(crate) mod history;
 pub(crate) mod jobs;
@@ -41,6 +42,8 @@ pub(crate) enum Command {
     Run(run::RunOptions),
     /// Acquires a lock, runs a command once, and releases the lock.
     Lock(lock::LockOptions),
+    /// Campaigns, and runs the jobs of a crontab whenever this process leads.
+    Cron(cron::CronOptions),
     /// Campaigns, and tells other programs over HTTP who leads.
     Serve(serve::ServeOptions),
     /// Shows who leads an election or holds a lock. Ends with 0 if a process does, with 1 if none does.

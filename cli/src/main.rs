@@ -7,6 +7,7 @@
 //! | Which verbs are there, with which options? | [`commands`] |
 //! | What do other programs, a browser and a terminal get? | [`http`], [`top`] |
 //! | What is known about an election? | [`view`] |
+//! | What does a crontab say? | [`crontab`] |
 //! | When does a command run, and what stops it? | [`supervisor`] |
 //! | Where is the table? | [`connect`] |
 //! | What do people write? | [`input`] |
@@ -17,7 +18,11 @@
 
 mod commands;
 mod connect;
+mod crontab;
 mod exit;
+#[cfg(test)]
+#[path = "../../src/fuzz.rs"]
+mod fuzz;
 mod http;
 mod input;
 mod metrics;
@@ -32,7 +37,7 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{
-    Command, Options, doctor, history, jobs, list, lock, manual, operate, run, serve, status, table, ui, watch,
+    Command, Options, cron, doctor, history, jobs, list, lock, manual, operate, run, serve, status, table, ui, watch,
 };
 use output::{Log, LogFormat, LogOptions, Output};
 
@@ -57,6 +62,8 @@ fn main() -> ExitCode {
         // Who leads since when is of interest in the log of a service.
         Command::Run(options) => on_runtime(log, 1, run::run(&store, options)),
         Command::Lock(options) => on_runtime(log, 0, lock::run(&store, options)),
+        Command::Cron(options) if options.dry_run => return answer(output, async { cron::check(output, &options) }),
+        Command::Cron(options) => on_runtime(log, 1, cron::run(&store, log.log_format, options)),
         Command::Status(options) => return answer(output, status::run(&store, output, &options)),
         Command::History(options) => return answer(output, history::run(&store, output, &options)),
         Command::List(options) => return answer(output, list::run(&store, output, &options)),
@@ -82,7 +89,7 @@ fn usage(mut error: clap::Error) -> ExitCode {
     // Fails for `--help`, which must not be printed twice.
     let words = input::lenient(Options::command()).ignore_errors(true).try_get_matches().ok();
     let name = words.as_ref().and_then(ArgMatches::subcommand_name);
-    let runs = matches!(name, Some("run" | "lock" | "serve"));
+    let runs = matches!(name, Some("run" | "lock" | "cron" | "serve"));
     let is_word = |value: &ContextValue| matches!(value, ContextValue::String(word) if !word.starts_with('-'));
     if matches!(name, Some("run" | "lock")) && error.get(ContextKind::InvalidArg).is_some_and(is_word) {
         let tip = "write `--` before the command that you want to run".to_owned();

@@ -5,7 +5,7 @@
 //! | What is signalled and killed when? What follows a term, with which exit code? | [`decide`] |
 //! | Who performs that? | [`driver`] |
 //! | What kills a command if this program can't? | [`process`] |
-//! | What does a command depend on, and can it start? | [`lease`], [`command_line`] |
+//! | What does a command depend on, and can it start? | [`lease`], [`command_line`], [`user`] |
 //! | What else happens in a term? | [`hooks`], [`files`], [`health`] |
 //! | Where does the output of many commands go? | [`lines`] |
 //! | Which signals stop this program? | [`signals`] |
@@ -24,18 +24,19 @@ mod options;
 #[cfg_attr(not(target_os = "linux"), path = "supervisor/unsupported.rs")]
 mod process;
 mod signals;
+mod user;
 mod waiting;
 
-pub(crate) use command_line::CannotRun;
+pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock};
 pub(crate) use driver::Supervisor;
 pub(crate) use files::Files;
 pub(crate) use health::CheckOptions;
 pub(crate) use hooks::{HookOptions, Terms};
-pub(crate) use lease::Until;
+pub(crate) use lease::{Lease, Until};
+pub(crate) use lines::Label;
 pub(crate) use options::StopOptions;
-pub(crate) use process::{GuardedLease, reap_orphans, run_role};
+pub(crate) use process::{GuardedLease, check_system, raise_file_limit, reap_orphans, run_role};
 pub(crate) use signals::{StopSignals, hold_signals, release_signals};
+pub(crate) use user::User;
 pub(crate) use waiting::log_waiting;
-#[allow(unused_imports, reason = "for verbs with many commands")]
-pub(crate) use {lease::Lease, lines::Label, process::raise_file_limit};

@@ -333,7 +333,7 @@ const CLI_LAYERS: &[&[&str]] = &[
     &["input", "metrics"],
     &["connect"],
     &["supervisor"],
-    &["view"],
+    &["crontab", "view"],
     &["http", "top"],
     &["commands"],
     &["main"],

@@ -61,7 +61,8 @@ impl Election {
         Self { command: Some(Command { running, starts }), ..Self::new(elector, locks) }
     }
 
-    fn new(elector: &Elector, locks: &LockClient) -> Self {
+    /// An election whose work this process stops itself.
+    pub(crate) fn new(elector: &Elector, locks: &LockClient) -> Self {
         Self { elector: elector.clone(), owner: locks.owner().to_owned(), command: None, drain: None }
     }
 

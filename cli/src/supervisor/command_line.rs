@@ -10,6 +10,7 @@ use anyhow::Context;
 use rustix::fs::{Access, access};
 
 use super::files::FileOptions;
+use super::user::User;
 
 /// Where the C libraries search without `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
@@ -25,6 +26,7 @@ pub(crate) struct CommandLine {
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,
     pub(crate) kind: Kind,
+    pub(crate) user: Option<User>,
     /// The guard of the main command removes them when no process is left.
     pub(crate) files: FileOptions,
 }
@@ -39,6 +41,8 @@ pub(crate) enum Kind {
     Hook,
     /// Stdout and the signals, with others of its kind.
     Sibling,
+    /// Stdout. It may finish although this program was asked to stop.
+    Job,
 }
 
 /// Why a program can't be executed.
@@ -66,32 +70,50 @@ impl std::fmt::Display for CannotRun {
 
 impl std::error::Error for CannotRun {}
 
-/// The words that make a shell run this line. Small images have only `busybox`, or a shell in another place.
-pub(super) fn shell_words(line: &str) -> anyhow::Result<Vec<OsString>> {
-    let shells: [&[&str]; 4] = [&["/bin/sh"], &["sh"], &["/bin/busybox", "sh"], &["busybox", "sh"]];
-    let shell = shells.into_iter().find(|shell| find_program(shell[0].as_ref()).is_ok());
-    let shell = shell.context("it needs a shell: there is no /bin/sh, and neither sh nor busybox is in PATH")?;
-    Ok(shell.iter().chain(&["-c", line]).map(OsString::from).collect())
+/// A program that runs the line after `-c`, with its first arguments.
+#[derive(Debug)]
+pub(crate) struct Shell(Vec<OsString>);
+
+impl Shell {
+    /// Small images have only `busybox`, or a shell in another place. `path` replaces the `PATH` of this program.
+    pub(crate) fn find(chosen: Option<&str>, path: Option<&str>) -> anyhow::Result<Self> {
+        if let Some(shell) = chosen {
+            find_program(shell.as_ref(), path)?;
+            return Ok(Self(vec![shell.into()]));
+        }
+        let shells: [&[&str]; 4] = [&["/bin/sh"], &["sh"], &["/bin/busybox", "sh"], &["busybox", "sh"]];
+        let shell = shells.into_iter().find(|shell| is_program(shell[0], path));
+        let shell = shell.context("it needs a shell: there is no /bin/sh, and neither sh nor busybox is in PATH")?;
+        Ok(Self(shell.iter().map(OsString::from).collect()))
+    }
+
+    pub(crate) fn words(&self, line: &str) -> Vec<OsString> {
+        self.0.iter().cloned().chain(["-c".into(), line.into()]).collect()
+    }
+}
+
+pub(crate) fn is_program(name: &str, path: Option<&str>) -> bool {
+    find_program(name.as_ref(), path).is_ok()
 }
 
 /// Searches as `execvp` does.
-pub(super) fn find_program(program: &OsStr) -> Result<(), CannotRun> {
+pub(super) fn find_program(program: &OsStr, path: Option<&str>) -> Result<(), CannotRun> {
     let found = if program.as_bytes().contains(&b'/') {
-        check_program(program.as_ref())
+        check_program(program.as_ref(), path)
     } else {
-        search(program, check_program)
+        search(program, path, |file| check_program(file, path))
     };
     found.map_err(|cause| CannotRun { program: program.to_owned(), cause })
 }
 
-fn search(name: &OsStr, check: fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+fn search(name: &OsStr, path: Option<&str>, check: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let path = path.map(OsString::from).or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| DEFAULT_PATH.into());
     let files = std::env::split_paths(&path).map(|folder| folder.join(name)).filter(|file| file.is_file());
     let best = files.map(|file| check(&file)).min_by_key(Result::is_err);
     best.unwrap_or_else(|| Err(io::Error::new(ErrorKind::NotFound, format!("it is not in PATH ({})", path.display()))))
 }
 
-fn check_program(file: &Path) -> io::Result<()> {
+fn check_program(file: &Path, path: Option<&str>) -> io::Result<()> {
     check_executable(file)?;
     let words = first_line(file).unwrap_or_default();
     // The quotes show the carriage return of a script with Windows line ends.
@@ -103,7 +125,7 @@ fn check_program(file: &Path) -> io::Result<()> {
     let is_name = |word: &str| !word.starts_with('-') && !word.contains(['=', '/']);
     match arguments {
         [name] if interpreter.ends_with("env") && name.to_str().is_some_and(is_name) => {
-            search(name.as_os_str(), check_executable).map_err(|error| named(name, error))
+            search(name.as_os_str(), path, check_executable).map_err(|error| named(name, error))
         }
         _ => Ok(()),
     }

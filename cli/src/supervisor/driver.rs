@@ -18,6 +18,7 @@ use super::lines::{Label, with_pipes};
 use super::options::StopOptions;
 use super::process::{GuardedLease, ProcessTree, boot_time, check_system};
 use super::signals::StopSignals;
+use super::user::User;
 use crate::connect::KILL_MARGIN;
 
 /// The command and how it is stopped.
@@ -89,8 +90,15 @@ impl Supervisor {
         sibling
     }
 
+    /// One run of a scheduled job. It gets no signals of this program.
+    pub(crate) fn job(&self, words: Vec<OsString>, user: Option<&User>) -> Self {
+        let mut job = self.beside(words, self.policy);
+        (job.command.kind, job.command.user) = (Kind::Job, user.cloned());
+        let Some(User { name, home, .. }) = user else { return job };
+        job.with_variables([("USER", name), ("LOGNAME", name)]).with_variables([("HOME", home)])
+    }
+
     /// Adds to the environment of the command, and not to that of its guard.
-    #[allow(dead_code, reason = "for verbs with many commands")]
     pub(crate) fn with_variables(
         mut self,
         variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
@@ -100,7 +108,6 @@ impl Supervisor {
     }
 
     /// Marks each line that the command prints.
-    #[allow(dead_code, reason = "for verbs with many commands")]
     pub(crate) fn with_label(self, label: Label) -> Self {
         Self { label: Some(label), ..self }
     }
@@ -108,7 +115,7 @@ impl Supervisor {
     /// Whether this machine can run the command. Call it before campaigning.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         check_system()?;
-        Ok(find_program(self.command.words.first().context("there is no command")?)?)
+        Ok(find_program(self.command.words.first().context("there is no command")?, None)?)
     }
 
     /// The first word of the command, for people.
@@ -132,13 +139,13 @@ impl Supervisor {
     async fn execute(&self, lease: &impl Lease, pipes: Option<[PipeWriter; 2]>) -> anyhow::Result<Outcome> {
         let mut forwarded = match self.command.kind {
             Kind::Main | Kind::Sibling => self.stop.forwarded(),
-            Kind::Hook => futures::stream::pending().boxed(),
+            Kind::Hook | Kind::Job => futures::stream::pending().boxed(),
         };
         let mut command = self.command.clone();
         command
             .variables
             .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
-        let read = || facts(lease, self.stop.signal());
+        let read = || facts(lease, self.stop.signal().filter(|_| command.kind != Kind::Job));
         let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || read().first_deadline()).await?;
         let (mut ended, mut insisted) = (lease.ended().fuse(), pin!(self.stop.insisted().fuse()));
         let (mut execution, shown) = (Execution::new(self.policy), Shown(&self.running));

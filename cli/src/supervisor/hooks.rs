@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use tokio::sync::{Mutex, oneshot};
 
-use super::command_line::{CannotRun, shell_words};
+use super::command_line::{CannotRun, Shell};
 use super::decide::StopPolicy;
 use super::driver::Supervisor;
 use super::files::{FileOptions, Files, RemoveOnDrop};
@@ -64,7 +64,7 @@ impl Hook {
         timeout: Duration,
         supervisor: &Supervisor,
     ) -> anyhow::Result<Self> {
-        let supervisor = supervisor.beside(shell_words(line).context(option)?, StopPolicy::default());
+        let supervisor = supervisor.beside(Shell::find(None, None).context(option)?.words(line), StopPolicy::default());
         supervisor.check().context(option)?;
         Ok(Self { option, supervisor, timeout })
     }

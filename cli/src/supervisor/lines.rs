@@ -27,7 +27,6 @@ static STDERR: LazyLock<Mutex<Stderr>> = LazyLock::new(|| Mutex::new(tokio::io::
 
 /// How a line shows its origin.
 #[derive(Debug, Clone)]
-#[allow(dead_code, reason = "for verbs with many commands")]
 pub(crate) enum Label {
     /// `prefix: line`, with the bytes of the command.
     Prefix(String),

@@ -10,7 +10,8 @@ use super::command_line::CommandLine;
 use super::decide::Event;
 use crate::connect::StoreOptions;
 
-const REFUSAL: &str = "`run`, `lock` and hooks need Linux: start them in a container, or use `serve` without hooks";
+const REFUSAL: &str =
+    "`run`, `lock`, `cron` and hooks need Linux: start them in a container, or use `serve` without hooks";
 
 pub(crate) fn check_system() -> anyhow::Result<()> {
     bail!(REFUSAL)

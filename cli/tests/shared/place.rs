@@ -66,6 +66,11 @@ impl Place {
         Running::start(command)
     }
 
+    /// `cron` on the file `crontab`, with its output in `output`.
+    pub(crate) fn cron(&self, options: &[&str]) -> Running {
+        self.logged(self.command(&[&["cron", "--name", "e", "crontab"], options].concat()))
+    }
+
     fn candidate(&self, options: &[&str], script: &str) -> Command {
         let program = self.command(&[&["run", "--name", "e"], options, &["--", "sh", "-c", script]].concat());
         // The tests may run under `nohup`, and then their children would ignore SIGHUP.

@@ -7,6 +7,8 @@
 
 mod chaos;
 mod container;
+mod cron;
+mod cron_chaos;
 #[path = "../shared/journal.rs"]
 mod journal;
 mod limits;

@@ -15,6 +15,7 @@ use super::role::Role;
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::command_line::CommandLine;
+use crate::supervisor::user::User;
 
 /// Marks the variables that are for the command alone. Under their own names, `AWS_PROFILE` or `LD_PRELOAD` would change
 /// the guard and its release. As arguments, every user could read them.
@@ -24,7 +25,6 @@ const PREFIX: &str = "__ELECTOR_";
 static OPEN_FILES: OnceLock<Option<u64>> = OnceLock::new();
 
 /// For many commands at a time: this program has up to five open files for each. They keep the former limit.
-#[allow(dead_code, reason = "for verbs with many commands")]
 pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).is_ok() {
@@ -50,11 +50,16 @@ pub(super) struct Shim {
 pub(super) struct Setup {
     allow_new_privileges: bool,
     open_files: Option<u64>,
+    user: Option<User>,
 }
 
 impl Setup {
     pub(super) fn of(command: &CommandLine) -> Self {
-        Self { allow_new_privileges: command.allow_new_privileges, open_files: OPEN_FILES.get().copied().flatten() }
+        Self {
+            allow_new_privileges: command.allow_new_privileges,
+            open_files: OPEN_FILES.get().copied().flatten(),
+            user: command.user.clone(),
+        }
     }
 }
 
@@ -70,6 +75,13 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     let Some((program, arguments)) = command.split_first() else { return ExitCode::from(exit::FAILED) };
     // See `StopSignals::listen`. The command must not inherit it.
     if SigSet::from(SIGTTOU).thread_unblock().is_err() {
+        return ExitCode::from(exit::FAILED);
+    }
+    // Before the next step, which a change of the user would undo.
+    if let Some(user) = &options.setup.user
+        && let Err(error) = user.assume()
+    {
+        report(format_args!("can't act as {}: {error}", user.name));
         return ExitCode::from(exit::FAILED);
     }
     // If somebody kills the guard, the kernel kills the command.

@@ -1,0 +1,108 @@
+//! `cron`: the jobs of a crontab, which run on the replica that leads.
+
+mod dry_run;
+mod reload;
+mod runner;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use dynamo_elector::Leadership;
+use dynamo_elector::schedule::Schedule;
+use jiff::Timestamp;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::candidate::{CandidateOptions, Started};
+use crate::connect::StoreOptions;
+use crate::crontab::CrontabFile;
+use crate::http::Election;
+use crate::output::{InvalidInput, LogFormat, Output};
+use crate::supervisor::{GuardedLease, StopSignals, Supervisor, Terms, check_system, log_waiting, raise_file_limit};
+use reload::{Reloader, Source};
+use runner::Runner;
+
+#[derive(Debug, Args)]
+pub(crate) struct CronOptions {
+    /// The name of the election. All replicas need the same.
+    #[arg(long, required_unless_present = "dry_run")]
+    name: Option<String>,
+    /// Prints the jobs and their next times, and runs nothing. Needs no table. Ends with 1 if the file has errors.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Prints the times after this one, such as 2027-03-28 or 2027-03-28T01:00+01:00. Without an offset, it is UTC.
+    #[arg(long, value_name = "TIME", requires = "dry_run", value_parser = dry_run::time)]
+    from: Option<Timestamp>,
+    /// Reads the file again whenever its content changes.
+    #[arg(long)]
+    watch: bool,
+    /// How long runs may go on after a handoff, or when this program is stopped. Then they get the stop signal.
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = crate::input::duration)]
+    drain: Duration,
+    /// Passes the output of commands on without the name of their job.
+    #[arg(long)]
+    raw_output: bool,
+    #[command(flatten)]
+    file: CrontabFile,
+    #[command(flatten, next_help_heading = "Election")]
+    candidate: CandidateOptions,
+}
+
+pub(crate) fn check(output: Output, options: &CronOptions) -> anyhow::Result<u8> {
+    dry_run::run(output, &options.file, options.from.unwrap_or_else(Timestamp::now))
+}
+
+pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOptions) -> anyhow::Result<u8> {
+    let CronOptions { name, watch, drain, raw_output, file, candidate, .. } = options;
+    let (name, hangups) = (name.context("--name is missing")?, signal(SignalKind::hangup())?);
+    let stop = StopSignals::listen(candidate.stop.stop_signal)?;
+    check_system()?;
+    raise_file_limit();
+    let mut source = Source::new(file, hangups, watch);
+    let start = async {
+        let crontab = source.first().await?.ok_or_else(|| InvalidInput("the crontab has errors".to_owned()))?;
+        anyhow::Ok((crontab, candidate.start(store).await?))
+    };
+    let Ok(started) = stop.unless_received(start).await else { return Ok(0) };
+    let (crontab, Started { sidecar, metrics, files, locks }) = started?;
+    let lease = GuardedLease::new(store, candidate.stop.settle);
+    let elector = candidate.elector(&locks, &name, lease.as_ref())?.build()?;
+    let supervisor = Supervisor::new(Vec::new(), &candidate.stop, &name, locks.owner(), &stop)
+        .with_files(&candidate.hooks.files)
+        .with_lease(lease);
+    let terms = Terms::new(files, &candidate.hooks, &supervisor)?;
+    let runner = Arc::new(Runner::new(supervisor, (!raw_output).then_some(format), drain));
+    let schedule = Schedule::builder(&elector).drain_limit(drain).jobs(runner.jobs(&crontab)?).build()?;
+    let election = Election::new(&elector, &locks);
+    let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
+    log_waiting(&elector, locks.owner());
+
+    let over = CancellationToken::new();
+    let lead = async {
+        let _over = over.drop_guard_ref();
+        let work = async |leadership: Leadership| {
+            let view = leadership.view();
+            terms.run(&view, runner.lead(&schedule, &view)).await?;
+            // The jobs have stopped because the term has ended, and not because they are done.
+            Ok(leadership.ensure(Duration::ZERO)?)
+        };
+        elector.run(work).await
+    };
+    let reload = async {
+        let reloader = Reloader { elector: &elector, schedule: &schedule, runner: &runner };
+        _ = stop.unless_received(over.run_until_cancelled(reloader.follow(source, crontab))).await;
+        elector.shutdown().await;
+    };
+    let (result, ()) = tokio::join!(biased; lead, reload);
+    terms.close(stop.insisted()).await;
+    if let Some(server) = server {
+        server.close().await;
+    }
+    if stop.signal().is_none() {
+        result?;
+        bail!("the election has stopped");
+    }
+    Ok(0)
+}

@@ -1,0 +1,154 @@
+//! Keeps the schedule in step with the file, and compares the file with what the table knows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use dynamo_elector::schedule::Schedule;
+use dynamo_elector::{Elector, Role};
+use tokio::signal::unix::Signal;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::runner::Runner;
+use crate::crontab::{Crontab, CrontabFile, Purpose};
+use crate::output::escape;
+
+/// Between two readings of `--watch`. Also the time that a new leader gets to record its digest.
+const TICK: Duration = Duration::from_secs(1);
+/// Between two comparisons, unless the file or the leader changes. Each costs a read.
+const COMPARE_TICKS: u32 = 30;
+
+type Content = Result<Vec<u8>, String>;
+
+/// The versions of a file. Threads read it, since this one must go on supervising.
+pub(super) struct Source {
+    file: CrontabFile,
+    hangups: Signal,
+    is_watched: bool,
+    /// What was loaded last, even if it was refused.
+    loaded: Content,
+}
+
+impl Source {
+    pub(super) fn new(file: CrontabFile, hangups: Signal, is_watched: bool) -> Self {
+        Self { file, hangups, is_watched, loaded: Ok(Vec::new()) }
+    }
+
+    /// `None` if it has errors, which are logged.
+    pub(super) async fn first(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
+        self.load(self.read().await?).await
+    }
+
+    /// Waits for SIGHUP, or for two equal readings of a new content: a single one may be half written.
+    async fn next(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
+        let mut before = None;
+        loop {
+            let is_asked = tokio::select! {
+                _ = self.hangups.recv() => true,
+                () = sleep(TICK), if self.is_watched => false,
+            };
+            let content = self.read().await?;
+            if is_asked || content != self.loaded && before.as_ref() == Some(&content) {
+                return self.load(content).await;
+            }
+            before = Some(content);
+        }
+    }
+
+    async fn read(&self) -> anyhow::Result<Content> {
+        let file = self.file.clone();
+        Ok(spawn_blocking(move || file.read()).await?)
+    }
+
+    async fn load(&mut self, content: Content) -> anyhow::Result<Option<Arc<Crontab>>> {
+        self.loaded.clone_from(&content);
+        let file = self.file.clone();
+        let crontab = spawn_blocking(move || file.load(&content, Purpose::Run)).await?;
+        crontab.errors.iter().for_each(|error| tracing::error!("{}", error.in_file(&self.file.path)));
+        crontab.warnings.iter().for_each(|warning| tracing::warn!("{}", warning.in_file(&self.file.path)));
+        Ok(crontab.errors.is_empty().then(|| Arc::new(crontab)))
+    }
+}
+
+pub(super) struct Reloader<'a> {
+    pub(super) elector: &'a Elector,
+    pub(super) schedule: &'a Schedule,
+    pub(super) runner: &'a Arc<Runner>,
+}
+
+impl Reloader<'_> {
+    /// Never returns.
+    pub(super) async fn follow(&self, mut source: Source, first: Arc<Crontab>) {
+        let name = self.elector.name();
+        tracing::info!(%name, jobs = first.entries.len(), digest = %first.digest, "crontab loaded");
+        let failed =
+            self.gauge("crontab_reload_failed", "1 if the last reload was refused, and an older file is in force.");
+        let current = watch::Sender::new(first);
+        let reload = async {
+            loop {
+                let applied = source.next().await.and_then(|crontab| self.apply(crontab.context("it has errors")?));
+                failed.set(u8::from(applied.is_err()));
+                match applied {
+                    Ok(crontab) => {
+                        tracing::info!(%name, jobs = crontab.entries.len(), digest = %crontab.digest, "crontab reloaded");
+                        current.send_replace(crontab);
+                    }
+                    Err(error) => {
+                        tracing::error!(%name, "the new crontab is refused, and the old one stays in force: {error:#}")
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = reload => {}
+            () = self.compare(&current) => {}
+        }
+    }
+
+    fn apply(&self, crontab: Arc<Crontab>) -> anyhow::Result<Arc<Crontab>> {
+        self.schedule.replace_jobs(self.runner.jobs(&crontab)?)?;
+        Ok(crontab)
+    }
+
+    fn gauge(&self, metric: &'static str, help: &'static str) -> ::metrics::Gauge {
+        ::metrics::describe_gauge!(metric, help);
+        ::metrics::gauge!(metric, "name" => self.elector.name().to_owned())
+    }
+
+    /// Logs each difference once.
+    async fn compare(&self, current: &watch::Sender<Arc<Crontab>>) {
+        let differs = self.gauge("crontab_differs", "1 if this process follows a leader that has another crontab.");
+        let state = || {
+            let status = self.elector.status().latest();
+            let leader = status.leader.as_ref().filter(|_| status.role == Role::Follower);
+            (leader.map(|leader| leader.owner.clone()), current.borrow().digest.clone())
+        };
+        let mut logged = Vec::new();
+        loop {
+            let (known, crontab) = (state(), Arc::clone(&current.borrow()));
+            sleep(TICK).await;
+            // The election reports a table that fails.
+            if let Some(summary) = self.schedule.admin().summary().await.ok().filter(|_| state() == known) {
+                let other = summary.digest.filter(|digest| known.0.is_some() && *digest != crontab.digest);
+                differs.set(u8::from(other.is_some()));
+                let other = other.map(|digest| {
+                    format!("the leader has another crontab ({digest}, here {}): its jobs run", crontab.digest)
+                });
+                let gone = summary.paused.iter().filter(|job| crontab.entries.iter().all(|entry| entry.name != **job));
+                let gone = gone.map(|job| {
+                    format!("the paused job {job} is not in the crontab: an edited command is a new job, which is not paused; `#: name={job}` keeps the old one")
+                });
+                let warnings: Vec<String> = gone.chain(other).collect();
+                for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+                    tracing::warn!(name = %self.elector.name(), "{}", escape(warning));
+                }
+                logged = warnings;
+            }
+            for _ in (1..COMPARE_TICKS).take_while(|_| state() == known) {
+                sleep(TICK).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Reads the file, and checks its shells and users on this machine. Both may block.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::content::{Crontab, Entry, Finding};
+use super::options::JobOptions;
+use super::parse::parse;
+use super::times::first_word;
+use crate::supervisor::{Shell, User, is_program};
+
+const MAX_SIZE: usize = 1 << 20;
+
+/// A file, and how it is read.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct CrontabFile {
+    /// The crontab. SIGHUP reads it again.
+    #[arg(value_name = "FILE")]
+    pub(crate) path: PathBuf,
+    /// Each job has a user before its command, as in /etc/crontab and /etc/cron.d.
+    #[arg(long)]
+    user_column: bool,
+    #[command(flatten)]
+    defaults: JobOptions,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Run,
+    /// The file may be meant for another machine. A missing shell or user is only a warning.
+    Check,
+}
+
+impl CrontabFile {
+    pub(crate) fn read(&self) -> Result<Vec<u8>, String> {
+        let mut bytes = Vec::new();
+        match File::open(&self.path).and_then(|file| file.take(MAX_SIZE as u64 + 1).read_to_end(&mut bytes)) {
+            Ok(..=MAX_SIZE) => Ok(bytes),
+            Ok(_) => Err("the limit of a crontab is 1 MiB: move long commands into scripts".to_owned()),
+            Err(error) => Err(format!("{error}: name one file that this user may read")),
+        }
+    }
+
+    /// `content` is a result of [`read`](Self::read).
+    pub(crate) fn load(&self, content: &Result<Vec<u8>, String>, purpose: Purpose) -> Crontab {
+        let mut crontab = match content {
+            Ok(bytes) => parse(bytes, self.user_column, self.defaults),
+            Err(why) => return Crontab::refused(why.clone()),
+        };
+        // Each lookup may ask a directory server.
+        let (mut users, mut missing) = (BTreeMap::new(), Vec::new());
+        for entry in &crontab.entries {
+            missing.extend(
+                crontab.shell(entry).err().map(|error| Finding::at(entry.line, format!("{error:#}; check SHELL"))),
+            );
+            let name = entry.user.as_deref().unwrap_or(first_word(&entry.command).0);
+            if entry.user.is_none() && (name.contains(['/', '=']) || is_program(name, crontab.variable(entry, "PATH")))
+            {
+                continue;
+            }
+            match (users.entry(name).or_insert_with(|| User::find(name)), self.user_column) {
+                (Ok(user), true) => {
+                    missing.extend(user.check().err().map(|why| Finding::at(entry.line, why)));
+                    crontab.users.insert(name.to_owned(), user.clone());
+                }
+                (Err(why), true) => missing.push(Finding::at(entry.line, why.clone())),
+                (Ok(_), false) => {
+                    let why = format!("{name} is a user and no program: add --user-column, or remove the word");
+                    crontab.errors.push(Finding::at(entry.line, why));
+                }
+                (Err(_), false) => {}
+            }
+        }
+        match purpose {
+            Purpose::Run => crontab.errors.extend(missing),
+            Purpose::Check => crontab.warnings.extend(missing),
+        }
+        crontab.errors.sort_by_key(|finding| finding.line);
+        crontab.warnings.sort_by_key(|finding| finding.line);
+        crontab
+    }
+}
+
+impl Crontab {
+    pub(crate) fn shell(&self, entry: &Entry) -> anyhow::Result<Shell> {
+        Shell::find(self.variable(entry, "SHELL"), self.variable(entry, "PATH"))
+    }
+}

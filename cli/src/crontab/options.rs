@@ -1,0 +1,130 @@
+//! The options of a job: flags set them for all jobs, and `#:` for one.
+
+use std::time::Duration;
+
+use clap::Args;
+use dynamo_elector::schedule::{CatchUp, Delivery, Overlap};
+use humantime::format_duration;
+
+/// The most that the library catches up on.
+const MAX_CATCH_UP: usize = 10_000;
+/// Runs of one job at a time. Its record lists each.
+const MAX_OVERLAP: usize = 100;
+
+#[derive(Debug, Clone, Copy, Args)]
+#[command(next_help_heading = "Defaults of jobs, which a line such as `#: timeout=5m` overrides")]
+pub(crate) struct JobOptions {
+    /// Whether an interrupted run is repeated: at-most-once or at-least-once.
+    #[arg(long, value_name = "CHOICE", default_value = "at-most-once", value_parser = delivery)]
+    pub(super) delivery: Delivery,
+    /// If a job is due while it still runs: skip, queue, cancel, allow or allow:NUMBER.
+    #[arg(long, value_name = "CHOICE", default_value = "skip", value_parser = overlap)]
+    pub(super) overlap: Overlap,
+    /// What runs late: skip, latest or all. The last two take a limit, as in all:6h.
+    #[arg(long, value_name = "CHOICE", default_value = "latest:1h", value_parser = catch_up)]
+    pub(super) catch_up: CatchUp,
+    /// How long a run may take. Then it is stopped, and has failed.
+    #[arg(long, value_name = "DURATION", default_value = "none", value_parser = timeout)]
+    pub(crate) timeout: Duration,
+    /// How often a failed run is tried again, and the first pause, as in 3:10s. The pause doubles.
+    #[arg(long, value_name = "NUMBER[:PAUSE]", default_value = "none", value_parser = retry)]
+    pub(super) retry: (u32, Duration),
+}
+
+impl JobOptions {
+    pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+        match key {
+            "delivery" => self.delivery = delivery(value)?,
+            "overlap" => self.overlap = overlap(value)?,
+            "catch-up" => self.catch_up = catch_up(value)?,
+            "timeout" => self.timeout = timeout(value)?,
+            "retry" => self.retry = retry(value)?,
+            _ => return Err("there is no such key; use name, delivery, overlap, catch-up, timeout or retry".to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Keys and values, as `#:` takes them.
+    pub(crate) fn pairs(&self) -> [(&'static str, String); 5] {
+        let time = |time| (time != Duration::MAX).then(|| format_duration(time).to_string().replace(' ', ""));
+        let with = |word: &str, limit| time(limit).map_or_else(|| word.to_owned(), |limit| format!("{word}:{limit}"));
+        let delivery = if self.delivery == Delivery::AtMostOnce { "at-most-once" } else { "at-least-once" };
+        let overlap = match self.overlap {
+            Overlap::Queue => "queue".to_owned(),
+            Overlap::Cancel => "cancel".to_owned(),
+            Overlap::Allow { at_most } => format!("allow:{at_most}"),
+            _ => "skip".to_owned(),
+        };
+        let catch_up = match self.catch_up {
+            CatchUp::Latest { within } => with("latest", within),
+            CatchUp::All { within, .. } => with("all", within),
+            _ => "skip".to_owned(),
+        };
+        let timeout = time(self.timeout).unwrap_or_else(|| "none".to_owned());
+        let retry = if self.retry.0 == 0 { "none".to_owned() } else { with(&self.retry.0.to_string(), self.retry.1) };
+        [
+            ("delivery", delivery.to_owned()),
+            ("overlap", overlap),
+            ("catch-up", catch_up),
+            ("timeout", timeout),
+            ("retry", retry),
+        ]
+    }
+}
+
+/// One spelling of a key or choice.
+pub(super) fn plain(word: &str) -> String {
+    word.trim().to_ascii_lowercase().replace('_', "-")
+}
+
+/// `30M` means minutes here, as `30m` does.
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    crate::input::duration(&text.to_ascii_lowercase())
+}
+
+fn parts(text: &str) -> (&str, Option<&str>) {
+    text.split_once(':').map_or((text, None), |(choice, detail)| (choice, Some(detail)))
+}
+
+fn delivery(text: &str) -> Result<Delivery, String> {
+    match plain(text).as_str() {
+        "at-most-once" => Ok(Delivery::AtMostOnce),
+        "at-least-once" => Ok(Delivery::AtLeastOnce),
+        _ => Err("use at-most-once or at-least-once".to_owned()),
+    }
+}
+
+fn overlap(text: &str) -> Result<Overlap, String> {
+    match parts(&plain(text)) {
+        ("skip", None) => Ok(Overlap::Skip),
+        ("queue", None) => Ok(Overlap::Queue),
+        ("cancel", None) => Ok(Overlap::Cancel),
+        ("allow", number) => match number.map_or(Ok(MAX_OVERLAP), str::parse) {
+            Ok(at_most @ 1..=MAX_OVERLAP) => Ok(Overlap::Allow { at_most }),
+            _ => Err(format!("use allow:1 to allow:{MAX_OVERLAP}")),
+        },
+        _ => Err("use skip, queue, cancel, allow or a form such as allow:3".to_owned()),
+    }
+}
+
+fn catch_up(text: &str) -> Result<CatchUp, String> {
+    let within = |limit: Option<&str>| limit.map_or(Ok(Duration::MAX), duration);
+    match parts(&plain(text)) {
+        ("skip" | "none", None) => Ok(CatchUp::Skip),
+        ("latest", limit) => Ok(CatchUp::Latest { within: within(limit)? }),
+        ("all", limit) => Ok(CatchUp::All { within: within(limit)?, at_most: MAX_CATCH_UP }),
+        _ => Err("use skip, latest, all or a form such as latest:1h".to_owned()),
+    }
+}
+
+/// 0 is none, as for `timeout` of coreutils.
+fn timeout(text: &str) -> Result<Duration, String> {
+    let time = if plain(text) == "none" { Duration::ZERO } else { duration(text)? };
+    Ok(if time.is_zero() { Duration::MAX } else { time })
+}
+
+fn retry(text: &str) -> Result<(u32, Duration), String> {
+    let text = plain(text);
+    let (number, pause) = parts(if text == "none" { "0" } else { &text });
+    Ok((number.parse().map_err(|_| "use none, or a form such as 3 or 3:10s")?, duration(pause.unwrap_or("10s"))?))
+}

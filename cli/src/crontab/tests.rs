@@ -1,0 +1,243 @@
+//! Each form of a line, with its right result.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, FromArgMatches};
+use jiff::Timestamp;
+
+use super::content::{Crontab, Entry, Finding};
+use super::file::{CrontabFile, Purpose};
+
+fn file(flags: &[&str]) -> CrontabFile {
+    let command = CrontabFile::augment_args(clap::Command::new("cron"));
+    CrontabFile::from_arg_matches(&command.get_matches_from([&["cron", "/dev/zero"], flags].concat())).unwrap()
+}
+
+fn load(flags: &[&str], text: impl AsRef<[u8]>) -> Crontab {
+    file(flags).load(&Ok(text.as_ref().to_vec()), Purpose::Run)
+}
+
+#[track_caller]
+fn valid(text: &str) -> Crontab {
+    let crontab = load(&[], text);
+    assert_eq!(crontab.errors, [], "{text}");
+    crontab
+}
+
+/// In UTC, after the start of Friday, 1 January 2027.
+fn next(entry: &Entry) -> String {
+    let times = entry.job().times_after(SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_761_600)).unwrap();
+    let times: Vec<_> = times.take(3).map(|time| Timestamp::try_from(time).unwrap().to_string()).collect();
+    times.join(" ").replace("2027-01-", "").replace(":00Z", "")
+}
+
+fn options(entry: &Entry) -> String {
+    entry.options.pairs().map(|(key, value)| format!("{key}={value}")).join(" ")
+}
+
+#[track_caller]
+fn assert_one(findings: &[Finding], line: usize, text: &str) {
+    assert!(
+        matches!(findings, [one] if one.line.unwrap_or(0) == line && one.message.contains(text)),
+        "{text}: {findings:?}"
+    );
+}
+
+#[test]
+fn lines_have_their_times() {
+    for (times, expected) in [
+        ("09,39 * * * 7", "03T00:09 03T00:39 03T01:09"),
+        ("5/20 * * * *", "01T00:05 01T00:25 01T00:45"),
+        ("*/90 * * * *", "01T01:00 01T02:00 01T03:00"),
+        ("0 9 1 * mon", "01T09:00 04T09:00 11T09:00"),
+        ("0 9 */2 * +MON", "11T09:00 25T09:00 2027-02-01T09:00"),
+        ("0 9 1-7 * +*/2", "02T09:00 03T09:00 05T09:00"),
+        ("@DAILY", "02T00:00 03T00:00 04T00:00"),
+        ("@midnight", "02T00:00 03T00:00 04T00:00"),
+        ("@annually", "2028-01-01T00:00 2029-01-01T00:00 2030-01-01T00:00"),
+        ("@every 10s", "01T00:00:10Z 01T00:00:20Z 01T00:00:30Z"),
+        ("@Every 1H30M", "01T01:30 01T03:00 01T04:30"),
+        ("30 0 9 * * 6-7 *", "02T09:00:30Z 03T09:00:30Z 09T09:00:30Z"),
+        ("0 0 9 * * 0-7 *", "01T09:00 02T09:00 03T09:00"),
+        ("0 0 9 * 1 1#2,5L 2027", "11T09:00 29T09:00"),
+        ("CRON_TZ=europe/berlin\n0 2 * * *", "01T01:00 02T01:00 03T01:00"),
+        ("CRON_TZ=Asia/Tokyo\nCRON_TZ=\n0 2 * * *", "01T02:00 02T02:00 03T02:00"),
+        ("TZ=Asia/Tokyo\n0 2 * * *", "01T02:00 02T02:00 03T02:00"),
+    ] {
+        let entry = &valid(&format!("{times} x")).entries[0];
+        assert_eq!((&*next(entry), &*entry.command), (expected, "x"), "{times}");
+    }
+}
+
+#[test]
+fn shell_gets_the_rest_of_the_line() {
+    let command = |text| valid(&format!("* * * * * {text}")).entries.remove(0).command;
+    for text in ["A=1 x # y", "date +%F", "7z a  'b\tc'", "w", "monit 1", r"a \! \\% \\", "2>&1 a"] {
+        assert_eq!(command(text), text);
+    }
+    assert_eq!(command(r"date +\%F"), "date +%F");
+}
+
+#[test]
+fn variables_count_for_the_lines_below() {
+    let crontab = valid("@daily a\nA = \"b c \"\n@daily b\nA=\nMAILTO=''\n@daily c\nA=x=y\n@daily d");
+    let values: Vec<_> = crontab.entries.iter().map(|entry| crontab.variable(entry, "A")).collect();
+    assert_eq!(values, [None, Some("b c "), None, Some("x=y")]);
+    assert_eq!(crontab.warnings, []);
+}
+
+#[test]
+fn surprises_get_a_warning() {
+    for (text, line, remedy) in [
+        ("PATH=$PATH:/x", 1, "not expanded"),
+        ("TZ=Asia/Tokyo", 1, "CRON_TZ"),
+        ("MAILTO=root", 1, "no effect"),
+        ("RANDOM_DELAY=5", 1, "no effect"),
+        ("A=b # why", 1, "own line"),
+        ("A=b 0 2 * * * a", 1, "own line"),
+        ("*/90 * * * * a", 1, "@every 90m"),
+        ("@daily date +%F", 1, r"\%"),
+        ("#: name=a\n# 0 2 * * * a", 2, "##:"),
+    ] {
+        assert_one(&valid(&format!("{text}\n@daily x")).warnings, line, remedy);
+    }
+    assert_eq!(valid("TZ=Asia/Tokyo\nCRON_TZ=Asia/Tokyo\n@daily x").warnings, []);
+}
+
+#[test]
+fn errors_have_line_and_remedy() {
+    for (text, line, remedy) in [
+        ("0 9 */2 * MON x", 1, "+MON for both, or 1-31/2 and MON"),
+        ("0 9 1 * */2 x", 1, "0-6/2"),
+        ("5 0 9 * * MON x", 1, "`5 0 9 * * MON *` for seconds first, as in dkron, or `0 5 0 9 * * MON`"),
+        ("0 0 9 ? * 2 * x", 1, "names such as MON"),
+        ("@reboot x", 1, "--on-elected"),
+        ("@every 1h 30m x", 1, "one word"),
+        ("@every 5 minutes x", 1, "one word"),
+        ("0 24 * * * x", 1, "0 to 23"),
+        ("0 2 * * x", 1, "five time fields"),
+        ("0 2 * * * root x", 1, "--user-column"),
+        ("@daily x \\", 1, "join"),
+        ("@daily x\0", 1, "UTF-8"),
+        ("export A=b", 1, "without export"),
+        ("A=\"b", 1, "quote"),
+        ("CRON_TZ=Berlin\n@daily x", 1, "Europe/Berlin"),
+        ("SHELL=/no/sh\n@daily x", 2, "SHELL"),
+        ("@daily x\n@hourly x", 2, "name="),
+        ("#: name=a/b\n@daily x", 2, "letters"),
+        ("#: timeuot=1s\n@daily x", 1, "timeout"),
+        ("#: overlap=allow:0\n@daily x", 1, "allow:1"),
+        ("#: name=a\n#: name=b\n@daily x", 2, "remove one"),
+        ("@daily x\n#: name=a", 2, "above"),
+        ("# nothing\nA=b", 0, "no jobs"),
+    ] {
+        assert_one(&load(&[], text).errors, line, remedy);
+    }
+    assert_one(&load(&["--user-column"], "@daily /opt/x y").errors, 1, "a user");
+    let stranger = Ok(b"@daily no-such-user x".to_vec());
+    assert_one(&file(&["--user-column"]).load(&stranger, Purpose::Run).errors, 1, "create it");
+    assert_one(&file(&["--user-column"]).load(&stranger, Purpose::Check).warnings, 1, "create it");
+}
+
+#[test]
+fn limits_are_refused() {
+    let jobs = |number| (0..number).map(|index| format!("@every 1h /x {index}\n")).collect::<String>();
+    assert_eq!(valid(&jobs(1_000)).entries.len(), 1_000);
+    assert_one(&load(&[], jobs(2_000)).errors, 1_001, "1000 jobs");
+    assert_one(&load(&[], format!("@daily {}", "x".repeat(70_000))).errors, 1, "64 KiB");
+    assert!(file(&[]).read().unwrap_err().contains("1 MiB"), "a file without end");
+}
+
+/// Records have these names. The digits are those of `printf %s COMMAND | sha256sum`.
+#[test]
+fn name_depends_on_the_command_alone() {
+    for (command, name) in
+        [("/opt/bill --all", "bill-f24522b1"), ("[ -x a ]", "job-a3dbc7ce"), ("KEY=se/cret a", "KEY-ba13d105")]
+    {
+        for before in ["0 2 * * *", "A=b\n@daily other\n#: retry=1\n@hourly\t"] {
+            assert_eq!(valid(&format!("{before} {command}")).entries.pop().unwrap().name, name);
+        }
+    }
+}
+
+#[test]
+fn options_are_for_one_job_and_flags_for_all() {
+    let text = "#: Delivery = AT_LEAST_ONCE, timeout=none\n\n#:overlap=allow:3 catch_up='all:90M' retry=2 # why\n@daily a\n@daily b";
+    let entries = load(&["--timeout", "30"], text).entries;
+    assert_eq!(
+        options(&entries[0]),
+        "delivery=at-least-once overlap=allow:3 catch-up=all:1h30m timeout=none retry=2:10s"
+    );
+    assert_eq!(options(&entries[1]), "delivery=at-most-once overlap=skip catch-up=latest:1h timeout=30s retry=none");
+}
+
+#[test]
+fn digest_follows_meaning_and_not_spelling() {
+    let text = "A=b\n#: retry=1\n0 2 * JAN MON x\n";
+    let digest = valid(text).digest;
+    for (from, to) in
+        [("\n", "\r\n"), ("\n", "\r"), ("A=", "\u{feff}A = "), (" ", "\t"), ("JAN MON", "jan Mon"), ("x\n", "x")]
+    {
+        assert_eq!(valid(&text.replace(from, to)).digest, digest, "{to:?}");
+    }
+    let latin = load(&[], [b"# caf\xe9\n", text.as_bytes()].concat());
+    assert_eq!((&latin.digest, latin.errors), (&digest, vec![]));
+    for part in ["b", "1", "2", "x"] {
+        assert_ne!(valid(&text.replace(part, &part.repeat(2))).digest, digest, "{part}");
+    }
+}
+
+/// No line is dropped in silence, and what `--dry-run` shows of a job means the same job.
+#[test]
+fn crontabs() {
+    let tokens = [
+        "",
+        " ",
+        "\t",
+        "\n",
+        "\r",
+        "#",
+        "#:",
+        "=",
+        "\"",
+        "\\",
+        "%",
+        "*",
+        "/",
+        "-",
+        ",",
+        "+",
+        "0",
+        "7",
+        "L",
+        "MON",
+        "@",
+        "é",
+        ":",
+        "99999999999999999999",
+    ];
+    crate::fuzz::fuzz("tests/corpus", &tokens, |text| {
+        for (flags, user) in [(&[][..], ""), (&["--user-column"][..], "root")] {
+            let crontab = load(flags, format!("#\n{text}"));
+            let refused: BTreeSet<_> = crontab.errors.iter().filter_map(|error| error.line).collect();
+            let lines = (2..).zip(text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()));
+            let mut open =
+                lines.filter(|(number, line)| !line.is_empty() && !line.starts_with('#') && !refused.contains(number));
+            let is_read = |(number, line): (usize, &str)| {
+                crontab.entries.iter().any(|entry| entry.line == number)
+                    || crontab.variables.iter().any(|(name, _)| line.starts_with(name) && line.contains('='))
+            };
+            assert!(
+                open.all(is_read) || crontab.errors.iter().any(|error| error.message.contains("limit")),
+                "{crontab:?}"
+            );
+            for entry in &crontab.entries {
+                let Entry { name, time_zone, expression, .. } = entry;
+                let shown = format!("CRON_TZ={time_zone}\n#: name={name} {}\n{expression} {user} /x", options(entry));
+                let again = &load(flags, shown).entries[0];
+                assert_eq!((&again.name, options(again), next(again)), (name, options(entry), next(entry)));
+            }
+        }
+    });
+}

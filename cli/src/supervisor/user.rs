@@ -1,0 +1,60 @@
+//! The user of a command, if it is not simply that of this program.
+
+use std::ffi::OsString;
+
+use nix::unistd;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct User {
+    pub(super) name: String,
+    pub(super) home: OsString,
+    id: u32,
+    group: u32,
+    groups: Vec<u32>,
+}
+
+impl User {
+    pub(crate) fn find(name: &str) -> Result<Self, String> {
+        let failed = |error| format!("can't look up the user {name:.80}: {error}; check /etc/passwd and /etc/group");
+        let user = unistd::User::from_name(name).map_err(failed)?;
+        let user = user.ok_or_else(|| format!("this machine has no user {name:.80}: create it, or name another"))?;
+        #[cfg(target_os = "linux")]
+        let groups =
+            unistd::getgrouplist(&std::ffi::CString::new(name).unwrap_or_default(), user.gid).map_err(failed)?;
+        #[cfg(not(target_os = "linux"))]
+        let groups = [user.gid];
+        let groups = groups.into_iter().map(unistd::Gid::as_raw).collect();
+        Ok(Self { name: user.name, home: user.dir.into(), id: user.uid.as_raw(), group: user.gid.as_raw(), groups })
+    }
+
+    fn is_current(&self) -> bool {
+        unistd::geteuid().as_raw() == self.id
+    }
+
+    /// Whether this process may start commands as this user, and kill them.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        // Only root loses its capabilities when it becomes another user.
+        let is_able = unistd::geteuid().is_root();
+        #[cfg(target_os = "linux")]
+        let is_able = is_able && {
+            use rustix::thread::{CapabilitySet as Set, capabilities};
+            capabilities(None).is_ok_and(|sets| sets.effective.contains(Set::SETUID | Set::SETGID | Set::KILL))
+        };
+        let remedy = "start it as that user, or as root with the capabilities SETUID, SETGID and KILL";
+        (is_able || self.is_current())
+            .then_some(())
+            .ok_or_else(|| format!("this process may not act as {}: {remedy}", self.name))
+    }
+
+    /// There is no way back.
+    #[cfg(target_os = "linux")]
+    pub(super) fn assume(&self) -> nix::Result<()> {
+        if self.is_current() {
+            return Ok(());
+        }
+        unistd::setgroups(&self.groups.iter().copied().map(unistd::Gid::from_raw).collect::<Vec<_>>())?;
+        unistd::setgid(self.group.into())?;
+        unistd::setuid(self.id.into())
+    }
+}
