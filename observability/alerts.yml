@@ -223,3 +223,57 @@ groups:
         annotations:
           summary: "{{ $labels.job_name }} of {{ $labels.name }} cannot run, because its record cannot be used: {{ $labels.kind }}."
           runbook_url: docs/runbook.md#scheduledjobrecordunusable
+
+      - alert: ShardsUnowned
+        expr: max by (name) (leader_election_shards_unowned) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.name }} have no owner."
+          runbook_url: docs/runbook.md#shardsunowned
+
+      - alert: ShardsWithoutMembers
+        expr: max by (name) (max_over_time(leader_election_shard_members[1h])) unless max by (name) (leader_election_shard_members) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No process reports that it is a member of {{ $labels.name }}."
+          runbook_url: docs/runbook.md#shardswithoutmembers
+
+      - alert: ShardsUnbalanced
+        expr: max by (name) (leader_election_shards_imbalance) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.name }} should have moved."
+          runbook_url: docs/runbook.md#shardsunbalanced
+
+      - alert: ShardsFailing
+        expr: sum by (name) (increase(leader_election_shard_failures_total[5m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The work of shards of {{ $labels.name }} keeps failing."
+          runbook_url: docs/runbook.md#shardsfailing
+
+      - alert: ShardMapUnusable
+        expr: sum by (name) (increase(leader_election_shard_map_errors_total[2m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Members of {{ $labels.name }} cannot read or write their map."
+          runbook_url: docs/runbook.md#shardmapunusable
+
+      - alert: ShardMapLarge
+        expr: max by (name) (leader_election_shard_map_bytes) > 45000
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The map of {{ $labels.name }} has {{ $value }} bytes, and is nearly full."
+          runbook_url: docs/runbook.md#shardmaplarge

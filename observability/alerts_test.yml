@@ -637,3 +637,88 @@ tests:
             exp_annotations:
               summary: "damaged of e cannot run, because its record cannot be used: malformed_record."
               runbook_url: docs/runbook.md#scheduledjobrecordunusable
+  # All members of `e` are full. Those of `calm` need half a minute after a start.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shards_unowned{name="e", instance="a"}', values: '0+0x19 3+0x60'}
+      - {series: 'leader_election_shards_unowned{name="calm", instance="a"}', values: '16 16 0+0x80'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: ShardsUnowned}
+      - eval_time: 8m
+        alertname: ShardsUnowned
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "3 shards of e have no owner."
+              runbook_url: docs/runbook.md#shardsunowned
+  # The last member of `e` dies, and another process can't join.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shard_members{name="e", instance="a"}', values: '1+0x19 stale'}
+      - {series: 'leader_election_shard_members{name="e", instance="b"}', values: '0+0x80'}
+      - {series: 'leader_election_shard_members{name="calm", instance="a"}', values: '16+0x80'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: ShardsWithoutMembers}
+      - eval_time: 8m
+        alertname: ShardsWithoutMembers
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "No process reports that it is a member of e."
+              runbook_url: docs/runbook.md#shardswithoutmembers
+  # Two shards of `e` never stop. `calm` has a deploy of ten minutes.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shards_imbalance{name="e", instance="a"}', values: '2+0x80'}
+      - {series: 'leader_election_shards_imbalance{name="calm", instance="a"}', values: '5+0x40 0+0x40'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: ShardsUnbalanced}
+      - eval_time: 16m
+        alertname: ShardsUnbalanced
+        exp_alerts:
+          - exp_labels: {severity: warning, name: e}
+            exp_annotations:
+              summary: "2 shards of e should have moved."
+              runbook_url: docs/runbook.md#shardsunbalanced
+  # A shard of `e` fails again and again, one of `calm` once.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shard_failures_total{name="e", instance="a"}', values: '0+1x80'}
+      - {series: 'leader_election_shard_failures_total{name="calm", instance="a"}', values: '0 1+0x80'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ShardsFailing}
+      - eval_time: 12m
+        alertname: ShardsFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, name: e}
+            exp_annotations:
+              summary: "The work of shards of e keeps failing."
+              runbook_url: docs/runbook.md#shardsfailing
+  # The map of `e` is damaged. One request of `calm` fails.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shard_map_errors_total{name="e", instance="a"}', values: '0+5x80'}
+      - {series: 'leader_election_shard_map_errors_total{name="calm", instance="a"}', values: '0 1+0x80'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ShardMapUnusable}
+      - eval_time: 7m
+        alertname: ShardMapUnusable
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "Members of e cannot read or write their map."
+              runbook_url: docs/runbook.md#shardmapunusable
+  # `e` has many names, and `calm` the largest map of numbered shards.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shard_map_bytes{name="e", instance="a"}', values: '50000+0x80'}
+      - {series: 'leader_election_shard_map_bytes{name="calm", instance="a"}', values: '28000+0x80'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: ShardMapLarge}
+      - eval_time: 16m
+        alertname: ShardMapLarge
+        exp_alerts:
+          - exp_labels: {severity: warning, name: e}
+            exp_annotations:
+              summary: "The map of e has 50000 bytes, and is nearly full."
+              runbook_url: docs/runbook.md#shardmaplarge
