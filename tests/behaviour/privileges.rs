@@ -10,13 +10,16 @@ mod fenced_writer;
 mod lock_user;
 mod observer;
 mod schedule;
+mod shards;
 
 use dynamo_elector::testing::Faults;
 use dynamo_elector::{Embedded, ErrorKind};
 
 use crate::fixture::plain;
 use crate::operations;
-use crate::roles::{ADMIN, CANDIDATE, FENCED_WRITER, LOCK_USER, OBSERVER, SCHEDULE_OPERATOR, SCHEDULER};
+use crate::roles::{
+    ADMIN, CANDIDATE, FENCED_WRITER, LOCK_USER, OBSERVER, SCHEDULE_OPERATOR, SCHEDULER, SHARD_MEMBER, SHARD_OPERATOR,
+};
 use crate::support::kind;
 
 #[tokio::test(start_paused = true)]
@@ -47,6 +50,16 @@ async fn scheduler_policy_matches_sent_requests() {
 #[tokio::test(start_paused = true)]
 async fn schedule_operator_policy_matches_sent_requests() {
     SCHEDULE_OPERATOR.check_scenario(&[schedule::operates_jobs().await]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_member_policy_matches_sent_requests() {
+    SHARD_MEMBER.check_scenario(&[shards::runs_shards().await]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_operator_policy_matches_sent_requests() {
+    SHARD_OPERATOR.check_scenario(&[shards::operates_shards().await]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -34,6 +34,10 @@ pub(crate) const SCHEDULER: Role = Role {
 };
 pub(crate) const SCHEDULE_OPERATOR: Role =
     Role { policies: &[include_str!("../../../iam/schedule-operator.json")], key: "nightly-billing" };
+pub(crate) const SHARD_MEMBER: Role =
+    Role { policies: &[include_str!("../../../iam/shard-member.json")], key: "nightly-billing" };
+pub(crate) const SHARD_OPERATOR: Role =
+    Role { policies: &[include_str!("../../../iam/shard-operator.json")], key: "nightly-billing" };
 
 fn lines<T: ToString>(things: impl IntoIterator<Item = T>) -> String {
     things.into_iter().map(|thing| format!("\n  {}", thing.to_string())).collect()

@@ -25,7 +25,7 @@ pub(crate) struct PolicyOptions {
     /// The AWS account of the table.
     #[arg(long)]
     account: Option<String>,
-    /// The name of the election; for `lock-user` the keys, such as 'reports/*'.
+    /// The name of the election or group; for `lock-user` the keys, such as 'reports/*'.
     #[arg(long)]
     name: Option<String>,
 }
@@ -46,6 +46,10 @@ enum Role {
     Scheduler,
     /// Pauses, triggers and backfills scheduled jobs.
     ScheduleOperator,
+    /// Runs the shards of a group.
+    ShardMember,
+    /// Adds and pauses shards, and drains members.
+    ShardOperator,
     /// Sends transactions that check the fence record, besides `candidate`.
     FencedWriter,
 }
@@ -61,6 +65,8 @@ impl Role {
             Self::Admin => include_str!("../../../iam/admin.json"),
             Self::Scheduler => include_str!("../../../iam/scheduler.json"),
             Self::ScheduleOperator => include_str!("../../../iam/schedule-operator.json"),
+            Self::ShardMember => include_str!("../../../iam/shard-member.json"),
+            Self::ShardOperator => include_str!("../../../iam/shard-operator.json"),
             Self::FencedWriter => include_str!("../../../iam/fenced-writer.json"),
         }
     }

@@ -1,0 +1,44 @@
+//! A member of a group of shards, and its operator.
+
+use dynamo_elector::Embedded;
+use dynamo_elector::shards::{Shard, ShardAdmin, Shards};
+use dynamo_elector::testing::Faults;
+
+use crate::fixture::{fence_record, plain, table};
+use crate::support::sleep;
+
+async fn join(engine: &Embedded, faults: &Faults) -> Shards {
+    let locks = fence_record(plain(engine, faults)).build().await.unwrap();
+    let shards = Shards::builder(&locks, "nightly-billing").initial_names(["eu"]).member_name("web").build().unwrap();
+    let work = |shard: Shard| async move {
+        shard.checkpoint().await?.save("17").await?;
+        shard.cancelled().await;
+        Ok(())
+    };
+    let member = shards.clone();
+    tokio::spawn(async move { member.run(work).await });
+    sleep(20_000).await;
+    shards
+}
+
+pub(super) async fn runs_shards() -> Faults {
+    let (engine, faults) = (table().await, Faults::none());
+    let shards = join(&engine, &faults).await;
+    assert_eq!(shards.admin().checkpoint("eu").await.unwrap().unwrap(), b"17");
+    shards.shutdown().await;
+    faults
+}
+
+pub(super) async fn operates_shards() -> Faults {
+    let (engine, faults) = (table().await, Faults::none());
+    let _member = join(&engine, &Faults::none()).await;
+    let locks = plain(&engine, &faults).simulated(2).build().await.unwrap();
+    let operator = ShardAdmin::new(&locks, "nightly-billing").unwrap();
+    operator.add(["us"]).await.unwrap();
+    operator.pause(["eu"]).await.unwrap();
+    operator.drain("web").await.unwrap();
+    assert_eq!(operator.status().await.unwrap().members.len(), 1);
+    assert!(operator.checkpoint("eu").await.unwrap().is_some());
+    operator.repair().await.unwrap();
+    faults
+}
