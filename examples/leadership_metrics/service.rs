@@ -1,4 +1,4 @@
-//! The service: two elections, a scheduled job, and the routes that report on them.
+//! The service: two elections, a scheduled job, shards, and the routes that report on them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,10 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
 use dynamo_elector::schedule::{Job, Schedule};
+use dynamo_elector::shards::Shards;
 use dynamo_elector::web::{self, LeaderOnly};
 use dynamo_elector::{Elector, ElectorSet, LeaderInfo};
+use futures::FutureExt;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -48,6 +50,9 @@ pub(super) async fn run(options: &Options, address: &str) -> anyhow::Result<()> 
     let reports = elections.elector("reports").advertise(own.as_str()).max_term(max_term).build()?;
     let refresh = Job::every("refresh", Duration::from_secs(2)).at_least_once();
     Schedule::builder(&reports).job(refresh, async |_| Ok(())).build()?.start()?;
+    let shards = Shards::builder(&locks, "orders").count(4).build()?;
+    let member = shards.clone();
+    let member = tokio::spawn(async move { member.run(|shard| shard.cancelled().map(Ok)).await });
     elections.shutdown_on_signal()?;
     if let Some(seconds) = options.seconds {
         let elections = elections.clone();
@@ -66,7 +71,8 @@ pub(super) async fn run(options: &Options, address: &str) -> anyhow::Result<()> 
     };
     axum::serve(listener, routes(app)).with_graceful_shutdown(stopped).await?;
     elections.shutdown().await; // waits for the other elections, too
-    Ok(())
+    shards.shutdown().await;
+    Ok(member.await??)
 }
 
 fn routes(app: App) -> Router {
