@@ -12,6 +12,7 @@ mod results;
 mod run;
 mod scenario;
 mod schedules;
+mod shards;
 mod statistics;
 
 use std::path::{Path, PathBuf};
@@ -37,6 +38,10 @@ enum Command {
     Schedules(schedules::Options),
     /// Runs one replica with scheduled jobs. `schedules` starts it.
     Replica(schedules::replica::Options),
+    /// Compares this crate's shards with KCL's lease coordinator, and prints a table.
+    Shards(shards::Options),
+    /// Runs one member of a group. `shards` starts it.
+    Member(shards::member::Options),
     /// Writes the report from stored results, without measuring anything.
     Report {
         /// A `results.json` of an earlier run.
@@ -56,6 +61,8 @@ async fn main() -> ExitCode {
         }
         Command::Schedules(options) => schedules::run(&options).await,
         Command::Replica(options) => schedules::replica::run(options).await,
+        Command::Shards(options) => shards::run(&options).await,
+        Command::Member(options) => shards::member::run(options).await,
         Command::Report { results, out } => report_from(&results, &out),
     };
     match done {

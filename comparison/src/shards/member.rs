@@ -1,0 +1,33 @@
+//! One member of a group, with the default settings.
+//!
+//! It prints `MEMBER ready` before it joins, and then `MEMBER start SHARD` and `MEMBER stop SHARD`.
+
+use clap::Args;
+use dynamo_elector::LockClient;
+use dynamo_elector::shards::{Shard, Shards};
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+use crate::driver::sdk_client;
+use crate::peer::kind::LOCKS;
+
+pub(super) const SHARDS: usize = 256;
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    endpoint: String,
+    member: usize,
+}
+
+pub(crate) async fn run(Options { endpoint, member }: Options) -> anyhow::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let locks = LockClient::builder(&sdk_client(&endpoint), LOCKS).build().await?;
+    let shards = Shards::builder(&locks, "orders").count(SHARDS.try_into()?).build()?;
+    println!("{member} ready");
+    let work = move |shard: Shard| async move {
+        println!("{member} start {}", shard.name());
+        shard.cancelled().await;
+        println!("{member} stop {}", shard.name());
+        Ok(())
+    };
+    Ok(shards.run(work).await?)
+}
