@@ -31,6 +31,14 @@ class Fleet:
         wait_for(owner, lambda: ask(f"http://{address}/v1/elections"))
         return f"http://{address}"
 
+    def member(self, owner: str, group: str, *words: str) -> str:
+        """Returns its URL when it has joined the group."""
+        address = f"127.0.0.1:{free_port()}"
+        options = ["--id", owner, "--http", address, "--rebalance-delay", "0", "--timing", "default", *words]
+        self.start(owner, "run", "--name", group, *options, "--", "sleep", "1000")
+        wait_for(owner, lambda: ask(f"http://{address}/v1/shards").get("state"))
+        return f"http://{address}"
+
     def ui(self, *words: str) -> str:
         address = f"127.0.0.1:{free_port()}"
         self.start("ui", "ui", "--listen", address, "--api-token-file", self.place / "token", *words)

@@ -1,5 +1,6 @@
 """The pages in a real browser: pages.py PROGRAM ACCESSIBILITY_CHECKER"""
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -121,6 +122,23 @@ def check_handoff(browser: Browser, form: str, urls: list[str], ui: str, pages: 
     assert browser.run(form, "return document.cookie") == ""
 
 
+def check_shards(browser: Browser, fleet: Fleet, ui: str) -> str:
+    """The map follows a join and a pause without a reload. Returns its page."""
+    tab = browser.open(f"{ui}/ui/", "window")
+    link = wait_for("the group", lambda: browser.run(tab, "return document.querySelector('#groups a')?.href"))
+    assert "#member#" not in browser.run(tab, "return document.body.textContent")
+    browser.go(tab, link)
+    fills = "return [...document.querySelectorAll(arguments[0])].map((shape) => getComputedStyle(shape).fill).sort()"
+    wait_for("one owner", lambda: browser.run(tab, fills, ".owned rect") == browser.run(tab, fills, ".chip rect") * 3)
+    fleet.member("web-d", "tenants", "--shard-names")
+    subprocess.run([*fleet.words, "shards", "tenants", "pause", HOSTILE], check=True, stdout=subprocess.DEVNULL)
+    wait_for("the pause", lambda: browser.run(tab, fills, ".tiles .paused rect") == ["none"])
+    wait_for("two owners", lambda: browser.run(tab, fills, ".owned rect") == browser.run(tab, fills, ".chip rect"))
+    assert HOSTILE in browser.run(tab, "return document.querySelector('.tiles .paused').textContent")
+    assert browser.run(tab, "return [document.title, document.images.length]") == ["tenants · Shards", 1]
+    return tab
+
+
 def check_bad_gateway(browser: Browser, tab: str) -> None:
     """The page of a proxy changes nothing, and makes no heartbeat younger."""
     found = browser.run(tab, f"return (async () => {{ {BAD_GATEWAY} }})()")
@@ -172,6 +190,7 @@ def main() -> None:
         fleet.start(HOSTILE, "run", "--name", "hostile", "--advertise", "javascript:alert(1)", "--", "sleep", "1000")
         wait_for("leaders", lambda: all(any(leads(url, name) for url in urls) for name in ("jobs", "orders/eu")))
         wait_for("the hostile one", lambda: "<script>" in (place / "log").read_text())
+        fleet.member("web-c", "tenants", "--shard-names", "eu", "us", HOSTILE)
         ui = fleet.ui()
         browser = Browser(place)
         pages = {
@@ -186,6 +205,7 @@ def main() -> None:
         check_bad_gateway(browser, pages["election"])
         check_refusal(browser, form, urls, ui)
         check_pause(browser, form, urls, ui, pages)
+        pages["shards"] = check_shards(browser, fleet, ui)
         pages["form"] = form
         browser.go(form, f"{ui}/ui/operate?do=transfer&name=jobs")
         hosts = {urlsplit(url).netloc for url in (ui, *urls)}

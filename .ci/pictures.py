@@ -67,6 +67,17 @@ def take_terminal(browser: Browser, fleet: Fleet) -> None:
     browser.picture(folder / "top.png")
 
 
+def take_shards(browser: Browser, fleet: Fleet) -> None:
+    for owner in ("worker-1", "worker-2", "worker-3"):
+        url = fleet.member(owner, "orders", "--shards", "32")
+    subprocess.run([*fleet.words, "shards", "orders", "pause", "7"], check=True)
+    time.sleep(8)
+    browser.open(f"{url}/ui/shards?name=orders")
+    browser.look(960, 720, "light")
+    time.sleep(1.5)
+    browser.picture(folder / "shards.png")
+
+
 def main() -> None:
     (place / "fonts.conf").write_text(FONTS)
     os.environ["FONTCONFIG_FILE"] = str(place / "fonts.conf")
@@ -113,6 +124,7 @@ def main() -> None:
                     browser.look(width, browser.run(tab, "return document.documentElement.scrollHeight"), scheme)
                 browser.picture(folder / f"{name}-{kind}.png")
         take_terminal(browser, fleet)
+        take_shards(browser, fleet)
     finally:
         if browser:
             browser.close()

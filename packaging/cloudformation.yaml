@@ -10,7 +10,7 @@ Parameters:
     Type: String
     Default: locks
   Election:
-    Description: The name of the election that the policies allow.
+    Description: The name of the election or group of shards that the policies allow.
     Type: String
     Default: nightly-billing
   LockKeys:
@@ -198,6 +198,54 @@ Resources:
             Condition:
               ForAllValues:StringLike: { dynamodb:LeadingKeys: [!Sub "${Election}#schedule", !Sub "${Election}#job#*"] }
               "Null": { dynamodb:LeadingKeys: "false" }
+
+  ShardMemberPolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Properties:
+      ManagedPolicyName: !Sub "${TableName}-shard-member"
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Sid: Group
+            Effect: Allow
+            Action: [dynamodb:GetItem, dynamodb:UpdateItem]
+            Resource: !GetAtt LockTable.Arn
+            Condition:
+              ForAllValues:StringLike:
+                dynamodb:LeadingKeys: [!Sub "${Election}#shards", !Sub "${Election}#member#*", !Sub "${Election}#shard#*"]
+              "Null": { dynamodb:LeadingKeys: "false" }
+          - Sid: StartUpCheck
+            Effect: Allow
+            Action: [dynamodb:DescribeTable, dynamodb:DescribeTimeToLive]
+            Resource: !GetAtt LockTable.Arn
+
+  ShardOperatorPolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Properties:
+      ManagedPolicyName: !Sub "${TableName}-shard-operator"
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Sid: Map
+            Effect: Allow
+            Action: [dynamodb:GetItem, dynamodb:UpdateItem]
+            Resource: !GetAtt LockTable.Arn
+            Condition:
+              ForAllValues:StringEquals:
+                dynamodb:LeadingKeys: [!Sub "${Election}#shards"]
+              "Null": { dynamodb:LeadingKeys: "false" }
+          - Sid: MembersAndCheckpoints
+            Effect: Allow
+            Action: [dynamodb:GetItem]
+            Resource: !GetAtt LockTable.Arn
+            Condition:
+              ForAllValues:StringLike:
+                dynamodb:LeadingKeys: [!Sub "${Election}#member#*", !Sub "${Election}#shard#*"]
+              "Null": { dynamodb:LeadingKeys: "false" }
+          - Sid: StartUpCheck
+            Effect: Allow
+            Action: [dynamodb:DescribeTable, dynamodb:DescribeTimeToLive]
+            Resource: !GetAtt LockTable.Arn
 
   ViewerPolicy:
     Type: AWS::IAM::ManagedPolicy

@@ -8,9 +8,11 @@ pub(crate) mod jobs;
 pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod manual;
+mod member;
 pub(crate) mod operate;
 pub(crate) mod run;
 pub(crate) mod serve;
+pub(crate) mod shards;
 pub(crate) mod status;
 pub(crate) mod table;
 pub(crate) mod top;
@@ -38,7 +40,7 @@ pub(crate) struct Options {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Campaigns, and runs a command whenever this process leads.
+    /// Campaigns, and runs a command whenever this process leads. With `--shards`, once for each shard that it owns.
     Run(run::RunOptions),
     /// Acquires a lock, runs a command once, and releases the lock.
     Lock(lock::LockOptions),
@@ -64,6 +66,8 @@ pub(crate) enum Command {
     Operation(operate::Operation),
     /// Shows, pauses, triggers and backfills scheduled jobs.
     Jobs(jobs::JobsOptions),
+    /// Shows a group of shards, pauses shards, and drains members.
+    Shards(shards::ShardsOptions),
     /// Creates and checks the lock table, and prints IAM policies.
     #[command(subcommand)]
     Table(table::TableCommand),

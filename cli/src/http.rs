@@ -8,11 +8,13 @@
 //! | What has changed since? | [`journal`], [`events`] |
 //! | Who may change something? | [`access`] |
 //! | What can they do with this process, and with a whole election? | [`verbs`], [`operator`] |
+//! | What does a member of a group serve? | [`shards`], [`checkpoints`] |
 //! | What do people see? | [`pages`] |
 
 mod access;
 mod address;
 mod app;
+mod checkpoints;
 mod connection;
 mod election;
 mod events;
@@ -21,6 +23,7 @@ mod operator;
 mod pages;
 mod request;
 mod routes;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod verbs;
@@ -32,6 +35,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use dynamo_elector::LockClient;
+use dynamo_elector::shards::Shards;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +43,7 @@ use access::Access;
 pub(crate) use address::Address;
 use address::Listener;
 use app::App;
+pub(crate) use checkpoints::Checkpoints;
 pub(crate) use election::Election;
 
 use crate::metrics::Metrics;
@@ -99,6 +104,29 @@ impl Sidecar {
         let pages = pages::routes(&app.view, app.access.clone(), Some(Arc::clone(&app)), closing.clone());
         server.tasks.spawn(connection::accept(self.listener, routes::routes(app).merge(pages), closing));
         server
+    }
+
+    /// Serves a member of the group with this name.
+    pub(crate) fn serve_shards(
+        self,
+        locks: &LockClient,
+        name: &str,
+        shards: &Shards,
+        metrics: Arc<Metrics>,
+    ) -> std::io::Result<(Server, Checkpoints)> {
+        report(format_args!("HTTP on {}", self.listener));
+        let (mut tasks, closing) = (JoinSet::new(), CancellationToken::new());
+        let view = View::new(format!("process {}", locks.owner()), locks);
+        view.groups.set(locks, [(name.to_owned(), name.into())]);
+        let upkeep = Arc::clone(&metrics);
+        tasks.spawn(async move { upkeep.upkeep().await });
+        let checkpoints = Checkpoints::new(self.listener.origin()?);
+        let member =
+            shards::Membership { name: name.to_owned(), shards: shards.clone(), groups: view.groups.clone(), metrics };
+        let pages = pages::routes(&view, self.access, None, closing.clone());
+        let routes = shards::routes(member).merge(checkpoints.routes()).merge(pages);
+        tasks.spawn(connection::accept(self.listener, routes, closing.clone()));
+        Ok((Server { tasks, closing }, checkpoints))
     }
 
     /// Serves nothing but pages.

@@ -37,7 +37,8 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{
-    Command, Options, cron, doctor, history, jobs, list, lock, manual, operate, run, serve, status, table, ui, watch,
+    Command, Options, cron, doctor, history, jobs, list, lock, manual, operate, run, serve, shards, status, table, ui,
+    watch,
 };
 use output::{Log, LogFormat, LogOptions, Output};
 
@@ -73,6 +74,7 @@ fn main() -> ExitCode {
         Command::Top(options) => return answer(output, commands::top::run(&store, output, options)),
         Command::Operation(operation) => return answer(output, operate::run(&store, output, operation)),
         Command::Jobs(options) => return answer(output, jobs::run(&store, output, options)),
+        Command::Shards(options) => return answer(output, shards::run(&store, output, options)),
         Command::Table(command) => return answer(output, table::run(&store, output, command)),
         Command::Doctor(options) => return answer(output, doctor::run(&store, output, &options)),
         Command::Manual(manual) => return answer(output, async { manual::run(manual, Options::command()) }),

@@ -1,6 +1,7 @@
 //! The screen of `top`: all elections of a table, in a terminal, and what operators can do with them.
 
 mod draw;
+mod groups;
 mod screen;
 #[cfg(test)]
 mod tests;

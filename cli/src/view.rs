@@ -5,10 +5,12 @@
 //! | Which elections are there? | [`table`], or the process that takes part in them |
 //! | Who leads, and what is wrong? | [`snapshot`], [`failure`] |
 //! | How was it before? | [`terms`], [`memory`], [`recorded`] |
+//! | Who owns which shard? | [`groups`] |
 //! | What have operators asked for? | [`requests`] |
 
 pub(crate) mod failure;
 mod followed;
+pub(crate) mod groups;
 mod memory;
 pub(crate) mod record;
 mod recorded;
@@ -55,6 +57,7 @@ pub(crate) struct View {
     /// What they belong to: a process, or a table.
     pub(crate) title: String,
     elections: Mutex<BTreeMap<String, Arc<Followed>>>,
+    pub(crate) groups: groups::Groups,
     locks: LockClient,
     requests: Requests,
     /// Why the table could not be listed.
@@ -66,10 +69,11 @@ pub(crate) struct View {
 }
 
 impl View {
-    fn new(title: String, locks: &LockClient) -> Arc<Self> {
+    pub(crate) fn new(title: String, locks: &LockClient) -> Arc<Self> {
         let (elections, requests, error) = (Mutex::default(), Requests::default(), Mutex::default());
         let (locks, changed, woken) = (locks.clone(), watch::Sender::new(0), Notify::new());
-        Arc::new(Self { title, elections, locks, requests, error, changed, woken })
+        let groups = groups::Groups::new(changed.clone());
+        Arc::new(Self { title, elections, groups, locks, requests, error, changed, woken })
     }
 
     /// The elections that this process takes part in. The future follows them until they have stopped. Call this before
@@ -185,6 +189,12 @@ impl View {
     /// Reads whether a process leads an election of the table. `None` if none ever has.
     pub(crate) async fn is_led(&self, name: &str) -> Result<Option<bool>, Error> {
         Ok(self.locks.get(self.key(name)).await?.map(|record| !record.is_released()))
+    }
+
+    /// Whether this is a slot, a checkpoint or the map of a group of shards.
+    pub(crate) async fn is_of_group(&self, name: &str) -> Result<bool, Error> {
+        let Some(group) = groups::records::possible_group(name) else { return Ok(false) };
+        groups::records::is_group(&self.locks, group).await
     }
 
     fn key(&self, name: &str) -> Key {

@@ -16,6 +16,7 @@ use dynamo_elector::{Error, ErrorKind, LockClient, LockTable};
 
 use crate::connect::{StoreOptions, builder};
 use crate::output::{NoCredentials, Output};
+use crate::view::groups::records::is_group;
 use crate::view::scan::SCRATCH;
 use access::Permission;
 pub(crate) use findings::Findings;
@@ -78,6 +79,15 @@ async fn check_election(
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     let name = options.name.as_deref().or(options.election.as_deref());
+    if let Some(name) = name
+        && !options.self_test
+        && is_group(locks, name).await.unwrap_or_default()
+    {
+        if let Err(error) = election::check_group(locks, name, findings).await {
+            findings.unknown("shards", &error);
+        }
+        return Ok(());
+    }
     let key = name.unwrap_or(NO_NAME);
     if let Err(error) = election::check_latency(locks, key, findings).await {
         match error.kind() {

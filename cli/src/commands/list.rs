@@ -5,7 +5,7 @@ use globset::GlobMatcher;
 
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
-use crate::output::Output;
+use crate::output::{Output, quoted};
 use crate::view::record::{Record, State};
 use crate::view::scan::{fits, glob, scan};
 
@@ -14,7 +14,7 @@ pub(crate) struct ListOptions {
     /// Which names to list, such as 'orders/*'. By default, all.
     #[arg(value_parser = glob)]
     glob: Option<GlobMatcher>,
-    /// Also lists the records of scheduled jobs.
+    /// Also lists the records of scheduled jobs and of shards.
     #[arg(long)]
     all: bool,
 }
@@ -23,21 +23,29 @@ pub(crate) struct ListOptions {
 struct Listing<'a> {
     table: &'a str,
     records: &'a [Record],
+    /// The names of the groups of shards.
+    groups: &'a [String],
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOptions) -> anyhow::Result<u8> {
     let locks = connect(store).await?;
     let found = scan(&locks, store, options.all, |name| options.glob.as_ref().is_none_or(|glob| fits(glob, name)));
-    let records: Vec<Record> = found.await?.into_iter().map(|(_, record)| record).collect();
+    let found = found.await?;
+    let groups: Vec<String> = found.groups.into_iter().map(|(name, _)| name).collect();
+    let records: Vec<Record> = found.records.into_iter().map(|(_, record)| record).collect();
     if output.json {
-        output.document(&Listing { table: &store.table, records: &records })?;
-    } else if records.is_empty() {
+        output.document(&Listing { table: &store.table, records: &records, groups: &groups })?;
+    } else if records.is_empty() && groups.is_empty() {
         output.note("no record has such a name");
     } else {
         let header = ["NAME", "STATE", "OWNER", "TOKEN", "ACQUIRED", "DETAILS"];
-        output.table(header, records.iter().map(row).collect())?;
+        output.table(header, records.iter().map(row).chain(groups.iter().map(|name| group_row(name))).collect())?;
     }
     Ok(if records.iter().any(|record| record.state == State::Damaged) { exit::FINDINGS } else { 0 })
+}
+
+fn group_row(name: &str) -> [String; 6] {
+    [name, "shards", "-", "-", "-", &format!("see `shards {} status`", quoted(name))].map(str::to_owned)
 }
 
 fn row(record: &Record) -> [String; 6] {

@@ -1,6 +1,6 @@
 //! What operators do with an election or a lock, whoever holds it.
 
-mod confirm;
+pub(super) mod confirm;
 mod instruct;
 
 use std::time::Duration;
@@ -11,7 +11,8 @@ use dynamo_elector::{ErrorKind, LockClient};
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{InvalidInput, Output, span};
+use crate::output::{InvalidInput, Output, quoted, span};
+use crate::view::groups::records::{is_group, possible_group};
 use crate::view::record::{Record, State};
 use confirm::is_confirmed;
 use instruct::{InstructOptions, Instructor, PauseOptions, StepDownOptions, TransferOptions};
@@ -65,7 +66,29 @@ struct Changed {
     record: Record,
 }
 
+impl Operation {
+    /// A paused slot can't be evicted, an unlocked one makes two owners, and an emptied map loses its fencing tokens.
+    async fn refuse_groups(&self, store: &StoreOptions) -> anyhow::Result<()> {
+        let name = match self {
+            Self::HandOff(options) | Self::Resign(options) => options.instruct.name.as_str(),
+            Self::Transfer(options) => options.step_down.instruct.name.as_str(),
+            Self::Pause(options) => options.instruct.name.as_str(),
+            Self::Unlock(options) | Self::Retire(options) => options.key.as_str(),
+            // They only undo harm.
+            Self::Resume(_) | Self::Repair(_) => return Ok(()),
+        };
+        if let Some(group) = possible_group(name)
+            && is_group(&connect(store).await?, group).await?
+        {
+            let advice = format!("use `shards {0} drain` or `shards {0} pause`", quoted(group));
+            return Err(InvalidInput(format!("{name} belongs to a group of shards: {advice}")).into());
+        }
+        Ok(())
+    }
+}
+
 pub(crate) async fn run(store: &StoreOptions, output: Output, operation: Operation) -> anyhow::Result<u8> {
+    operation.refuse_groups(store).await?;
     let instructor = Instructor { store, output };
     let operator = async || Ok::<_, anyhow::Error>(Operator { locks: connect(store).await?, store, output });
     match operation {

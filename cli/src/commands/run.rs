@@ -10,6 +10,7 @@ use dynamo_elector::{Elector, Leadership, LockClient};
 use tokio_util::sync::CancellationToken;
 
 use super::candidate::{CandidateOptions, Started};
+use super::member::{Member, MemberOptions};
 use crate::connect::StoreOptions;
 use crate::exit;
 use crate::http::Election;
@@ -21,7 +22,7 @@ use crate::view::failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct RunOptions {
-    /// The name of the election. All replicas need the same.
+    /// The name of the election, or of the group of shards. All replicas need the same.
     #[arg(long)]
     name: String,
     /// The command and its arguments. No shell reads them.
@@ -40,6 +41,8 @@ pub(crate) struct RunOptions {
     candidate: CandidateOptions,
     #[command(flatten)]
     check: CheckOptions,
+    #[command(flatten)]
+    member: MemberOptions,
 }
 
 fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease>) -> anyhow::Result<Elector> {
@@ -55,10 +58,24 @@ fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease
 
 pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Result<u8> {
     let stop = StopSignals::listen(options.candidate.stop.stop_signal)?;
-    let Started { sidecar, metrics, files, locks } = match stop.unless_received(options.candidate.start(store)).await {
+    let started = match stop.unless_received(options.candidate.start(store)).await {
         Ok(started) => started?,
         Err(signal) => return Ok(exit::of_signal(signal)),
     };
+    if options.member.is_sharded() {
+        let RunOptions { name, command, member, candidate, check, .. } = options;
+        return Member { name, command, member, candidate, check }.run(started, stop).await;
+    }
+    campaign(store, options, started, stop).await
+}
+
+async fn campaign(
+    store: &StoreOptions,
+    options: RunOptions,
+    started: Started,
+    stop: StopSignals,
+) -> anyhow::Result<u8> {
+    let Started { sidecar, metrics, files, locks } = started;
     let lease = GuardedLease::new(store, options.candidate.stop.settle);
     let elector = elector(&locks, &options, lease.as_ref())?;
     let supervisor = Supervisor::new(options.command, &options.candidate.stop, &options.name, locks.owner(), &stop)

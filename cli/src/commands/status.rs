@@ -6,8 +6,9 @@ use dynamo_elector::{Error, LockClient, LockRecord};
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{InvalidInput, Output};
-use crate::view::record::Record;
+use crate::output::{InvalidInput, Output, quoted};
+use crate::view::groups::records::is_group;
+use crate::view::record::{Record, State};
 use crate::view::{failure, verify};
 
 #[derive(Debug, Args)]
@@ -45,6 +46,9 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOp
         output.document(&record)?;
     } else {
         output.table(["", ""], record.details())?;
+        if record.state == State::Absent && is_group(&locks, name).await.unwrap_or_default() {
+            output.note(&format!("{name} is a group of shards: use `shards {} status`", quoted(name)));
+        }
     }
     Ok(if record.leader.is_some() { 0 } else { exit::NO_LEADER })
 }

@@ -104,7 +104,7 @@ impl Watched<'_> {
     /// Watches all new names that a pattern matches.
     async fn scan(&mut self) -> anyhow::Result<()> {
         let is_wanted = |name: &str| self.patterns.iter().any(|pattern| fits(pattern, name));
-        let found = scan(&self.locks, self.store, false, is_wanted).await?;
+        let found = scan(&self.locks, self.store, false, is_wanted).await?.records;
         self.is_scanned = true;
         // Other programs may have written keys that no election can have.
         let is_valid = |key: &Key| self.locks.has_lock(key).is_ok();

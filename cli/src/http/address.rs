@@ -102,6 +102,16 @@ impl Listener {
         }
     }
 
+    /// How the URLs for a process of this machine begin. The client of a Unix socket needs its path too.
+    pub(super) fn origin(&self) -> io::Result<String> {
+        let Self::Tcp(listener) = self else { return Ok("http://localhost".to_owned()) };
+        let mut address = listener.local_addr()?;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        Ok(Address::Tcp(address).to_string())
+    }
+
     pub(super) async fn accept(&self) -> io::Result<(Box<dyn Stream>, Peer)> {
         match self {
             Self::Tcp(listener) => {

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::address::{Listener, Peer, Stream};
+use super::request::Refusal;
 
 /// Streams can take half of them, so probes always find one.
 const MAX_CONNECTIONS: usize = 2 * super::app::MAX_STREAMS;
@@ -82,9 +83,8 @@ async fn respond(routes: Router, peer: Peer, mut request: Request<Body>) -> Resp
     if is_options {
         *request.method_mut() = Method::HEAD;
     }
-    // No request needs a body, and none is read.
     let mut response = if request.body().size_hint().lower() > MAX_BODY_BYTES {
-        StatusCode::PAYLOAD_TOO_LARGE.into_response()
+        Refusal(StatusCode::PAYLOAD_TOO_LARGE, "a body has at most 4,096 bytes").into_response()
     } else {
         let Ok(response) = routes.oneshot(request).await;
         response

@@ -77,6 +77,9 @@ async fn instruct(
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(bad("no election can have this name")),
         Err(_) => return Err(unavailable("the record can't be read")),
     }
+    if action != "resume" && app.view.is_of_group(name).await.map_err(|_| unavailable("the record can't be read"))? {
+        return Err(bad("this record belongs to a group of shards: use the verb `shards`"));
+    }
     let request = app.view.instruct(name, order).map_err(|why| match why {
         Unacceptable::Invalid(_) => bad("names and reasons have 1 to 256 bytes in one line"),
         Unacceptable::Busy => unavailable("too many requests are in progress"),

@@ -5,12 +5,14 @@
 //! | What do all pages have in common? | [`layout`] |
 //! | Which elections need somebody? | [`overview`] |
 //! | What has happened in one of them? | [`election`], [`charts`] |
+//! | Who owns which shard? | [`groups`] |
 //! | Who may change something, and how? | [`operate`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
 
 mod charts;
 mod election;
+mod groups;
 mod layout;
 mod operate;
 mod overview;
@@ -47,6 +49,7 @@ pub(super) fn routes(view: &Arc<View>, access: Access, app: Option<Arc<App>>, cl
         .route("/ui", get(async || Redirect::permanent("ui/")))
         .route("/ui/", get(overview::page))
         .route("/ui/election", get(election::page))
+        .route("/ui/shards", get(groups::page))
         .route("/ui/operate", get(operate::form).post(operate::submit))
         .route("/ui/events", get(stream::events))
         .route("/ui/live.js", file("text/javascript; charset=utf-8", include_str!("pages/live.js")))

@@ -16,6 +16,7 @@ use super::app::App;
 use super::election::{Election, Report, SCHEMA};
 use super::request::{Query, Refusal, unavailable};
 use super::{events, operator, verbs};
+use crate::metrics::Metrics;
 use crate::output::millis;
 
 pub(super) fn routes(app: Arc<App>) -> Router {
@@ -33,7 +34,7 @@ pub(super) fn routes(app: Arc<App>) -> Router {
             "/startupz",
             get(async |State(app): State<Arc<App>>| probe(&app, |health| health.last_contact.is_some())),
         )
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(async |State(app): State<Arc<App>>| scrape(&app.metrics)))
         .route("/v1/status", get(status))
         .route("/v1/elections", get(elections))
         // Names may have slashes.
@@ -146,8 +147,8 @@ fn probe(app: &App, passes: fn(&Health) -> bool) -> Response {
     (status, Json(json!({ "schema": SCHEMA, "elections": Value::Object(elections) }))).into_response()
 }
 
-async fn metrics(State(app): State<Arc<App>>) -> Response {
-    match app.metrics.render() {
+pub(super) fn scrape(metrics: &Metrics) -> Response {
+    match metrics.render() {
         Some(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         None => (StatusCode::NOT_FOUND, "the metrics go to the log of this process\n").into_response(),
     }

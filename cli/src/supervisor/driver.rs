@@ -83,7 +83,6 @@ impl Supervisor {
     }
 
     /// One of many equal commands. Each has its own guard, and none has stdin or the terminal.
-    #[allow(dead_code, reason = "for verbs with many commands")]
     pub(crate) fn sibling(&self) -> Self {
         let mut sibling = self.beside(self.command.words.clone(), self.policy);
         sibling.command.kind = Kind::Sibling;

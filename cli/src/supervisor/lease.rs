@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dynamo_elector::shards::Shard;
 use dynamo_elector::{EndReason, LeadershipView, Lock};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -18,6 +19,28 @@ pub(crate) trait Lease: Sync {
 }
 
 impl Lease for LeadershipView {
+    fn fencing_token(&self) -> Option<u64> {
+        Some(Self::fencing_token(self))
+    }
+
+    fn is_valid(&self) -> bool {
+        Self::is_valid(self)
+    }
+
+    fn hard_limit_in(&self) -> Duration {
+        Self::hard_limit_in(self)
+    }
+
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        self.cancelled().boxed()
+    }
+
+    fn end_reason(&self) -> Option<EndReason> {
+        Self::end_reason(self)
+    }
+}
+
+impl Lease for Shard {
     fn fencing_token(&self) -> Option<u64> {
         Some(Self::fencing_token(self))
     }

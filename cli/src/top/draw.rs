@@ -9,7 +9,7 @@ use ratatui::widgets::{Axis, Block, Borders, Cell, Chart, Dataset, GraphType, Pa
 
 use super::screen::Screen;
 use crate::output::{ago, escape, steady};
-use crate::view::{Change, Lease, Snapshot, State, Term, headline};
+use crate::view::{Change, Lease, Snapshot, State, Term, groups, headline};
 
 /// The height of the lower part. Low terminals have the table alone.
 const DETAILS: u16 = 9;
@@ -29,6 +29,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen) {
     ])
     .areas(frame.area());
     frame.render_widget(title(screen, top.width), top);
+    let table = super::groups::draw(frame, &screen.groups, screen.elections.len(), table);
     draw_table(frame, screen, table);
     if has_details {
         draw_details(frame, screen, bottom);
@@ -57,12 +58,10 @@ fn footer(screen: &Screen) -> Paragraph<'static> {
 
 fn title(screen: &Screen, width: u16) -> Paragraph<'static> {
     let has_trouble = screen.elections.iter().any(|election| election.state.is_trouble());
-    let text = escape(
-        &screen
-            .error
-            .as_ref()
-            .map_or_else(|| headline(&screen.elections), |error| format!("New elections may be missing: {error}")),
-    );
+    let has_trouble = has_trouble || screen.groups.iter().any(|(_, reading)| groups::problem(reading).is_some());
+    let headline = groups::headline(headline(&screen.elections), !screen.elections.is_empty(), &screen.groups);
+    let text =
+        escape(&screen.error.as_ref().map_or(headline, |error| format!("New elections may be missing: {error}")));
     let text = Span::styled(text, if has_trouble || screen.error.is_some() { bad() } else { Style::new().bold() });
     let source = escape(&screen.title);
     let space = usize::from(width).saturating_sub(text.width() + source.chars().count() + 2).max(1);

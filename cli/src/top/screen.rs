@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
+use crate::view::groups::Reading;
 use crate::view::{Change, Order, Renewal, Request, Snapshot, Term, Unacceptable, View, default_name};
 
 /// How far a page goes.
@@ -54,6 +55,7 @@ pub(super) struct Screen {
     pub(super) error: Option<String>,
     pub(super) sort: Sort,
     pub(super) elections: Vec<Snapshot>,
+    pub(super) groups: Vec<(String, Reading)>,
     /// Of the selected election.
     pub(super) terms: Vec<Term>,
     pub(super) renewals: Vec<Renewal>,
@@ -74,6 +76,7 @@ impl Screen {
             error: None,
             sort: Sort::State,
             elections: Vec::new(),
+            groups: Vec::new(),
             terms: Vec::new(),
             renewals: Vec::new(),
             request: None,
@@ -87,6 +90,8 @@ impl Screen {
     pub(super) fn update(&mut self) {
         self.elections = self.view.elections();
         self.elections.sort_by(|one, other| self.sort.compare(one, other));
+        self.groups = self.view.groups.latest();
+        self.view.groups.review();
         self.error = self.view.error();
         self.select(self.index());
         if let Some(name) = &self.selected {

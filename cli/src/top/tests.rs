@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynamo_elector::shards::{Shard, Shards};
 use dynamo_elector::{Elector, Embedded, LockClient};
+use futures::FutureExt;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -57,6 +59,31 @@ async fn all_sizes_show_leaders_and_escape_their_names() {
     for size in [(1, 1), (20, 3), (300, 2)] {
         shown(&mut screen, size.0, size.1);
     }
+}
+
+#[tokio::test]
+async fn groups_show_shares_and_unowned_shards() {
+    let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").build().await.unwrap();
+    let builder = Shards::builder(&locks, "orders").count(4).max_shards(3).rebalance_delay(Duration::ZERO);
+    let member = builder.member_name("web-3").build().unwrap();
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let work = move |shard: Shard| {
+        _ = started.send(());
+        shard.cancelled().map(Ok)
+    };
+    tokio::spawn(async move { member.run(work).await });
+    starts.recv().await.unwrap();
+    let view = View::new("table".to_owned(), &locks);
+    view.groups.set(&locks, [("orders".to_owned(), "orders".into())]);
+    view.groups.review().await.unwrap();
+    let mut screen = Screen::new(view);
+    let text = shown(&mut screen, 80, 24);
+    for part in ["The shards of orders need attention", "▲ orders  4 shards on 1 member", "━╌╌╌╌╌     3", "web-3"]
+    {
+        assert!(text.contains(part), "{text}");
+    }
+    assert!(shown(&mut screen, 80, 6).contains("1 unowned  3"));
+    shown(&mut screen, 1, 1);
 }
 
 #[tokio::test]

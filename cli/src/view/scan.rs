@@ -4,6 +4,7 @@ use dynamo_elector::{Key, LockClient};
 use futures::StreamExt;
 use globset::{Glob, GlobMatcher};
 
+use super::groups::records::{group_of_map, group_of_slot};
 use super::record::Record;
 use crate::connect::StoreOptions;
 
@@ -19,16 +20,26 @@ pub(crate) fn fits(glob: &GlobMatcher, name: &str) -> bool {
     glob.glob().glob() == name || glob.is_match(name)
 }
 
-/// The records with these names, sorted by name, and their keys as far as they are known.
+/// Both are sorted by name.
+pub(crate) struct Found {
+    /// With their keys, as far as they are known.
+    pub(crate) records: Vec<(Option<Key>, Record)>,
+    /// Groups of shards.
+    pub(crate) groups: Vec<(String, Key)>,
+}
+
+/// What has one of these names.
 pub(crate) async fn scan(
     locks: &LockClient,
     store: &StoreOptions,
     all: bool,
     is_wanted: impl Fn(&str) -> bool,
-) -> anyhow::Result<Vec<(Option<Key>, Record)>> {
-    let (mut found, mut items) = (Vec::new(), locks.list());
+) -> anyhow::Result<Found> {
+    let (mut found, mut groups, mut items) = (Vec::new(), Vec::new(), locks.list());
     while let Some(item) = items.next().await {
+        groups.extend(item.as_ref().ok().and_then(group_of_map).map(|group| as_given(&group, store)));
         let (key, record) = match item {
+            Ok(record) if !all && record.is_of_shards() => continue,
             Ok(record) if !all && record.is_released() && record.is_of_schedule() => continue,
             Ok(record) if !all && record.key().partition().ends_with(SCRATCH) => continue,
             Ok(record) => (Some(as_given(record.key(), store)), Record::new(&record, store)),
@@ -45,7 +56,15 @@ pub(crate) async fn scan(
         }
     }
     found.sort_by(|(_, one), (_, other)| one.name.cmp(&other.name));
-    Ok(found)
+    // A damaged or paused slot needs an operator.
+    found.retain(|(key, record)| {
+        let is_slot = key.as_ref().and_then(group_of_slot).is_some_and(|group| groups.contains(&group));
+        all || !is_slot || record.error.is_some() || record.pause.is_some()
+    });
+    let mut groups: Vec<_> =
+        groups.into_iter().map(|key| (key.to_string(), key)).filter(|(name, _)| is_wanted(name)).collect();
+    groups.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(Found { records: found, groups })
 }
 
 /// As on the command line: the client adds the usual sort key by itself.

@@ -35,7 +35,7 @@ pub(crate) struct TableOptions {
 }
 
 /// What a listing has found.
-type Listing = anyhow::Result<Vec<(Option<Key>, Record)>>;
+type Listing = anyhow::Result<scan::Found>;
 
 /// Follows a table.
 pub(crate) struct TableView<'a> {
@@ -108,10 +108,11 @@ impl<'a> TableView<'a> {
         }
     }
 
-    fn update(&mut self, found: Vec<(Option<Key>, Record)>) -> anyhow::Result<()> {
+    fn update(&mut self, found: scan::Found) -> anyhow::Result<()> {
+        self.view.groups.set(&self.locks, found.groups);
         let before = self.view.lock().clone();
         let mut elections = BTreeMap::new();
-        for (key, record) in found {
+        for (key, record) in found.records {
             let name = record.name.clone().unwrap_or_else(|| "(unreadable name)".to_owned());
             let election = self.election(&name, key, record, before.get(&name))?;
             elections.insert(name, election);

@@ -23,12 +23,16 @@ pub(crate) struct Effect {
 impl Place {
     /// All effects so far, in the order of time.
     pub(crate) fn effects(&self) -> Vec<Effect> {
+        self.effects_in("journal")
+    }
+
+    pub(crate) fn effects_in(&self, journal: &str) -> Vec<Effect> {
         let effect = |line: &String| {
             let mut words = line.split(' ');
             let mut number = || words.next()?.parse().ok();
             Some(Effect { at: number()?, token: number()?, who: words.next()?.to_owned() })
         };
-        let mut effects: Vec<Effect> = self.lines("journal").iter().filter_map(effect).collect();
+        let mut effects: Vec<Effect> = self.lines(journal).iter().filter_map(effect).collect();
         effects.sort();
         effects
     }

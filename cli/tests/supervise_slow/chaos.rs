@@ -44,6 +44,22 @@ fn lock_store(place: &Place, time: Duration) {
     }
 }
 
+/// Returns when nothing is suspended or locked any more.
+pub(crate) fn inject_fault(place: &Place, replica: &Running, rng: &mut Rng) {
+    let target = [Target::Supervisor, Target::Guard, Target::Command, Target::Store][rng.usize(..4)];
+    let signal = [Signal::KILL, Signal::STOP, Signal::TERM][rng.usize(..3)];
+    println!("{target:?} of {}: {signal:?}", replica.pid());
+    let stopped = hit(replica, target, signal).filter(|_| signal == Signal::STOP);
+    if matches!(target, Target::Store) {
+        lock_store(place, Duration::from_millis(rng.u64(100..4_000)));
+    }
+    if let Some(pid) = stopped {
+        std::thread::sleep(Duration::from_millis(rng.u64(100..5_000)));
+        // It may have been killed meanwhile.
+        _ = kill_process(pid, Signal::CONT);
+    }
+}
+
 pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
@@ -69,19 +85,8 @@ fn effects_of_two_terms_never_mix() {
         // Usually the leader, which has a guard.
         let leader = replicas.iter().position(|replica| !children(replica.pid()).is_empty());
         let index = leader.filter(|_| rng.u8(..5) > 0).unwrap_or_else(|| rng.usize(..3));
-        let target = [Target::Supervisor, Target::Guard, Target::Command, Target::Store][rng.usize(..4)];
-        let signal = [Signal::KILL, Signal::STOP, Signal::TERM][rng.usize(..3)];
-        println!("{:?} {target:?} of {index}: {signal:?}", start.elapsed());
+        inject_fault(&place, &replicas[index], &mut rng);
         faults += 1;
-        let stopped = hit(&replicas[index], target, signal).filter(|_| signal == Signal::STOP);
-        if matches!(target, Target::Store) {
-            lock_store(&place, Duration::from_millis(rng.u64(100..4_000)));
-        }
-        if let Some(pid) = stopped {
-            std::thread::sleep(Duration::from_millis(rng.u64(100..5_000)));
-            // It may have been killed meanwhile.
-            _ = kill_process(pid, Signal::CONT);
-        }
         for (index, other) in replicas.iter_mut().enumerate() {
             if other.0.try_wait().unwrap().is_some() {
                 *other = replica(index);

@@ -19,6 +19,7 @@ mod place;
 mod program;
 mod recipes;
 mod release;
+mod shards;
 mod suspended;
 mod terminal;
 mod under_load;

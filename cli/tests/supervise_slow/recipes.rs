@@ -11,12 +11,16 @@ use crate::{children, outlive, wait_until};
 
 /// The code block with this text.
 fn block(text: &str) -> &'static str {
-    let mut blocks = include_str!("../../README.md").split("\n```").skip(1).step_by(2);
+    block_of(include_str!("../../README.md"), text)
+}
+
+pub(crate) fn block_of(page: &'static str, text: &str) -> &'static str {
+    let mut blocks = page.split("\n```").skip(1).step_by(2);
     blocks.find(|block| block.contains(text)).unwrap().split_once('\n').unwrap().1
 }
 
 /// The arguments of the program in a line of the shell, which may have single quotes.
-fn arguments(line: &str) -> Vec<&str> {
+pub(crate) fn arguments(line: &str) -> Vec<&str> {
     let parts = line.split_once("dynamo-elector ").unwrap().1.split('\'').enumerate();
     parts
         .flat_map(|(index, part)| if index % 2 == 0 { part.split_whitespace().collect() } else { vec![part] })

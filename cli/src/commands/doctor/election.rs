@@ -9,7 +9,7 @@ use super::Findings;
 use crate::connect::StoreOptions;
 use crate::output::{quoted, span};
 use crate::view::record::{Record, State};
-use crate::view::{failure, verify};
+use crate::view::{failure, groups, verify};
 
 const READS: usize = 20;
 /// How long a heartbeat is awaited: longer than the lease of any `--timing`.
@@ -98,6 +98,20 @@ pub(super) async fn check_record(
         return findings.ok("record", format!("no process leads {name} now"));
     }
     judge_record(&record, name, &locks.timing(), findings);
+}
+
+/// In place of the checks of an election, whose keys the policies for shards do not grant.
+pub(super) async fn check_group(locks: &LockClient, name: &str, findings: &mut Findings) -> Result<(), Error> {
+    check_latency(locks, &groups::records::slot(name, 0), findings).await?;
+    let group = groups::verified(locks, name).await?;
+    if group.problems.is_empty() {
+        findings.ok("shards", group.summary());
+    }
+    for what in group.problems {
+        let fix = format!("dynamo-elector shards {} status", quoted(name));
+        findings.problem("shards", what, "The work of these shards does not get done.", fix);
+    }
+    Ok(())
 }
 
 fn start(name: &str) -> String {

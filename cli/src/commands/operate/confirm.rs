@@ -5,7 +5,7 @@ use std::io::{BufRead, IsTerminal, Write};
 use crate::output::{InvalidInput, Output};
 
 /// Asks on the terminal. Without one, it is an error, so that no script changes anything by mistake.
-pub(super) fn is_confirmed(output: Output, question: &str) -> anyhow::Result<bool> {
+pub(crate) fn is_confirmed(output: Output, question: &str) -> anyhow::Result<bool> {
     let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
     if output.json || !stdin.is_terminal() || !stderr.is_terminal() {
         let message = "nothing was changed, since there is no terminal to ask on: add --yes if you are sure";

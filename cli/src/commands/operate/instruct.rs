@@ -20,7 +20,7 @@ use crate::view::verify::{self, Reaction};
 #[derive(Debug, Args)]
 pub(crate) struct InstructOptions {
     #[command(flatten)]
-    name: Name,
+    pub(super) name: Name,
     /// Why, for people.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -32,7 +32,7 @@ pub(crate) struct InstructOptions {
 #[derive(Debug, Args)]
 pub(crate) struct StepDownOptions {
     #[command(flatten)]
-    instruct: InstructOptions,
+    pub(super) instruct: InstructOptions,
     /// How long to wait for the next leader.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
     wait: Duration,
@@ -41,7 +41,7 @@ pub(crate) struct StepDownOptions {
 #[derive(Debug, Args)]
 pub(crate) struct TransferOptions {
     #[command(flatten)]
-    step_down: StepDownOptions,
+    pub(super) step_down: StepDownOptions,
     /// The candidate: its owner name, its `--id`, or the name of its host.
     #[arg(long, value_name = "CANDIDATE")]
     to: String,
@@ -50,7 +50,7 @@ pub(crate) struct TransferOptions {
 #[derive(Debug, Args)]
 pub(crate) struct PauseOptions {
     #[command(flatten)]
-    instruct: InstructOptions,
+    pub(super) instruct: InstructOptions,
     /// The present leader stays until its term ends by itself.
     #[arg(long)]
     keep_leader: bool,

@@ -8,7 +8,7 @@ use super::layout::{clock, percent};
 use crate::view::{Renewal, Term};
 
 /// The style sheet has this many colours for owners.
-const COLOURS: usize = 8;
+pub(super) const COLOURS: usize = 8;
 
 /// A colour for each term. The same owner has the same one, also when terms are added.
 pub(super) fn colours(terms: &[Term]) -> Vec<usize> {

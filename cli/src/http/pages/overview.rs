@@ -20,9 +20,10 @@ const MAX_REVIEW: Duration = Duration::from_millis(500);
 
 pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
     let search = query.get("search").unwrap_or_default().trim();
-    _ = tokio::time::timeout(MAX_REVIEW, pages.view.review()).await;
+    _ = tokio::time::timeout(MAX_REVIEW, futures::future::join(pages.view.review(), pages.view.groups.review())).await;
     let all = pages.view.elections();
-    let headline = view::headline(&all);
+    let groups = pages.view.groups.latest();
+    let headline = view::groups::headline(view::headline(&all), !all.is_empty(), &groups);
     let has_search = all.len() > MANY || !search.is_empty();
     let found = all.iter().filter(|election| election.name.contains(search));
     let (free, others): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
@@ -41,17 +42,18 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
                 button { "Search" }
             }
         }
-        @if shown.is_empty() {
+        @if !shown.is_empty() {
+            (table(&shown[..shown.len().min(MAX_ROWS)]))
+        } @else if !groups.iter().any(|(name, _)| name.contains(search)) {
             p {
                 @if all.is_empty() { "Elections appear here as soon as a process takes part." }
                 @else { "No name contains this." }
             }
-        } @else {
-            (table(&shown[..shown.len().min(MAX_ROWS)]))
         }
         @if shown.len() > MAX_ROWS {
             p { "These are " (MAX_ROWS) " of " (shown.len()) ". Search for the others." }
         }
+        (super::groups::overview(&groups, search))
     };
     respond(layout(&headline, Some("events"), &pages.view.title, &content))
 }

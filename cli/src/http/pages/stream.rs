@@ -46,6 +46,8 @@ pub(super) async fn events(State(pages): Shared, query: Query) -> Result<Respons
                     _ = ticks.tick() => {
                         if let Some(name) = &only {
                             pages.view.refresh_soon(name);
+                        } else {
+                            pages.view.groups.review();
                         }
                         let elections = match &only {
                             Some(name) => pages.view.election(name).into_iter().collect(),

@@ -1,0 +1,177 @@
+//! `run --shards`: one command for each shard that this process owns.
+
+use std::ffi::OsString;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use clap::{ArgGroup, Args};
+use dynamo_elector::LockClient;
+use dynamo_elector::shards::{Shard, Shards};
+use rustix::process::{Resource, getrlimit};
+
+use super::candidate::{CandidateOptions, Started};
+use crate::http::Checkpoints;
+use crate::input;
+use crate::supervisor::{CheckOptions, Outcome, StopSignals, Supervisor, raise_file_limit};
+
+/// The options of `run` that concern the terms of an election.
+const OF_TERMS: [&str; 10] = [
+    "restart",
+    "restart_limit",
+    "on_success",
+    "followers_poll",
+    "max_term",
+    "token_file",
+    "leader_file",
+    "on_elected",
+    "on_lost",
+    "hook_timeout",
+];
+/// What this program opens for a command and its health check, and for itself.
+const FILES_PER_SHARD: u64 = 6;
+const OWN_FILES: u64 = 100;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Shards", group = ArgGroup::new("sharded"))]
+pub(crate) struct MemberOptions {
+    /// Spreads this many shards over all replicas, and runs the command once for each. It finds its number in
+    /// `ELECTION_SHARD`. The number of a group never changes.
+    #[arg(long, value_name = "NUMBER", group = "sharded", conflicts_with_all = OF_TERMS)]
+    shards: Option<u32>,
+    /// The same with names. They only create the group: later, use `shards NAME add` and `remove`.
+    #[arg(long, value_name = "NAME,…", group = "sharded", conflicts_with_all = OF_TERMS)]
+    #[arg(num_args = 0.., value_delimiter = ',')]
+    shard_names: Option<Vec<String>>,
+    /// The share of this replica, in proportion to that of the others.
+    #[arg(long, value_name = "NUMBER", requires = "sharded", default_value_t = 1)]
+    weight: u32,
+    /// The most shards that this replica runs. Without it, a replica that is alone runs all.
+    #[arg(long, value_name = "NUMBER", requires = "sharded")]
+    max_shards: Option<u32>,
+    /// How long this replica must live before others stop commands to give it shards.
+    #[arg(long, value_name = "DURATION", requires = "sharded", default_value = "10s", value_parser = input::duration)]
+    rebalance_delay: Duration,
+}
+
+impl MemberOptions {
+    pub(super) fn is_sharded(&self) -> bool {
+        self.shards.is_some() || self.shard_names.is_some()
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.shard_names.iter().flatten().map(|name| name.trim()).filter(|name| !name.is_empty())
+    }
+
+    fn build(&self, locks: &LockClient, name: &str, candidate: &CandidateOptions) -> anyhow::Result<Shards> {
+        // The supervisor kills in time. A shard stays here as long as a process can't be killed.
+        let builder = Shards::builder(locks, name).drain_timeout(Duration::MAX);
+        let mut builder = match self.shards {
+            Some(count) => builder.count(count),
+            None => builder.initial_names(self.names()),
+        };
+        if let Some(most) = self.max_shards {
+            builder = builder.max_shards(most);
+        }
+        if let Some(text) = &candidate.advertise {
+            builder = builder.advertise(text.as_str());
+        }
+        if let Some(id) = &candidate.id {
+            builder = builder.member_name(id.as_str());
+        }
+        Ok(builder.weight(self.weight).rebalance_delay(self.rebalance_delay).build()?)
+    }
+
+    /// Otherwise a member would fail just when it inherits the shards of the others.
+    fn check_file_limit(&self) -> anyhow::Result<()> {
+        raise_file_limit();
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let possible = limit.saturating_sub(OWN_FILES) / FILES_PER_SHARD;
+        let all = self.shards.map_or(self.names().count() as u64, u64::from);
+        let most = self.max_shards.map_or(all, |most| all.min(most.into()));
+        ensure!(
+            most <= possible,
+            "this process may get {most} shards, and {limit} open files are enough for {possible}: \
+             raise `ulimit -Hn`, or set --max-shards"
+        );
+        Ok(())
+    }
+}
+
+/// What `run` has been told.
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) command: Vec<OsString>,
+    pub(super) member: MemberOptions,
+    pub(super) candidate: CandidateOptions,
+    pub(super) check: CheckOptions,
+}
+
+impl Member {
+    pub(super) async fn run(self, started: Started, stop: StopSignals) -> anyhow::Result<u8> {
+        let Started { sidecar, metrics, locks, .. } = started;
+        let shards = self.member.build(&locks, &self.name, &self.candidate)?;
+        // The guards get no release: if this program is killed, the lease of its slot runs out.
+        let command = Supervisor::new(self.command, &self.candidate.stop, &self.name, locks.owner(), &stop);
+        command.check()?;
+        self.check.hook(&command)?;
+        self.member.check_file_limit()?;
+        let served = sidecar.map(|sidecar| sidecar.serve_shards(&locks, &self.name, &shards, Arc::clone(&metrics)));
+        let (server, checkpoints) = served.transpose()?.unzip();
+
+        let work = Arc::new(Work { command, check: self.check, checkpoints, stop: stop.clone() });
+        let mut running = std::pin::pin!(shards.run(move |shard| {
+            let work = Arc::clone(&work);
+            async move { Ok(work.run(&shard).await?) }
+        }));
+        let result = tokio::select! { biased;
+            result = &mut running => result,
+            _ = stop.received() => tokio::join!(running, shards.shutdown()).0,
+        };
+        if let Some(server) = server {
+            server.close().await;
+        }
+        Ok(result.map(|()| 0)?)
+    }
+}
+
+/// The same for each shard.
+struct Work {
+    command: Supervisor,
+    check: CheckOptions,
+    checkpoints: Option<Checkpoints>,
+    stop: StopSignals,
+}
+
+impl Work {
+    /// Returns when no process of the shard is left.
+    async fn run(&self, shard: &Shard) -> anyhow::Result<()> {
+        let must_stop = || self.stop.signal().is_some() || shard.end_reason().is_some() || !shard.is_valid();
+        if !must_stop() {
+            match self.execute(shard).await {
+                _ if must_stop() => {}
+                Ok(Outcome::Exited(0)) => return Ok(()),
+                Ok(Outcome::Exited(code)) => bail!("the command has ended with exit code {code}"),
+                Ok(Outcome::Stopped(_)) => bail!("the command was stopped, because --check has failed"),
+                Err(error) => bail!("{error:#}"),
+            }
+        }
+        // A service manager signals the commands too. They have not failed, and must not start again.
+        shard.cancelled().await;
+        Ok(())
+    }
+
+    async fn execute(&self, shard: &Shard) -> anyhow::Result<Outcome> {
+        let grant = self.checkpoints.as_ref().map(|checkpoints| checkpoints.grant(shard));
+        let url = grant.as_ref().map(|grant| ("ELECTION_CHECKPOINT_URL", grant.url()));
+        let command = self.command.sibling().with_variables([("ELECTION_SHARD", shard.name())]).with_variables(url);
+        let check = self.check.hook(&command)?;
+        tracing::info!(shard = shard.name(), fencing_token = shard.fencing_token(), "starting the command");
+        let outcome = self.check.run(check.as_ref(), &command, shard).await;
+        if let Some(reason) = shard.end_reason() {
+            tracing::info!(shard = shard.name(), %reason, "the command has stopped");
+        }
+        command.settle(shard).await;
+        outcome
+    }
+}

@@ -1,0 +1,203 @@
+//! `shards`: what operators do with a group of shards.
+
+use std::io::Write;
+
+use clap::{Args, Subcommand};
+use dynamo_elector::shards::ShardAdmin;
+use serde_json::json;
+
+use super::operate::confirm::is_confirmed;
+use crate::connect::{StoreOptions, connect};
+use crate::exit;
+use crate::input::Name;
+use crate::output::{Colour, InvalidInput, Output};
+use crate::view::groups::{Group, Member, verified};
+
+#[derive(Debug, Args)]
+#[command(mut_arg("name", |name| name.help("The name of the group")))]
+pub(crate) struct ShardsOptions {
+    #[command(flatten)]
+    name: Name,
+    #[command(subcommand)]
+    command: Option<ShardsCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum ShardsCommand {
+    /// Shows the members and their shares. Ends with 1 if a shard has no owner, or fails.
+    Status {
+        /// Also waits for the next heartbeats, for up to a lease. Without this option, a member that has crashed is
+        /// shown until another one evicts it.
+        #[arg(long)]
+        verify: bool,
+    },
+    /// Shows each shard and its owner. Ends like `status`.
+    List,
+    /// Shows the shard of a key, and its owner. Ends with 1 if it has none.
+    Owner {
+        /// It is hashed, unless the shards have names.
+        key: String,
+    },
+    /// Prints the checkpoint of a shard. Ends with 1 if it has none.
+    Checkpoint {
+        /// Its name or number.
+        shard: String,
+    },
+    #[command(flatten)]
+    Change(Change),
+}
+
+#[derive(Debug, Subcommand)]
+enum Change {
+    /// Adds shards to a group whose shards have names.
+    Add(Chosen),
+    /// Stops and removes named shards. Their checkpoints stay.
+    Remove(Chosen),
+    /// Stops shards until they are resumed.
+    Pause(Chosen),
+    /// Ends a pause.
+    Resume(Chosen),
+    /// Moves all shards away from a member. It gets none until it restarts.
+    Drain {
+        /// Its `--id` or host, its owner name, or its slot.
+        member: String,
+    },
+    /// Lets a drained member have shards again.
+    Undrain {
+        /// Its `--id` or host, its owner name, or its slot.
+        member: String,
+    },
+    /// Raises the fencing tokens after the table was restored from a backup. Replaces a damaged map with a blank one,
+    /// if no member runs.
+    Repair {
+        /// Does not ask. Required without a terminal, and with `--json`.
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Chosen {
+    /// Their names or numbers, as separate arguments.
+    #[arg(required = true, value_name = "SHARD")]
+    shards: Vec<String>,
+}
+
+pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOptions) -> anyhow::Result<u8> {
+    let (name, locks) = (options.name.as_str(), connect(store).await?);
+    let admin = ShardAdmin::new(&locks, name)?;
+    let read = async || admin.status().await.map(|status| Group::new(name, &status));
+    match options.command.unwrap_or(ShardsCommand::Status { verify: false }) {
+        ShardsCommand::Status { verify: true } => show(output, &verified(&locks, name).await?, print_members),
+        ShardsCommand::Status { verify: false } => show(output, &read().await?, print_members),
+        ShardsCommand::List => show(output, &read().await?, print_shards),
+        ShardsCommand::Owner { key } => show_owner(output, &read().await?, &key),
+        ShardsCommand::Checkpoint { shard } => show_checkpoint(output, &shard, admin.checkpoint(&shard).await?),
+        ShardsCommand::Change(change) => apply(output, &admin, name, change).await,
+    }
+}
+
+async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: Change) -> anyhow::Result<u8> {
+    if let Change::Add(chosen) | Change::Remove(chosen) = &change
+        && let Some(shard) = chosen.shards.iter().find(|shard| shard.contains(','))
+    {
+        output.note(&format!("warning: {shard:?} is one shard; separate several by spaces"));
+    }
+    let (done, text) = match change {
+        Change::Add(chosen) => (admin.add(chosen.shards).await, "added"),
+        Change::Remove(chosen) => (admin.remove(chosen.shards).await, "removed as soon as the work has stopped"),
+        Change::Pause(chosen) => (admin.pause(chosen.shards).await, "paused as soon as the work has stopped"),
+        Change::Resume(chosen) => (admin.resume(chosen.shards).await, "resumed"),
+        Change::Drain { member } => (admin.drain(&member).await, "the member gives its shards away"),
+        Change::Undrain { member } => (admin.undrain(&member).await, "the member takes shards again"),
+        Change::Repair { yes } => {
+            if !yes
+                && !is_confirmed(
+                    output,
+                    "Fencing tokens jump, and a damaged map loses its added names and pauses. Repair it?",
+                )?
+            {
+                return Ok(exit::UNCHANGED);
+            }
+            (admin.repair().await.map(drop), "repaired")
+        }
+    };
+    done?;
+    if output.json {
+        output.document(&json!({ "name": name, "message": text }))?;
+    } else {
+        output.line(&format!("{name}: {text}"))?;
+    }
+    Ok(0)
+}
+
+fn show(output: Output, group: &Group, print: fn(Output, &Group) -> anyhow::Result<()>) -> anyhow::Result<u8> {
+    if output.json {
+        output.document(group)?;
+    } else {
+        print(output, group)?;
+    }
+    Ok(if group.problems.is_empty() { 0 } else { exit::FINDINGS })
+}
+
+fn print_members(output: Output, group: &Group) -> anyhow::Result<()> {
+    output.line(&format!("{}: {}", group.name, group.summary()))?;
+    let row = |member: &Member| {
+        [
+            member.slot.to_string(),
+            member.title(),
+            member.state.to_owned(),
+            member.share(),
+            member.weight.to_string(),
+            member.owner.clone().unwrap_or_default(),
+            member.advertised.clone().unwrap_or_default(),
+        ]
+    };
+    if !group.members.is_empty() {
+        let header = ["SLOT", "MEMBER", "STATE", "SHARDS", "WEIGHT", "OWNER", "ADVERTISED"];
+        output.table(header, group.members.iter().map(row).collect())?;
+    }
+    if let Some(names) = group.names("paused") {
+        output.marked_line("paused", Colour::Yellow, &names)?;
+    }
+    group.problems.iter().try_for_each(|problem| output.marked_line("problem", Colour::Red, problem))
+}
+
+fn print_shards(output: Output, group: &Group) -> anyhow::Result<()> {
+    let rows = group.shards.iter().map(|shard| {
+        let member = group.member(shard.slot);
+        let slot = shard.slot.map(|slot| slot.to_string()).unwrap_or_default();
+        [shard.name.clone(), shard.state.to_owned(), slot, member.map(Member::title).unwrap_or_default()]
+    });
+    output.table(["SHARD", "STATE", "SLOT", "MEMBER"], rows.collect())
+}
+
+fn show_owner(output: Output, group: &Group, key: &str) -> anyhow::Result<u8> {
+    let owner = group.owner_of(key).ok_or_else(|| InvalidInput(format!("{} has no shard {key}", group.name)))?;
+    if output.json {
+        output.document(&owner)?;
+    } else {
+        let lines = [
+            ("shard", Some(owner.shard.to_owned())),
+            ("state", Some(owner.state.to_owned())),
+            ("member", owner.member.map(Member::title)),
+            ("advertised", owner.member.and_then(|member| member.advertised.clone())),
+        ];
+        output.table(["", ""], lines.into_iter().filter_map(|(title, text)| Some([title.into(), text?])).collect())?;
+    }
+    Ok(if owner.member.is_some() { 0 } else { exit::NO_LEADER })
+}
+
+fn show_checkpoint(output: Output, shard: &str, value: Option<Vec<u8>>) -> anyhow::Result<u8> {
+    let mut stdout = std::io::stdout();
+    match &value {
+        _ if output.json => {
+            let text = value.as_deref().and_then(|value| std::str::from_utf8(value).ok());
+            output.document(&json!({ "shard": shard, "text": text, "bytes": value }))?;
+        }
+        Some(value) if std::io::IsTerminal::is_terminal(&stdout) => output.line(&String::from_utf8_lossy(value))?,
+        Some(value) => stdout.write_all(value).and_then(|()| stdout.flush())?,
+        None => output.note(&format!("{shard} has no checkpoint")),
+    }
+    Ok(if value.is_some() { 0 } else { exit::NO_LEADER })
+}

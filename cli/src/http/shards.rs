@@ -1,0 +1,72 @@
+//! The paths of `run --shards`.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::get;
+use axum::{Json, Router};
+use dynamo_elector::shards::Shards;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::election::SCHEMA;
+use super::request::{Query, Refusal, unavailable};
+use super::routes::scrape;
+use crate::metrics::Metrics;
+use crate::view::groups::{Group, Groups};
+
+/// This process, as a member of its group.
+pub(super) struct Membership {
+    pub(super) name: String,
+    pub(super) shards: Shards,
+    pub(super) groups: Groups,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+type Shared = State<Arc<Membership>>;
+
+pub(super) fn routes(member: Membership) -> Router {
+    Router::new()
+        .route("/v1/shards", get(own))
+        .route("/v1/shards/map", get(async |State(member): Shared| member.group().await.map(|group| document(&*group))))
+        .route("/v1/shards/owner", get(owner))
+        // A member that can't go on ends the process.
+        .route("/livez", get(own))
+        .route("/healthz", get(own))
+        .route("/readyz", get(async |member: Shared| probe(member.shards.status().slot.is_some(), member).await))
+        .route("/startupz", get(async |member: Shared| probe(member.shards.map().is_some(), member).await))
+        .route("/metrics", get(async |State(member): Shared| scrape(&member.metrics)))
+        .with_state(Arc::new(member))
+}
+
+impl Membership {
+    async fn group(&self) -> Result<Arc<Group>, Refusal> {
+        self.groups.read(&self.name).await.and_then(Result::ok).ok_or(unavailable("the group can't be read"))
+    }
+}
+
+fn document(content: &impl Serialize) -> Json<Value> {
+    let mut document = json!(content);
+    document["schema"] = SCHEMA.into();
+    Json(document)
+}
+
+async fn own(State(member): Shared) -> Json<Value> {
+    let status = member.shards.status();
+    document(&json!({
+        "name": member.name, "slot": status.slot, "state": status.state.map(|state| state.as_str()),
+        "running": status.running, "failing": status.failing,
+        "last_error": status.last_error.map(|error| error.to_string()),
+    }))
+}
+
+async fn probe(passes: bool, member: Shared) -> (StatusCode, Json<Value>) {
+    (if passes { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, own(member).await)
+}
+
+async fn owner(State(member): Shared, query: Query) -> Result<Json<Value>, Refusal> {
+    let key = query.get("key").ok_or(Refusal(StatusCode::BAD_REQUEST, "name the key: add ?key="))?;
+    let group = member.group().await?;
+    Ok(document(&group.owner_of(key).ok_or(Refusal(StatusCode::NOT_FOUND, "there is no such shard"))?))
+}

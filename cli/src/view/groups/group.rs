@@ -1,0 +1,161 @@
+//! A group of shards at one moment, as this program shows it.
+
+use dynamo_elector::shards::{GroupStatus, MemberStatus, ShardState, ShardStatus, shard_of};
+use serde::Serialize;
+
+/// How many shards a sentence names.
+const NAMED: usize = 8;
+
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) struct Group {
+    pub(crate) name: String,
+    pub(crate) revision: u64,
+    /// `None` if the shards have names.
+    count: Option<u32>,
+    pub(crate) map_bytes: usize,
+    /// What is wrong, and what helps.
+    pub(crate) problems: Vec<String>,
+    pub(crate) members: Vec<Member>,
+    pub(crate) shards: Vec<Shard>,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) struct Member {
+    pub(crate) slot: u32,
+    name: Option<String>,
+    pub(crate) owner: Option<String>,
+    /// That of the map, or `lost` if its lease is over.
+    pub(crate) state: &'static str,
+    pub(crate) weight: u32,
+    max_shards: Option<u32>,
+    pub(crate) shards: usize,
+    pub(crate) failing: usize,
+    /// `None` also for data that is no text.
+    pub(crate) advertised: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) struct Shard {
+    pub(crate) name: String,
+    /// Of its owner.
+    pub(crate) slot: Option<u32>,
+    /// That of the map, or `failing`. The shards of a lost member are `unowned`.
+    pub(crate) state: &'static str,
+}
+
+/// Where a key belongs.
+#[derive(Debug, Serialize)]
+pub(crate) struct Owner<'a> {
+    pub(crate) shard: &'a str,
+    pub(crate) state: &'static str,
+    pub(crate) member: Option<&'a Member>,
+}
+
+impl Group {
+    pub(crate) fn new(name: &str, status: &GroupStatus) -> Self {
+        let mut group = Self {
+            name: name.to_owned(),
+            revision: status.map.revision(),
+            count: status.map.count(),
+            map_bytes: status.map.bytes(),
+            problems: Vec::new(),
+            members: status.members.iter().map(Member::new).collect(),
+            shards: status.map.shards().map(|shard| Shard::new(shard, &status.members)).collect(),
+        };
+        group.members.sort_by_key(|member| member.slot);
+        let advice = if status.members.iter().all(is_lost) {
+            "Start a member."
+        } else {
+            "If this lasts, start or undrain a member, or raise the members' limits."
+        };
+        let unowned = group.names("unowned").map(|names| format!("Without an owner: {names}. {advice}"));
+        let failing = status.members.iter().filter(|member| member.failing_count > 0 && !is_lost(member));
+        let failing = failing.map(|member| {
+            let names = some_of(member.failing.iter().map(String::as_str), member.failing_count);
+            format!("Failing on {}: {names}. Read its log.", Member::new(member).title())
+        });
+        group.problems = unowned.into_iter().chain(failing).collect();
+        group
+    }
+
+    pub(crate) fn member(&self, slot: Option<u32>) -> Option<&Member> {
+        self.members.iter().find(|member| Some(member.slot) == slot)
+    }
+
+    /// In a group of named shards, the key is a name. `None` if there is no such shard.
+    pub(crate) fn owner_of(&self, key: &str) -> Option<Owner<'_>> {
+        let name = self.count.map_or_else(|| key.to_owned(), |count| shard_of(key, count).to_string());
+        let shard = self.shards.iter().find(|shard| shard.name == name)?;
+        Some(Owner { shard: &shard.name, state: shard.state, member: self.member(shard.slot) })
+    }
+
+    /// Such as `16 shards on 3 members, 1 paused`.
+    pub(crate) fn summary(&self) -> String {
+        let counts = ["unowned", "moving", "paused", "removing"].map(|state| (self.in_state(state).count(), state));
+        let unusual = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
+        let (shards, members) = (counted(self.shards.len(), "shard"), counted(self.members.len(), "member"));
+        format!("{shards} on {members}{}", unusual.collect::<String>())
+    }
+
+    /// The first shards in this state, if there are any.
+    pub(crate) fn names(&self, state: &str) -> Option<String> {
+        let count = self.in_state(state).count();
+        (count > 0).then(|| some_of(self.in_state(state), count))
+    }
+
+    fn in_state(&self, state: &str) -> impl Iterator<Item = &str> {
+        self.shards.iter().filter(move |shard| shard.state == state).map(|shard| shard.name.as_str())
+    }
+}
+
+impl Member {
+    fn new(member: &MemberStatus) -> Self {
+        Self {
+            slot: member.slot,
+            name: member.name.clone(),
+            owner: member.owner.clone(),
+            state: if is_lost(member) { "lost" } else { member.state.as_str() },
+            weight: member.weight,
+            max_shards: member.max_shards,
+            shards: member.shards,
+            failing: member.failing_count,
+            advertised: String::from_utf8(member.advertised.clone()).ok().filter(|text| !text.is_empty()),
+        }
+    }
+
+    pub(crate) fn title(&self) -> String {
+        self.name.clone().unwrap_or_else(|| format!("slot {}", self.slot))
+    }
+
+    pub(crate) fn share(&self) -> String {
+        self.max_shards.map_or_else(|| self.shards.to_string(), |most| format!("{} of at most {most}", self.shards))
+    }
+}
+
+impl Shard {
+    fn new(shard: ShardStatus, members: &[MemberStatus]) -> Self {
+        let owner = members.iter().find(|member| Some(member.slot) == shard.owner && !is_lost(member));
+        let state = match (shard.state, owner) {
+            (ShardState::Owned | ShardState::Moving, None) => "unowned",
+            (ShardState::Owned, Some(owner)) if owner.failing.contains(&shard.name) => "failing",
+            (state, _) => state.as_str(),
+        };
+        Self { name: shard.name, slot: owner.map(|owner| owner.slot), state }
+    }
+}
+
+/// The map lists it until another member evicts it, and there may be none.
+fn is_lost(member: &MemberStatus) -> bool {
+    member.owner.is_none() || member.is_expired
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Such as `3 shards (4, 7, …)`.
+fn some_of<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
+    let mut names: Vec<_> = names.take(NAMED).collect();
+    names.extend((names.len() < count).then_some("…"));
+    format!("{} ({})", counted(count, "shard"), names.join(", "))
+}

@@ -1,0 +1,121 @@
+//! `run --shards` and the verb `shards`.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::client::Server;
+use crate::program::wait_for;
+use crate::{Place, descendants, outlive, wait_until};
+
+const WORKER: &str = r#"
+    trap 'echo "stop $ELECTION_SHARD" >> log; exit' TERM
+    echo "start $ELECTION_SHARD" >> log
+    sleep 1000 & wait"#;
+
+fn ask(place: &Place, words: &[&str]) -> Value {
+    serde_json::from_str(&place.output(&[words, &["--json"]].concat()).1).unwrap_or_default()
+}
+
+#[track_caller]
+fn change(place: &Place, words: &[&str]) {
+    let (code, _, error) = place.output(&[&["shards", "e"], words].concat());
+    assert_eq!(code, 0, "{error}");
+}
+
+#[track_caller]
+fn assert_refused(place: &Place, line: &str, code: i32, cause: &str) {
+    let (found, _, error) = place.output(&line.split(' ').collect::<Vec<_>>());
+    assert!(found == code && error.contains(cause), "{line}: {found}, {error}");
+}
+
+#[test]
+fn operators_add_pause_resume_and_remove_shards() {
+    let place = Place::new();
+    let mut member = place.run(&["--shard-names", "eu/1, us", "--id", "web-1", "--rebalance-delay", "0"], WORKER);
+    place.wait_for_line("log", "start eu/1");
+    place.wait_for_line("log", "start us");
+    change(&place, &["add", "São Paulo"]);
+    change(&place, &["pause", "us"]);
+    change(&place, &["remove", "eu/1"]);
+    for line in ["start São Paulo", "stop us", "stop eu/1"] {
+        place.wait_for_line("log", line);
+    }
+    assert!(place.output(&["shards", "e"]).1.contains("paused 1 shard (us)"));
+    wait_until("the owner", || ask(&place, &["shards", "e", "owner", "São Paulo"])["member"]["name"] == "web-1");
+    change(&place, &["resume", "us"]);
+    wait_until("the second start", || place.lines("log").iter().filter(|line| *line == "start us").count() > 1);
+    member.signal(Signal::TERM);
+    assert_eq!(member.code(), 0);
+    let (code, text, _) = place.output(&["shards", "e", "status"]);
+    assert!(code == 1 && text.contains("2 shards on 0 members, 2 unowned"), "{text}");
+    assert!(place.output(&["doctor", "e"]).1.contains("Without an owner: 2 shards"));
+}
+
+#[test]
+fn records_of_a_group_are_no_elections() {
+    let place = Place::new();
+    let _member = place.run(&["--shards", "1", "--rebalance-delay", "0"], WORKER);
+    place.wait_for_line("log", "start 0");
+    for line in ["pause e#member#0 -y", "unlock e#member#1 -y", "retire e#shards -y", "retire e#shard#0 -y"] {
+        assert_refused(&place, line, 2, "`shards e");
+    }
+    assert_refused(&place, "status e", 1, "`shards e status`");
+    assert_refused(&place, "run --name e --shards 2 -- true", 125, "shards");
+    for lock in ["x#shards", "x#member#0"] {
+        assert_eq!(place.output(&["lock", lock, "--", "true"]).0, 0);
+        assert_eq!(place.output(&["retire", lock, "--yes"]).0, 0);
+    }
+    let listed = ask(&place, &["list"]);
+    let names: Vec<_> = listed["records"].as_array().unwrap().iter().map(|record| &record["name"]).collect();
+    assert_eq!(json!([names, listed["groups"]]), json!([["x#member#0", "x#shards"], ["e"]]));
+    assert!(place.output(&["list", "--all"]).1.contains("e#member#"));
+}
+
+#[test]
+fn bad_options_create_no_group() {
+    let place = Place::new();
+    assert_refused(&place, "run --name e --shards 0 -- true", 125, "shards");
+    assert_refused(&place, "run --name e --shards 2 --on-lost true -- true", 125, "--on-lost");
+    assert_refused(&place, "run --name e --shards 2 --shard-names a -- true", 125, "--shard-names");
+    assert_refused(&place, "run --name e --weight 2 -- true", 125, "--shards");
+    assert_refused(&place, "run --name e --shards 2 -- ./missing", 127, "./missing");
+    assert_eq!(ask(&place, &["list", "--all"])["records"], json!([]));
+}
+
+#[test]
+fn checkpoint_outlives_its_command_and_the_url_does_not() {
+    let place = Place::new();
+    let script = r#"echo "$ELECTION_CHECKPOINT_URL" >> urls; until rm fail 2> /dev/null; do sleep 0.05; done; exit 3"#;
+    let _member =
+        place.run(&["--shards", "1", "--rebalance-delay", "0", "--http", "localhost:0", "--advertise", "here"], script);
+    let url = |index: usize| {
+        let url = wait_for("the command", || place.lines("urls").get(index).cloned());
+        let (address, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
+        (Server::Tcp(address.to_owned()), format!("/{path}"))
+    };
+    let (server, first) = url(0);
+    let save = |path: &str, value: &str| server.post_form(path, "", value).status;
+    assert_eq!(server.get(&first).status, 204);
+    assert_eq!([save(&first, &"x".repeat(4_096)), save(&first, "17")], [204, 204]);
+    assert_eq!(server.send(&format!("PUT {first}"), "Content-Length: 4097\r\n").unwrap().status, 413);
+    wait_until("the status", || server.get("/v1/shards").json()["running"] == json!(["0"]));
+    assert_eq!(server.get("/v1/shards/owner?key=order-7").json()["member"]["advertised"], "here");
+    assert_eq!(server.get("/v1/shards/map").json()["shards"][0]["state"], "owned");
+    assert_eq!(["/livez", "/readyz", "/metrics", "/ui/shards?name=e"].map(|path| server.get(path).status), [200; 4]);
+
+    place.write("fail", "");
+    assert_eq!(server.get(&url(1).1).body, "17");
+    assert_eq!(server.post(&first).status, 409);
+    assert_eq!(place.output(&["shards", "e", "checkpoint", "0"]).1, "17");
+}
+
+#[test]
+fn slot_of_killed_member_runs_out() {
+    let place = Place::new();
+    let member = place.run(&["--shards", "2", "--rebalance-delay", "0"], WORKER);
+    wait_until("both commands", || place.lines("log").len() >= 2);
+    outlive(&descendants(member.pid()), || member.signal(Signal::KILL));
+    let group = ask(&place, &["shards", "e", "status", "--verify"]);
+    assert_eq!([&group["members"][0]["state"], &group["shards"][1]["state"]], ["lost", "unowned"]);
+    assert_eq!(place.state(&format!("e#member#{}", group["members"][0]["slot"])), "held");
+}
