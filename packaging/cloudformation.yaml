@@ -172,12 +172,12 @@ Resources:
             Condition:
               ForAllValues:StringEquals: { dynamodb:LeadingKeys: [!Sub "${Election}#schedule"] }
               "Null": { dynamodb:LeadingKeys: "false" }
-          - Sid: Jobs
+          - Sid: LeaderAndJobs
             Effect: Allow
             Action: [dynamodb:GetItem]
             Resource: !GetAtt LockTable.Arn
             Condition:
-              ForAllValues:StringLike: { dynamodb:LeadingKeys: [!Sub "${Election}#job#*"] }
+              ForAllValues:StringLike: { dynamodb:LeadingKeys: [!Ref Election, !Sub "${Election}#job#*"] }
               "Null": { dynamodb:LeadingKeys: "false" }
           - Sid: StartUpCheck
             Effect: Allow
