@@ -55,7 +55,7 @@ fn most_late(policy: Policy) -> SignedDuration {
     }
 }
 
-/// When one job had as many open runs as its policy allows, and which leader.
+/// When one job had open runs, and which leader.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Busy(Vec<BusyTime>);
 
@@ -65,17 +65,20 @@ struct BusyTime {
     from: i64,
     /// `i64::MAX`: until now.
     until: i64,
-    /// It would have been free without the backfilled ones.
-    is_backfilling: bool,
+    open: usize,
+    /// Those of them that are not backfilled.
+    regular: usize,
+    /// How many the policy of that time allowed.
+    most: usize,
 }
 
 impl Busy {
     pub(super) fn written(&mut self, state: &JobState, policy: Policy, now: i64) {
         self.ended(state.token, now);
-        let most = most_runs(policy);
-        if state.open.len() >= most {
-            let is_backfilling = state.open.iter().filter(|run| !run.occurrence.is_backfilled()).count() < most;
-            self.0.push(BusyTime { token: state.token, from: now, until: i64::MAX, is_backfilling });
+        let (open, most) = (state.open.len(), most_runs(policy));
+        if open > 0 {
+            let regular = state.open.iter().filter(|run| !run.occurrence.is_backfilled()).count();
+            self.0.push(BusyTime { token: state.token, from: now, until: i64::MAX, open, regular, most });
         }
     }
 
@@ -86,12 +89,8 @@ impl Busy {
         }
     }
 
-    fn any(&self, from: i64, until: i64) -> bool {
-        self.around(from, until).next().is_some()
-    }
-
     fn around(&self, from: i64, until: i64) -> impl Iterator<Item = &BusyTime> {
-        let latest = self.0.iter().rev().take(500);
+        let latest = self.0.iter().rev().take(2_000);
         latest.filter(move |time| time.from <= until + SLACK && from - SLACK <= time.until)
     }
 
@@ -110,6 +109,10 @@ impl Busy {
             }
             decided.retain(|at| kept.binary_search(at).is_err());
         }
+        let has_fallen = |why| after.totals.missed(why) < before.totals.missed(why);
+        if after.totals.scheduled < before.totals.scheduled || Missed::ALL.into_iter().any(has_fallen) {
+            return Some("S3: the record forgets what it has counted".to_owned());
+        }
         let started = after.totals.scheduled - before.totals.scheduled;
         let missed = |why| after.totals.missed(why) - before.totals.missed(why);
         let all = Missed::ALL.map(missed).iter().sum::<u64>();
@@ -122,26 +125,29 @@ impl Busy {
         }
         let left_out = &decided[..decided.len() - usize::from(started > 0)];
         let time = |at: &Timestamp| decision.true_time(*at);
+        // What a removed job has left undecided is judged by the policy with which it returns.
+        let most = |time: &BusyTime| time.most.min(most_runs(decision.policy));
+        let was_full = |from, until| self.around(from, until).any(|time| time.open >= most(time));
         if missed(Missed::Overlap) > 0 {
             // An earlier leader has left runs that wait for their next attempt.
             let open = before.open.iter().filter(|run| !run.occurrence.is_backfilled()).count();
             let is_full = open >= most_runs(decision.policy);
             // Backfills take the time that is left. One may delay the run that is in the way now.
-            let is_busy = |at| match self.around(at, at).any(|time| !time.is_backfilling) {
-                false => is_full && (at > calm_since - SLACK || self.any(at, at)),
+            let is_busy = |at| match self.around(at, at).any(|time| time.regular >= most(time)) {
+                false => is_full && (at > calm_since - SLACK || was_full(at, at)),
                 true => true,
             };
             let is_wrong = |at: &&Timestamp| decision.is_steady(time(at)) && !is_busy(time(at));
             return left_out.iter().find(is_wrong).map(|at| format!("S3: no run was in the way of {at}"));
         }
         if missed(Missed::Late) > 0 {
-            let was_led = |at: &&Timestamp| time(at) > calm_since.saturating_add(MINUTE) && !self.any(time(at), now);
+            let was_led = |at: &&Timestamp| time(at) > calm_since.saturating_add(MINUTE) && !was_full(time(at), now);
             if let Some(at) = left_out.iter().find(was_led) {
                 return Some(format!("S3: {at} is late, but a leader was there"));
             }
             let is_newest = started == 0 && timetable.next_after(after.decided).is_none_or(|at| at > decision.clock());
             let age = decision.clock().duration_since(after.decided);
-            if is_newest && age <= most_late(decision.policy) && !self.any(time(&after.decided), now) {
+            if is_newest && age <= most_late(decision.policy) && !was_full(time(&after.decided), now) {
                 return Some(format!("catch-up: {} could run, and is left out", after.decided));
             }
         }

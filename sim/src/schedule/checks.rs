@@ -134,6 +134,16 @@ impl Truth {
         self.check(!is_long_paused || is_asked_for, || format!("S5: started while paused: {text}"));
     }
 
+    /// Runs that wait for their next attempt are in the way of a new leader before it writes.
+    pub(super) fn elected(&mut self, token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
+        for ((busy, job), record) in self.busy.iter_mut().zip(jobs).zip(records) {
+            if let Some(state) = &record.state {
+                let open = state.open.iter().filter(|run| !run.is_in_progress()).cloned().collect();
+                busy.written(&JobState { token, open, ..state.clone() }, job.policy, now);
+            }
+        }
+    }
+
     /// Another policy may make a job busy without a write.
     pub(super) fn reloaded(&mut self, token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
         self.counts.reloads += 1;

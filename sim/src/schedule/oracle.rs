@@ -65,12 +65,22 @@ impl History {
         }
     }
 
-    /// When the runs before `at` in a backlog have ended, if the first could start at `from`, and their places among the
-    /// obstacles.
+    /// A run waits for its next attempt until then, even if that never comes because its record is deleted.
+    pub(super) fn waits(&mut self, run: Occurrence, until: i64) {
+        if let Some(place) = self.runs.get(&run) {
+            self.obstacles[*place].end = self.obstacles[*place].end.max(until);
+        }
+    }
+
+    /// When the runs before `at` in a backlog have ended, if the first could start at `from`, and the places of all
+    /// runs of that backlog among the obstacles.
     fn turn(&self, at: Timestamp, from: i64) -> (i64, Vec<usize>) {
         let earlier = self.runs.range(..Occurrence::Scheduled(at)).rev().map(|(_, place)| *place);
-        let places: Vec<usize> = earlier.take_while(|place| self.obstacles[*place].start >= from).collect();
-        (places.iter().map(|place| self.obstacles[*place].end).fold(from, i64::max), places)
+        let mut places: Vec<usize> = earlier.take_while(|place| self.obstacles[*place].start >= from).collect();
+        let turn = places.iter().map(|place| self.obstacles[*place].end).fold(from, i64::max);
+        let later = self.runs.range(Occurrence::Scheduled(at)..=Occurrence::Scheduled(time(from)));
+        places.extend(later.map(|(_, place)| *place));
+        (turn, places)
     }
 }
 
@@ -147,7 +157,7 @@ impl Oracle {
 
     fn is_excused(&self, at: Timestamp, history: &History, stretch: &Stretch<'_>, earlier: &[Stretch<'_>]) -> bool {
         let (due, start) = (at.as_millisecond(), stretch.time.start);
-        let (turn, before_it) = if due < start - SKEW { history.turn(at, start) } else { (due.max(start), Vec::new()) };
+        let (turn, backlog) = if due < start - SKEW { history.turn(at, start) } else { (due.max(start), Vec::new()) };
         // Its first chance: somebody leads, it is its turn, and the job is not paused.
         let chance = history.pauses.iter().fold(turn, |chance, pause| {
             if (pause.start - SLACK..pause.end).contains(&chance) { pause.end } else { chance }
@@ -163,7 +173,7 @@ impl Oracle {
             let is_in_time = is_prompt || within > (chance - due + SLACK) as u128;
             !is_in_time || lacks_it(job) || job.timetable.between(at, time(chance + SLACK)).nth(at_most - 1).is_some()
         };
-        let obstacles = history.obstacles.iter().enumerate().filter(|(place, _)| !before_it.contains(place));
+        let obstacles = history.obstacles.iter().enumerate().filter(|(place, _)| !backlog.contains(place));
         let mut earlier = earlier.iter().flat_map(|earlier| &earlier.versions);
         chance > stretch.time.end - SLACK
             || history.pauses.iter().any(|pause| pause.contains(&due))

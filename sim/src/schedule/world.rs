@@ -304,6 +304,11 @@ impl World {
                 }
             }
             Event::RunEnds { run, has_succeeded, .. } if self.truth.end(run, has_succeeded) => {
+                if let Some(pause) =
+                    term.jobs[run.job].policy.retries.pause_after(run.attempt).filter(|_| !has_succeeded)
+                {
+                    self.oracle.job(run.job).waits(run.occurrence, self.start + now + pause.as_secs() as i64 * SECOND);
+                }
                 term.jobs[run.job].job.on_run_end(run.occurrence, has_succeeded);
                 self.trace(|| format!("{run:?} ends: {has_succeeded}"));
                 self.drive(token, run.job);

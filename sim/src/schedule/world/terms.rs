@@ -32,6 +32,7 @@ impl World {
         };
         self.trace(|| format!("term {token} of replica {} begins, version {release}", term.replica));
         self.oracle.elected(release, self.start + self.now);
+        self.truth.elected(token, &self.releases[release], &self.records, self.start + self.now);
         self.terms.insert(token, term);
         self.drive_all(token);
         if !self.is_quiet() {
