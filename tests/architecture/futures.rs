@@ -2,6 +2,7 @@
 
 use aws_sdk_dynamodb::operation::put_item::builders::PutItemFluentBuilder;
 use dynamo_elector::schedule::{Run, Schedule, ScheduleAdmin};
+use dynamo_elector::shards::{Checkpoint, Shard, ShardAdmin, Shards};
 use dynamo_elector::testing::{ScriptedElection, WallClock};
 use dynamo_elector::*;
 
@@ -27,6 +28,7 @@ fn public_futures_are_send() {
     spawnable(termination);
     let checked = spawnable! {
         Acquire: try_now(any());
+        Checkpoint: save(any(), "");
         Elector: campaign(any()), hand_off(any()), pause(any()), shutdown(any()), past_terms(any()), stopped(any()),
             wait_for_leader(any()), wait_for_leadership(any()), run(any(), async |_| Ok(()));
         ElectorSet: shutdown(any());
@@ -50,6 +52,10 @@ fn public_futures_are_send() {
             resume(any(), ""), summary(any()), trigger(any(), "");
         ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()), recover(any()), with_timing("", any());
         ServiceHandle: join(any()), shutdown(any());
+        Shard: checkpoint(any()), guard(any(), async {}), guard_blocking(any(), drop);
+        ShardAdmin: map(any()), status(any()), checkpoint(any(), ""), add(any(), [""]), remove(any(), [""]),
+            pause(any(), [""]), resume(any(), [""]), drain(any(), ""), undrain(any(), ""), repair(any());
+        Shards: run(any(), async |_| Ok(())), shutdown(any());
         StatusWatch: changed(any()), wait_for(any(), |_| true);
         WallClock: advance(any(), any());
     };
