@@ -39,6 +39,17 @@ class Fleet:
         wait_for(owner, lambda: ask(f"http://{address}/v1/shards").get("state"))
         return f"http://{address}"
 
+    def cron(self, owner: str, name: str, crontab: str) -> str:
+        """Runs a crontab. Returns the URL of its server, as soon as it leads and has stored its jobs."""
+        address, file = f"127.0.0.1:{free_port()}", self.place / "crontab"
+        file.write_text(crontab)
+        self.start(owner, "cron", "--name", name, "--http", address, file)
+        wait_for("the jobs", lambda: len(self.jobs(name, "list").splitlines()) > crontab.count("#: name="))
+        return f"http://{address}"
+
+    def jobs(self, name: str, *words: str) -> str:
+        return subprocess.run([*self.words, "jobs", name, *words], check=True, capture_output=True, text=True).stdout
+
     def ui(self, *words: str) -> str:
         address = f"127.0.0.1:{free_port()}"
         self.start("ui", "ui", "--listen", address, "--api-token-file", self.place / "token", *words)

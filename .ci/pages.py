@@ -14,6 +14,14 @@ program, checker = (Path(argument).resolve() for argument in sys.argv[1:3])
 place = Path(tempfile.mkdtemp())
 HOSTILE = "<script>document.title='hacked'</script><img src=x onerror=document.title='hacked'>"
 TAB = "\ue004"
+CRONTAB = """
+#: name=bill
+0 0 29 2 * exit 3
+#: name=export
+0 0 1 1 * case $JOB_SCHEDULED_AT in 2022*) sleep 1000; esac
+#: name=tick
+@every 1s true
+"""
 # What the browser has shown.
 WATCH = """
 window.seen = {};
@@ -63,15 +71,19 @@ return report.results.filter(({ value }) => value[0] === 'VIOLATION' && value[1]
 def submit(browser: Browser, tab: str, url: str, action: str, **fields: str) -> None:
     """Goes from an election's page to the form of an action, and fills it in by keyboard."""
     browser.go(tab, f"{url}/ui/election?name=jobs")
+    fill_in(browser, tab, action, **fields, token=TOKEN)
+    wait_for("what was asked", lambda: fields["by"] in result(browser, tab))
+
+
+def fill_in(browser: Browser, tab: str, action: str, **fields: str) -> None:
     link = f".actions a[href*='do={action}&']"
     wait_for("the action", lambda: browser.run(tab, "return !!document.querySelector(arguments[0])", link))
     browser.run(tab, "document.querySelector(arguments[0]).click()", link)
     wait_for("the form", lambda: browser.run(tab, "return !!document.querySelector('form.confirm')"))
-    for name, text in {**fields, "token": TOKEN}.items():
+    for name, text in fields.items():
         browser.run(tab, "document.getElementById(arguments[0]).focus()", name)
         browser.press(*text)
     browser.press("\ue007")
-    wait_for("what was asked", lambda: fields["by"] in result(browser, tab))
 
 
 def result(browser: Browser, tab: str) -> str:
@@ -139,6 +151,39 @@ def check_shards(browser: Browser, fleet: Fleet, ui: str) -> str:
     return tab
 
 
+def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, str]:
+    """Jobs are triggered and paused with the token alone, and open pages follow. Returns these pages."""
+    def shows(tab: str, place: str, *texts: str) -> None:
+        script = "return document.querySelector(arguments[0])?.textContent ?? ''"
+        wait_for(f"{texts} in {place}", lambda: all(text in browser.run(tab, script, place) for text in texts))
+
+    def click(tab: str, link: str) -> None:
+        browser.go(tab, wait_for(link, lambda: browser.run(tab, "return document.querySelector(arguments[0])?.href", link)))
+
+    every, one = browser.open(f"{ui}/ui/", "window"), browser.open(f"{cron}/ui/election?name=nightly", "window")
+    for tab in every, one:
+        click(tab, "a[href^='jobs?']")
+        shows(tab, "#job-bill", "-02-29 00:00:00 UTC")
+    click(one, "#job-bill a")
+    shows(one, "main", "It has not run yet", "--api-token-file")
+    for token, answer in ("wrong", "token"), (TOKEN, "bill"):
+        browser.go(one, f"{ui}/ui/job?name=nightly&job=bill")
+        fill_in(browser, one, "trigger", token=token)
+        shows(one, "main:not(:has(form)) h1", answer)
+    shows(one, "tbody", "failed", "code 3")
+    shows(every, "#job-bill", "failed after")
+    shows(every, "#job-export", "running", "2 left to backfill, of 5")
+    fill_in(browser, one, "pause", by="alice", reason=HOSTILE, token=TOKEN)
+    shows(every, "#job-bill", "paused by alice", HOSTILE)
+    fleet.kill("cron-a")
+    fill_in(browser, one, "resume", token=TOKEN)
+    shows(every, "p.problem", "3 jobs, 1 overdue, 1 failing")
+    shows(every, "#job-tick", "overdue by", "no leader")
+    shows(every, "#job-export", "interrupted")
+    shows(one, "#facts", "Runs1")  # the wrong token has triggered none
+    return {"jobs": every, "job": one}
+
+
 def check_bad_gateway(browser: Browser, tab: str) -> None:
     """The page of a proxy changes nothing, and makes no heartbeat younger."""
     found = browser.run(tab, f"return (async () => {{ {BAD_GATEWAY} }})()")
@@ -191,6 +236,8 @@ def main() -> None:
         wait_for("leaders", lambda: all(any(leads(url, name) for url in urls) for name in ("jobs", "orders/eu")))
         wait_for("the hostile one", lambda: "<script>" in (place / "log").read_text())
         fleet.member("web-c", "tenants", "--shard-names", "eu", "us", HOSTILE)
+        cron = fleet.cron("cron-a", "nightly", CRONTAB)
+        fleet.jobs("nightly", "backfill", "export", "2020-01-01T00:00:00Z", "2024-01-01T00:00:00Z")
         ui = fleet.ui()
         browser = Browser(place)
         pages = {
@@ -212,6 +259,11 @@ def main() -> None:
         check_isolation(browser, pages["ui"], hosts)
         for title, tab in pages.items():
             print(f"{title}: {check_keyboard(browser, tab)} places reached by keyboard")
+            check_looks(browser, tab)
+        # Last, because its crash changes the links of the other pages.
+        for title, tab in check_jobs(browser, fleet, ui, cron).items():
+            pages[title] = tab
+            check_keyboard(browser, tab)
             check_looks(browser, tab)
         print(f"{len(pages)} pages in {time.monotonic() - start:.0f} s")
     finally:

@@ -96,6 +96,8 @@ impl Sidecar {
         let mut server = Server { tasks, closing: closing.clone() };
         let electors = elections.iter().map(|election| election.elector.clone());
         let (view, follower) = View::of_process(locks, electors.collect());
+        let scheduled = elections.iter().filter(|election| election.has_jobs).map(Election::name);
+        view.schedules.set(locks, scheduled.map(|name| (name.to_owned(), name.into())));
         let app = App::new(elections, view, self.access, metrics, closing.clone());
         server.tasks.spawn(app::record(Arc::clone(&app)));
         let upkeep = Arc::clone(&app);

@@ -2,6 +2,8 @@
 
 mod draw;
 mod groups;
+mod jobs;
+mod keys;
 mod screen;
 #[cfg(test)]
 mod tests;

@@ -6,16 +6,19 @@
 //! | Who leads, and what is wrong? | [`snapshot`], [`failure`] |
 //! | How was it before? | [`terms`], [`memory`], [`recorded`] |
 //! | Who owns which shard? | [`groups`] |
+//! | What do scheduled jobs do? | [`schedules`], [`job`] |
 //! | What have operators asked for? | [`requests`] |
 
 pub(crate) mod failure;
 mod followed;
 pub(crate) mod groups;
+pub(crate) mod job;
 mod memory;
 pub(crate) mod record;
 mod recorded;
 mod requests;
 pub(crate) mod scan;
+pub(crate) mod schedules;
 mod snapshot;
 mod table;
 mod terms;
@@ -58,6 +61,7 @@ pub(crate) struct View {
     pub(crate) title: String,
     elections: Mutex<BTreeMap<String, Arc<Followed>>>,
     pub(crate) groups: groups::Groups,
+    pub(crate) schedules: schedules::Schedules,
     locks: LockClient,
     requests: Requests,
     /// Why the table could not be listed.
@@ -73,7 +77,8 @@ impl View {
         let (elections, requests, error) = (Mutex::default(), Requests::default(), Mutex::default());
         let (locks, changed, woken) = (locks.clone(), watch::Sender::new(0), Notify::new());
         let groups = groups::Groups::new(changed.clone());
-        Arc::new(Self { title, elections, groups, locks, requests, error, changed, woken })
+        let schedules = schedules::Schedules::new(changed.clone());
+        Arc::new(Self { title, elections, groups, schedules, locks, requests, error, changed, woken })
     }
 
     /// The elections that this process takes part in. The future follows them until they have stopped. Call this before
@@ -136,6 +141,7 @@ impl View {
     /// Requests that follow each other cost one read.
     pub(crate) async fn refresh(&self, name: &str) {
         let Some((election, key)) = self.readable(name) else { return };
+        self.schedules.get(name).inspect(schedules::Schedule::review);
         if election.recorded.read(&self.locks, &key).await {
             self.notify();
         }

@@ -86,6 +86,8 @@ pub struct RunStatus {
     pub state: RunState,
     /// Why it has [failed](RunState::Failed), in up to 160 characters.
     pub reason: Option<String>,
+    /// While it is [running](RunState::Running), that of its leader. If a later term has begun, it was interrupted.
+    pub fencing_token: Option<u64>,
 }
 
 /// What has become of a run.
@@ -202,6 +204,7 @@ impl RunStatus {
             started: system_time(run.at),
             ended: None,
             reason: None,
+            fencing_token: run.token,
             state: if run.is_in_progress() { RunState::Running } else { RunState::Retrying },
         }
     }
@@ -214,6 +217,7 @@ impl RunStatus {
             ended: Some(system_time(run.ended)),
             state: run.outcome.into(),
             reason: reason.map(str::to_owned),
+            fencing_token: None,
         }
     }
 }

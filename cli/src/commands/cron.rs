@@ -75,7 +75,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
     let terms = Terms::new(files, &candidate.hooks, &supervisor)?;
     let runner = Arc::new(Runner::new(supervisor, (!raw_output).then_some(format), drain));
     let schedule = Schedule::builder(&elector).drain_limit(drain).jobs(runner.jobs(&crontab)?).build()?;
-    let election = Election::new(&elector, &locks);
+    let election = Election::new(&elector, &locks).with_jobs();
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
     log_waiting(&elector, locks.owner());
 

@@ -90,10 +90,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
     let (name, locks) = (options.name.as_str(), connect(store).await?);
     let admin = ScheduleAdmin::new(&locks, name)?;
     let (job, result, text) = match &options.command {
-        JobsCommand::List => {
-            let jobs = admin.jobs().await?;
-            return status::list(output, name, &jobs, status::has_leader(&locks, name, &jobs).await);
-        }
+        JobsCommand::List => return status::list(output, &locks, &admin, name).await,
         JobsCommand::CancelBackfill { job } => {
             admin.cancel_backfill(job).await?;
             (job, Outcome::Runs { runs: 0 }, "backfills cancelled".to_owned())

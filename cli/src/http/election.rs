@@ -23,6 +23,7 @@ pub(crate) struct Election {
     command: Option<Command>,
     /// How long the lease is kept after a handoff has begun, if that is certain.
     drain: Option<Duration>,
+    pub(super) has_jobs: bool,
 }
 
 /// The command that `run` runs while this process leads.
@@ -63,7 +64,12 @@ impl Election {
 
     /// An election whose work this process stops itself.
     pub(crate) fn new(elector: &Elector, locks: &LockClient) -> Self {
-        Self { elector: elector.clone(), owner: locks.owner().to_owned(), command: None, drain: None }
+        Self { elector: elector.clone(), owner: locks.owner().to_owned(), command: None, drain: None, has_jobs: false }
+    }
+
+    /// Its pages show scheduled jobs.
+    pub(crate) fn with_jobs(self) -> Self {
+        Self { has_jobs: true, ..self }
     }
 
     pub(super) fn name(&self) -> &str {

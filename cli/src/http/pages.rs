@@ -6,13 +6,17 @@
 //! | Which elections need somebody? | [`overview`] |
 //! | What has happened in one of them? | [`election`], [`charts`] |
 //! | Who owns which shard? | [`groups`] |
-//! | Who may change something, and how? | [`operate`] |
+//! | What do scheduled jobs do? | [`jobs`] |
+//! | Who may change something, and how? | [`operate`], [`job_actions`], [`forms`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
 
 mod charts;
 mod election;
+mod forms;
 mod groups;
+mod job_actions;
+mod jobs;
 mod layout;
 mod operate;
 mod overview;
@@ -51,6 +55,9 @@ pub(super) fn routes(view: &Arc<View>, access: Access, app: Option<Arc<App>>, cl
         .route("/ui/election", get(election::page))
         .route("/ui/shards", get(groups::page))
         .route("/ui/operate", get(operate::form).post(operate::submit))
+        .route("/ui/jobs", get(jobs::all))
+        .route("/ui/job", get(jobs::one))
+        .route("/ui/operate-job", get(job_actions::form).post(job_actions::submit))
         .route("/ui/events", get(stream::events))
         .route("/ui/live.js", file("text/javascript; charset=utf-8", include_str!("pages/live.js")))
         .route("/ui/style.css", file("text/css; charset=utf-8", include_str!("pages/style.css")))

@@ -9,7 +9,7 @@ use ratatui::widgets::{Axis, Block, Borders, Cell, Chart, Dataset, GraphType, Pa
 
 use super::screen::Screen;
 use crate::output::{ago, escape, steady};
-use crate::view::{Change, Lease, Snapshot, State, Term, groups, headline};
+use crate::view::{Change, Lease, Snapshot, State, Term, groups, headline, schedules};
 
 /// The height of the lower part. Low terminals have the table alone.
 const DETAILS: u16 = 9;
@@ -19,6 +19,9 @@ const WIDE: u16 = 70;
 const BAR: usize = 8;
 
 pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen) {
+    if let Some(jobs) = &screen.jobs {
+        return jobs.draw(frame);
+    }
     let has_details = frame.area().height >= DETAILS + MIN_TABLE && !screen.elections.is_empty();
     let details = if has_details { DETAILS } else { 0 };
     let [top, table, bottom, keys] = Layout::vertical([
@@ -60,6 +63,8 @@ fn title(screen: &Screen, width: u16) -> Paragraph<'static> {
     let has_trouble = screen.elections.iter().any(|election| election.state.is_trouble());
     let has_trouble = has_trouble || screen.groups.iter().any(|(_, reading)| groups::problem(reading).is_some());
     let headline = groups::headline(headline(&screen.elections), !screen.elections.is_empty(), &screen.groups);
+    let has_trouble = has_trouble || !screen.job_troubles.is_empty();
+    let headline = schedules::headline(headline, &screen.job_troubles);
     let text =
         escape(&screen.error.as_ref().map_or(headline, |error| format!("New elections may be missing: {error}")));
     let text = Span::styled(text, if has_trouble || screen.error.is_some() { bad() } else { Style::new().bold() });
@@ -144,7 +149,11 @@ fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
     let asked = request.or_else(|| election.asked_text().map(|text| format!(" {text}")));
     let asked = asked.map(|text| Line::from(escape(&text)));
     let address = address.map(|text| Line::from(format!(" {text}")));
-    let lines = pause.into_iter().chain(problems).chain(asked).chain(address).chain(screen.terms.iter().map(term));
+    let jobs = screen.job_summary.as_ref().map(|(text, is_trouble)| {
+        Line::styled(format!(" {}. Enter shows them.", escape(text)), if *is_trouble { bad() } else { Style::new() })
+    });
+    let lines =
+        pause.into_iter().chain(problems).chain(asked).chain(jobs).chain(address).chain(screen.terms.iter().map(term));
     frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), facts);
 
     let [text, line] = Layout::horizontal([Constraint::Length(26), Constraint::Min(1)]).areas(beats);

@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
+use super::jobs::Jobs;
+use super::keys::moved;
 use crate::view::groups::Reading;
 use crate::view::{Change, Order, Renewal, Request, Snapshot, Term, Unacceptable, View, default_name};
-
-/// How far a page goes.
-const PAGE: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sort {
@@ -56,7 +55,12 @@ pub(super) struct Screen {
     pub(super) sort: Sort,
     pub(super) elections: Vec<Snapshot>,
     pub(super) groups: Vec<(String, Reading)>,
+    /// The elections whose jobs need somebody.
+    pub(super) job_troubles: Vec<(String, String)>,
+    /// Shown in place of all else.
+    pub(super) jobs: Option<Jobs>,
     /// Of the selected election.
+    pub(super) job_summary: Option<(String, bool)>,
     pub(super) terms: Vec<Term>,
     pub(super) renewals: Vec<Renewal>,
     pub(super) request: Option<Request>,
@@ -77,6 +81,9 @@ impl Screen {
             sort: Sort::State,
             elections: Vec::new(),
             groups: Vec::new(),
+            job_troubles: Vec::new(),
+            jobs: None,
+            job_summary: None,
             terms: Vec::new(),
             renewals: Vec::new(),
             request: None,
@@ -93,7 +100,15 @@ impl Screen {
         self.groups = self.view.groups.latest();
         self.view.groups.review();
         self.error = self.view.error();
+        self.view.schedules.review();
+        self.job_troubles = self.view.schedules.troubles(&self.elections);
         self.select(self.index());
+        if let Some(mut jobs) = self.jobs.take()
+            && let Some(election) = self.view.election(&jobs.election.name)
+        {
+            jobs.election = election;
+            self.jobs = Some(jobs);
+        }
         if let Some(name) = &self.selected {
             self.view.refresh_soon(name);
         }
@@ -110,6 +125,7 @@ impl Screen {
         self.selected = election.map(|election| election.name.clone());
         let name = self.selected.as_deref().unwrap_or_default();
         (self.terms, self.renewals) = (self.view.terms(name), self.view.renewals(name));
+        self.job_summary = self.view.schedules.get(name).zip(election).map(|(jobs, it)| jobs.latest().summary(it));
         self.request = self.view.recent_requests(name).into_iter().next();
     }
 
@@ -123,6 +139,11 @@ impl Screen {
         match key.code {
             // In this mode, the terminal sends no signal.
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return true,
+            code if self.jobs.is_some() => match (self.jobs.as_mut().is_some_and(|jobs| jobs.press(code)), code) {
+                (false, KeyCode::Char('q')) => return true,
+                (false, KeyCode::Esc | KeyCode::Left) => self.jobs = None,
+                _ => {}
+            },
             code if question.is_some() => {
                 if let Some((name, change)) = question.filter(|_| matches!(code, KeyCode::Char('y' | 'Y'))) {
                     self.instruct(&name, change);
@@ -133,13 +154,11 @@ impl Screen {
             KeyCode::Char('r') => self.ask(Change::Resume),
             KeyCode::Char('q') | KeyCode::Esc => return true,
             KeyCode::Char('s') => self.sort = self.sort.next(),
-            KeyCode::Up | KeyCode::Char('k') => self.select(index.saturating_sub(1)),
-            KeyCode::Down | KeyCode::Char('j') => self.select(index + 1),
-            KeyCode::PageUp => self.select(index.saturating_sub(PAGE)),
-            KeyCode::PageDown => self.select(index + PAGE),
-            KeyCode::Home | KeyCode::Char('g') => self.select(0),
-            KeyCode::End | KeyCode::Char('G') => self.select(usize::MAX),
-            _ => {}
+            KeyCode::Enter | KeyCode::Right => {
+                let open = |it: &Snapshot| Some(Jobs::new(it.clone(), self.view.schedules.get(&it.name)?));
+                self.jobs = self.elections.get(index).and_then(open);
+            }
+            code => self.select(moved(index, code).unwrap_or(index)),
         }
         false
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::shards::{Shard, Shards};
 use dynamo_elector::{Elector, Embedded, LockClient};
 use futures::FutureExt;
@@ -42,6 +43,16 @@ fn shown(screen: &mut Screen, width: u16, height: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw(frame, screen)).unwrap();
     terminal.backend().to_string()
+}
+
+async fn until(screen: &mut Screen, text: &str) {
+    for _ in 0..2_000 {
+        if shown(screen, 120, 30).contains(text) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("{text}: {}", shown(screen, 120, 30));
 }
 
 #[tokio::test]
@@ -116,15 +127,6 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     let (view, _leader) = view().await;
     let mut screen = Screen::new(Arc::clone(&view));
     let press = |screen: &mut Screen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
-    let until = async |screen: &mut Screen, text: &str| {
-        for _ in 0..2_000 {
-            if shown(screen, 120, 30).contains(text) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("{text}: {}", shown(screen, 120, 30));
-    };
     screen.update();
     press(&mut screen, KeyCode::Char('r'));
     assert!(!shown(&mut screen, 120, 30).contains("any other key"), "it is not paused");
@@ -144,4 +146,35 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     press(&mut screen, KeyCode::Char('r'));
     press(&mut screen, KeyCode::Char('y'));
     until(&mut screen, "● jobs").await;
+}
+
+#[tokio::test]
+async fn jobs_are_shown_triggered_and_paused() {
+    let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").build().await.unwrap();
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let schedule = Schedule::builder(&elector)
+        .control_poll(Duration::from_millis(100))
+        .job(Job::cron("archive", "0 0 0 1 1 * 2199").at_most_once(), async |_| Ok(()))
+        .job(Job::on_trigger("bill").at_most_once(), async |_| Err("no funds".into()));
+    let (view, follower) = View::of_process(&locks, vec![elector]);
+    view.schedules.set(&locks, [("e".to_owned(), "e".into())]);
+    let _running = (tokio::spawn(follower), schedule.build().unwrap().start().unwrap());
+    let screen = &mut Screen::new(view);
+    let press = |screen: &mut Screen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
+    let write = |screen: &mut Screen, keys: &str| keys.chars().for_each(|key| press(screen, KeyCode::Char(key)));
+    until(screen, "2 jobs. Enter").await;
+    press(screen, KeyCode::Enter);
+    write(screen, "pnjty");
+    for text in ["▲ bill", "failed after", "ago: no funds", "● archive"] {
+        until(screen, text).await;
+    }
+    // It has moved to the top, and is still selected.
+    write(screen, "py");
+    until(screen, "‖ bill").await;
+    for size in [(1, 1), (20, 3), (50, 18)] {
+        shown(screen, size.0, size.1);
+    }
+    write(screen, "ry");
+    press(screen, KeyCode::Esc);
+    until(screen, "Jobs of e need attention").await;
 }

@@ -1,10 +1,12 @@
 //! Finds the records of a table by their names.
 
-use dynamo_elector::{Key, LockClient};
+use std::collections::HashSet;
+
+use dynamo_elector::{Key, LockClient, LockRecord};
 use futures::StreamExt;
 use globset::{Glob, GlobMatcher};
 
-use super::groups::records::{group_of_map, group_of_slot};
+use super::groups::records::{beside, group_of_map, group_of_slot};
 use super::record::Record;
 use crate::connect::StoreOptions;
 
@@ -20,12 +22,14 @@ pub(crate) fn fits(glob: &GlobMatcher, name: &str) -> bool {
     glob.glob().glob() == name || glob.is_match(name)
 }
 
-/// Both are sorted by name.
+/// All are sorted by name.
 pub(crate) struct Found {
     /// With their keys, as far as they are known.
     pub(crate) records: Vec<(Option<Key>, Record)>,
     /// Groups of shards.
     pub(crate) groups: Vec<(String, Key)>,
+    /// Elections with scheduled jobs.
+    pub(crate) schedules: Vec<(String, Key)>,
 }
 
 /// What has one of these names.
@@ -36,7 +40,9 @@ pub(crate) async fn scan(
     is_wanted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Found> {
     let (mut found, mut groups, mut items) = (Vec::new(), Vec::new(), locks.list());
+    let mut scheduled = HashSet::new();
     while let Some(item) = items.next().await {
+        scheduled.extend(item.as_ref().ok().and_then(election_of_schedule).map(|key| as_given(&key, store)));
         groups.extend(item.as_ref().ok().and_then(group_of_map).map(|group| as_given(&group, store)));
         let (key, record) = match item {
             Ok(record) if !all && record.is_of_shards() => continue,
@@ -64,7 +70,15 @@ pub(crate) async fn scan(
     let mut groups: Vec<_> =
         groups.into_iter().map(|key| (key.to_string(), key)).filter(|(name, _)| is_wanted(name)).collect();
     groups.sort_by(|(one, _), (other, _)| one.cmp(other));
-    Ok(Found { records: found, groups })
+    let schedules =
+        found.iter().filter_map(|(key, record)| Some((record.name.clone()?, scheduled.take(key.as_ref()?)?)));
+    Ok(Found { schedules: schedules.collect(), records: found, groups })
+}
+
+/// The election whose list of jobs this is.
+fn election_of_schedule(record: &LockRecord) -> Option<Key> {
+    let election = record.key().partition().strip_suffix("#schedule").filter(|_| record.is_of_schedule())?;
+    Some(beside(record.key(), election))
 }
 
 /// As on the command line: the client adds the usual sort key by itself.

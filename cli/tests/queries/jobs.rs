@@ -6,7 +6,7 @@ use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::{Elector, Embedded, LockClient, ServiceHandle};
 use serde_json::{Value, json};
 
-use crate::fixture::Table;
+use crate::fixture::{Table, text};
 use crate::program::wait_until;
 
 /// Leads `billing` with the jobs `report`, which has run, and `sweep`, which is due once a year.
@@ -78,4 +78,26 @@ async fn jobs_without_a_leader_show_what_waits() {
     assert!(list.contains("overdue by") && list.contains("no leader; 2 left to backfill"), "{list}");
     table.run("jobs billing cancel-backfill sweep").ok();
     assert_eq!(job(&table.run("jobs billing list --json").json(), "sweep")["backfill_left"], 0);
+}
+
+#[tokio::test]
+async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
+    let table = Table::new();
+    table.lead_and_crash("billing", "web-1");
+    let at = "2020-01-01T00:00:00Z";
+    let control = json!({ "format": 1, "jobs": ["report"], "paused": {}, "requests": [], "lastRequest": at });
+    let report = json!({
+        "format": 1, "token": 1, "timetable": "every 60s", "decided": at, "backlog": at, "past": [], "failures": 0,
+        "open": [{ "run": at, "attempt": 1, "token": 1, "at": at }], "totals": { "scheduled": 1 },
+    });
+    for (key, state) in [("billing#schedule", control), ("billing#job#report", report)] {
+        let state = text(&state.to_string());
+        table.put([("key", text(key)), ("recordVersionNumber", text("v")), ("scheduleState", state)]).await;
+    }
+    let list = table.run("jobs billing list").ok().stdout;
+    assert!(["overdue by", "interrupted", "no leader"].iter().all(|text| list.contains(text)), "{list}");
+    // The next leader does not have the job.
+    let _next = table.lead("billing", "web-2");
+    let list = table.run("jobs billing list").ok().stdout;
+    assert!(list.contains("interrupted") && !list.contains("no leader"), "{list}");
 }

@@ -8,8 +8,8 @@ use maud::{Markup, html};
 
 use super::charts::{colours, margins, owner_class, timeline};
 use super::layout::{advertised, clock, encoded, lease, mark, page as layout, time_ago, time_so_far};
-use super::operate;
 use super::shared::{Problem, Shared, respond};
+use super::{jobs, operate};
 use crate::http::request::Query;
 use crate::output::span;
 use crate::view::{Renewal, Snapshot, Term};
@@ -38,6 +38,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
                 p.notice { (asked) }
             }
             (facts(&election, &terms))
+            @if let Some(jobs) = jobs::summary(&pages, &election) { h2 { "Jobs" } p { (jobs) } }
             (history(&terms))
             (heartbeats(&pages.view.renewals(&election.name)))
             (operate::offers(&pages, &election))

@@ -59,6 +59,11 @@ pub(super) fn time_so_far(age: Duration) -> Markup {
     html! { time datetime=(iso(age)) data-ago=(millis(age)) data-end="" { (steady(age)) } }
 }
 
+/// The time until something is due. The script counts down.
+pub(super) fn time_left(left: Duration) -> Markup {
+    html! { span data-in=(millis(left)) { @if left.is_zero() { "now" } @else { "in " (steady(left)) } } }
+}
+
 /// The time of the day, with the date if it was another one.
 pub(super) fn clock(age: Duration) -> Markup {
     let (now, time) = (Timestamp::now(), Timestamp::now().checked_sub(age).unwrap_or(Timestamp::MIN));
@@ -99,13 +104,30 @@ pub(super) fn percent(share: f64) -> String {
     format!("{:.2}%", share * 100.0)
 }
 
-/// A shape for each state, so that no one has to tell colours apart.
+#[derive(Clone, Copy)]
+pub(super) enum Sign {
+    Bad,
+    Paused,
+    Good,
+    Free,
+}
+
 pub(super) fn mark(election: &Snapshot) -> Markup {
-    let (class, shape) = match election.state {
-        _ if election.state.is_trouble() => ("bad", "M6 1 11.5 11H.5Z"),
-        _ if election.pause.is_some() || election.is_taken_out => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
-        State::Led => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
-        _ => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),
+    sign(match election.state {
+        _ if election.state.is_trouble() => Sign::Bad,
+        _ if election.pause.is_some() || election.is_taken_out => Sign::Paused,
+        State::Led => Sign::Good,
+        _ => Sign::Free,
+    })
+}
+
+/// A shape for each state, so that no one has to tell colours apart.
+pub(super) fn sign(sign: Sign) -> Markup {
+    let (class, shape) = match sign {
+        Sign::Bad => ("bad", "M6 1 11.5 11H.5Z"),
+        Sign::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
+        Sign::Good => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
+        Sign::Free => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),
     };
     html! { svg.mark.(class) viewBox="0 0 12 12" aria-hidden="true" { path d=(shape) {} } }
 }

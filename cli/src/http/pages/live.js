@@ -24,6 +24,10 @@ function tick() {
   for (const time of main.querySelectorAll("time[data-ago]")) {
     time.textContent = span(Number(time.dataset.ago) + passed) + time.dataset.end;
   }
+  for (const due of main.querySelectorAll("[data-in]")) {
+    const left = Number(due.dataset.in) - passed;
+    due.textContent = left > 0 ? `in ${span(left)}` : "now";
+  }
   for (const lease of main.querySelectorAll("[data-left]")) {
     const left = Math.max(Number(lease.dataset.left) - passed, 0);
     const share = left / Number(lease.dataset.full);

@@ -3,27 +3,22 @@
 //! The token is typed into the form, or filled in by the browser's password manager. No cookie has it, so no other page
 //! can use it. To add an action: a row in [`ACTIONS`], and for whole elections a name in [`Change::named`].
 
-use std::time::Duration;
-
 use axum::Extension;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
-use super::super::access::check_host;
 use super::super::address::Peer;
 use super::super::request::{Query, unavailable};
 use super::super::verbs::{self, Verb};
+use super::forms::{self, text};
 use super::layout::{encoded, page as layout, time_ago};
 use super::overview::link;
 use super::shared::{Pages, Problem, Shared, respond};
 use crate::view::{Change, Order, Outcome, Request, Snapshot, Unacceptable};
 
-/// The size of a form, and how long a browser may take to send it.
-const MAX_FORM_BYTES: usize = 4 * 1024;
-const FORM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many requests an election's page shows.
 const MAX_REQUESTS: usize = 3;
 
@@ -186,21 +181,12 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
             } @else {
                 input type="text" name="by" autocomplete="username" hidden;
             }
-            label for="token" { "Token" }
-            input #token type="password" name="token" autocomplete="current-password" required aria-describedby="hint";
-            p #hint .muted { "From the file of --api-token-file. It is sent with this form alone." }
+            (forms::token())
             button { (action.title) }
             a.button href=(link(&election)) { "Cancel" }
         }
     };
     Ok(respond(layout(&title, None, &pages.view.title, &content)))
-}
-
-fn text(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Markup {
-    html! {
-        label for=(name) { (label) }
-        input id=(name) type="text" name=(name) autocomplete=(autocomplete) maxlength="256" required[is_required];
-    }
 }
 
 /// Candidates are written nowhere. Those that have led before are likely to be there.
@@ -227,16 +213,7 @@ pub(super) async fn submit(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    if matches!(peer, Peer::Network) {
-        check_host(&headers)?;
-    }
-    if !is_from_here(&headers) {
-        let why = "This form was sent by another page. Nothing was done.";
-        return Err(Problem(StatusCode::FORBIDDEN, why.to_owned()));
-    }
-    let body = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await.ok().and_then(Result::ok);
-    let form =
-        Query::parse(&body.ok_or_else(|| Problem(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()))?);
+    let form = forms::read(peer, &headers, body).await?;
     let (action, election) = (action(form.get("do"))?, pages.election(&form)?);
     pages.access.check_token(form.get("token")).await?;
     if action.depends_on_leader && form.get("term") != Some(&term(&election)) {
@@ -265,14 +242,4 @@ fn act(pages: &Pages, action: &Action, election: &Snapshot, form: &Query) -> Res
         Err(Unacceptable::Invalid(error)) => Err(Problem::new(StatusCode::BAD_REQUEST, &error.message)),
         Err(Unacceptable::Busy) => Err(unavailable("too many requests are in progress").into()),
     }
-}
-
-/// Browsers say which page has sent a form, and no page can change that.
-fn is_from_here(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    if let Some(site) = text("sec-fetch-site") {
-        return site == "same-origin";
-    }
-    let origin = text(header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
-    origin.is_some_and(|(_, origin)| Some(origin) == text(header::HOST.as_str()))
 }

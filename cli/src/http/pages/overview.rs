@@ -6,8 +6,9 @@ use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
+use super::jobs;
 use super::layout::{advertised, encoded, lease, mark, page as layout, time_ago};
-use super::shared::{Shared, respond};
+use super::shared::{Pages, Shared, respond};
 use crate::http::request::Query;
 use crate::view::{self, Snapshot};
 
@@ -20,10 +21,13 @@ const MAX_REVIEW: Duration = Duration::from_millis(500);
 
 pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
     let search = query.get("search").unwrap_or_default().trim();
+    pages.view.schedules.review();
     _ = tokio::time::timeout(MAX_REVIEW, futures::future::join(pages.view.review(), pages.view.groups.review())).await;
     let all = pages.view.elections();
     let groups = pages.view.groups.latest();
     let headline = view::groups::headline(view::headline(&all), !all.is_empty(), &groups);
+    let job_troubles = pages.view.schedules.troubles(&all);
+    let headline = view::schedules::headline(headline, &job_troubles);
     let has_search = all.len() > MANY || !search.is_empty();
     let found = all.iter().filter(|election| election.name.contains(search));
     let (free, others): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
@@ -34,6 +38,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
             p.problem { "New elections may be missing, because the table can't be listed: " (error) }
         }
         (list("troubles", &all, |election| election.state.is_trouble().then(|| election.problems.first().cloned())?))
+        (jobs::troubles(&job_troubles))
         (list("troubles paused", &all, Snapshot::pause_text))
         @if has_search {
             form.search role="search" {
@@ -43,7 +48,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
             }
         }
         @if !shown.is_empty() {
-            (table(&shown[..shown.len().min(MAX_ROWS)]))
+            (table(&pages, &shown[..shown.len().min(MAX_ROWS)]))
         } @else if !groups.iter().any(|(name, _)| name.contains(search)) {
             p {
                 @if all.is_empty() { "Elections appear here as soon as a process takes part." }
@@ -81,7 +86,7 @@ pub(super) fn link(election: &Snapshot) -> String {
 }
 
 /// The roles are needed because a small screen shows rows as blocks, and then browsers forget that this is a table.
-fn table(elections: &[&Snapshot]) -> Markup {
+fn table(pages: &Pages, elections: &[&Snapshot]) -> Markup {
     let takes_part = elections.iter().any(|election| election.role.is_some());
     html! {
         table role="table" {
@@ -93,17 +98,20 @@ fn table(elections: &[&Snapshot]) -> Markup {
                     @if takes_part { th role="columnheader" scope="col" { "This process" } }
                 }
             }
-            tbody role="rowgroup" { @for election in elections { (row(election)) } }
+            tbody role="rowgroup" { @for election in elections { (row(pages, election)) } }
         }
     }
 }
 
-fn row(election: &Snapshot) -> Markup {
+fn row(pages: &Pages, election: &Snapshot) -> Markup {
     let leader = election.leader.as_deref();
     html! {
         tr role="row" id={ "row-" (encoded(&election.name)) } data-name=(election.name)
             data-leader=(leader.map_or("", |leader| &leader.owner)) {
-            th role="rowheader" scope="row" { (mark(election)) a href=(link(election)) { (election.name) } }
+            th role="rowheader" scope="row" {
+                (mark(election)) a href=(link(election)) { (election.name) }
+                @if let Some(jobs) = jobs::summary(pages, election) { span.address { (jobs) } }
+            }
             @match leader {
                 Some(leader) => td role="cell" data-title="Leader" {
                     span.owner { (leader.owner) }

@@ -13,6 +13,7 @@ use super::layout;
 use crate::http::access::Access;
 use crate::http::app::App;
 use crate::http::request::{Query, Refusal};
+use crate::view::schedules::Schedule;
 use crate::view::{Snapshot, View};
 
 pub(super) struct Pages {
@@ -28,6 +29,12 @@ impl Pages {
     pub(super) fn election(&self, query: &Query) -> Result<Snapshot, Problem> {
         let election = query.get("name").and_then(|name| self.view.election(name));
         election.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
+    }
+
+    pub(super) fn schedule(&self, query: &Query) -> Result<(Snapshot, Arc<Schedule>), Problem> {
+        let election = self.election(query)?;
+        let schedule = self.view.schedules.get(&election.name);
+        Ok((election, schedule.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "this election has no jobs"))?))
     }
 }
 

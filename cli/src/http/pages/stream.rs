@@ -48,6 +48,7 @@ pub(super) async fn events(State(pages): Shared, query: Query) -> Result<Respons
                             pages.view.refresh_soon(name);
                         } else {
                             pages.view.groups.review();
+                            pages.view.schedules.review();
                         }
                         let elections = match &only {
                             Some(name) => pages.view.election(name).into_iter().collect(),

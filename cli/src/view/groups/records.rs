@@ -23,7 +23,7 @@ pub(crate) fn group_of_slot(key: &Key) -> Option<Key> {
     slot.parse::<u32>().ok().map(|_| beside(key, group))
 }
 
-fn beside(key: &Key, partition: &str) -> Key {
+pub(crate) fn beside(key: &Key, partition: &str) -> Key {
     key.sort_value().into_iter().fold(Key::new(partition), Key::sort)
 }
 

@@ -1,0 +1,101 @@
+//! What operators can do with a job: a page that asks first, and the request that does it.
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{Html, Redirect};
+use dynamo_elector::ErrorKind;
+use dynamo_elector::schedule::JobStatus;
+use maud::{Markup, html};
+
+use super::forms::{self, text};
+use super::layout::{encoded, page as layout};
+use super::shared::{Pages, Problem, Shared, respond};
+use crate::http::address::Peer;
+use crate::http::request::Query;
+use crate::view::schedules::Action;
+
+/// An action, its word in the address, its title and its effect.
+type Offer = (Action, &'static str, &'static str, &'static str);
+
+const OFFERS: [Offer; 3] = [
+    (Action::Trigger, "trigger", "Trigger a run", "The leader runs the job once, also while it is paused."),
+    (Action::Pause, "pause", "Pause the job", "Runs in progress go on. What is due during the pause is missed."),
+    (Action::Resume, "resume", "Resume the job", "The job runs at its times again."),
+];
+
+pub(super) fn link(election: &str, job: &str) -> String {
+    format!("job?name={}&job={}", encoded(election), encoded(job))
+}
+
+pub(super) fn no_such_job() -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "there is no such job")
+}
+
+fn asked(query: &Query) -> Result<(Offer, &str), Problem> {
+    let offer = OFFERS.into_iter().find(|(_, word, ..)| query.get("do") == Some(*word));
+    let offer = offer.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "there is no such action"))?;
+    Ok((offer, query.get("job").ok_or_else(no_such_job)?))
+}
+
+/// The part of a job's page that leads to the forms.
+pub(super) fn offers(pages: &Pages, election: &str, job: &JobStatus) -> Markup {
+    html! {
+        h2 { "Operate" }
+        @if pages.access.has_token() {
+            ul.actions #actions {
+                @for (_, word, title, effect) in OFFERS.iter().filter(|(action, ..)| action.fits(job)) {
+                    li {
+                        @let (name, job) = (encoded(election), encoded(&job.name));
+                        a.button href={ "operate-job?do=" (word) "&name=" (name) "&job=" (job) } { (title) "…" }
+                        span { (effect) }
+                    }
+                }
+            }
+        } @else {
+            p { "Start this program with " code { "--api-token-file" } " to trigger, pause and resume from here." }
+        }
+    }
+}
+
+pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+    let (((action, word, button, effect), job), (election, _)) = (asked(&query)?, pages.schedule(&query)?);
+    let title = format!("{button}: {job} of {}", election.name);
+    let content = html! {
+        h1 { (title) }
+        p { (effect) }
+        form.confirm method="post" action="operate-job" {
+            input type="hidden" name="do" value=(word);
+            input type="hidden" name="name" value=(election.name);
+            input type="hidden" name="job" value=(job);
+            @if action == Action::Pause {
+                (text("by", "Your name", "username", true))
+                (text("reason", "Reason, for everybody to see", "off", false))
+            } @else {
+                input type="text" name="by" autocomplete="username" hidden;
+            }
+            (forms::token())
+            button { (button) }
+            a.button href=(link(&election.name, job)) { "Cancel" }
+        }
+    };
+    Ok(respond(layout(&title, None, &pages.view.title, &content)))
+}
+
+pub(super) async fn submit(
+    State(pages): Shared,
+    Extension(peer): Extension<Peer>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Redirect, Problem> {
+    let form = forms::read(peer, &headers, body).await?;
+    let (((action, ..), job), (election, schedule)) = (asked(&form)?, pages.schedule(&form)?);
+    pages.access.check_token(form.get("token")).await?;
+    let [by, reason] = ["by", "reason"].map(|name| form.get(name).unwrap_or_default().trim());
+    schedule.ask(action, job, by, reason).await.map_err(|error| match error.kind() {
+        ErrorKind::InvalidInput => Problem::new(StatusCode::BAD_REQUEST, &error.to_string()),
+        _ => Problem::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
+    })?;
+    Ok(Redirect::to(&link(&election.name, job)))
+}

@@ -1,0 +1,196 @@
+//! The scheduled jobs of an election, and the last runs of one of them.
+
+use axum::extract::State;
+use axum::response::Html;
+use dynamo_elector::schedule::RunState;
+use maud::{Markup, html};
+
+use super::job_actions::{self, link, no_such_job};
+use super::layout::{Sign, clock, encoded, page as layout, sign, time_ago, time_left, time_so_far};
+use super::shared::{Pages, Problem, Shared, respond};
+use crate::http::request::Query;
+use crate::output::span;
+use crate::view::Snapshot;
+use crate::view::job::{Condition, Job, Run, since, until};
+
+/// How many jobs one page has. A search finds the others.
+const MAX_ROWS: usize = 200;
+/// With more, there is a search.
+const MANY: usize = 15;
+
+/// Leads to the jobs of an election, if it has some.
+pub(super) fn summary(pages: &Pages, election: &Snapshot) -> Option<Markup> {
+    let (text, _) = pages.view.schedules.get(&election.name)?.latest().summary(election);
+    Some(html! { a href={ "jobs?name=" (encoded(&election.name)) } { (text) } })
+}
+
+/// The elections whose jobs need somebody.
+pub(super) fn troubles(troubles: &[(String, String)]) -> Markup {
+    html! {
+        @if !troubles.is_empty() {
+            ul.troubles {
+                @for (name, text) in troubles.iter().take(MANY) {
+                    li { (sign(Sign::Bad)) a href={ "jobs?name=" (encoded(name)) } { (name) } span { (text) } }
+                }
+            }
+        }
+    }
+}
+
+pub(super) async fn all(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+    let (election, schedule) = pages.schedule(&query)?;
+    let (reading, name) = (schedule.fresh().await, &election.name);
+    let (mut jobs, (summary, is_trouble)) = (reading.jobs(&election), reading.summary(&election));
+    let search = query.get("search").unwrap_or_default().trim();
+    let has_search = jobs.len() > MANY || !search.is_empty();
+    jobs.retain(|job| job.status.name.contains(search));
+    let content = html! {
+        h1 { "Jobs of " a href={ "election?name=" (encoded(name)) } { (name) } }
+        p.problem[is_trouble] { (summary) ". " (leader(&election)) }
+        @if has_search {
+            form.search role="search" {
+                input type="hidden" name="name" value=(name);
+                label for="search" { "Name contains" }
+                input #search type="search" name="search" value=(search);
+                button { "Search" }
+            }
+        }
+        @if !jobs.is_empty() {
+            table.jobs role="table" {
+                (header(&["Job", "Next run", "Last run", "Details"]))
+                tbody role="rowgroup" { @for job in jobs.iter().take(MAX_ROWS) { (row(name, *job)) } }
+            }
+        } @else if has_search {
+            p { "No name contains this." }
+        }
+        @if jobs.len() > MAX_ROWS { p { "These are " (MAX_ROWS) " of " (jobs.len()) ". Search for the others." } }
+    };
+    Ok(live(&pages, name, &summary, &content))
+}
+
+pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+    let (election, schedule) = pages.schedule(&query)?;
+    let (reading, name) = (schedule.fresh().await, &election.name);
+    let job = reading.jobs(&election).into_iter().find(|job| query.get("job") == Some(job.status.name.as_str()));
+    let Some(job) = job else {
+        let (summary, _) = reading.summary(&election);
+        let waiting = html! { h1 { (summary) } };
+        return if reading.is_read() { Err(no_such_job()) } else { Ok(live(&pages, name, &summary, &waiting)) };
+    };
+    let content = html! {
+        h1 { (mark(job)) (job.status.name) }
+        p { "One of the " a href={ "jobs?name=" (encoded(name)) } { "jobs of " (name) } ". " (leader(&election)) }
+        @if let Some(error) = &reading.error { p.problem { "What you see is old: " (error) } }
+        @if !job.details().is_empty() {
+            @let class = match job.condition() {
+                Condition::Paused => "paused",
+                condition if condition.is_trouble() => "problem",
+                _ => "notice",
+            };
+            p.(class) #details { (details(job)) }
+        }
+        dl.facts #facts {
+            div { dt { "Next run" } dd { (next(job)) } }
+            div { dt { "Timetable" } dd { (job.status.timetable) } }
+            div { dt { "Runs" } dd { (job.status.runs) } }
+            div { dt { "Missed" } dd { (job.status.missed) } }
+        }
+        h2 { "Last runs" }
+        @if job.runs().next().is_none() {
+            p { "It has not run yet." }
+        } @else {
+            table role="table" {
+                (header(&["Run", "Result", "Started", "Took", "Reason"]))
+                tbody role="rowgroup" { @for run in job.runs() { (run_row(run)) } }
+            }
+        }
+        (job_actions::offers(&pages, name, job.status))
+    };
+    Ok(live(&pages, name, &job.status.name, &content))
+}
+
+fn live(pages: &Pages, election: &str, title: &str, content: &Markup) -> Html<String> {
+    let events = format!("events?name={}", encoded(election));
+    respond(layout(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
+}
+
+fn leader(election: &Snapshot) -> Markup {
+    html! { "Leader: " @if let Some(leader) = &election.leader { (leader.owner) } @else { (election.without_leader()) } "." }
+}
+
+fn header(titles: &[&str]) -> Markup {
+    html! {
+        thead role="rowgroup" { tr role="row" { @for title in titles { th role="columnheader" scope="col" { (title) } } } }
+    }
+}
+
+fn mark(job: Job<'_>) -> Markup {
+    sign(match job.condition() {
+        Condition::Damaged | Condition::Overdue | Condition::Failing => Sign::Bad,
+        Condition::Paused => Sign::Paused,
+        Condition::Well => Sign::Good,
+        Condition::Removed => Sign::Free,
+    })
+}
+
+fn row(election: &str, job: Job<'_>) -> Markup {
+    let (name, last) = (&job.status.name, job.runs().next());
+    html! {
+        tr role="row" id={ "job-" (encoded(name)) } {
+            th role="rowheader" scope="row" {
+                (mark(job)) a href=(link(election, name)) { (name) }
+                span.address.muted { (job.status.timetable) }
+            }
+            td.bad[job.overdue().is_some()] role="cell" data-title="Next run" { (next(job)) }
+            td.bad[last.is_some_and(Run::has_failed)] role="cell" data-title="Last run" {
+                @if let Some(run) = last {
+                    (run.state.as_str())
+                    @if let Some(took) = run.took() { " after " (span(took)) }
+                    @if run.state != RunState::Retrying {
+                        span.address.muted { @if run.status.ended.is_none() { "started " } (time_ago(run.age())) }
+                    }
+                } @else { "–" }
+            }
+            td role="cell" data-title="Details" { (details(job)) }
+        }
+    }
+}
+
+fn next(job: Job<'_>) -> Markup {
+    let Some(next) = job.status.next else { return html! { "–" } };
+    let time = jiff::Timestamp::try_from(next).unwrap_or_default();
+    html! {
+        @if let Some(late) = job.overdue() { "overdue by " (time_so_far(late)) } @else { (time_left(until(next))) }
+        span.address.muted { (time.strftime("%F %H:%M:%S UTC").to_string()) }
+    }
+}
+
+fn details(job: Job<'_>) -> Markup {
+    let (started, left) = (job.status.backfill_started, job.status.backfill_left);
+    html! {
+        (job.details().join("; "))
+        @if left > 0 { progress value=(started) max=(started + left) aria-label="Backfill" {} }
+    }
+}
+
+fn run_row(run: Run<'_>) -> Markup {
+    let status = run.status;
+    html! {
+        tr role="row" {
+            th role="rowheader" scope="row" { (status.run) }
+            td.bad[run.has_failed()] role="cell" data-title="Result" {
+                (run.state.as_str()) @if status.attempts > 1 { ", " (status.attempts) " attempts" }
+            }
+            td role="cell" data-title="Started" {
+                @if run.state == RunState::Retrying { "again " (time_left(until(status.started))) }
+                @else { (clock(since(status.started))) }
+            }
+            td role="cell" data-title="Took" {
+                @if let Some(took) = run.took() { (span(took)) }
+                @else if run.state == RunState::Running { (time_so_far(run.age())) " so far" }
+                @else { "–" }
+            }
+            td role="cell" data-title="Reason" { (run.reason.unwrap_or("–")) }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The scheduled jobs of one election, in place of all elections.
+
+use std::sync::Arc;
+
+use ratatui::Frame;
+use ratatui::crossterm::event::KeyCode;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Style, Stylize};
+use ratatui::text::{Line, Text};
+use ratatui::widgets::{Block, Borders, Paragraph, Row, Table, TableState, Wrap};
+use tokio::sync::watch;
+
+use super::keys::moved;
+use crate::output::{ago, escape, span};
+use crate::view::job::{Condition, Job, Run};
+use crate::view::schedules::{Action, Schedule};
+use crate::view::{Snapshot, default_name};
+
+/// The height of the lower part. Low terminals have the table alone.
+const DETAILS: u16 = 10;
+const MIN_TABLE: u16 = 8;
+/// Narrower terminals have no column of details.
+const WIDE: u16 = 100;
+
+pub(super) struct Jobs {
+    pub(super) election: Snapshot,
+    schedule: Arc<Schedule>,
+    /// By name, so that it stays selected when the order changes.
+    selected: Option<String>,
+    /// What is done with a job after a `y`.
+    question: Option<(Action, String)>,
+    /// Why the last request has failed.
+    failure: watch::Sender<Option<String>>,
+}
+
+impl Jobs {
+    pub(super) fn new(election: Snapshot, schedule: Arc<Schedule>) -> Self {
+        Self { election, schedule, selected: None, question: None, failure: watch::Sender::default() }
+    }
+
+    fn index(&self, jobs: &[Job<'_>]) -> usize {
+        jobs.iter().position(|job| Some(&job.status.name) == self.selected.as_ref()).unwrap_or_default()
+    }
+
+    /// Returns whether the key had a meaning here.
+    pub(super) fn press(&mut self, key: KeyCode) -> bool {
+        self.failure.send_replace(None);
+        if let Some((action, job)) = self.question.take() {
+            if matches!(key, KeyCode::Char('y' | 'Y')) {
+                self.ask(action, job);
+            }
+            return true;
+        }
+        let reading = self.schedule.latest();
+        let jobs = reading.jobs(&self.election);
+        let index = self.index(&jobs);
+        let (index, action) = match key {
+            KeyCode::Char('t') => (index, Some(Action::Trigger)),
+            KeyCode::Char('p') => (index, Some(Action::Pause)),
+            KeyCode::Char('r') => (index, Some(Action::Resume)),
+            _ => match moved(index, key) {
+                Some(index) => (index, None),
+                None => return false,
+            },
+        };
+        if let Some(job) = jobs.get(index).or(jobs.last()) {
+            self.selected = Some(job.status.name.clone());
+            self.question = action.filter(|action| action.fits(job.status)).zip(self.selected.clone());
+        }
+        true
+    }
+
+    fn ask(&self, action: Action, job: String) {
+        let (schedule, failure) = (Arc::clone(&self.schedule), self.failure.clone());
+        tokio::spawn(async move {
+            if let Err(error) = schedule.ask(action, &job, &default_name(), "").await {
+                failure.send_replace(Some(error.to_string()));
+            }
+        });
+    }
+
+    pub(super) fn draw(&self, frame: &mut Frame<'_>) {
+        let reading = self.schedule.latest();
+        let (jobs, (summary, is_trouble)) = (reading.jobs(&self.election), reading.summary(&self.election));
+        let details = if frame.area().height >= DETAILS + MIN_TABLE { DETAILS } else { 0 };
+        let heights = [Constraint::Length(2), Constraint::Min(1), Constraint::Length(details), Constraint::Length(1)];
+        let [top, middle, bottom, keys] = Layout::vertical(heights).areas(frame.area());
+        let title = Line::from(escape(&format!(" {}: {summary}", self.election.name))).bold();
+        frame.render_widget(if is_trouble { title.red() } else { title }, top);
+        let widths = [Constraint::Fill(1), Constraint::Length(18), Constraint::Length(24), Constraint::Fill(2)];
+        let columns = widths.len() - usize::from(middle.width < WIDE);
+        let table = Table::new(jobs.iter().map(|job| Row::new(cells(*job).take(columns))), widths[..columns].to_vec())
+            .column_spacing(2)
+            .header(Row::new(["  JOB", "NEXT", "LAST RUN", "DETAILS"].into_iter().take(columns)).dim())
+            .row_highlight_style(Style::new().reversed());
+        let index = self.index(&jobs);
+        frame.render_stateful_widget(table, middle, &mut TableState::new().with_selected(Some(index)));
+        if let Some(job) = jobs.get(index) {
+            draw_details(frame, *job, bottom);
+        }
+        frame.render_widget(self.footer(), keys);
+    }
+
+    fn footer(&self) -> Line<'static> {
+        match (&self.question, &*self.failure.borrow()) {
+            (Some((action, job)), _) => {
+                let what = match action {
+                    Action::Trigger => "triggers",
+                    Action::Pause => "pauses",
+                    Action::Resume => "resumes",
+                };
+                Line::from(format!(" y {what} {}   any other key cancels", escape(job))).yellow().bold()
+            }
+            (None, Some(failure)) => Line::from(format!(" {}", escape(failure))).red().bold(),
+            (None, None) => Line::from(" ↑↓ select   t trigger   p pause   r resume   Esc elections   q quit").dim(),
+        }
+    }
+}
+
+fn cells(job: Job<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
+    let sign = match job.condition() {
+        Condition::Damaged | Condition::Overdue | Condition::Failing => "▲ ".red().bold(),
+        Condition::Paused => "‖ ".yellow().bold(),
+        Condition::Well => "● ".green(),
+        Condition::Removed => "○ ".dim(),
+    };
+    let name = Line::from(vec![sign, escape(&job.status.name).into()]);
+    [name, job.next().into(), job.last_run().into(), escape(&job.details().join("; ")).into()].into_iter()
+}
+
+fn draw_details(frame: &mut Frame<'_>, job: Job<'_>, area: Rect) {
+    let status = job.status;
+    let facts = format!("{}; runs: {}, missed: {}", status.timetable, status.runs, status.missed);
+    let facts = [facts, job.details().join("; ")].into_iter().filter(|text| !text.is_empty());
+    let lines: Text<'_> =
+        facts.map(|text| Line::from(format!(" {}", escape(&text)))).chain(job.runs().map(run)).collect();
+    let block = Block::new().borders(Borders::TOP).title(format!(" {} ", escape(&status.name)).bold());
+    frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }).block(block), area);
+}
+
+fn run(run: Run<'_>) -> Line<'static> {
+    let took = run.took().map(|took| format!(" after {}", span(took))).unwrap_or_default();
+    let reason = run.reason.map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
+    let line = Line::from(format!(" {} {}{took}, {}{reason}", run.status.run, run.state, ago(run.age())));
+    if run.has_failed() { line.red() } else { line.dim() }
+}

@@ -1,0 +1,139 @@
+//! What people are told of a scheduled job. `jobs list`, the pages and `top` use the same words.
+
+use std::time::{Duration, SystemTime};
+
+use dynamo_elector::schedule::{JobStatus, RunState, RunStatus};
+
+use crate::output::{ago, span, time_until};
+
+/// A job that has been due for longer is overdue.
+const PUNCTUAL: Duration = Duration::from_secs(5);
+
+/// What people need to know first, the most urgent one first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Condition {
+    Damaged,
+    Overdue,
+    Failing,
+    Paused,
+    Well,
+    Removed,
+}
+
+impl Condition {
+    pub(crate) fn is_trouble(self) -> bool {
+        self < Self::Paused
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Job<'a> {
+    pub(crate) status: &'a JobStatus,
+    /// How long ago its record was asked for. It may have run since.
+    pub(crate) age: Duration,
+    /// It is known that no process leads.
+    pub(crate) is_deserted: bool,
+    /// The fencing token of the latest term, if it is known.
+    pub(crate) term: Option<u64>,
+}
+
+impl<'a> Job<'a> {
+    pub(crate) fn overdue(self) -> Option<Duration> {
+        self.status.next.map(since).filter(|late| *late > PUNCTUAL + self.age)
+    }
+
+    pub(crate) fn condition(self) -> Condition {
+        match self.status {
+            job if job.error.is_some() => Condition::Damaged,
+            job if job.paused.is_some() => Condition::Paused,
+            job if job.is_removed => Condition::Removed,
+            _ if self.overdue().is_some() => Condition::Overdue,
+            job if job.failures > 0 => Condition::Failing,
+            _ => Condition::Well,
+        }
+    }
+
+    pub(crate) fn next(self) -> String {
+        match self.status.next {
+            Some(next) if since(next).is_zero() => format!("in {}", span(until(next))),
+            Some(_) => self.overdue().map_or_else(|| "now".to_owned(), |late| format!("overdue by {}", span(late))),
+            None => "-".to_owned(),
+        }
+    }
+
+    /// The newest one first.
+    pub(crate) fn runs(self) -> impl Iterator<Item = Run<'a>> {
+        // A leader does not look at the record of a job that it does not have.
+        let is_left = move |run: &RunStatus| run.fencing_token.zip(self.term).is_some_and(|(own, term)| own < term);
+        self.status.past.iter().chain(&self.status.open).rev().map(move |status| {
+            let state = match status.state {
+                RunState::Running if self.is_deserted || is_left(status) => RunState::Interrupted,
+                state => state,
+            };
+            let reason = match state {
+                RunState::Retrying => self.status.last_failure.as_deref(),
+                RunState::Interrupted => Some("its leader stopped first"),
+                RunState::Cancelled => Some("a newer run was due"),
+                _ => status.reason.as_deref(),
+            };
+            Run { status, state, reason }
+        })
+    }
+
+    pub(crate) fn last_run(self) -> String {
+        self.runs().next().map_or_else(|| "-".to_owned(), |run| format!("{}, {}", run.state, ago(run.age())))
+    }
+
+    /// Everything unusual.
+    pub(crate) fn details(self) -> Vec<String> {
+        let job = self.status;
+        let (pause, all) = (job.paused.as_ref(), job.backfill_left + job.backfill_started);
+        let details = [
+            job.error.clone(),
+            self.is_deserted.then(|| "no leader".to_owned()),
+            job.is_removed.then(|| "removed".to_owned()),
+            pause.map(|pause| {
+                let colon = if pause.reason.is_empty() { "" } else { ": " };
+                format!("paused by {} {}{colon}{}", pause.by, ago(since(pause.since)), pause.reason)
+            }),
+            (job.backfill_left > 0).then(|| format!("{} left to backfill, of {all}", job.backfill_left)),
+            (job.triggers_left > 0).then(|| format!("{} triggered", job.triggers_left)),
+            (job.failures > 1).then(|| format!("{} failures in a row", job.failures)),
+            job.last_failure.clone(),
+        ];
+        details.into_iter().flatten().collect()
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Run<'a> {
+    pub(crate) status: &'a RunStatus,
+    pub(crate) state: RunState,
+    pub(crate) reason: Option<&'a str>,
+}
+
+impl Run<'_> {
+    /// The time since its end, or since its start until then.
+    pub(crate) fn age(self) -> Duration {
+        since(self.status.ended.unwrap_or(self.status.started))
+    }
+
+    /// Of its last attempt. Nobody knows when an interrupted one has ended.
+    pub(crate) fn took(self) -> Option<Duration> {
+        self.status.ended.filter(|_| self.state != RunState::Interrupted)?.duration_since(self.status.started).ok()
+    }
+
+    pub(crate) fn has_failed(self) -> bool {
+        matches!(self.state, RunState::Failed | RunState::Interrupted)
+    }
+}
+
+/// Zero for a time in the future.
+pub(crate) fn since(time: SystemTime) -> Duration {
+    (-time_until(time)).try_into().unwrap_or_default()
+}
+
+/// Zero for a time in the past.
+pub(crate) fn until(time: SystemTime) -> Duration {
+    time_until(time).try_into().unwrap_or_default()
+}

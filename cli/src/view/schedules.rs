@@ -1,0 +1,193 @@
+//! The scheduled jobs of elections. They are read only while somebody looks at them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dynamo_elector::schedule::{JobStatus, ScheduleAdmin};
+use dynamo_elector::{Error, Key, LockClient};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::job::{Condition, Job};
+use super::snapshot::{Snapshot, State};
+
+/// How long a reading is used: at least, and for each of its jobs. So a schedule costs about 25 reads a second at most.
+const MIN_AGE: Duration = Duration::from_secs(2);
+const AGE_PER_JOB: Duration = Duration::from_millis(40);
+/// The same if only its summary is shown.
+const LISTED_AGE: Duration = Duration::from_secs(30);
+/// How long a response waits for the table.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// By the names of their elections.
+#[derive(Debug)]
+pub(crate) struct Schedules {
+    all: Mutex<BTreeMap<String, Arc<Schedule>>>,
+    changed: watch::Sender<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Schedule {
+    admin: ScheduleAdmin,
+    latest: watch::Sender<Reading>,
+    /// When the next read may begin. It is locked during a read.
+    due: Arc<tokio::sync::Mutex<Instant>>,
+    changed: watch::Sender<u64>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reading {
+    jobs: Arc<[JobStatus]>,
+    /// When they were asked for.
+    began: Option<Instant>,
+    /// Why there is no newer reading.
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    Trigger,
+    Pause,
+    Resume,
+}
+
+impl Action {
+    pub(crate) fn fits(self, job: &JobStatus) -> bool {
+        match self {
+            Self::Trigger => !job.is_removed,
+            Self::Pause => job.paused.is_none(),
+            Self::Resume => job.paused.is_some(),
+        }
+    }
+}
+
+impl Schedules {
+    pub(super) fn new(changed: watch::Sender<u64>) -> Self {
+        Self { all: Mutex::default(), changed }
+    }
+
+    /// These elections have a schedule.
+    pub(crate) fn set(&self, locks: &LockClient, elections: impl IntoIterator<Item = (String, Key)>) {
+        let mut all = self.lock();
+        let new = |key| {
+            let (admin, due) = (ScheduleAdmin::new(locks, key).ok()?, Arc::new(Instant::now().into()));
+            Some(Arc::new(Schedule { admin, latest: watch::Sender::default(), due, changed: self.changed.clone() }))
+        };
+        let kept = |(name, key): (String, Key)| all.get(&name).cloned().or_else(|| new(key)).map(|it| (name, it));
+        *all = elections.into_iter().filter_map(kept).collect();
+    }
+
+    pub(crate) fn get(&self, election: &str) -> Option<Arc<Schedule>> {
+        self.lock().get(election).cloned()
+    }
+
+    /// Reads in the background what is too old for a list of all elections.
+    pub(crate) fn review(&self) {
+        let is_old =
+            |schedule: &&Arc<Schedule>| schedule.latest().began.is_none_or(|began| began.elapsed() > LISTED_AGE);
+        self.lock().values().filter(is_old).for_each(Schedule::review);
+    }
+
+    /// The elections whose jobs need somebody, each with its summary.
+    pub(crate) fn troubles(&self, elections: &[Snapshot]) -> Vec<(String, String)> {
+        let trouble = |election: &Snapshot| {
+            let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
+            is_trouble.then(|| (election.name.clone(), summary))
+        };
+        elections.iter().filter_map(trouble).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Schedule>>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Schedule {
+    pub(crate) fn latest(&self) -> Reading {
+        self.latest.borrow().clone()
+    }
+
+    /// Reads the jobs if they are old, and waits a moment for that.
+    pub(crate) async fn fresh(self: &Arc<Self>) -> Reading {
+        self.review();
+        drop(tokio::time::timeout(MAX_WAIT, self.due.lock()).await);
+        self.latest()
+    }
+
+    pub(super) fn review(self: &Arc<Self>) {
+        let began = Instant::now();
+        let Some(mut due) = Arc::clone(&self.due).try_lock_owned().ok().filter(|due| **due <= began) else { return };
+        let this = Arc::clone(self);
+        tokio::spawn(async move {
+            let reading = match this.admin.jobs().await {
+                Ok(jobs) => Reading { jobs: jobs.into(), began: Some(began), error: None },
+                Err(error) => Reading { error: Some(error.to_string()), ..this.latest() },
+            };
+            *due = Instant::now() + AGE_PER_JOB.mul_f64(reading.jobs.len() as f64).max(MIN_AGE);
+            this.latest.send_replace(reading);
+            // Also if the records are the same: that is how a job becomes overdue.
+            this.changed.send_modify(|number| *number += 1);
+        });
+    }
+
+    /// Returns when the table has the request. The next look shows it.
+    pub(crate) async fn ask(&self, action: Action, job: &str, by: &str, reason: &str) -> Result<(), Error> {
+        let result = match action {
+            Action::Trigger => self.admin.trigger(job).await.map(drop),
+            Action::Pause => self.admin.pause(job, by, reason).await,
+            Action::Resume => self.admin.resume(job).await.map(drop),
+        };
+        *self.due.lock().await = Instant::now();
+        result
+    }
+}
+
+impl Reading {
+    pub(crate) fn is_read(&self) -> bool {
+        self.began.is_some()
+    }
+
+    /// Those that need somebody first, then by name.
+    pub(crate) fn jobs(&self, election: &Snapshot) -> Vec<Job<'_>> {
+        let age = self.began.map(|began| began.elapsed()).unwrap_or_default();
+        let is_known = !matches!(election.state, State::Starting | State::Unknown | State::Damaged);
+        let (is_deserted, term) = (is_known && election.leader.is_none(), election.fencing_token);
+        let mut jobs: Vec<_> = self.jobs.iter().map(|status| Job { status, age, is_deserted, term }).collect();
+        jobs.sort_by_cached_key(|job| job.condition());
+        jobs
+    }
+
+    /// Such as `12 jobs, 1 overdue, 2 paused`, and whether somebody is needed.
+    pub(crate) fn summary(&self, election: &Snapshot) -> (String, bool) {
+        if let Some(error) = &self.error {
+            return (format!("The jobs can't be read: {error}"), true);
+        }
+        if !self.is_read() {
+            return ("Reading the jobs".to_owned(), false);
+        }
+        let conditions: Vec<_> = self.jobs(election).into_iter().map(Job::condition).collect();
+        let present = self.jobs.iter().filter(|job| !job.is_removed).count();
+        let mut parts = vec![format!("{present} job{}", if present == 1 { "" } else { "s" })];
+        parts.extend(conditions.chunk_by(PartialEq::eq).filter_map(|same| {
+            let word = match same.first()? {
+                Condition::Damaged => "damaged",
+                Condition::Overdue => "overdue",
+                Condition::Failing => "failing",
+                Condition::Paused => "paused",
+                Condition::Well | Condition::Removed => return None,
+            };
+            Some(format!("{} {word}", same.len()))
+        }));
+        (parts.join(", "), conditions.into_iter().any(Condition::is_trouble))
+    }
+}
+
+/// Puts the [troubles](Schedules::troubles) of jobs before another headline.
+pub(crate) fn headline(other: String, troubles: &[(String, String)]) -> String {
+    match troubles {
+        [] => other,
+        [(name, _)] => format!("Jobs of {name} need attention. {other}"),
+        _ => format!("Jobs of {} elections need attention. {other}", troubles.len()),
+    }
+}
