@@ -86,7 +86,7 @@ fn reload_ends_no_run_and_a_bad_file_changes_nothing() {
 #[test]
 fn run_finishes_in_the_drain_while_other_jobs_go_on() {
     let options = ["--timing", "economy", "--drain", "1h", "--on-lost", "echo lost >> log"];
-    let (place, mut cron) = start(&format!("{WAITS}@every 1s echo >> ticks"), &options);
+    let (place, mut cron) = start(&format!("#: name=a\n{WAITS}@every 1s echo >> ticks"), &options);
     place.wait_for_line("log", "begin");
     cron.signal(Signal::TERM);
     place.write("ticks", "");
@@ -94,7 +94,8 @@ fn run_finishes_in_the_drain_while_other_jobs_go_on() {
     place.write("go", "");
     assert_eq!((cron.code(), place.state("e").as_str()), (0, "released"));
     assert_eq!(place.lines("log"), ["begin", "end", "lost"]);
-    assert_eq!(jobs(&place).matches(r#""running":[]"#).count(), 2, "both ends are recorded");
+    let job = &serde_json::from_str::<Value>(&jobs(&place)).unwrap()["jobs"][0];
+    assert_eq!(json!([job["name"], job["ended"][0]["state"]]), json!(["a", "succeeded"]));
 }
 
 #[test]
