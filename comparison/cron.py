@@ -1,0 +1,94 @@
+"""Measures lateness and memory of `dynamo-elector cron` beside supercronic.
+
+cron.py [PROGRAM [SUPERCRONIC]] takes under three minutes, and prints a table in Markdown. Both are found in PATH by
+default; `go install github.com/aptible/supercronic@v0.2.48` builds the peer. The table is a file.
+"""
+import math
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+# For each number of jobs: the seconds between two bursts of one tool, and how many bursts count.
+BURSTS = {100: (4, 10), 300: (6, 3), 1000: (20, 2)}
+START_SECONDS = 3
+IDLE_SECONDS = 15
+
+Tools = dict[str, list[str]]
+
+
+@contextmanager
+def running(words: list[str], times: str, jobs: int) -> Iterator[tuple[int, Path]]:
+    """Yields the process id, and the file in which each command notes its time."""
+    with tempfile.TemporaryDirectory() as name, open(Path(name, "log"), "w") as log:
+        lines = (f"{times} date +\\%s.\\%N >> starts # {job}\n" for job in range(jobs))
+        Path(name, "crontab").write_text("".join(lines))
+        with subprocess.Popen([*words, "crontab"], cwd=name, stdout=log, stderr=log) as process:
+            try:
+                yield process.pid, Path(name, "starts")
+                if process.poll() is not None:
+                    sys.exit(f"{words[0]} has ended: {Path(log.name).read_text()}")
+            finally:
+                process.terminate()
+
+
+def lateness(tools: Tools, jobs: int) -> dict[str, list[float]]:
+    """In milliseconds, sorted. The tools take turns, so that both meet the same noise."""
+    period, bursts = BURSTS[jobs]
+    offsets = {tool: turn * period // len(tools) for turn, tool in enumerate(tools)}
+    with ExitStack() as stack:
+        files = {
+            tool: stack.enter_context(running(words, f"{offsets[tool]}-59/{period} * * * * * *", jobs))[1]
+            for tool, words in tools.items()
+        }
+        first = math.ceil((time.time() + START_SECONDS) / period) * period
+        end = first + period * bursts
+        time.sleep(end - 0.2 - time.time())
+        late = {}
+        for tool, file in files.items():
+            starts = [float(line) - offsets[tool] for line in file.read_text().split()]
+            late[tool] = sorted(start % period * 1000 for start in starts if first <= start < end)
+            if len(late[tool]) != jobs * bursts:
+                sys.exit(f"{tool} has started {len(late[tool])} of {jobs * bursts} commands: is the machine busy?")
+        return late
+
+
+def peak_megabytes(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+
+
+def idle_memory(tools: Tools) -> dict[tuple[str, int], float]:
+    with ExitStack() as stack:
+        pids = {
+            (tool, jobs): stack.enter_context(running(words, "0 0 29 2 *", jobs))[0]
+            for tool, words in tools.items()
+            for jobs in BURSTS
+        }
+        time.sleep(IDLE_SECONDS)
+        return {case: peak_megabytes(pid) for case, pid in pids.items()}
+
+
+def find(program: str) -> str:
+    return os.path.abspath(shutil.which(program) or sys.exit(f"there is no program {program}\n\n{__doc__}"))
+
+
+def main(program: str = "dynamo-elector", peer: str = "supercronic") -> None:
+    tools = {
+        "dynamo-elector": [find(program), "--embedded=locks.db", "cron", "--name=bench", "--http=127.0.0.1:0"],
+        "supercronic": [find(peer)],
+    }
+    memory = idle_memory(tools)
+    print("| jobs | program | late, p50 | late, p99 | memory when idle |\n| ---: | --- | ---: | ---: | ---: |")
+    for jobs in BURSTS:
+        for tool, late in lateness(tools, jobs).items():
+            p50, p99 = (late[math.ceil(len(late) * share) - 1] for share in (0.5, 0.99))
+            print(f"| {jobs:,} | {tool} | {p50:,.0f} ms | {p99:,.0f} ms | {memory[tool, jobs]:.0f} MB |", flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
