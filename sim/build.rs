@@ -23,6 +23,7 @@ fn main() {
     println!("cargo::rerun-if-changed=mutants");
     println!("cargo::rerun-if-changed=../src/protocol");
     println!("cargo::rerun-if-changed=../src/schedule/plan");
+    println!("cargo::rerun-if-changed=../src/shards/plan");
     println!("cargo::rerun-if-changed=../src/lease/deadline.rs");
     if env::var_os("CARGO_FEATURE_MUTANTS").is_none() {
         return;
@@ -32,6 +33,7 @@ fn main() {
     let modules = [
         ("protocol", "src/protocol/mod.rs"),
         ("plan", "src/schedule/plan/mod.rs"),
+        ("shard_plan", "src/shards/plan/mod.rs"),
         ("shared", "src/lease/deadline.rs"),
     ];
     for (module, file) in modules {

@@ -12,6 +12,7 @@ use crate::model::{self, Bounds};
 #[cfg(feature = "mutants")]
 use crate::mutants;
 use crate::schedule;
+use crate::shards;
 use crate::simulator::{self, Found, Judged, Stats, grouped};
 use crate::timing::Timing;
 
@@ -66,6 +67,19 @@ enum Command {
     },
     /// Prints everything that happens to the scheduled jobs of one seed.
     ScheduleOne { seed: u64 },
+    /// Simulates groups of shards under random combinations of faults.
+    Shards {
+        hours: u64,
+        #[arg(long, default_value_t = simulator::threads())]
+        threads: usize,
+    },
+    /// Prints everything that happens to the shards of one seed.
+    ShardsOne { seed: u64 },
+    /// Checks every interleaving of a small group of shards.
+    ShardsModel {
+        #[arg(long, default_value_t = simulator::threads())]
+        threads: usize,
+    },
     /// Prints what elections cost: the tables of docs/capacity.md.
     Capacity,
 }
@@ -95,11 +109,28 @@ pub fn main() -> ExitCode {
             println!("{}", result.map_or_else(|broken| format!("SEED={seed} breaks {broken}"), |counts| counts.text()));
             ExitCode::SUCCESS
         }
+        Command::Shards { hours, threads } => verdict(
+            shards::search(hours, threads).map_err(|(seed, broken)| format!("{broken}\nreplay: shards-one {seed}")),
+        ),
+        Command::ShardsOne { seed } => verdict(shards::one(seed, true)),
+        Command::ShardsModel { threads } => {
+            let all = shards::model::Bounds::QUICK.into_iter().chain(shards::model::Bounds::THOROUGH);
+            let check = |bounds| shards::model::check(bounds, None, threads).inspect(|n| println!("{bounds:?}: {n}"));
+            verdict(all.map(check).sum::<Result<usize, _>>().map(|states| format!("{} states", counted(states))))
+        }
         Command::Capacity => {
             print!("{}", capacity_tables::text());
             ExitCode::SUCCESS
         }
     }
+}
+
+fn verdict(result: Result<impl std::fmt::Display, String>) -> ExitCode {
+    match &result {
+        Ok(searched) => println!("No violation found in {searched}."),
+        Err(broken) => eprintln!("breaks {broken}"),
+    }
+    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The size of a fleet of elections: enough of them to show the mean load of one.
@@ -267,7 +298,10 @@ fn print_mutants() -> ExitCode {
     }
     let (text, schedules) = schedule::mutants::table();
     println!("\nIn the simulator of schedules:\n\n{text}");
+    let (text, groups) = shards::mutants::table();
+    println!("Of shards:\n\n{text}");
     let all = schedules
+        && groups
         && detections.iter().all(mutants::Detection::is_expected)
         && model.iter().all(model::Detection::is_expected);
     if all { ExitCode::SUCCESS } else { ExitCode::FAILURE }

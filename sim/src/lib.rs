@@ -18,6 +18,12 @@ include!(concat!(env!("OUT_DIR"), "/protocol.rs"));
 mod plan;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/plan.rs"));
+#[cfg(not(feature = "mutants"))]
+#[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
+#[path = "../../src/shards/plan/mod.rs"]
+mod shard_plan;
+#[cfg(feature = "mutants")]
+include!(concat!(env!("OUT_DIR"), "/shard_plan.rs"));
 #[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
 #[path = "../../src/timing.rs"]
 mod timing;
@@ -45,6 +51,7 @@ mod mutants;
 mod properties;
 mod record;
 mod schedule;
+mod shards;
 mod simulator;
 #[cfg(test)]
 mod timing_table;

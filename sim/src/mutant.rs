@@ -146,6 +146,30 @@ pub(crate) enum Mutant {
     /// S1 broken: the record of a job is replaced whatever it is.
     UnconditionalJobWrite,
 
+    // Of shards: all but the first have a file of their name.
+    /// G1 broken: a write replaces whatever map it finds.
+    UnconditionalMapWrite,
+    /// G1 broken: a member acts on an older map.
+    AcceptsOlderMap,
+    /// G2 broken: a member takes any entry in its slot for its own.
+    InheritsSlotEntry,
+    /// G2 broken: shards have the fencing token of the slot.
+    TokenFromSlot,
+    /// G3 broken: a shard is given away while it drains.
+    GivesBeforeDrain,
+    /// G4 broken: a stopped shard starts again from the same revision.
+    RestartsAfterUnconfirmedGive,
+    /// G4 broken: no write follows a drain if the plan has changed.
+    GiveNotRepeated,
+    /// G5 broken: a takeover evicts a later term of the slot.
+    EvictsNewerTerm,
+    /// G6 broken: a member removes its entry while work drains.
+    LeavesBeforeDrain,
+    /// G7 broken: a name is forgotten while it has an owner.
+    RemovesOwnedName,
+    /// G10 broken: a shard moves as soon as a surviving handle is invalid.
+    StuckShardMovesAtOnce,
+
     // No rule of this crate, but what other clients do: for comparison.
     /// A renewal names the last acknowledged version alone, and a refused one is a loss.
     StrictRule,

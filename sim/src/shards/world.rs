@@ -1,0 +1,303 @@
+//! One seed: two to eight processes for ten minutes, with a random half of all faults. Times are in milliseconds.
+
+mod checks;
+mod faults;
+mod leases;
+mod network;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+pub(crate) use self::checks::Counts;
+use self::faults::Fault;
+use self::leases::Lease;
+use crate::protocol::{EndReason, Moment};
+use crate::shard_plan::{Act, Exit, Map, Member, Pace, Rejoin, Response, SLOTS, Set, ShardId, SlotTerm};
+use crate::simulator::Queue;
+
+pub(super) const SEEDS_AN_HOUR: u64 = 6;
+const END: u64 = 3_600_000 / SEEDS_AN_HOUR;
+/// No fault begins or lasts after this, but late messages still arrive.
+const CALM: u64 = END - 80_000;
+/// Failing work delays itself by up to a minute (G9), so it ends earlier.
+const WORK_HEALS: u64 = CALM - 80_000;
+const NEVER: u64 = u64::MAX;
+const LEASE: u64 = 10_000;
+const MAX_SHARDS: usize = 20;
+
+#[derive(Debug)]
+enum Event {
+    /// For a process, unless it has crashed or left since this epoch.
+    For(usize, u64, Input),
+    /// A write reaches the store, with the process that still waits for its response.
+    Write {
+        replaces: u64,
+        map: Arc<Map>,
+        from: Option<(usize, u64)>,
+    },
+    Fault,
+    Check,
+}
+
+#[derive(Debug)]
+enum Input {
+    Join,
+    /// With the map that it has read.
+    Acquire(Arc<Map>),
+    Wake,
+    Response(Response),
+    Claim(SlotTerm),
+    TookOver(SlotTerm),
+    Shutdown,
+    /// With the number of the start.
+    Fails(ShardId, u64),
+    Ends(ShardId, u64),
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    epoch: u64,
+    term: Option<Term>,
+    rejoin: Rejoin,
+    weight: u32,
+    max: Option<u32>,
+    frozen_until: u64,
+    cut_until: u64,
+    /// All work that starts before this fails.
+    sick_until: u64,
+}
+
+#[derive(Debug)]
+struct Term {
+    id: SlotTerm,
+    member: Member,
+    since: u64,
+    /// Both are `NEVER` while heartbeats succeed.
+    valid_until: u64,
+    hard_deadline: u64,
+    wake_at: u64,
+    /// Since when it has watched each.
+    watched: Vec<(SlotTerm, u64)>,
+}
+
+/// The truth about the latest start of a shard.
+#[derive(Debug, Clone, Copy)]
+struct Run {
+    number: u64,
+    owner: SlotTerm,
+    token: u64,
+    is_cancelled: bool,
+    /// Dropping the work does not end it.
+    leaks_handle: bool,
+    /// When it has ended, or has been invalid for as long as the rules promise.
+    over_at: u64,
+}
+
+pub(super) struct World {
+    rng: Rng,
+    prints: bool,
+    now: u64,
+    queue: Queue<Event>,
+    pace: Pace,
+    faults: Vec<Fault>,
+    /// The share of requests that meet a fault, in 256ths.
+    loss: u8,
+    throttled_until: u64,
+    /// All revisions.
+    maps: Vec<Arc<Map>>,
+    leases: Vec<Lease>,
+    nodes: Vec<Node>,
+    runs: [Option<Run>; MAX_SHARDS],
+    acts: Vec<Act>,
+    counts: Counts,
+}
+
+fn moment(millis: u64) -> Moment {
+    Moment::from_nanos(millis * 1_000_000)
+}
+
+fn millis(moment: Moment) -> u64 {
+    moment.nanos().div_ceil(1_000_000)
+}
+
+fn name(number: usize) -> Arc<str> {
+    format!("{number:02}").into()
+}
+
+fn number(shard: &ShardId) -> usize {
+    match shard {
+        ShardId::Number(number) => *number,
+        ShardId::Name(name) => name.parse().expect("made by `name`"),
+    }
+}
+
+impl World {
+    pub(super) fn new(seed: u64, prints: bool) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let (shards, are_equal) = (rng.usize(1..=MAX_SHARDS), rng.u8(..4) > 0);
+        let set = if rng.u8(..3) > 0 { Set::Numbered(shards) } else { Set::Named((0..shards).map(name).collect()) };
+        let members = [2, 2, 3, 3, 3, 4, 5, 8][rng.usize(..8)];
+        // The first one has no limit, so that each shard can run.
+        let node = |index| Node {
+            weight: if are_equal { 1 } else { rng.u32(1..4) },
+            max: (!are_equal && index > 0 && rng.bool()).then(|| rng.u32(1..6)),
+            ..Node::default()
+        };
+        Self {
+            nodes: (0..members).map(node).collect(),
+            prints,
+            now: 0,
+            queue: Queue::default(),
+            pace: Pace {
+                lease: Duration::from_millis(LEASE),
+                poll: Duration::from_secs(1),
+                drain: Duration::from_secs(5),
+                rebalance_delay: Duration::from_secs([0, 10, 10][rng.usize(..3)]),
+            },
+            faults: Fault::ALL.into_iter().filter(|_| rng.bool()).collect(),
+            loss: [0, 5, 25, 80][rng.usize(..4)],
+            throttled_until: 0,
+            maps: vec![Arc::new(Map::new(set))],
+            leases: vec![Lease::default(); SLOTS.into()],
+            runs: [None; MAX_SHARDS],
+            acts: Vec::new(),
+            counts: Counts { seeds: 1, ..Counts::default() },
+            rng,
+        }
+    }
+
+    pub(super) fn run(mut self) -> Result<Counts, String> {
+        for node in 0..self.nodes.len() {
+            self.within(3_000, node, Input::Join);
+        }
+        self.queue.push(self.rng.u64(..20_000), Event::Fault);
+        // The last fault meets no further one that could hide what it has done.
+        self.queue.push(CALM - self.rng.u64(1..12_000), Event::Fault);
+        self.queue.push(CALM, Event::Check);
+        while let Some(at) = self.queue.next_at().filter(|at| *at < END)
+            && let Some(event) = self.queue.pop()
+        {
+            self.now = at;
+            if self.prints {
+                println!("{at:>6} {event:?}");
+            }
+            match event {
+                Event::For(node, epoch, _) if self.nodes[node].epoch != epoch => {}
+                Event::For(node, _, input) if at < self.nodes[node].frozen_until => {
+                    self.send(self.nodes[node].frozen_until, node, input);
+                }
+                Event::For(node, _, input) => self.take_in(node, input)?,
+                Event::Write { replaces, map, from } => self.apply(replaces, map, from),
+                Event::Fault => self.inject(),
+                Event::Check => self.check_recovery()?,
+            }
+        }
+        self.check_balance().map(|()| self.counts)
+    }
+
+    fn map(&self) -> &Arc<Map> {
+        &self.maps[self.maps.len() - 1]
+    }
+
+    fn send(&mut self, at: u64, node: usize, input: Input) {
+        self.queue.push(at, Event::For(node, self.nodes[node].epoch, input));
+    }
+
+    fn within(&mut self, longest: u64, node: usize, input: Input) {
+        let at = self.now + self.rng.u64(..=longest);
+        self.send(at, node, input);
+    }
+
+    /// As the driver of the crate.
+    fn take_in(&mut self, node: usize, input: Input) -> Result<(), String> {
+        let (now, lost) = (moment(self.now), Exit::LeaseEnded(EndReason::Deadline));
+        let Some(term) = &mut self.nodes[node].term else {
+            self.join(node, input);
+            return Ok(());
+        };
+        if self.now >= term.valid_until {
+            term.member.leave(lost, now);
+        }
+        let is_current =
+            |shard, start| self.runs[number(shard)].is_some_and(|run| run.number == start && run.over_at > self.now);
+        match input {
+            Input::Response(response) => {
+                self.counts.evictions += term.member.on_response(&response, self.rng.f64(), now) as u64;
+            }
+            Input::Claim(watched) => {
+                self.claim(node, watched);
+                return Ok(());
+            }
+            Input::TookOver(takeover) => term.member.on_takeover(takeover, now),
+            Input::Shutdown => term.member.leave(Exit::ShutDown, now),
+            Input::Fails(ref shard, start) if is_current(shard, start) => {
+                _ = term.member.on_returned(shard.clone(), true, now)
+            }
+            Input::Ends(ref shard, start) if is_current(shard, start) => {
+                term.member.on_ended(shard, now);
+                self.runs[number(shard)].iter_mut().for_each(|run| run.over_at = self.now);
+            }
+            Input::Join | Input::Acquire(_) | Input::Wake | Input::Fails(..) | Input::Ends(..) => {}
+        }
+        let mut acts = std::mem::take(&mut self.acts);
+        let next =
+            if self.now >= term.hard_deadline { Err(lost) } else { term.member.step(now, &mut acts).map(millis) };
+        // An earlier timer asks again.
+        let timer = next.ok().filter(|due| *due < END && (*due < term.wake_at || term.wake_at <= self.now));
+        if let Some(due) = timer {
+            term.wake_at = due;
+            self.send(due, node, Input::Wake);
+        }
+        acts.drain(..).try_for_each(|act| self.execute(node, act))?;
+        self.acts = acts;
+        next.map(drop).or_else(|exit| self.exit(node, exit))
+    }
+
+    fn execute(&mut self, node: usize, act: Act) -> Result<(), String> {
+        if self.prints {
+            println!("       {node}: {act:?}");
+        }
+        match act {
+            Act::Read(consistency) => self.read(node, consistency),
+            Act::Write(map) => self.write(node, map),
+            Act::Watch(terms) => self.watch(node, &terms),
+            Act::Start { shard, token } => {
+                self.check_start(node, &shard, token)?;
+                if self.now < self.nodes[node].sick_until
+                    || (self.now < WORK_HEALS && self.meets(Fault::FailingWork, 10))
+                {
+                    self.within(500, node, Input::Fails(shard, self.counts.starts));
+                }
+            }
+            Act::Stop { shard, until, .. } => {
+                let longest = if self.meets(Fault::SlowDrain, 3) { 25_000 } else { 200 };
+                let run = self.runs[number(&shard)].as_mut().expect("it has started");
+                (run.is_cancelled, run.over_at) = (true, run.over_at.min(millis(until) + LEASE));
+                let start = run.number;
+                self.within(longest, node, Input::Ends(shard, start));
+            }
+            Act::Drop(shard) => {
+                if let Some(run) = self.runs[number(&shard)].filter(|run| !run.leaks_handle) {
+                    self.within(0, node, Input::Ends(shard, run.number));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn exit(&mut self, node: usize, exit: Exit) -> Result<(), String> {
+        if matches!(exit, Exit::Displaced | Exit::Regressed) {
+            return Err(format!("O4: process {node} leaves as {exit:?}, although it had its lease"));
+        }
+        self.release(node);
+        let state = &mut self.nodes[node];
+        let lasted = Duration::from_millis(self.now - state.term.take().map_or(0, |term| term.since));
+        state.epoch += 1;
+        let at = millis(moment(self.now).after(state.rejoin.pause(exit, lasted, self.pace)));
+        let at = if exit == Exit::ShutDown { self.fault_end(15_000) } else { at };
+        self.send(at, node, Input::Join);
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! What happens to processes, to work and to the table.
+
+use std::sync::Arc;
+
+use super::{CALM, Event, Input, MAX_SHARDS, NEVER, WORK_HEALS, World, name};
+use crate::shard_plan::{Mark, MemberState, Rejoin};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    Crash,
+    Shutdown,
+    Freeze,
+    Cut,
+    /// Of the map alone. Throttled heartbeats are a cut.
+    Throttle,
+    Operator,
+    FailingWork,
+    SlowDrain,
+}
+
+impl Fault {
+    pub(super) const ALL: [Self; 8] = [
+        Self::Crash,
+        Self::Shutdown,
+        Self::Freeze,
+        Self::Cut,
+        Self::Throttle,
+        Self::Operator,
+        Self::FailingWork,
+        Self::SlowDrain,
+    ];
+}
+
+impl World {
+    pub(super) fn meets(&mut self, fault: Fault, one_in: u8) -> bool {
+        self.now < CALM && self.faults.contains(&fault) && self.rng.u8(..one_in) == 0
+    }
+
+    pub(super) fn fault_end(&mut self, longest: u64) -> u64 {
+        (self.now + self.rng.u64(..longest)).min(CALM).max(self.now)
+    }
+
+    /// Faults come in bursts, and some hit several processes or all.
+    pub(super) fn inject(&mut self) {
+        let Some(&fault) = self.rng.choice(&self.faults).filter(|_| self.now < CALM) else { return };
+        let longest = if self.rng.bool() { 3_000 } else { 90_000 };
+        self.queue.push(self.now + self.rng.u64(..longest), Event::Fault);
+        let all = self.nodes.len();
+        let (first, hit) = (self.rng.usize(..all), if self.rng.u8(..5) == 0 { self.rng.usize(1..=all) } else { 1 });
+        for node in (first..first + hit).map(|node| node % all) {
+            let until = self.fault_end(25_000);
+            if self.prints {
+                println!("       {node}: {fault:?} until {until}");
+            }
+            match fault {
+                Fault::Crash => {
+                    self.silence(node, NEVER);
+                    let state = &mut self.nodes[node];
+                    (state.term, state.rejoin, state.epoch) = (None, Rejoin::default(), state.epoch + 1);
+                    self.send(until, node, Input::Join);
+                }
+                Fault::Shutdown | Fault::SlowDrain => self.within(0, node, Input::Shutdown),
+                Fault::Freeze => {
+                    self.nodes[node].frozen_until = until;
+                    self.silence(node, until);
+                }
+                Fault::Cut => {
+                    self.nodes[node].cut_until = until;
+                    self.silence(node, until);
+                }
+                Fault::Throttle => self.throttled_until = self.fault_end(60_000),
+                Fault::Operator => self.operate(),
+                Fault::FailingWork => self.nodes[node].sick_until = self.fault_end(120_000).min(WORK_HEALS),
+            }
+        }
+    }
+
+    /// As `ShardAdmin`.
+    fn operate(&mut self) {
+        let mut map = self.map().successor();
+        let is_named = map.set.count().is_none();
+        let cell = self.rng.choice(&mut map.cells).filter(|cell| cell.mark != Mark::Removed);
+        match (self.rng.u8(..5), cell, self.rng.choice(&mut map.entries)) {
+            (0, Some(cell), _) => cell.mark = if cell.mark == Mark::Run { Mark::Paused } else { Mark::Run },
+            (1, _, Some(entry)) if entry.state.receives() => entry.state = MemberState::Drained,
+            (2 | 3, Some(cell), _) if is_named => cell.mark = Mark::Removed,
+            _ => (0..MAX_SHARDS).filter(|_| self.rng.bool()).for_each(|number| map.add(name(number))),
+        }
+        map.forget_removed();
+        self.maps.push(Arc::new(map));
+    }
+
+    /// Without this no member might have room at the end.
+    pub(super) fn undrain(&mut self) {
+        let mut map = self.map().successor();
+        let drained = map.entries.iter_mut().filter(|entry| entry.state == MemberState::Drained);
+        drained.for_each(|entry| entry.state = MemberState::Active);
+        if map.entries != self.map().entries {
+            self.maps.push(Arc::new(map));
+        }
+    }
+}
