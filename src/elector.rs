@@ -52,6 +52,8 @@ pub use observer::{Observer, ObserverBuilder};
 use service::LeaderCallback;
 pub use service::{Demoted, Service, TermEnded, WorkResult};
 pub use service_handle::ServiceHandle;
+#[cfg(feature = "shards")]
+pub(crate) use signals::at_signal;
 pub use signals::termination;
 use status_publisher::StatusPublisher;
 pub use status_watch::StatusWatch;

@@ -42,7 +42,7 @@ fn in_runtime() -> Result<Handle, Error> {
 
 /// Runs `shut_down` at the first signal. Ends without it when `gone` fires, so the task does not outlive what it would
 /// shut down.
-fn at_signal<F>(gone: CancellationToken, shut_down: impl FnOnce() -> F + Send + 'static) -> Result<(), Error>
+pub(crate) fn at_signal<F>(gone: CancellationToken, shut_down: impl FnOnce() -> F + Send + 'static) -> Result<(), Error>
 where
     F: Future<Output = ()> + Send + 'static,
 {

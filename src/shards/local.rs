@@ -47,6 +47,13 @@ pub(super) struct Known {
     warnings: Warnings,
 }
 
+impl Drop for Local {
+    fn drop(&mut self) {
+        // Ends the task that waits for a signal.
+        self.closing.cancel();
+    }
+}
+
 impl Local {
     pub(super) fn clock(&self) -> Clock {
         self.group.locks.context().clock

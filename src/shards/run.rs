@@ -14,7 +14,7 @@ use super::plan::{Exit, Rejoin};
 use super::shard::Shard;
 use super::status::{LocalStatus, ShardMap};
 use super::tasks::Work;
-use crate::elector::WorkResult;
+use crate::elector::{WorkResult, at_signal};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Watchdog, current_runtime};
 use crate::telemetry::ShardEvent;
@@ -31,6 +31,7 @@ use crate::telemetry::ShardEvent;
 /// use dynamo_elector::shards::Shards;
 ///
 /// let shards = Shards::builder(&locks, "orders").count(256).build()?;
+/// shards.shutdown_on_signal()?;
 /// shards.run(|shard| async move {
 ///     println!("this process owns shard {}", shard.name());
 ///     shard.cancelled().await; // your work, until then
@@ -78,10 +79,12 @@ impl Shards {
         let _running = self.running.try_lock().map_err(busy)?;
         let work: Work = Arc::new(move |shard| work(shard).boxed());
         let watchdog = Arc::new(Watchdog::new(self.local.clock()));
-        tokio::select! { biased;
+        let result = tokio::select! { biased;
             never = watchdog.feed() => match never {},
             result = self.run_memberships(&work, &watchdog).boxed() => result,
-        }
+        };
+        self.local.group.locks.recorded().await;
+        result
     }
 
     async fn run_memberships(&self, work: &Work, watchdog: &Arc<Watchdog>) -> Result<(), Error> {
@@ -118,7 +121,21 @@ impl Shards {
     pub async fn shutdown(&self) {
         self.local.closing.cancel();
         drop(self.running.lock().await);
-        self.local.group.locks.recorded().await;
+    }
+
+    /// [Leaves the group](Self::shutdown) at the first SIGTERM or SIGINT, so that [`run`](Self::run) returns. Otherwise
+    /// as [`Elector::shutdown_on_signal`](crate::Elector::shutdown_on_signal).
+    ///
+    /// # Errors
+    ///
+    /// As [`termination`](crate::termination).
+    ///
+    /// # Panics
+    ///
+    /// As [`termination`](crate::termination).
+    pub fn shutdown_on_signal(&self) -> Result<(), Error> {
+        let closing = self.local.closing.clone();
+        at_signal(closing.clone(), async move || closing.cancel())
     }
 
     /// What this process does in the group. Sends nothing.

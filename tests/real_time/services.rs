@@ -165,6 +165,8 @@ async fn serves_until_a_signal() {
     let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
     let elector = Elector::builder(&locks, "e").build().unwrap();
     elector.shutdown_on_signal().unwrap();
+    let shards = dynamo_elector::shards::Shards::builder(&locks, "g").count(1).build().unwrap();
+    shards.shutdown_on_signal().unwrap();
     let run = elector.run(async |leadership| {
         println!("leading");
         leadership.cancelled().await;
@@ -172,7 +174,7 @@ async fn serves_until_a_signal() {
         println!("drained");
         Ok(())
     });
-    run.await.unwrap();
+    tokio::try_join!(run, shards.run(async |_| Ok(()))).unwrap();
     elector.stopped().await;
     println!("released: {:?}", elector.status().latest().last_release);
 }
