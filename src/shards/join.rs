@@ -15,7 +15,7 @@ use crate::lock::Lock;
 use crate::protocol::Consistency;
 
 /// After this many slots that others were faster at, the free ones may be held by processes that died as they joined.
-const QUICK_ATTEMPTS: u32 = 10;
+const QUICK_ATTEMPTS: u32 = 30;
 
 /// Tries until it has a slot. Once the process has been a member, it outlasts all errors that an operator can correct.
 pub(super) async fn join(local: &Local, watchdog: &Arc<Watchdog>) -> Result<(Lock, Member), Error> {
@@ -26,7 +26,7 @@ pub(super) async fn join(local: &Local, watchdog: &Arc<Watchdog>) -> Result<(Loc
             Ok(Some(joined)) => return Ok(joined),
             Ok(None) => {
                 beaten += 1;
-                poll / 10
+                poll / 10 * beaten.min(10)
             }
             Err(error) => {
                 let kind = error.kind();
@@ -53,8 +53,12 @@ async fn try_join(local: &Local, watchdog: &Arc<Watchdog>, beaten: u32) -> Resul
     let floor = lost.map_or(0, |lost| group.revision_after_loss(lost.revision));
     let won = match map.free_slot(beaten, group.jitter()).filter(|_| beaten < QUICK_ATTEMPTS) {
         Some(slot) => acquire(local, watchdog, slot, Holder::Any).await?,
-        None => Some(acquire_any(local, watchdog).await?),
+        None => acquire_any(local, watchdog).await?,
     };
+    if won.is_none() && map.entries.len() == usize::from(SLOTS) {
+        let message = format!("the group {} has {SLOTS} members, which is the limit: stop one first", local.label);
+        return Err(Error::new(ErrorKind::Refused, message));
+    }
     Ok(won.map(|(term, lock)| {
         let state = if local.known.lock().is_drained { MemberState::Drained } else { MemberState::New };
         let entry = Entry { term, joined: 0, weight: settings.weight, max: settings.max, state };
@@ -106,13 +110,12 @@ async fn acquire(
 }
 
 /// A full map may list only dead members, and then no member is left to evict them.
-async fn acquire_any(local: &Local, watchdog: &Arc<Watchdog>) -> Result<(SlotTerm, Lock), Error> {
+async fn acquire_any(local: &Local, watchdog: &Arc<Watchdog>) -> Result<Option<(SlotTerm, Lock)>, Error> {
     let mut tries: FuturesUnordered<_> = (0..SLOTS).map(|slot| acquire(local, watchdog, slot, Holder::Alive)).collect();
     while let Some(tried) = tries.next().await {
         if let Some(won) = tried? {
-            return Ok(won);
+            return Ok(Some(won));
         }
     }
-    let message = format!("the group {} has {SLOTS} members, which is the limit: stop one first", local.label);
-    Err(Error::new(ErrorKind::Refused, message))
+    Ok(None)
 }

@@ -1,4 +1,5 @@
 //! Large groups of shards: the times, moves and costs of `docs/shards.md`, and random faults. `--nocapture` prints them.
+//! `SHARDS_THOROUGH=1` adds further deploys and seeds, and the largest group.
 
 #[allow(dead_code, reason = "the behaviour tests use the rest")]
 #[path = "../behaviour/shards/fleet.rs"]
@@ -19,6 +20,10 @@ use self::fleet::{Fleet, until};
 use crate::support::{at, kind, millis, put, raw, simulated, sleep, slow, snapshot, text};
 
 const COUNTS: [u32; 2] = [256, 10_000];
+
+fn by_effort(usual: usize, thorough: usize) -> usize {
+    if std::env::var_os("SHARDS_THOROUGH").is_some() { thorough } else { usual }
+}
 
 /// What a change has cost.
 #[derive(Debug)]
@@ -110,14 +115,15 @@ fn deploy(batch: usize, overlap: Option<u64>, pause: u64) -> f64 {
 
 #[test]
 fn replacements_inherit_in_a_deploy() {
-    for batch in [1, 3, 10] {
+    for batch in [3, 1, 10].into_iter().take(by_effort(1, 3)) {
         assert!(deploy(batch, Some(5_000), 0) <= 1.1);
     }
 }
 
 #[test]
 fn other_deploys_move_each_shard_twice() {
-    for (batch, overlap, pause) in [(1, None, 2_000), (1, None, 13_000), (3, None, 5_000), (1, Some(13_000), 0)] {
+    let deploys = [(5, None, 13_000), (1, None, 13_000), (1, None, 9_000), (3, None, 5_000), (1, Some(13_000), 0)];
+    for (batch, overlap, pause) in deploys.into_iter().take(by_effort(1, 5)) {
         assert!(deploy(batch, overlap, pause) <= 2.1);
     }
 }
@@ -146,6 +152,15 @@ fn calm_requests_do_not_grow_with_the_shards() {
         (reads, writes)
     });
     assert_eq!(few, many);
+}
+
+#[tokio::test(start_paused = true)]
+async fn crowd_that_starts_at_one_instant_starts_each_shard_once() {
+    let (fleet, crowd) = (Fleet::new().await, by_effort(24, MAX_MEMBERS));
+    let begin = fleet.measure();
+    join_all((0..crowd).map(|_| fleet.start(|member| member.count(256)))).await;
+    assert_eq!(fleet.shares().await.len(), crowd);
+    assert_eq!(cost(&fleet, 256, &format!("cold start of {crowd}"), begin).await.moves, 256);
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,10 +196,10 @@ fn random_fault(rng: &mut fastrand::Rng, one_in: u32) -> Fault {
     }
 }
 
-/// The simulator models the leases. Here they are real. `SHARD_SEEDS=100` searches for longer.
+/// The simulator models the leases. Here they are real.
 #[test]
 fn no_shard_has_two_owners_under_random_faults() {
-    for seed in 0..std::env::var("SHARD_SEEDS").map_or(2, |seeds| seeds.parse().unwrap()) {
+    for seed in (0..).take(by_effort(2, 30)) {
         println!("seed {seed}");
         simulated(seed, async |_| {
             let mut rng = fastrand::Rng::with_seed(seed);
