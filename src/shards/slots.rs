@@ -56,13 +56,8 @@ async fn take_over(local: &Local, term: SlotTerm) -> SlotTerm {
             })),
             ..AcquireRequest::new(local.group.slot_key(term.slot), Purpose::Lock(LockRequest::DEFAULT))
         };
-        match local
-            .group
-            .locks
-            .request(request)
-            .await
-            .and_then(|lock| lock.map(|lock| lock.fencing_token()).transpose())
-        {
+        let acquired = local.group.locks.request(request).await;
+        match acquired.and_then(|lock| lock.map(|lock| lock.fencing_token()).transpose()) {
             Ok(Some(token)) if token > term.token => return SlotTerm { token, ..term },
             // The record of the slot was deleted or restored. Each acquisition raises its token.
             Ok(_) => {}

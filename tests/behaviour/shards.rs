@@ -100,6 +100,31 @@ async fn new_fleet_replaces_a_dead_one_within_a_lease() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn late_write_of_a_dead_member_is_refused() {
+    let fleet = Fleet::new().await;
+    let dead = fleet.start(|member| member.count(2)).await;
+    until(|| dead.shards().status().slot.is_some()).await;
+    // It gives both shards to itself.
+    dead.faults().set(|call| if writes_map(call) { slow(20_000, 0) } else { Fault::Deliver });
+    sleep(3_500).await;
+    dead.crash().await;
+    fleet.members::<1>(2).await;
+    sleep(15_000).await;
+    assert_eq!((fleet.shares().await, fleet.journal().starts), (vec![2], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_reads_evict_no_living_member() {
+    let fleet = Fleet::new().await;
+    let [one, _two] = fleet.members(2).await;
+    one.faults().set(|_| Fault::Deliver);
+    sleep(6_000).await;
+    one.faults().set(|_| Fault::StaleRead);
+    sleep(25_000).await;
+    assert_eq!((fleet.shares().await, fleet.journal().starts), (vec![1, 1], 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn shards_start_once_after_an_outage() {
     let fleet = Fleet::new().await;
     let members = fleet.members::<3>(12).await;
@@ -139,6 +164,16 @@ async fn shutdown_of_the_lock_client_ends_the_run() {
     result.unwrap();
     assert_eq!(report.unreleased().count(), 0);
     assert_eq!(fleet.shares().await, [4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_may_share_a_lock_client() {
+    let locks = client(&*Fleet::new().await).await;
+    let [one, two] = [(); 2].map(|()| Shards::builder(&locks, "g").count(4).build().unwrap());
+    let [first, _second] = [one, two.clone()].map(|shards| tokio::spawn(async move { shards.run(idle).await }));
+    until(|| two.status().running.len() == 2).await;
+    first.abort();
+    within(3_000, until(|| two.status().running.len() == 4)).await;
 }
 
 #[tokio::test(start_paused = true)]
