@@ -87,6 +87,7 @@
 /// [`ScriptedElection`]: crate::testing::ScriptedElection
 /// [`Fence`]: crate::Fence
 /// [scheduled jobs]: crate::schedule
+/// [group of shards]: crate::shards
 /// [guarantees]: crate::Leadership#guarantee
 /// [deploying]: crate#the-manual
 /// [observability]: crate#the-manual
@@ -105,6 +106,8 @@ mod documents {
     mod migrating {}
     #[doc = include_str!("../docs/scheduling.md")]
     mod scheduling {}
+    #[doc = include_str!("../docs/shards.md")]
+    mod shards {}
 }
 
 mod clock;
