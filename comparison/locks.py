@@ -2,6 +2,8 @@
 
 locks.py [ROUNDS]: a round applies each fault to a holder of each tool, all at once, and takes a minute and a half.
 The script starts its own servers on free ports, and prints two tables in Markdown.
+
+locks.py queue [ROUNDS]: how long eight commands of 0.2 s take that want one lock at once, also under `flock`.
 """
 import asyncio
 import itertools
@@ -10,6 +12,7 @@ import random
 import shutil
 import signal
 import socket
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -33,6 +36,7 @@ FAULTS = {  # what happens to the tool that holds the lock
 INSTALL = """These programs must be on the PATH. How to get them:
   dynamo-elector: cargo build -p dynamo-elector-cli
   consul, etcd, etcdctl: micromamba create -n locks -c conda-forge consul etcd
+  flock: part of util-linux
   ministack: pip install ministack==1.5.33"""
 EFFECT_PERIOD = 0.02
 TAKEOVER_LIMIT = 75  # Consul's session ends after 30 s, and its lock is free up to 20 s later
@@ -205,11 +209,43 @@ def takeovers(results: list[dict[str, float]]) -> str:
     return span([result["takeover"] for result in results])
 
 
-async def main(rounds: int) -> None:
-    programs = ["dynamo-elector", "ministack", "consul", "etcd", "etcdctl"]
+def prepare() -> None:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # kills everything, too
+    programs = ["dynamo-elector", "ministack", "consul", "etcd", "etcdctl", "flock"]
     if missing := [program for program in programs if shutil.which(program) is None]:
         sys.exit(f"Not found: {', '.join(missing)}\n{INSTALL}")
     os.environ |= {"AWS_ACCESS_KEY_ID": "x", "AWS_SECRET_ACCESS_KEY": "x", "AWS_REGION": "eu-west-1"}
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+
+def eight_commands(tool: list[str]) -> float:
+    """Seconds until all have ended."""
+    with ExitStack() as stack:
+        began = time.monotonic()
+        processes = [start(stack, [*tool, "sleep", "0.2"]) for _ in range(8)]
+        if any(process.wait() for process in processes):
+            sys.exit(f"{' '.join(tool)} has failed")
+        return time.monotonic() - began
+
+
+def queue(rounds: int) -> None:
+    prepare()
+    results: dict[str, list[float]] = {}
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory())
+        ports = start_servers(stack, folder)
+        for number in range(rounds):
+            key = f"queue-{number}"
+            tools = {tool: wrapper(tool, f"127.0.0.1:{ports[tool]}", key) for tool in TOOLS if tool.endswith("lock")}
+            for tool, command in ({"flock": ["flock", f"{folder}/{key}"]} | tools).items():
+                results.setdefault(tool, []).append(eight_commands(command))
+    print("| tool | median | longest |\n| --- | ---: | ---: |")
+    for tool, seconds in results.items():
+        print(f"| `{tool}` | {statistics.median(seconds):.2f} s | {max(seconds):.2f} s |")
+
+
+async def main(rounds: int) -> None:
+    prepare()
     cases = list(itertools.product(FAULTS, TOOLS))
     results = {case: [] for case in cases}
     with ExitStack() as stack:
@@ -234,6 +270,7 @@ async def main(rounds: int) -> None:
 if __name__ == "__main__":
     if sys.argv[1:2] == ["effects"]:
         effects(sys.argv[2])
+    elif sys.argv[1:2] == ["queue"]:
+        queue(int(sys.argv[2]) if len(sys.argv) > 2 else 10)
     else:
-        signal.signal(signal.SIGTERM, signal.default_int_handler)  # kills everything, too
         asyncio.run(main(int(sys.argv[1]) if len(sys.argv) > 1 else 5))

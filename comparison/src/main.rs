@@ -15,10 +15,9 @@ mod schedules;
 mod shards;
 mod statistics;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -63,7 +62,9 @@ async fn main() -> ExitCode {
         Command::Replica(options) => schedules::replica::run(options).await,
         Command::Shards(options) => shards::run(&options).await,
         Command::Member(options) => shards::member::run(options).await,
-        Command::Report { results, out } => report_from(&results, &out),
+        Command::Report { results, out } => {
+            results::Results::read(&results).and_then(|read| report::write(&read, &out))
+        }
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -72,9 +73,4 @@ async fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn report_from(results: &Path, out: &Path) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(results).with_context(|| results.display().to_string())?;
-    report::write(&serde_json::from_str(&text)?, out)
 }

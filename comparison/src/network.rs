@@ -29,6 +29,10 @@ pub(crate) struct Faults {
     pub(crate) response_loss: f64,
     /// Loses all requests and responses. Connections are still accepted.
     pub(crate) cut: bool,
+    /// Added to the way of each response.
+    pub(crate) response_delay: Duration,
+    /// Connections that were opened before this time lose all requests.
+    pub(crate) dead_before: u64,
 }
 
 /// The engine, and the log of all requests to it.
@@ -100,13 +104,13 @@ impl Network {
         let address = listener.local_addr()?;
         let faults = Arc::new(Mutex::new(Faults::default()));
         let client = self.log.next_client();
-        let handler = Handler { network: self.clone(), client, faults: Arc::clone(&faults) };
+        let handler = Handler { network: self.clone(), client, faults: Arc::clone(&faults), connected: 0 };
         let accept_task = tokio::spawn(async move {
             loop {
                 // An error means that the client closed its connection first.
                 let Ok((stream, _)) = listener.accept().await else { continue };
                 let _ = stream.set_nodelay(true);
-                let handler = handler.clone();
+                let handler = Handler { connected: now(), ..handler.clone() };
                 let service = service_fn(move |request| handler.clone().handle(request));
                 let mut connection = hyper::server::conn::http1::Builder::new();
                 connection.timer(TokioTimer::new());
@@ -123,6 +127,8 @@ struct Handler {
     network: Network,
     client: usize,
     faults: Arc<Mutex<Faults>>,
+    /// When its connection was opened.
+    connected: u64,
 }
 
 impl Handler {
@@ -148,7 +154,7 @@ impl Handler {
         let Network { engine, log, round_trip } = &self.network;
         let call = log.arrived(self.client, &operation, &body, now());
         let faults = self.faults();
-        if faults.cut || fastrand::f64() < faults.request_loss {
+        if faults.cut || self.connected < faults.dead_before || fastrand::f64() < faults.request_loss {
             return None;
         }
         tokio::time::sleep(*round_trip / 2).await;
@@ -161,7 +167,7 @@ impl Handler {
         if faults.cut || fastrand::f64() < faults.response_loss {
             return None;
         }
-        tokio::time::sleep(*round_trip / 2).await;
+        tokio::time::sleep(*round_trip / 2 + faults.response_delay).await;
         if self.faults().cut {
             return None;
         }

@@ -7,15 +7,15 @@ mod usage;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::network::{Endpoint, Network};
-pub(crate) use kind::{Kind, Timeouts};
+pub(crate) use kind::{Kind, Tuning};
 pub(crate) use usage::Usage;
 
 /// Long, because a Java virtual machine starts slowly on a busy host.
@@ -54,8 +54,10 @@ pub(crate) enum Event {
     },
     /// This many additional clients wait for a key.
     Following {
+        key: String,
         count: usize,
     },
+    Turn(Turn),
     Error {
         command: Option<String>,
         text: String,
@@ -63,6 +65,14 @@ pub(crate) enum Event {
     /// Events that no scenario uses.
     #[serde(other)]
     Other,
+}
+
+/// A worker had a lock for this time, and has released it.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(crate) struct Turn {
+    pub(crate) worker: usize,
+    pub(crate) from: u64,
+    pub(crate) until: u64,
 }
 
 /// When a client promises to report a loss: `validity` after the send of the last answered write, and at most `guard`
@@ -90,6 +100,11 @@ impl LeaseSettings {
             check_interval: Duration::from_millis(5),
         }
     }
+
+    /// For scenarios that do not time a loss. Frequent checks would only add processor time.
+    pub(crate) fn rarely_checked(self) -> Self {
+        Self { check_interval: Duration::from_millis(500), ..self }
+    }
 }
 
 impl Default for LeaseSettings {
@@ -107,7 +122,7 @@ pub(crate) struct Peer {
     pub(crate) promise: Option<Promise>,
     offers: Vec<String>,
     child: Child,
-    input: ChildStdin,
+    input: Mutex<ChildStdin>,
     events: watch::Receiver<Vec<Event>>,
 }
 
@@ -124,13 +139,14 @@ impl Peer {
         let millis = |duration: Duration| duration.as_millis().to_string();
         command.env("PEER_LEASE_MS", millis(settings.lease)).env("PEER_HEARTBEAT_MS", millis(settings.heartbeat));
         command.env("PEER_CHECK_MS", millis(settings.check_interval));
-        if kind.timeouts == Timeouts::Set {
-            // A tenth of the lease, which is this crate's default.
-            command.env("PEER_ATTEMPT_TIMEOUT_MS", millis(settings.lease / 10));
-        }
+        command.envs(match kind.tuning {
+            Tuning::Default => None,
+            Tuning::Timeouts => Some(("PEER_ATTEMPT_TIMEOUT_MS", millis(settings.lease / 10))),
+            Tuning::ShortPoll => Some(("PEER_POLL_MS", "50".into())),
+        });
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit()).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("{:?} does not start", kind.command))?;
-        let input = child.stdin.take().context("no input")?;
+        let input = Mutex::new(child.stdin.take().context("no input")?);
         let output = child.stdout.take().context("no output")?;
         let (sender, events) = watch::channel(Vec::new());
         tokio::spawn(async move {
@@ -165,10 +181,11 @@ impl Peer {
     }
 
     /// Sends a command, and returns the mark before its events.
-    pub(crate) async fn send(&mut self, command: &str) -> anyhow::Result<Mark> {
+    pub(crate) async fn send(&self, command: &str) -> anyhow::Result<Mark> {
         let mark = self.mark();
-        self.input.write_all(format!("{command}\n").as_bytes()).await.context("the driver ended")?;
-        self.input.flush().await?;
+        let mut input = self.input.lock().await;
+        input.write_all(format!("{command}\n").as_bytes()).await.context("the driver ended")?;
+        input.flush().await?;
         Ok(mark)
     }
 
@@ -189,20 +206,31 @@ impl Peer {
         timeout: Duration,
         select: impl Fn(&Event) -> Option<T> + Send + Sync,
     ) -> anyhow::Result<Option<T>> {
-        let mut events = self.events.clone();
-        let search = |events: &Vec<Event>| -> Option<anyhow::Result<T>> {
-            events[mark.0..].iter().find_map(|event| match (select(event), event) {
-                (Some(selected), _) => Some(Ok(selected)),
-                (None, Event::Error { text, .. }) => Some(Err(anyhow!("the driver reports: {text}"))),
-                _ => None,
-            })
-        };
-        let waited = tokio::time::timeout(timeout, events.wait_for(|events| search(events).is_some())).await;
-        match waited {
-            Ok(Ok(events)) => search(&events).transpose(),
-            Ok(Err(_)) => bail!("the driver ended"),
-            Err(_) => Ok(None),
+        Ok(self.collect(mark, 1, timeout, select).await?.pop())
+    }
+
+    /// The first `count` events after the mark that `select` accepts, or those that come before the timeout.
+    pub(crate) async fn collect<T: Send>(
+        &self,
+        Mark(mut next): Mark,
+        count: usize,
+        timeout: Duration,
+        select: impl Fn(&Event) -> Option<T> + Send + Sync,
+    ) -> anyhow::Result<Vec<T>> {
+        let (mut events, mut found) = (self.events.clone(), Vec::new());
+        let end = tokio::time::Instant::now() + timeout;
+        while found.len() < count {
+            let Ok(events) = tokio::time::timeout_at(end, events.wait_for(|events| events.len() > next)).await else {
+                break;
+            };
+            let event = &events.context("the driver ended")?[next];
+            match (select(event), event) {
+                (None, Event::Error { text, .. }) => bail!("the driver reports: {text}"),
+                (selected, _) => found.extend(selected),
+            }
+            next += 1;
         }
+        Ok(found)
     }
 
     /// All events after the mark.
@@ -211,7 +239,7 @@ impl Peer {
     }
 
     /// Acquires `key`, and returns when the driver was informed.
-    pub(crate) async fn acquire(&mut self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
+    pub(crate) async fn acquire(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
         let mark = self.send(&format!("acquire {key}")).await?;
         self.wait_for_acquired(mark, key, timeout).await
     }
@@ -226,7 +254,7 @@ impl Peer {
 
     /// Releases `key`, and returns when the driver was informed. With `keep`, the record is kept if the client can do
     /// so.
-    pub(crate) async fn release(&mut self, key: &str, keep: bool, timeout: Duration) -> anyhow::Result<u64> {
+    pub(crate) async fn release(&self, key: &str, keep: bool, timeout: Duration) -> anyhow::Result<u64> {
         let option = if keep && self.offers("keep") { " keep" } else { "" };
         let mark = self.send(&format!("release {key}{option}")).await?;
         let released = |event: &Event| match event {
@@ -237,13 +265,19 @@ impl Peer {
     }
 
     /// Acquires `count` locks, and returns the mark before the first.
-    pub(crate) async fn hold(&mut self, prefix: &str, count: usize, timeout: Duration) -> anyhow::Result<Mark> {
+    pub(crate) async fn hold(&self, prefix: &str, count: usize, timeout: Duration) -> anyhow::Result<Mark> {
         let mark = self.send(&format!("hold {prefix} {count}")).await?;
-        let mut events = self.events.clone();
-        let acquired = |event: &&Event| matches!(event, Event::Acquired { .. });
-        let all = events.wait_for(|events| events[mark.0..].iter().filter(acquired).count() >= count);
-        tokio::time::timeout(timeout, all).await.context("not all were acquired")??;
+        let acquired =
+            |event: &Event| matches!(event, Event::Acquired { key, .. } if key.starts_with(prefix)).then_some(());
+        let held = self.collect(mark, count, timeout, acquired).await?.len();
+        anyhow::ensure!(held == count, "not all were acquired within {timeout:?}");
         Ok(mark)
+    }
+
+    /// Acquires and releases a lock. The first acquisition loads code and opens connections.
+    pub(crate) async fn warm_up(&self) -> anyhow::Result<()> {
+        self.acquire("warm", START_TIMEOUT).await?;
+        self.release("warm", false, START_TIMEOUT).await.map(drop)
     }
 
     fn pid(&self) -> anyhow::Result<Pid> {

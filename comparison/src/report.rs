@@ -1,26 +1,29 @@
-//! The report of one run: a table in `benchmarks.md`, and the results and charts in `benchmarks/`.
+//! The report of one run: tables in `benchmarks.md`, and the results and charts in `benchmarks/`.
 
 mod chart;
 mod growth;
 mod panels;
 pub(crate) mod table;
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context;
 
-use crate::results::{Client, Results};
+use crate::results::{Client, Results, Setup};
 use chart::Curve;
 
 /// The report replaces what stands between these lines, and keeps the rest of the page.
 const BEGIN: &str = "<!-- comparison: begin -->\n";
 const END: &str = "<!-- comparison: end -->\n";
+/// In the folder of the report.
+pub(crate) const RESULTS: &str = "benchmarks/results.json";
 
 pub(crate) fn write(results: &Results, out: &Path) -> anyhow::Result<()> {
     let folder = out.join("benchmarks");
     std::fs::create_dir_all(&folder)?;
-    std::fs::write(folder.join("results.json"), serde_json::to_string_pretty(results)? + "\n")?;
+    std::fs::write(out.join(RESULTS), serde_json::to_string_pretty(results)? + "\n")?;
     let path = out.join("benchmarks.md");
     let page = match std::fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
@@ -49,21 +52,21 @@ fn with_summary(page: &str, results: &Results) -> String {
 }
 
 fn summary(results: &Results) -> String {
-    let Results { revision, profile, host, round_trip_ms, .. } = results;
+    let Setup { host, profile, quick, scale, round_trip_ms } = &results.setup;
+    let list = |names: BTreeSet<&str>| Vec::from_iter(names).join(" and ");
+    let revisions = list(results.scenarios.iter().map(|run| run.revision.as_str()).collect());
     let mut text = format!(
-        "This is commit {revision} in the profile `{profile}`, on {host}, with a round trip of {round_trip_ms} ms.\n"
+        "Measured at {revisions} in the profile `{profile}`, on {host}, with a round trip of {round_trip_ms} ms.\n"
     );
-    let versions = results.clients.iter().map(|client| client.version.as_str());
-    let mut peers: Vec<_> = versions.filter(|version| !version.starts_with("dynamo-elector")).collect();
-    peers.dedup();
+    let peers = list(results.scenarios.iter().flat_map(|run| &run.peers).map(String::as_str).collect());
     if !peers.is_empty() {
-        text += &format!("It ran beside {}.\n", peers.join(" and "));
+        text += &format!("The other clients are {peers}.\n");
     }
-    if results.quick || results.scale < 1.0 {
+    if *quick || *scale < 1.0 {
         text += "**The run was shortened. Its figures are not for publication.**\n";
     }
-    text += &format!("\n{}", table::of(&results.clients));
-    let failures = results.clients.iter().flat_map(|client| &client.failures);
+    text += &table::all(&results.clients);
+    let failures = results.scenarios.iter().flat_map(|run| &run.failures);
     text.extend(failures.map(|failure| format!("\nA scenario failed: {failure}\n")));
     text
 }

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use time::format_description::well_known::Rfc3339;
 
-use crate::clock::{now, wall_clock};
+use crate::busy::BusyThreads;
+use crate::clock::wall_clock;
 use crate::host;
 use crate::peer::kind::profile;
 use crate::peer::{Kind, LeaseSettings, Peer};
 use crate::report;
-use crate::results::{Client, Results, ScenarioRun};
+use crate::results::{Client, Results, ScenarioRun, Setup};
 use crate::scenario::{Plan, Scenario};
-use crate::statistics::seconds;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -28,15 +28,18 @@ pub(crate) struct Options {
     /// Round trip of the simulated network.
     #[arg(long, default_value_t = 20)]
     round_trip_ms: u64,
-    /// Runs only these scenarios.
+    /// Runs only these scenarios, and keeps the stored results of the others.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Scenario>,
     /// Measures only these clients.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<String>,
-    /// How many clients run side by side, in scenarios that measure waiting.
+    /// How many clients run side by side, except in `many` and `ladder`.
     #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
     side_by_side: usize,
+    /// How many scenarios that measure waiting run side by side. Each needs up to two processors.
+    #[arg(long, default_value_t = 1)]
+    scenarios_at_once: usize,
     /// The folder for the report.
     #[arg(long, default_value = "docs")]
     out: PathBuf,
@@ -45,64 +48,86 @@ pub(crate) struct Options {
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let plan =
         Plan { round_trip: Duration::from_millis(options.round_trip_ms), quick: options.quick, scale: options.scale };
-    let (start, before) = (now(), host::load()?);
-    let kinds = kinds(options)?;
-    let mut results = Results {
-        date: wall_clock().format(&Rfc3339)?,
-        revision: revision(),
-        host: host::name()?,
-        profile: profile()?,
-        quick: plan.quick,
-        scale: plan.scale,
-        round_trip_ms: plan.round_trip.as_secs_f64() * 1e3,
-        load: (before, before),
-        minutes: 0.0,
-        scenarios: Vec::new(),
-        clients: Vec::new(),
-    };
-    for kind in &kinds {
-        results.clients.push(client(&plan, kind).await);
+    let Options { quick, scale, round_trip_ms, .. } = *options;
+    let setup = Setup { host: host::name()?, profile: profile()?, quick, scale, round_trip_ms };
+    let mut run = Run { options, plan, setup, revision: revision(), kinds: kinds(options)?, peers: Vec::new() };
+    for kind in run.kinds.iter().filter(|kind| kind.is_plain_peer()) {
+        run.peers.push(version(&plan, kind).await?);
     }
-    for scenario in Scenario::value_variants() {
-        if !options.only.is_empty() && !options.only.contains(scenario) {
-            continue;
-        }
-        let at_once = at_once(options, *scenario);
-        let (_, host_usage) =
-            host::measure_usage(measure(*scenario, &plan, at_once, &kinds, &mut results.clients)).await?;
-        let clients_at_once = at_once.min(kinds.iter().filter(|kind| kind.runs(*scenario)).count());
-        results.scenarios.push(ScenarioRun { name: scenario.name(), clients_at_once, host_usage });
-        (results.load.1, results.minutes) = (host::load()?, seconds(start, now()) / 60.0);
-        // After each scenario, so that an aborted run keeps its results.
-        report::write(&results, &options.out)?;
+    // Fails before anything is measured.
+    run.stored()?;
+    let selected = |scenario: &Scenario| options.only.is_empty() || options.only.contains(scenario);
+    let (waiting, others): (Vec<_>, Vec<_>) =
+        Scenario::value_variants().iter().copied().filter(selected).partition(|scenario| scenario.measures_waiting());
+    let mut failures = Vec::new();
+    for (scenarios, at_once) in [(waiting, options.scenarios_at_once.max(1)), (others, 1)] {
+        let runs = stream::iter(scenarios).map(|scenario| run.scenario(scenario));
+        failures.extend(runs.buffer_unordered(at_once).try_concat().await?);
     }
-    let failures: Vec<_> = results.clients.iter().flat_map(|client| &client.failures).collect();
     anyhow::ensure!(failures.is_empty(), "some scenarios failed: {failures:#?}");
     Ok(())
 }
 
-fn at_once(options: &Options, scenario: Scenario) -> usize {
-    match (options.quick, scenario.measures_waiting()) {
-        (true, _) => usize::MAX,
-        (false, true) => options.side_by_side.max(1),
-        (false, false) => 1,
+struct Run<'a> {
+    options: &'a Options,
+    plan: Plan,
+    setup: Setup,
+    revision: String,
+    kinds: Vec<Kind>,
+    /// Names and versions of the other clients.
+    peers: Vec<String>,
+}
+
+impl Run<'_> {
+    /// The results that this run adds to. Only a run of all scenarios replaces those of another setup.
+    fn stored(&self) -> anyhow::Result<Results> {
+        let path = self.options.out.join(report::RESULTS);
+        match Results::read(&path) {
+            Ok(stored) if stored.setup == self.setup => Ok(stored),
+            other if path.exists() && !self.options.only.is_empty() => {
+                anyhow::bail!(
+                    "{} is from {:?}: run all scenarios, or choose another --out",
+                    path.display(),
+                    other?.setup
+                )
+            }
+            _ => Ok(Results { setup: self.setup.clone(), ..Results::default() }),
+        }
+    }
+
+    /// Runs one scenario and writes the report, so that an aborted run keeps its results. Returns the failures.
+    async fn scenario(&self, scenario: Scenario) -> anyhow::Result<Vec<String>> {
+        let alone = scenario.runs_clients_alone() && !self.plan.quick;
+        let at_once = if alone { 1 } else { self.options.side_by_side.max(1) };
+        let mut clients: Vec<_> = self.kinds.iter().map(|kind| Client::named(&kind.name)).collect();
+        let pairs = self.kinds.iter().zip(&mut clients).filter(|(kind, _)| kind.runs(scenario));
+        let runs: Vec<_> = pairs.map(|(kind, client)| measure(scenario, &self.plan, kind, client)).collect();
+        let _busy = (scenario == Scenario::CutBusy).then(BusyThreads::start).transpose()?;
+        let (outcomes, host_usage) =
+            host::measure_usage(stream::iter(runs).buffer_unordered(at_once).collect::<Vec<_>>()).await?;
+        let clients_at_once = at_once.min(outcomes.len());
+        let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+        let run = ScenarioRun {
+            name: scenario,
+            date: wall_clock().format(&Rfc3339)?,
+            revision: self.revision.clone(),
+            peers: self.peers.clone(),
+            clients_at_once,
+            host_usage,
+            failures: failures.clone(),
+        };
+        let mut results = self.stored()?;
+        results.replace(run, clients);
+        report::write(&results, &self.options.out)?;
+        Ok(failures)
     }
 }
 
-/// Runs one scenario with its clients, `at_once` of them side by side.
-async fn measure(scenario: Scenario, plan: &Plan, at_once: usize, kinds: &[Kind], clients: &mut [Client]) {
-    let pairs = kinds.iter().zip(clients).filter(|(kind, _)| kind.runs(scenario));
-    let clients = futures::stream::iter(pairs);
-    clients.for_each_concurrent(at_once, |(kind, client)| measure_client(scenario, plan, kind, client)).await;
-}
-
-async fn measure_client(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut Client) {
-    eprintln!("{}: {}", scenario.name(), kind.name);
-    if let Err(error) = scenario.run(plan, kind, client).await {
-        let failure = format!("{}: {}: {error:#}", kind.name, scenario.name());
-        eprintln!("!! {failure}");
-        client.failures.push(failure);
-    }
+async fn measure(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut Client) -> Result<(), String> {
+    let name = format!("{}: {}", scenario.name(), kind.name);
+    eprintln!("{name}");
+    let outcome = scenario.run(plan, kind, client).await;
+    outcome.map_err(|error| format!("{name}: {error:#}")).inspect_err(|failure| eprintln!("!! {failure}"))
 }
 
 fn kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
@@ -119,16 +144,6 @@ fn kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
     }
     anyhow::ensure!(!built.is_empty(), "no client to measure");
     Ok(built)
-}
-
-/// A client without measurements.
-async fn client(plan: &Plan, kind: &Kind) -> Client {
-    let mut client = Client { name: kind.name.clone(), ..Client::default() };
-    match version(plan, kind).await {
-        Ok(version) => client.version = version,
-        Err(error) => client.failures.push(format!("{}: {error:#}", kind.name)),
-    }
-    client
 }
 
 /// Name and version of the client, as its driver reports them.

@@ -1,11 +1,14 @@
 //! The scenarios: one function each, and a fresh engine for each client.
 
 mod claims;
+pub(crate) mod contention;
 pub(crate) mod cost;
 pub(crate) mod cut;
+pub(crate) mod degraded;
 pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod handoff;
+pub(crate) mod holds;
 pub(crate) mod ladder;
 pub(crate) mod loss;
 pub(crate) mod many;
@@ -15,19 +18,26 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 
 use crate::network::{Call, Log, Network};
 use crate::peer::kind::{LEASES, LOCKS};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer};
 use crate::results::Client;
 
-/// In the order in which they run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+/// In the order in which they start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Scenario {
-    Cost,
-    Failover,
-    Handoff,
+    Loops,
     Loss,
+    Handoff,
+    Failover,
+    Contention,
+    Holds,
+    Cost,
+    Slow,
+    Dead,
     Cut,
     Pause,
     CutBusy,
@@ -41,24 +51,30 @@ impl Scenario {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether clients can run side by side without disturbing each other. The other scenarios measure processor time
-    /// or saturate the host, so each client runs alone.
+    /// Whether it can run beside other scenarios. The rest measure processor time, or saturate the host.
     pub(crate) fn measures_waiting(self) -> bool {
-        match self {
-            Self::Cost | Self::Failover | Self::Handoff | Self::Loss | Self::Cut | Self::Pause => true,
-            Self::CutBusy | Self::Many | Self::Ladder | Self::Growth => false,
-        }
+        !matches!(self, Self::CutBusy | Self::Many | Self::Ladder | Self::Growth)
+    }
+
+    /// Whether each client needs the host for itself.
+    pub(crate) fn runs_clients_alone(self) -> bool {
+        matches!(self, Self::Many | Self::Ladder)
     }
 
     pub(crate) async fn run(self, plan: &Plan, kind: &Kind, client: &mut Client) -> anyhow::Result<()> {
         match self {
+            Self::Loops => client.loops = Some(contention::run_loops(plan, kind).await?),
+            Self::Contention => client.contention = Some(contention::run(plan, kind).await?),
+            Self::Holds => client.holds = Some(holds::run(plan, kind).await?),
+            Self::Slow => client.slow = Some(degraded::run_slow(plan, kind).await?),
+            Self::Dead => client.dead = Some(degraded::run_dead(plan, kind).await?),
             Self::Cost => client.cost = Some(cost::run(plan, kind).await?),
             Self::Failover => client.failover = Some(failover::run(plan, kind).await?),
             Self::Handoff => client.handoff = Some(handoff::run(plan, kind).await?),
             Self::Loss => client.loss = Some(loss::run(plan, kind).await?),
             Self::Cut => client.cut = Some(cut::run(plan, kind).await?),
             Self::Pause => client.pause = Some(pause::run(plan, kind).await?),
-            Self::CutBusy => client.cut_busy = Some(cut::run_busy(plan, kind).await?),
+            Self::CutBusy => client.cut_busy = Some(cut::run(plan, kind).await?),
             Self::Many => client.many = Some(many::run(plan, kind).await?),
             Self::Ladder => client.ladder = Some(ladder::run(plan, kind).await?),
             Self::Growth => client.growth = Some(growth::run(plan, kind).await?),
@@ -94,7 +110,7 @@ impl Plan {
 
 /// Starts a client that holds `key`.
 pub(crate) async fn holder(kind: &Kind, network: &Network, settings: LeaseSettings, key: &str) -> anyhow::Result<Peer> {
-    let mut peer = Peer::start(kind, network, settings).await?;
+    let peer = Peer::start(kind, network, settings).await?;
     peer.acquire(key, Duration::from_secs(30)).await?;
     Ok(peer)
 }
@@ -106,15 +122,15 @@ pub(crate) async fn follower(
     settings: LeaseSettings,
     key: &str,
 ) -> anyhow::Result<(Peer, Mark)> {
-    let mut peer = Peer::start(kind, network, settings).await?;
-    let mark = follow(&mut peer, network, settings, &[key.to_owned()]).await?;
+    let peer = Peer::start(kind, network, settings).await?;
+    let mark = follow(&peer, network, settings, &[key.to_owned()]).await?;
     Ok((peer, mark))
 }
 
 /// Makes a client wait for `keys`. Returns 3.5 to 4.5 heartbeats after its first read of each, so that the next event
 /// of the scenario meets the client at a random phase.
 pub(crate) async fn follow(
-    peer: &mut Peer,
+    peer: &Peer,
     network: &Network,
     settings: LeaseSettings,
     keys: &[String],

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 use crate::clock::now;
 
 /// How many acquisitions of `hold` run at once.
 const CONCURRENT_ACQUISITIONS: usize = 16;
-/// A longer time between two checks is reported as a pause. Nanoseconds.
+/// A check that is later than this is reported as a pause. Nanoseconds.
 const PAUSE: u64 = 200_000_000;
 
 /// The settings from the environment.
@@ -118,6 +119,32 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
+fn number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
+    word.parse().map_err(|_| format!("not a number: {word}"))
+}
+
+/// What each worker of the command `work` does.
+#[derive(Clone)]
+struct Work {
+    key: String,
+    hold: Duration,
+    turns: usize,
+}
+
+impl Work {
+    async fn run(self, client: Arc<impl Client>, worker: usize) -> Result<(), String> {
+        for _ in 0..self.turns {
+            let held = client.acquire(&self.key).await?;
+            let from = now();
+            tokio::time::sleep(self.hold).await;
+            let until = now();
+            held.release(false).await?;
+            print(&json!({ "event": "turn", "at": now(), "worker": worker, "from": from, "until": until }));
+        }
+        Ok(())
+    }
+}
+
 struct Entry<H> {
     held: H,
     /// Identifies this acquisition of the key.
@@ -129,14 +156,14 @@ struct Entry<H> {
 }
 
 struct Driver<C: Client> {
-    client: C,
+    client: Arc<C>,
     owner: String,
     held: Mutex<HashMap<String, Entry<C::Held>>>,
 }
 
 /// Executes the commands from standard input until it ends.
 pub(crate) async fn serve<C: Client>(info: ClientInfo<'_>, settings: &Settings, client: C) {
-    let driver = Arc::new(Driver { client, owner: settings.owner.clone(), held: Mutex::default() });
+    let driver = Arc::new(Driver { client: Arc::new(client), owner: settings.owner.clone(), held: Mutex::default() });
     let (checked, interval) = (Arc::clone(&driver), settings.check_interval);
     let runtime = tokio::runtime::Handle::current();
     std::thread::spawn(move || {
@@ -188,6 +215,11 @@ impl<C: Client> Driver<C> {
             ["release", key, "keep"] => self.release(key, received, true).await?,
             ["hold", prefix, count] => self.hold(prefix, count, received).await?,
             ["follow", key, count] => self.follow(key, count, received).await?,
+            ["work", key, clients, workers, millis, turns] => {
+                let work =
+                    Work { key: key.into(), hold: Duration::from_millis(number(millis)?), turns: number(turns)? };
+                self.work(&work, number(clients)?, number(workers)?).await?;
+            }
             ["status"] => {
                 let holds = self.lock().values().filter(|entry| entry.held.holds()).count();
                 print(&json!({ "event": "status", "at": now(), "holds": holds }));
@@ -227,7 +259,7 @@ impl<C: Client> Driver<C> {
     }
 
     async fn hold(self: &Arc<Self>, prefix: &str, count: &str, received: u64) -> Result<(), String> {
-        let count: usize = count.parse().map_err(|_| "not a number")?;
+        let count: usize = number(count)?;
         let permits = Arc::new(Semaphore::new(CONCURRENT_ACQUISITIONS));
         for number in 0..count {
             let permit = Arc::clone(&permits).acquire_owned().await.map_err(|error| error.to_string())?;
@@ -244,7 +276,7 @@ impl<C: Client> Driver<C> {
     }
 
     async fn follow(self: &Arc<Self>, key: &str, count: &str, received: u64) -> Result<(), String> {
-        let count: usize = count.parse().map_err(|_| "not a number")?;
+        let count: usize = number(count)?;
         for number in 0..count {
             let client = self.client.with_owner(format!("{}-{number}", self.owner)).await?;
             let (driver, key) = (Arc::clone(self), key.to_owned());
@@ -256,6 +288,21 @@ impl<C: Client> Driver<C> {
             });
         }
         print(&json!({ "event": "following", "at": now(), "received": received, "key": key, "count": count }));
+        Ok(())
+    }
+
+    async fn work(&self, work: &Work, clients: usize, workers: usize) -> Result<(), String> {
+        let mut all = vec![Arc::clone(&self.client)];
+        for number in 1..clients {
+            all.push(Arc::new(self.client.with_owner(format!("{}-{number}", self.owner)).await?));
+        }
+        let mut tasks = JoinSet::new();
+        for worker in 0..clients * workers {
+            tasks.spawn(work.clone().run(Arc::clone(&all[worker % clients]), worker));
+        }
+        while let Some(done) = tasks.join_next().await {
+            done.map_err(|error| error.to_string())??;
+        }
         Ok(())
     }
 
@@ -275,7 +322,7 @@ impl<C: Client> Driver<C> {
                 if let Some(remaining) = remaining.filter(|remaining| holds && !remaining.is_zero()) {
                     entry.valid_until = Some(from.saturating_add(nanos(remaining)));
                 }
-                if holds != entry.held_at_last_check || pause > PAUSE {
+                if holds != entry.held_at_last_check || pause > nanos(interval) + PAUSE {
                     print(&json!({ "event": "check", "at": from, "key": key, "holds": holds, "pause": pause }));
                 }
                 entry.held_at_last_check = holds;

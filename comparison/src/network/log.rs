@@ -42,6 +42,11 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
+    /// The price in millionths of a dollar, at the rates of `docs/capacity.md`.
+    pub(crate) fn microdollars(self) -> f64 {
+        self.read_units * 0.125 + self.write_units * 0.625
+    }
+
     /// Whether the engine can report the capacity units of this operation.
     pub(crate) fn is_reported_for(operation: &str) -> bool {
         let reported = ["GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query", "Scan", "TransactWriteItems"];

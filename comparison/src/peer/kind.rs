@@ -2,15 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::scenario::Scenario;
+use crate::scenario::Scenario::{self, Contention, Cost, Cut, Dead, Growth, Holds, Ladder, Loops, Loss, Many, Slow};
 
-/// Whether the driver sets a timeout for each attempt of its SDK.
+/// Which default of its client the driver replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Timeouts {
-    /// The client's own default applies.
+pub(crate) enum Tuning {
     Default,
-    /// A tenth of the lease.
-    Set,
+    /// Each attempt of the SDK is limited to a tenth of the lease, after which this crate sends another one.
+    Timeouts,
+    /// A waiter asks every 50 ms.
+    ShortPoll,
 }
 
 #[derive(Debug, Clone)]
@@ -18,7 +19,7 @@ pub(crate) struct Kind {
     pub(crate) name: String,
     pub(crate) command: Vec<String>,
     pub(crate) table: String,
-    pub(crate) timeouts: Timeouts,
+    pub(crate) tuning: Tuning,
     /// Whether it is this crate, which is measured more often.
     own: bool,
     /// The scenarios that it runs. If empty, it runs all.
@@ -46,7 +47,7 @@ impl Kind {
             name: name.into(),
             command,
             table: LOCKS.into(),
-            timeouts: Timeouts::Default,
+            tuning: Tuning::Default,
             own: false,
             only: &[],
             without: &[],
@@ -63,9 +64,9 @@ impl Kind {
             without,
             ..Self::new(layer, vec![own.clone(), "driver".into(), layer.into()])
         };
-        // Both layers share the keeper, so each of these scenarios runs with one of them.
+        // Only locks are taken in turns. Both layers share the keeper, so one of them shows its processor time.
         let (elector, lock) =
-            (this("elector", &[Scenario::Many, Scenario::Ladder][..]), this("lock", &[Scenario::Growth][..]));
+            (this("elector", &[Loops, Contention, Holds, Many, Ladder][..]), this("lock", &[Growth][..]));
         let jar = peers.join("java/target/peer.jar");
         let java = Self {
             build: Some((jar.clone(), "mvn -q -B package in comparison/peers/java")),
@@ -81,8 +82,7 @@ impl Kind {
             )),
             ..Self::new("dynamodb-lease", vec![driver.display().to_string()])
         };
-        let (java_with_timeouts, lease_with_timeouts) = (java.with_timeouts(), lease.with_timeouts());
-        let mut all = vec![elector, lock, java, java_with_timeouts, lease, lease_with_timeouts];
+        let mut all = [&[elector, lock][..], &java.variants(), &lease.variants()].concat();
         if let Ok(text) = std::env::var("BENCH_PEER") {
             let (name, command) = text.split_once('=').ok_or_else(|| anyhow::anyhow!("BENCH_PEER is name=command"))?;
             all.push(Self::new(name, command.split_whitespace().map(str::to_owned).collect()));
@@ -90,10 +90,17 @@ impl Kind {
         Ok(all)
     }
 
-    /// The same client with a timeout for each attempt, in the scenarios where it matters.
-    fn with_timeouts(&self) -> Self {
-        let name = format!("{} + timeouts", self.name);
-        Self { name, timeouts: Timeouts::Set, only: &[Scenario::Loss, Scenario::Cut], ..self.clone() }
+    /// The client with its defaults, and with other settings in the scenarios where they matter.
+    fn variants(self) -> [Self; 3] {
+        let with = |name, tuning, only| Self { name: format!("{} + {name}", self.name), tuning, only, ..self.clone() };
+        let timeouts = with("timeouts", Tuning::Timeouts, &[Loss, Slow, Dead, Cut][..]);
+        let short_poll = with("short poll", Tuning::ShortPoll, &[Contention, Cost][..]);
+        [self, timeouts, short_poll]
+    }
+
+    /// Whether it is another client with its defaults.
+    pub(crate) fn is_plain_peer(&self) -> bool {
+        !self.own && self.tuning == Tuning::Default
     }
 
     pub(crate) fn runs(&self, scenario: Scenario) -> bool {

@@ -3,22 +3,75 @@
 use std::iter::once;
 
 use crate::results::Client;
-use crate::scenario::{cut, many::Round};
+use crate::scenario::{contention::Once, cut, many::Round};
 
 /// A client's figure, if its scenario has run.
 type Figure = fn(&Client) -> Option<String>;
 
-const ROWS: &[(&str, Figure)] = &[
-    ("follower: read / write units an hour", |client| {
+type Rows = &'static [(&'static str, Figure)];
+
+const TABLES: [(&str, Rows); 5] = [
+    ("contention", CONTENTION),
+    ("loops: fewest, mean, most turns; lock in use; price of a turn", LOOPS),
+    ("waiting", WAITING),
+    ("faults", FAULTS),
+    ("many locks", MANY),
+];
+
+const CONTENTION: Rows = &[
+    ("eight processes, each once: s", |client| Some(format!("{:.2}", eight(client)?.seconds.mean))),
+    ("… lock in use, %", |client| Some(format!("{:.0}", eight(client)?.in_use_percent))),
+    ("… the same without a round trip", |client| {
+        Some(format!("{:.0}", client.contention.as_ref()?.eight_processes_nearby.in_use_percent))
+    }),
+    ("… price, µ$", |client| Some(format!("{:.1}", eight(client)?.microdollars.mean))),
+    ("eight workers of one client: s", |client| Some(format!("{:.2}", one(client)?.seconds.mean))),
+    ("… lock in use, %", |client| Some(format!("{:.0}", one(client)?.in_use_percent))),
+    ("… the same without a round trip", |client| {
+        Some(format!("{:.0}", client.contention.as_ref()?.one_client_nearby.in_use_percent))
+    }),
+    ("… price, µ$", |client| Some(format!("{:.1}", one(client)?.microdollars.mean))),
+    ("waiting from 10 to 70 s: read / write units an hour", |client| {
         let cost = client.cost.as_ref()?;
         let hours = cost.follower_seconds / 3_600.0;
         Some(format!("{:.0} / {:.0}", cost.follower.read_units / hours, cost.follower.write_units / hours))
     }),
+];
+
+const LOOPS: Rows = &[
+    ("8 workers, 1 client", |client| in_a_loop(client, 8, 1)),
+    ("8 workers, 8 clients", |client| in_a_loop(client, 8, 8)),
+    ("80 workers, 8 clients", |client| in_a_loop(client, 80, 8)),
+    ("80 workers, 80 clients", |client| in_a_loop(client, 80, 80)),
+];
+
+const WAITING: Rows = &[
+    ("handoff after a hold of up to 2 s, mean ms", |client| {
+        Some(format!("{:.0}", client.holds.as_ref()?.short_gap_ms.mean))
+    }),
+    ("… of 2 to 30 s", |client| Some(format!("{:.0}", client.holds.as_ref()?.medium_gap_ms.mean))),
+    ("… of 90 to 100 s", |client| Some(format!("{:.0}", client.holds.as_ref()?.long_gap_ms.mean))),
+    ("after a minute: requests a heartbeat", |client| {
+        Some(format!("{:.2}", client.holds.as_ref()?.requests_per_heartbeat))
+    }),
+    ("… µ$ an hour", |client| Some(format!("{:.0}", client.holds.as_ref()?.microdollars_per_hour))),
     ("crash: end of lease to takeover, mean ms", |client| {
         Some(format!("{:.0}", client.failover.as_ref()?.delay.mean * 1_000.0))
     }),
-    ("handoff: call to release, p50 ms", |client| Some(format!("{:.0}", client.handoff.as_ref()?.notice_ms.p50))),
-    ("handoff: release to next holder, p50 ms", |client| Some(format!("{:.0}", client.handoff.as_ref()?.gap_ms.p50))),
+    ("handoff after 10 s: call to release, p50 ms", |client| {
+        Some(format!("{:.0}", client.handoff.as_ref()?.notice_ms.p50))
+    }),
+    ("… release to next holder, p50 ms", |client| Some(format!("{:.0}", client.handoff.as_ref()?.gap_ms.p50))),
+];
+
+const FAULTS: Rows = &[
+    ("responses 1.5 s late: writes a heartbeat", |client| {
+        let slow = client.slow.as_ref()?;
+        Some(if slow.lost == 0 { format!("{:.1}", slow.writes_per_heartbeat) } else { "lock lost".into() })
+    }),
+    ("dead connections: locks lost", |client| {
+        client.dead.as_ref().map(|dead| format!("{} of {}", dead.lost, dead.locks))
+    }),
     ("5 % loss: needless losses per lock and hour", |client| {
         Some(format!("{:.1}", client.loss.as_ref()?.lost_per_lock_hour))
     }),
@@ -33,9 +86,19 @@ const ROWS: &[(&str, Figure)] = &[
     ("after a pause: trusted a lost lock", |client| {
         client.pause.as_ref().map(|pause| format!("{} of {}", pause.claimed_at_first_check, pause.repetitions))
     }),
-    ("1,000 locks: lost", |client| thousand(client).map(|round| (round.lost + round.expired_unnoticed).to_string())),
-    ("1,000 locks: % of one CPU", |client| Some(format!("{:.0}", thousand(client)?.cpu_percent))),
-    ("1,000 locks: MiB", |client| Some(format!("{:.0}", thousand(client)?.resident_mib))),
+];
+
+const MANY: Rows = &[
+    ("1,000 locks: lost", |client| held(client, 1_000).map(|round| (round.lost + round.expired_unnoticed).to_string())),
+    ("… acquired in, s", |client| Some(format!("{:.1}", held(client, 1_000)?.acquired_in_seconds))),
+    ("… % of one CPU", |client| Some(format!("{:.1}", held(client, 1_000)?.cpu_percent))),
+    ("… KiB a lock / MiB in all", |client| held(client, 1_000).map(memory)),
+    ("10,000 locks: lost", |client| {
+        held(client, 10_000).map(|round| (round.lost + round.expired_unnoticed).to_string())
+    }),
+    ("… acquired in, s", |client| Some(format!("{:.1}", held(client, 10_000)?.acquired_in_seconds))),
+    ("… % of one CPU", |client| Some(format!("{:.1}", held(client, 10_000)?.cpu_percent))),
+    ("… KiB a lock / MiB in all", |client| held(client, 10_000).map(memory)),
     ("most locks on schedule", |client| {
         let steps = &client.ladder.as_ref()?.steps;
         match steps.iter().rfind(|step| step.round.keeps_up()) {
@@ -43,24 +106,52 @@ const ROWS: &[(&str, Figure)] = &[
             None => Some(format!("under {}", steps.first()?.round.locks)),
         }
     }),
-    ("limited by", |client| Some(client.ladder.as_ref()?.steps.last()?.limit?.as_str().to_owned())),
+    ("limited by", |client| {
+        let ladder = client.ladder.as_ref()?;
+        ladder.stopped.clone().or_else(|| Some(ladder.steps.last()?.limit?.as_str().to_owned()))
+    }),
 ];
 
 fn overlaps(cut: &cut::Measurement) -> String {
     format!("{} of {}", cut.overlaps, cut.locks)
 }
 
-fn thousand(client: &Client) -> Option<&Round> {
-    client.many.as_ref()?.rounds.iter().find(|round| round.locks == 1_000)
+fn eight(client: &Client) -> Option<&Once> {
+    Some(&client.contention.as_ref()?.eight_processes)
 }
 
-pub(super) fn of(clients: &[Client]) -> String {
-    let head: Vec<&str> = once("").chain(clients.iter().map(|client| client.name.as_str())).collect();
-    let measured = ROWS.iter().filter(|(_, figure)| clients.iter().any(|client| figure(client).is_some()));
+fn one(client: &Client) -> Option<&Once> {
+    Some(&client.contention.as_ref()?.one_client)
+}
+
+fn in_a_loop(client: &Client, workers: usize, clients: usize) -> Option<String> {
+    let found = client.loops.as_ref()?.iter().find(|it| (it.workers, it.clients) == (workers, clients))?;
+    let (turns, in_use, price) = (found.turns, found.in_use_percent, found.microdollars_per_turn);
+    Some(format!("{}, {:.0}, {}; {in_use:.0} %; {price:.1} µ$", turns.min, turns.mean, turns.max))
+}
+
+fn held(client: &Client, locks: usize) -> Option<&Round> {
+    client.many.as_ref()?.rounds.iter().find(|round| round.locks == locks)
+}
+
+fn memory(round: &Round) -> String {
+    format!("{:.1} / {:.0}", round.resident_kib_per_lock, round.resident_mib)
+}
+
+pub(super) fn all(clients: &[Client]) -> String {
+    TABLES.iter().filter_map(|(title, rows)| Some(format!("\n{}", table(title, rows, clients)?))).collect()
+}
+
+/// Leaves out rows and columns without a figure.
+fn table(title: &str, rows: Rows, clients: &[Client]) -> Option<String> {
+    let clients: Vec<_> =
+        clients.iter().filter(|client| rows.iter().any(|(_, figure)| figure(client).is_some())).collect();
+    let head: Vec<&str> = once(title).chain(clients.iter().map(|client| client.name.as_str())).collect();
+    let measured = rows.iter().filter(|(_, figure)| clients.iter().any(|client| figure(client).is_some()));
     let rows = measured.map(|(name, figure)| {
         once((*name).to_owned()).chain(clients.iter().map(|client| figure(client).unwrap_or_default())).collect()
     });
-    grid(&head, &rows.collect::<Vec<_>>())
+    (!clients.is_empty()).then(|| grid(&head, &rows.collect::<Vec<_>>()))
 }
 
 /// A Markdown table. Each row has as many cells as the head.

@@ -30,13 +30,13 @@ pub(crate) struct Measurement {
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     let network = plan.network().await?;
     let settings = LeaseSettings::default();
-    let mut holder = Peer::start(kind, &network, settings).await?;
+    let holder = Peer::start(kind, &network, settings).await?;
 
     let from = now();
     let until = holder.acquire(KEY, TIMEOUT).await?;
     let acquire_absent = cost(&network, &holder, from, until);
 
-    let (mut next, mark) = follower(kind, &network, settings, KEY).await?;
+    let (next, mark) = follower(kind, &network, settings, KEY).await?;
     let from = now();
     let time = plan.seconds(8, 60);
     tokio::time::sleep(time).await;
@@ -51,7 +51,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
 
     let acquire_released = if next.offers("keep") {
         next.release(KEY, true, TIMEOUT).await?;
-        let mut newcomer = Peer::start(kind, &network, settings).await?;
+        let newcomer = Peer::start(kind, &network, settings).await?;
         let from = now();
         let until = newcomer.acquire(KEY, TIMEOUT).await?;
         Some(cost(&network, &newcomer, from, until))

@@ -8,7 +8,6 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, follow, takeover_times};
-use crate::busy::BusyThreads;
 use crate::clock::now;
 use crate::network::Faults;
 use crate::peer::{Event, Kind, LeaseSettings, Peer, Promise};
@@ -80,18 +79,9 @@ struct Cut {
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    measure(plan, kind, plan.count(1, kind.repetitions(10, 5)), 30).await
-}
-
-/// The same while all processors are busy.
-pub(crate) async fn run_busy(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let _busy = BusyThreads::start()?;
-    measure(plan, kind, plan.count(1, kind.repetitions(10, 3)), 20).await
-}
-
-async fn measure(plan: &Plan, kind: &Kind, repetitions: usize, observed: u64) -> anyhow::Result<Measurement> {
+    let repetitions = plan.count(1, kind.repetitions(10, 3));
     let settings = LeaseSettings::millis(4_000, 1_000);
-    let observed = plan.seconds(20, observed).max(settings.lease * 5);
+    let observed = settings.lease * 5;
     let (mut cuts, mut promise, mut failed) = (Vec::new(), None, Vec::new());
     while cuts.len() < repetitions * LOCKS {
         match repetition(plan, kind, settings, observed).await {
@@ -123,10 +113,10 @@ async fn repetition(
     // A new engine, which no late request of an earlier repetition can reach.
     let network = plan.network().await?;
     let keys: Vec<String> = (0..LOCKS).map(|number| format!("{PREFIX}{number}")).collect();
-    let mut holder = Peer::start(kind, &network, settings).await?;
+    let holder = Peer::start(kind, &network, settings).await?;
     let mark = holder.hold(PREFIX, LOCKS, Duration::from_secs(60)).await?;
-    let mut next = Peer::start(kind, &network, settings).await?;
-    let following = follow(&mut next, &network, settings, &keys).await?;
+    let next = Peer::start(kind, &network, settings).await?;
+    let following = follow(&next, &network, settings, &keys).await?;
     anyhow::ensure!(losses(&holder.events_since(mark)).is_empty(), "a lock was lost before the cut");
     holder.endpoint.set_faults(Faults { cut: true, ..Faults::default() });
     for key in &keys {

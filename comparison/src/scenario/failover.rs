@@ -25,7 +25,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
     let settings = LeaseSettings::millis(4_000, 1_000);
     let mut holder = holder(kind, &network, settings, KEY).await?;
     let (mut delays, mut from_kill) = (Vec::new(), Vec::new());
-    for _ in 0..plan.count(2, kind.repetitions(60, 30)) {
+    for _ in 0..plan.count(2, 30) {
         let (next, mark) = follower(kind, &network, settings, KEY).await?;
         let killed = crate::clock::now();
         holder.kill().await?;

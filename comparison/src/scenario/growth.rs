@@ -65,7 +65,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
     };
     let mut measurement = Measurement { held: Vec::new(), followers: Vec::new(), stopped: Vec::new() };
     for count in held {
-        match round(kind, plan, *count, settings, settings.heartbeat * 3).await {
+        match round(kind, plan, *count, 1, settings, settings.heartbeat * 2).await {
             Ok(round) => measurement.held.push(Point::from(&round)),
             Err(error) => {
                 measurement.stopped.push(format!("{count} held: {error:#}"));
@@ -90,10 +90,10 @@ async fn followers(kind: &Kind, plan: &Plan, count: usize) -> anyhow::Result<Poi
     let network = plan.network().await?;
     let settings = LeaseSettings::default();
     let _holder = holder(kind, &network, settings, KEY).await?;
-    let mut peer = Peer::start(kind, &network, settings).await?;
+    let peer = Peer::start(kind, &network, settings).await?;
     let mark = peer.send(&format!("follow {KEY} {count}")).await?;
     let following = |event: &Event| match event {
-        Event::Following { count } => Some(*count),
+        Event::Following { count, .. } => Some(*count),
         _ => None,
     };
     let started = peer.wait_for(mark, Duration::from_secs(120), following).await?;

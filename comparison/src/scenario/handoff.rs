@@ -35,7 +35,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
         notices_ms.push(seconds(requested, released) * 1e3);
         std::mem::swap(&mut holder, &mut next);
         if number < count {
-            mark = follow(&mut next, &network, settings, &[KEY.to_owned()]).await?;
+            mark = follow(&next, &network, settings, &[KEY.to_owned()]).await?;
         }
     }
     let round_trip_ms = network.log().round_trip_ms();

@@ -65,12 +65,12 @@ impl Limit {
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let time = plan.seconds(10, 30);
+    let time = plan.seconds(10, 10);
     let (first, most) = if plan.quick { (100, 200) } else { (1_000, 64_000) };
     let mut measurement = Measurement { steps: Vec::new(), stopped: None };
     let counts = std::iter::successors(Some(first), |count| Some(count * 2)).take_while(|count| *count <= most);
     for locks in counts {
-        let round = match round(kind, plan, locks, LeaseSettings::default(), time).await {
+        let round = match round(kind, plan, locks, (locks / 4_000).max(1), LeaseSettings::default(), time).await {
             Ok(round) => round,
             Err(error) => {
                 measurement.stopped = Some(format!("{locks} locks: {error:#}"));

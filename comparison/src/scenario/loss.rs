@@ -36,11 +36,11 @@ pub(crate) struct Measurement {
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     let network = plan.network().await?;
     let settings = LeaseSettings::default();
-    let mut peer = Peer::start(kind, &network, settings).await?;
+    let peer = Peer::start(kind, &network, settings).await?;
     let locks = if plan.quick { 20 } else { 50 };
     let mark = peer.hold(PREFIX, locks, Duration::from_secs(120)).await?;
-    peer.endpoint.set_faults(Faults { request_loss: LOSS, response_loss: LOSS, cut: false });
-    let (start, time) = (now(), plan.seconds(30, 600));
+    peer.endpoint.set_faults(Faults { request_loss: LOSS, response_loss: LOSS, ..Faults::default() });
+    let (start, time) = (now(), plan.seconds(30, 300));
     let mut handled = peer.events_since(mark).len();
     let mut errors = 0;
     while now() - start < u64::try_from(time.as_nanos())? {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -14,7 +15,7 @@ use crate::peer::{Kind, LeaseSettings, Peer, Usage};
 use crate::statistics::{Summary, seconds};
 
 const PREFIX: &str = "many-";
-const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(180);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
@@ -71,13 +72,11 @@ pub(super) fn economy() -> LeaseSettings {
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let long = kind.repetitions(300, 60);
-    let full =
-        [(100, LeaseSettings::default(), 30), (1_000, LeaseSettings::default(), long), (10_000, economy(), long)];
+    let full = [(1_000, LeaseSettings::default(), 30), (10_000, economy(), 30)];
     let planned = if plan.quick { &[(50, LeaseSettings::default(), 10)][..] } else { &full };
     let mut measurement = Measurement { rounds: Vec::new(), stopped: None };
     for (locks, settings, time) in planned {
-        match round(kind, plan, *locks, *settings, plan.seconds(10, *time)).await {
+        match round(kind, plan, *locks, 1, *settings, plan.seconds(10, *time)).await {
             Ok(round) => measurement.rounds.push(round),
             Err(error) => {
                 measurement.stopped = Some(format!("{locks} locks: {error:#}"));
@@ -88,24 +87,24 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
     Ok(measurement)
 }
 
-/// Holds `locks` locks for about `time`.
+/// Holds `locks` locks for about `time`. They are acquired in `batches` side by side.
 pub(super) async fn round(
     kind: &Kind,
     plan: &Plan,
     locks: usize,
+    batches: usize,
     settings: LeaseSettings,
     time: Duration,
 ) -> anyhow::Result<Round> {
     let network = plan.network().await?;
-    // Checks of thousands of locks would add to the measured processor time, so they are rare.
-    let settings = LeaseSettings { check_interval: Duration::from_millis(500), ..settings };
-    let mut peer = Peer::start(kind, &network, settings).await?;
-    // The first acquisition loads code and opens connections, whose memory does not belong to the locks.
-    peer.acquire("warm", Duration::from_secs(30)).await?;
-    peer.release("warm", false, Duration::from_secs(30)).await?;
+    let settings = settings.rarely_checked();
+    let peer = Peer::start(kind, &network, settings).await?;
+    peer.warm_up().await?;
     let before = peer.usage()?;
     let start = now();
-    let mark = peer.hold(PREFIX, locks, ACQUIRE_TIMEOUT).await?;
+    let mark = peer.mark();
+    let prefixes: Vec<_> = (0..batches).map(|batch| format!("{PREFIX}{batch}-")).collect();
+    try_join_all(prefixes.iter().map(|prefix| peer.hold(prefix, locks / batches, ACQUIRE_TIMEOUT))).await?;
     let acquired_in_seconds = seconds(start, now());
     let (from, driver, harness, host) = (now(), peer.usage()?, Usage::own()?, Ticks::now()?);
     let periods = whole_periods(time, settings.heartbeat);

@@ -1,6 +1,7 @@
 //! The driver for the crate dynamodb-lease.
 
 #[path = "../../../src/clock.rs"]
+#[allow(dead_code, reason = "only the harness reads the wall clock")]
 mod clock;
 #[path = "../../../src/driver/protocol.rs"]
 mod protocol;

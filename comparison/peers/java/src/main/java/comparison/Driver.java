@@ -1,6 +1,7 @@
 package comparison;
 
 import com.amazonaws.services.dynamodbv2.LockItem;
+import java.util.Arrays;
 import java.util.Iterator;
 import java.util.Map;
 import java.util.Optional;
@@ -13,7 +14,7 @@ final class Driver {
   /** How many acquisitions of {@code hold} run at once. */
   private static final int CONCURRENT_ACQUISITIONS = 16;
 
-  /** A longer time between two checks is reported as a pause. */
+  /** A check that is later than this is reported as a pause. */
   private static final long PAUSE_NANOS = 200_000_000;
 
   private final Locks locks;
@@ -36,6 +37,12 @@ final class Driver {
         case "release/2" -> release(words[1], received, true);
         case "hold/2" -> hold(words[1], Integer.parseInt(words[2]), received);
         case "follow/2" -> follow(words[1], Integer.parseInt(words[2]), received);
+        case "work/5" -> work(
+            words[1],
+            Integer.parseInt(words[2]),
+            Integer.parseInt(words[3]),
+            Long.parseLong(words[4]),
+            Integer.parseInt(words[5]));
         case "status/0" -> events.status(held.values().stream().filter(item -> !item.isExpired()).count());
         default -> throw new IllegalArgumentException("not a command");
       }
@@ -106,6 +113,34 @@ final class Driver {
     events.following(System.nanoTime(), received, key, count);
   }
 
+  private void work(String key, int clients, int workers, long holdMs, int turns) {
+    Locks[] all = new Locks[clients];
+    Arrays.setAll(all, number -> number == 0 ? locks : locks.withOwnerSuffix(number));
+    for (int number = 0; number < clients * workers; number++) {
+      int worker = number;
+      Thread thread = new Thread(() -> takeTurns(all[worker % clients], worker, key, holdMs, turns));
+      thread.setDaemon(true);
+      thread.start();
+    }
+  }
+
+  private void takeTurns(Locks client, int worker, String key, long holdMs, int turns) {
+    try {
+      for (int turn = 0; turn < turns; turn++) {
+        LockItem item = client.acquire(key);
+        long from = System.nanoTime();
+        Thread.sleep(holdMs);
+        long until = System.nanoTime();
+        if (!client.release(item, false)) {
+          throw new IllegalStateException("not held");
+        }
+        events.turn(worker, from, until);
+      }
+    } catch (Throwable failure) {
+      events.error("work " + key, failure);
+    }
+  }
+
   /** Reports a check if the lock is lost or if the check follows a pause. Lost locks are not checked again. */
   void checkHeld(long intervalMs) {
     long last = System.nanoTime();
@@ -117,7 +152,7 @@ final class Driver {
         Map.Entry<String, LockItem> entry = entries.next();
         long from = System.nanoTime();
         boolean holds = !entry.getValue().isExpired();
-        if (!holds || pause > PAUSE_NANOS) {
+        if (!holds || pause > intervalMs * 1_000_000 + PAUSE_NANOS) {
           events.check(from, entry.getKey(), holds, pause);
         }
         if (!holds && held.remove(entry.getKey(), entry.getValue())) {

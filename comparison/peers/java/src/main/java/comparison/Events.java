@@ -71,6 +71,17 @@ final class Events {
         });
   }
 
+  void turn(int worker, long from, long until) {
+    print(
+        "turn",
+        System.nanoTime(),
+        line -> {
+          line.writeNumberField("worker", worker);
+          line.writeNumberField("from", from);
+          line.writeNumberField("until", until);
+        });
+  }
+
   void lost(long at, String key) {
     print("lost", at, line -> line.writeStringField("key", key));
   }
