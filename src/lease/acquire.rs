@@ -27,14 +27,16 @@ pub(super) async fn acquire(
 ) -> Option<UnconfirmedRelease> {
     let following = context.follow(&request.key);
     let mut unconfirmed = None;
-    // The state of the acquisition is dropped before the hold begins, which reuses its memory.
-    let Some((driver, answer)) = win(context, &mut request, answer, &mut unconfirmed).await else { return unconfirmed };
+    // Boxed, like the late release, so that a held lease keeps only the memory of the hold.
+    let Some((driver, answer)) = Box::pin(win(context, &mut request, answer, &mut unconfirmed)).await else {
+        return unconfirmed;
+    };
     match hold(driver, &request, answer).await? {
         Unreleased::Unconfirmed(release) => Some(release),
         Unreleased::Expired(release) => {
             // The next campaign does not wait for this.
             drop((following, request));
-            release.when_given_up().await;
+            Box::pin(release.when_given_up()).await;
             None
         }
     }
@@ -101,7 +103,12 @@ async fn win(
 
 fn begin(context: Arc<Context>, request: &mut AcquireRequest) -> Acquisition<'_> {
     let settings = &context.settings;
-    let create_first = settings.delete_on_release && request.lock().creation == Creation::Allowed;
+    let may_create = request.lock().creation == Creation::Allowed;
+    let is_plain_lock = !request.is_election() && request.limits.is_none();
+    let is_unknown = context.with_cached(&request.key, |cached| cached.observation.is_unknown());
+    let is_new_key = is_plain_lock && may_create && is_unknown && !settings.delete_on_release;
+    let create_first =
+        if is_new_key { context.new_keys.lock().are_likely() } else { may_create && settings.delete_on_release };
     let poll = request.refresh.unwrap_or(settings.timing.poll());
     let candidate = Candidate::new(poll, settings.absence(), create_first);
     let candidate = match request.election() {
@@ -114,10 +121,11 @@ fn begin(context: Arc<Context>, request: &mut AcquireRequest) -> Acquisition<'_>
     let is_permitted = context.with_cached(&request.key, |cached| cached.may_claim);
     let end = if let WaitPolicy::Until(end) = request.wait_policy { Some(end) } else { None };
     // Elections and shards keep their leases for long, so early reads would only cost.
-    let queues = !request.is_election() && request.limits.is_none() && request.wait_policy != WaitPolicy::Try;
+    let queues = is_plain_lock && request.wait_policy != WaitPolicy::Try;
     Acquisition {
         place: queues.then(|| context.join_queue(&request.key)),
         has_waited: false,
+        is_new_key,
         takes_over_if_dead: request.lock().takes_over_if_dead,
         context,
         request,

@@ -21,6 +21,8 @@ pub(super) struct Acquisition<'a> {
     pub(super) place: Option<Place>,
     /// The lock was not to be had at once.
     pub(super) has_waited: bool,
+    /// The client knows nothing of this lock, so the first response counts for [`NewKeys`](crate::protocol::NewKeys).
+    pub(super) is_new_key: bool,
     /// At least one read or claim has ended, with or without an answer.
     pub(super) has_read: bool,
     /// The lock is free, and its claim waits for another request.

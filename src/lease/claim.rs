@@ -123,6 +123,7 @@ impl Acquisition<'_> {
             }
             if let Some(error) = driver.last_error.take() {
                 self.has_read = true;
+                self.first_response(false);
                 let transient = error.kind().is_transient();
                 self.claim_failed(claim_failure(&error));
                 self.report_failure(&error);
@@ -138,6 +139,10 @@ impl Acquisition<'_> {
             return self.won(driver, answer).await;
         }
         self.request.observer.on_event(LeaseEvent::Claimed { outcome: "refused" });
+        if self.first_response(false) && driver.phase() == Phase::Refused {
+            // A wrong guess is no lost race: the acquisition begins as for any record that the client has seen.
+            return Claim::TryAgain;
+        }
         self.has_read = true;
         (self.last_error, self.claim_error) = (None, None);
         let observed = if driver.phase() == Phase::Refused { driver.last_observed } else { ObserveOutcome::Same };

@@ -18,8 +18,8 @@ use super::table_state::TableState;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::protocol::{
-    Absence, Consistency, EarlyReads, HolderTiming, Moment, ObserveOutcome, ReadResult, ReceivedAt, ReleaseOutcome,
-    Renewal, SentAt, lease_to_wait,
+    Absence, Consistency, EarlyReads, HolderTiming, Moment, NewKeys, ObserveOutcome, ReadResult, ReceivedAt,
+    ReleaseOutcome, Renewal, SentAt, lease_to_wait,
 };
 use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem};
 use crate::telemetry::Telemetry;
@@ -75,6 +75,7 @@ pub(crate) struct Context {
     pub(crate) closing: CancellationToken,
     pub(crate) held: Registry,
     pub(super) early_reads: parking_lot::Mutex<EarlyReads>,
+    pub(super) new_keys: parking_lot::Mutex<NewKeys>,
     records: RecordCache,
     report: Mutex<Vec<(Key, ReleaseOutcome)>>,
 }
@@ -115,6 +116,7 @@ impl Context {
             jumped: watch::Sender::new(()),
             closing: CancellationToken::new(),
             held: Registry::default(),
+            new_keys: parking_lot::Mutex::default(),
             early_reads: parking_lot::Mutex::default(),
             report: Mutex::default(),
         }

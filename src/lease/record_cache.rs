@@ -17,10 +17,13 @@ pub(crate) const DEFAULT_CACHED_RECORDS: usize = 16_384;
 /// The records that a client has read, up to `capacity`. The lock is held only while one is accessed.
 #[derive(Debug)]
 pub(crate) struct RecordCache {
-    records: Mutex<BTreeMap<Key, CachedRecord>>,
+    records: Mutex<Records>,
     capacity: usize,
     clock: Clock,
 }
+
+/// Boxed, because the nodes of the tree are half empty.
+type Records = BTreeMap<Key, Box<CachedRecord>>;
 
 /// What this client knows about one key, across acquisitions (R12).
 #[derive(Debug, Default)]
@@ -48,20 +51,22 @@ impl RecordCache {
         Self { records: Mutex::default(), capacity, clock }
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<Key, CachedRecord>> {
+    fn records(&self) -> MutexGuard<'_, Records> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `read` on the cached record of `key`, and caches it if it is new.
     pub(super) fn with<T>(&self, key: &Key, read: impl FnOnce(&mut CachedRecord) -> T) -> T {
         let mut records = self.records();
-        if !records.contains_key(key) {
-            if records.len() >= self.capacity {
-                evict(&mut records, self.clock.now());
+        let cached = match records.get_mut(key) {
+            Some(cached) => cached,
+            None => {
+                if records.len() >= self.capacity {
+                    evict(&mut records, self.clock.now());
+                }
+                records.entry(key.clone()).or_default()
             }
-            records.insert(key.clone(), CachedRecord::default());
-        }
-        let cached = records.entry(key.clone()).or_default();
+        };
         // In this order: this reading of the clock notices that it went back.
         cached.last_used = self.clock.now();
         let set_back = self.clock.total_set_back();
@@ -73,7 +78,7 @@ impl RecordCache {
 
     /// The same without caching a new record.
     pub(super) fn peek<T>(&self, key: &Key, read: impl FnOnce(&CachedRecord) -> T) -> Option<T> {
-        self.records().get(key).map(read)
+        self.records().get(key).map(|cached| read(cached))
     }
 }
 
@@ -85,7 +90,7 @@ const RETRY_WINDOW: Duration = Duration::from_secs(600);
 /// Locks that are free, or are no longer tried for, go first, least recently used first: evicting them costs only a
 /// read. Then go held locks, those with the latest expiry first. So a client that occasionally tries for a dead lock
 /// takes it over in the end, however many other records it reads meanwhile (R12).
-fn evict(all: &mut BTreeMap<Key, CachedRecord>, now: Moment) {
+fn evict(all: &mut Records, now: Moment) {
     let idle = all.iter().filter(|(_, cached)| cached.followers == 0);
     let mut idle: Vec<_> = idle.map(|(key, cached)| (cached.eviction_order(now), key.clone())).collect();
     idle.sort_unstable_by_key(|(order, _)| *order);
@@ -123,20 +128,16 @@ mod tests {
     #[test]
     fn unfollowed_observations_are_evicted_oldest_first() {
         let now = Moment::from_nanos(1_000);
-        let cached = |last_used, followers| CachedRecord {
-            last_used: Moment::from_nanos(last_used),
-            followers,
-            ..CachedRecord::default()
+        let cached = |last_used, followers| {
+            Box::new(CachedRecord { last_used: Moment::from_nanos(last_used), followers, ..CachedRecord::default() })
         };
-        let mut all: BTreeMap<Key, CachedRecord> =
-            (1..=100_u64).map(|n| (Key::new(format!("k{n}")), cached(n, 0))).collect();
+        let mut all: Records = (1..=100_u64).map(|n| (Key::new(format!("k{n}")), cached(n, 0))).collect();
         all.insert(Key::new("followed"), cached(0, 1));
         evict(&mut all, now);
         assert!(all.contains_key(&Key::new("followed")), "a followed record is never evicted");
         assert!(all.contains_key(&Key::new("k100")) && !all.contains_key(&Key::new("k1")));
         assert_eq!(all.len(), 51);
-        let mut busy: BTreeMap<Key, CachedRecord> =
-            (0..10_u64).map(|n| (Key::new(format!("k{n}")), cached(n, 1))).collect();
+        let mut busy: Records = (0..10_u64).map(|n| (Key::new(format!("k{n}")), cached(n, 1))).collect();
         evict(&mut busy, now);
         assert_eq!(busy.len(), 10);
     }
@@ -152,7 +153,7 @@ mod tests {
             let (plan, instructions) = (Plan::default(), None);
             let observed = ObservedRecord { version, lease, released, writer, token: Some(1), plan, instructions };
             observation.observe(ReadResult::Record(observed), SentAt(at), ReceivedAt(at), Consistency::Strong);
-            CachedRecord { observation, last_used: at, ..CachedRecord::default() }
+            Box::new(CachedRecord { observation, last_used: at, ..CachedRecord::default() })
         };
         for released in [false, true] {
             let dead = Key::new("dead");

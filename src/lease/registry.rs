@@ -43,6 +43,11 @@ impl Registry {
         self.entries.lock()
     }
 
+    /// The number of keys.
+    pub(super) fn count(&self) -> usize {
+        self.entries().len()
+    }
+
     pub(crate) fn add(&self, key: &Key, state: &Arc<LeaseState>, shared: Weak<HeldLease>) {
         self.entries().entry(key.clone()).or_default().push(Entry { state: Arc::clone(state), shared });
     }

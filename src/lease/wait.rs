@@ -262,6 +262,15 @@ impl Acquisition<'_> {
         }
     }
 
+    /// A request has ended. Returns whether it was the first one for a key that is new to this client.
+    pub(super) fn first_response(&mut self, no_record: bool) -> bool {
+        if self.is_new_key {
+            self.context.new_keys.lock().found(no_record);
+            self.candidate.read_first();
+        }
+        std::mem::take(&mut self.is_new_key)
+    }
+
     async fn read(&mut self, consistency: Consistency) {
         // A caller that must not create the record needs to know whether it exists now.
         let consistency =
@@ -270,6 +279,7 @@ impl Acquisition<'_> {
         let result = self.read_record(consistency).await;
         let now = self.now();
         self.has_read = true;
+        self.first_response(matches!(result, Ok(StoredItem::Absent)));
         let key = &self.request.key;
         match result {
             Ok(found) => {

@@ -118,7 +118,7 @@ pub(crate) enum ClaimFailure {
 pub(crate) const SLOWDOWN: u32 = 10;
 
 impl Candidate {
-    /// `create_first`: claims before its first read, for tables whose records are deleted on release.
+    /// `create_first`: claims before its first read, where there is probably no record.
     pub(crate) fn new(poll: Duration, absence: Absence, create_first: bool) -> Self {
         Self {
             polls: PollSchedule::new(poll, false),
@@ -135,6 +135,11 @@ impl Candidate {
             failed_claims: 0,
             claim_not_before: Moment::default(),
         }
+    }
+
+    /// Claims no more without a read.
+    pub(crate) fn read_first(&mut self) {
+        self.create_first = false;
     }
 
     pub(crate) fn with_claim_backoff(self, claim_backoff: ClaimBackoff) -> Self {

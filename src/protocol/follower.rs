@@ -281,6 +281,11 @@ impl Observation {
         self.doubtful
     }
 
+    /// Whether no answer has shown the record, or its absence.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.latest.is_none()
+    }
+
     /// The latest version that is known.
     pub(crate) fn version(&self) -> Option<&Version> {
         match &self.latest {

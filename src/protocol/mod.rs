@@ -39,6 +39,7 @@
 //! The two rules for clocks have two types: [`HeldUntil`] is made only from a send time, [`FirstSeen`] only from a
 //! response time.
 
+mod bulk;
 mod candidate;
 mod contention;
 mod cut;
@@ -53,6 +54,7 @@ mod seal;
 mod term;
 mod types;
 
+pub(crate) use bulk::{NewKeys, jitter_on_tick};
 pub(crate) use candidate::*;
 pub(crate) use contention::*;
 pub(crate) use cut::Cut;

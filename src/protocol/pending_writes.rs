@@ -31,7 +31,8 @@ pub(super) struct PendingWrites {
 
 impl PendingWrites {
     pub(super) fn new(expected: Option<Version>) -> Self {
-        Self { expected, writes: Vec::new(), unresolved: 0, overwritten: Vec::new() }
+        // A healthy holder has one write at a time.
+        Self { expected, writes: Vec::with_capacity(1), unresolved: 0, overwritten: Vec::new() }
     }
 
     pub(super) fn expected(&self) -> Option<&Version> {

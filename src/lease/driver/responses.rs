@@ -9,7 +9,7 @@ use crate::lease::in_flight::StoreResponse;
 use crate::lease::record_content::SentData;
 use crate::protocol::{
     Consistency, Holder, Moment, ObservedRecord, Phase, ReadResult, ReceivedAt, ReleaseOutcome, Response, SentAt,
-    Version, Write, WriteKind, Writer,
+    Version, Write, WriteKind, Writer, jitter_on_tick,
 };
 use crate::store::{StoredItem, TokenChange, Written};
 
@@ -50,6 +50,12 @@ impl LeaseDriver {
         self.observer.on_event(LeaseEvent::StoreAnswered);
         // The margin of this renewal, taken before its answer extends the lease.
         let margin = self.holder.held_until().map_or(Duration::ZERO, |until| until.since(now));
+        let jitter = match write.kind {
+            WriteKind::Claim { .. } => {
+                jitter_on_tick(jitter, sent.0, self.holder.timing().heartbeat, self.context.held.count())
+            }
+            WriteKind::Renew | WriteKind::Release => jitter,
+        };
         self.holder.on_response(&write.version, &Response::Applied, now, jitter);
         if write.kind == WriteKind::Renew {
             self.last_renewal = Some((sent, Ok(())));

@@ -1,0 +1,87 @@
+//! A client of many locks: claims of new keys, and the times of heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use dynamo_elector::testing::Fault;
+use dynamo_elector::{ErrorKind, Lock};
+use tokio::time::Instant;
+
+use crate::fixture::{TestClient, lock_user};
+use crate::support::{kind, put, record, refusal, since, sleep, within};
+
+async fn hold(locks: &TestClient, count: usize) -> Vec<Lock> {
+    let mut held = Vec::new();
+    for number in 0..count {
+        held.push(locks.acquire(format!("order-{number}")).await.unwrap());
+    }
+    held
+}
+
+/// The requests of one try, and whether it got the lock.
+async fn try_for(locks: &TestClient, key: &str) -> (String, bool) {
+    let from = locks.faults.calls().len();
+    let lock = locks.try_acquire(key).await.unwrap();
+    let calls: Vec<_> = since(&locks.faults, from).into_iter().map(|call| call.operation).collect();
+    let won = lock.is_some();
+    drop(lock);
+    sleep(1).await;
+    (calls.join(" "), won)
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_keys_are_claimed_without_a_read_until_one_has_a_record() {
+    let [one, other] = lock_user().pair().await;
+    let theirs = other.acquire("job").await.unwrap();
+    let _held = hold(&one, 31).await;
+    assert_eq!(try_for(&one, "a").await, ("GetItem UpdateItem".into(), true));
+    assert_eq!(try_for(&one, "b").await, ("UpdateItem".into(), true));
+    assert_eq!(try_for(&one, "job").await, ("UpdateItem GetItem".into(), false));
+    assert_eq!(try_for(&one, "c").await, ("GetItem UpdateItem".into(), true));
+    theirs.heartbeat().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_guess_continues_the_tokens_of_a_released_record() {
+    let [one, other] = lock_user().pair().await;
+    other.acquire("job").data("kept").await.unwrap().release().await.unwrap();
+    let _held = hold(&one, 32).await;
+    let lock = within(10, one.acquire("job")).await.unwrap();
+    assert_eq!((lock.fencing_token().unwrap(), lock.data()), (2, Some(b"kept".to_vec())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_guess_reports_a_malformed_record() {
+    let locks = lock_user().await;
+    put(&locks.engine, &record("v1", "soon")).await;
+    let _held = hold(&locks, 32).await;
+    assert_eq!(kind(locks.try_acquire("job").await), ErrorKind::MalformedRecord);
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_claim_ends_the_guessing() {
+    let locks = lock_user().await;
+    let _held = hold(&locks, 32).await;
+    locks.faults.set(|_| refusal("ThrottlingException", "slow down"));
+    assert_eq!(kind(locks.try_acquire("a").await), ErrorKind::Throttled);
+    locks.faults.set(|_| Fault::Deliver);
+    assert_eq!(try_for(&locks, "b").await, ("GetItem UpdateItem".into(), true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_of_many_locks_share_wake_ups_and_stay_spread() {
+    let locks = lock_user().await;
+    // The simulated clock starts too near its zero for the whole jitter.
+    sleep(2_000).await;
+    let _held = hold(&locks, 500).await;
+    let sent = Arc::new(Mutex::new(BTreeMap::<Instant, usize>::new()));
+    let log = Arc::clone(&sent);
+    locks.faults.set(move |_| {
+        *log.lock().unwrap().entry(Instant::now()).or_default() += 1;
+        Fault::Deliver
+    });
+    sleep(2_510).await;
+    let sent = sent.lock().unwrap();
+    assert_eq!(sent.values().sum::<usize>(), 500, "no heartbeat is late");
+    assert!(sent.len() <= 200 && sent.values().all(|at_once| *at_once <= 20), "{} moments", sent.len());
+}
