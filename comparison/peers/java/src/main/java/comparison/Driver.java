@@ -21,6 +21,9 @@ final class Driver {
   private final Events events;
   private final Map<String, LockItem> held = new ConcurrentHashMap<>();
 
+  /** The additional clients that hold a key. Only its own client can release a lock. */
+  private final Map<String, Locks> followers = new ConcurrentHashMap<>();
+
   Driver(Locks locks, Events events) {
     this.locks = locks;
     this.events = events;
@@ -72,7 +75,8 @@ final class Driver {
 
   private void release(String key, long received, boolean keep) {
     LockItem item = held.remove(key);
-    if (item == null || !locks.release(item, keep)) {
+    Locks client = Optional.ofNullable(followers.remove(key)).orElse(locks);
+    if (item == null || !client.release(item, keep)) {
       throw new IllegalStateException("not held");
     }
     events.done("released", System.nanoTime(), received, key);
@@ -102,7 +106,9 @@ final class Driver {
           new Thread(
               () -> {
                 try {
-                  acquired(key, received, client.acquire(key));
+                  LockItem item = client.acquire(key);
+                  followers.put(key, client);
+                  acquired(key, received, item);
                 } catch (Throwable failure) {
                   events.error("follow " + key, failure);
                 }
