@@ -3,7 +3,7 @@
 use aws_sdk_dynamodb::operation::put_item::builders::PutItemFluentBuilder;
 use dynamo_elector::schedule::{Run, Schedule, ScheduleAdmin};
 use dynamo_elector::shards::{Checkpoint, Shard, ShardAdmin, Shards};
-use dynamo_elector::testing::{ScriptedElection, WallClock};
+use dynamo_elector::testing::{ScriptedElection, ScriptedGroup, ScriptedMember, WallClock};
 use dynamo_elector::*;
 
 /// Stands for an argument. The calls are only compiled.
@@ -51,6 +51,8 @@ fn public_futures_are_send() {
         ScheduleAdmin: backfill(any(), "", any(), any()), cancel_backfill(any(), ""), jobs(any()), pause(any(), "", "", ""),
             resume(any(), ""), summary(any()), trigger(any(), "");
         ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()), recover(any()), with_timing("", any());
+        ScriptedGroup: join(any(), |builder| builder), new("", async |_| Ok(())), settle(any());
+        ScriptedMember: crash(any()), leave(any());
         ServiceHandle: join(any()), shutdown(any());
         Shard: checkpoint(any()), guard(any(), async {}), guard_blocking(any(), drop);
         ShardAdmin: map(any()), status(any()), checkpoint(any(), ""), add(any(), [""]), remove(any(), [""]),
