@@ -17,6 +17,8 @@ fn commands_of_the_documents_are_accepted() {
         program() { DYNAMO_ELECTOR_EMBEDDED=/missing/locks.db "$PROGRAM" "$@" 2>&1 | head -n 1; }
         cargo() { :; }; curl() { :; }; sleep() { :; }
     "#;
+    let crontab = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&crontab, "@daily true\n").unwrap();
     let mut number = 0;
     for document in ["cli/README.md", "cli/HTTP.md"] {
         let text = read(document);
@@ -25,7 +27,9 @@ fn commands_of_the_documents_are_accepted() {
         {
             // Only bash allows a dash in the name of a function. A test listens on no public address.
             let block = block.replace("dynamo-elector ", "program ").replace(" :4040", " 127.0.0.1:0");
+            let block = block.replace("/etc/app/crontab", r#""$CRONTAB""#);
             let mut command = Command::new("sh");
+            command.env("CRONTAB", crontab.path());
             command.env("PROGRAM", program().get_program()).args(["-c", &format!("{shell}{block}\nwait")]);
             let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
             for line in output.lines() {
