@@ -203,7 +203,7 @@ impl Leading<'_> {
             () = patience => {
                 let why = format!(
                     "a leader with a larger fencing token than {} has written {}: was the record of the election deleted \
-                     or restored? Delete the job's record to begin anew",
+                     or restored? Under a new name the job begins anew",
                     self.leadership.fencing_token(),
                     self.record.key,
                 );

@@ -149,6 +149,6 @@ pub(crate) fn newer_text(key: &Key, format: u64) -> Error {
 
 /// The error for a record whose text can't be read.
 pub(crate) fn unusable_text(key: &Key, why: &str) -> Error {
-    let message = format!("the record {key} can't be used: {why}. It is left as it is; delete it to begin anew");
+    let message = format!("the record {key} can't be used: {why}. It is left as it is: correct it, or use a new name");
     Error::new(ErrorKind::MalformedRecord, message)
 }
