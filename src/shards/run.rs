@@ -26,7 +26,7 @@ use crate::telemetry::ShardEvent;
 ///
 /// # Examples
 ///
-/// ```no_run
+/// ```
 /// # async fn example(locks: dynamo_elector::LockClient) -> Result<(), dynamo_elector::Error> {
 /// use dynamo_elector::shards::Shards;
 ///
