@@ -137,6 +137,8 @@ pub(crate) enum Mutant {
     WillNamesOwner,
     /// R15 broken: the condition of a claim allows a paused record.
     PausedClaimed,
+    /// R15 broken: the condition of a claim omits the count of pauses.
+    ClaimOutlastsPause,
     /// R15 broken: a claim leaves requests to earlier terms in the record.
     RequestsKept,
     /// R15 broken: an instruction installs a new version.

@@ -65,6 +65,7 @@ expected! {
     "R15" "a successor takes over a lease that is still held": SuccessorTakesHeldLease breaks "I1";
     "R15" "candidates let a successor go first for as long as it takes": YieldsWithoutLimit breaks "I6";
     "R15" "the condition of a claim allows a paused record": PausedClaimed breaks "I11";
+    "R15" "a claim that a pause has refused may be applied after the resume": ClaimOutlastsPause breaks "R7";
     "margin" "the holder believes in the whole lease": ValidityIsLease breaks "I1";
     "margin" "no margin for clocks in the hard limit": NoDriftMargin breaks "I1";
     "margin" "no guard time in the hard limit": NoGuard breaks "I1";

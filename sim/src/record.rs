@@ -15,7 +15,10 @@ pub(crate) fn holds(write: &Write, record: Option<&ObservedRecord>) -> bool {
 /// Whether an operator's instruction refuses the write, whatever the record's version is (R15).
 pub(crate) fn is_instructed(write: &Write, record: &ObservedRecord) -> bool {
     match write.kind {
-        WriteKind::Claim { .. } => record.is_paused() && !on(Mutant::PausedClaimed),
+        WriteKind::Claim { .. } => {
+            let was_paused = record.pauses() > write.pauses && !on(Mutant::ClaimOutlastsPause);
+            (record.is_paused() || was_paused) && !on(Mutant::PausedClaimed)
+        }
         WriteKind::Renew => write.unless_asked && record.step_down().is_some(),
         WriteKind::Release => false,
     }

@@ -16,9 +16,7 @@ use super::seal::seal;
 use super::term_history::record_in_background;
 use crate::error::{Error, ErrorKind};
 use crate::panics::catch_panic;
-use crate::protocol::{
-    CLAIM_TRIES, ClaimFailure, Holder, Moment, ObserveOutcome, Phase, Plan, Version, Write, WriteKind,
-};
+use crate::protocol::{CLAIM_TRIES, ClaimFailure, Holder, Moment, ObserveOutcome, Phase, Version, Write, WriteKind};
 use crate::store::{PastTerm, RecordFields, Urgency};
 
 /// How a claim ends.
@@ -69,16 +67,9 @@ impl Acquisition<'_> {
         let (context, key, fields) = (Arc::clone(&self.context), self.request.key.clone(), self.fields(None, true));
         async move {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
-            let write = Write {
-                kind: WriteKind::Claim { token: 0 },
-                names: std::iter::once(version.clone()).collect(),
-                version,
-                or_absent: false,
-                withdrawn_token: None,
-                unless_asked: false,
-                lease: context.settings.timing.lease(),
-                plan: Plan::default(),
-            };
+            let names = std::iter::once(version.clone()).collect();
+            let kind = WriteKind::Claim { token: 0 };
+            let write = Write { kind, ..Write::release(version, names, context.settings.timing.lease()) };
             let permit = context.store.permit(None).await?;
             context.store.write(permit, &key, &write, &fields, Urgency::Low).await.map(|_| ())
         }
@@ -89,7 +80,9 @@ impl Acquisition<'_> {
         let settings = &self.context.settings;
         let token_trusted = self.token_is_trusted(expected.as_ref());
         let fields = self.fields(expected.as_ref(), token_trusted);
-        let holder = Holder::claim(expected, token, settings.holder_timing(settings.timing), self.now());
+        let pauses = self.context.with_cached(&self.request.key, |cached| cached.observation.ended_pauses());
+        let holder =
+            Holder::claim(expected, token, settings.holder_timing(settings.timing), self.now()).after_pauses(pauses);
         let (holder, release_file) = match self.request.election() {
             Some(election) => (holder.polled_every(election.polled_every).listening(), election.release_file.clone()),
             // R15: nobody can ask a lock to step down, since its user may be in the middle of something.

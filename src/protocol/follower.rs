@@ -19,6 +19,8 @@ pub(crate) struct Observation {
     latest: Option<Latest>,
     older: VecDeque<Version>,
     token_floor: u64,
+    /// Kept apart, because a client's own release does not show the count.
+    ended_pauses: u64,
     /// An answer contradicted what is known, so the next read must be strongly consistent.
     doubtful: bool,
 }
@@ -202,6 +204,7 @@ impl Observation {
     fn replace(&mut self, latest: Latest) -> ObserveOutcome {
         self.doubtful = false;
         if let Latest::Record { observed, .. } = &latest {
+            self.ended_pauses = self.ended_pauses.max(if observed.is_paused() { 0 } else { observed.pauses() });
             // R6: the next token must be above this one, whichever client wrote it, and also where it was changed
             // without a new version. A third-party client may have restored an old token, so it never lowers the floor.
             self.token_floor = self.token_floor.max(observed.token.unwrap_or(0));
@@ -303,6 +306,11 @@ impl Observation {
     /// Whether an operator has paused the record (R15).
     pub(crate) fn is_paused(&self) -> bool {
         matches!(&self.latest, Some(Latest::Record { observed, .. }) if observed.is_paused())
+    }
+
+    /// How many pauses are known to be over. Any further one refuses a claim for good (R15).
+    pub(crate) fn ended_pauses(&self) -> u64 {
+        self.ended_pauses
     }
 
     /// The record, if this crate holds it, and since when this version is known.

@@ -100,6 +100,8 @@ pub(crate) struct Holder {
     listens: bool,
     /// What an operator has asked for.
     asked: Option<Arc<Instructions>>,
+    /// R15: a pause after so many refuses the claim, also after the resume.
+    pauses: u64,
 }
 
 impl Holder {
@@ -126,7 +128,13 @@ impl Holder {
             poll: None,
             listens: false,
             asked: None,
+            pauses: 0,
         }
+    }
+
+    /// Claims a record that was paused and resumed so many times.
+    pub(crate) fn after_pauses(self, pauses: u64) -> Self {
+        Self { pauses, ..self }
     }
 
     /// Steps down when an operator asks for it.
@@ -338,7 +346,8 @@ impl Holder {
         };
         // R15: once it was heard, a request refuses nothing more. Otherwise the lease could not be renewed.
         let unless_asked = self.listens && self.asked.is_none() && kind == WriteKind::Renew;
-        Write { kind, version, names, or_absent, withdrawn_token, unless_asked, lease: self.timing.lease, plan }
+        let (pauses, lease) = (self.pauses, self.timing.lease);
+        Write { kind, version, names, or_absent, withdrawn_token, unless_asked, pauses, lease, plan }
     }
 
     /// A write leaves. The next one follows on schedule, whether or not this one is answered by then (R11).

@@ -200,6 +200,11 @@ impl ObservedRecord {
         self.instructions.as_ref().is_some_and(|instructions| instructions.pause.is_some())
     }
 
+    /// How many times it was paused, with a pause that lasts.
+    pub(crate) fn pauses(&self) -> u64 {
+        self.instructions.as_ref().map_or(0, |instructions| instructions.pauses)
+    }
+
     /// The request that its holder steps down, or has stepped down.
     pub(crate) fn step_down(&self) -> Option<&Instruction> {
         self.instructions.as_ref()?.step_down.as_ref()
@@ -258,6 +263,8 @@ pub(crate) struct Write {
     pub(crate) withdrawn_token: Option<u64>,
     /// The condition also requires that nobody has asked the holder to step down.
     pub(crate) unless_asked: bool,
+    /// The condition of a claim also requires that the record was paused at most so many times.
+    pub(crate) pauses: u64,
     pub(crate) lease: Duration,
     pub(crate) plan: Plan,
 }
@@ -265,8 +272,8 @@ pub(crate) struct Write {
 impl Write {
     /// A release that needs no holder.
     pub(crate) fn release(version: Version, names: Names, lease: Duration) -> Self {
-        let (kind, plan) = (WriteKind::Release, Plan::default());
-        Self { kind, version, names, or_absent: false, withdrawn_token: None, unless_asked: false, lease, plan }
+        let (kind, plan, pauses) = (WriteKind::Release, Plan::default(), 0);
+        Self { kind, version, names, or_absent: false, withdrawn_token: None, unless_asked: false, pauses, lease, plan }
     }
 }
 

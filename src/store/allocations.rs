@@ -39,6 +39,7 @@ fn renewal_request_stays_within_allocation_budget() {
         or_absent: false,
         withdrawn_token: None,
         unless_asked: true,
+        pauses: 0,
         lease: Duration::from_secs(10),
         plan: Plan { heartbeat: Some(Duration::from_millis(2_500)), ..Plan::default() },
     };

@@ -15,6 +15,9 @@ use super::stamp::stamp;
 use crate::protocol::{Version, Write, WriteKind};
 use crate::timing::MIN_LEASE;
 
+/// The count of pauses is below `:pauses`, absent or no number: damage must not refuse writes for ever.
+pub(super) const FEWER_PAUSES: &str = "(attribute_not_exists(#pauses) OR NOT #pauses >= :pauses)";
+
 /// The expressions of one request, with their placeholders.
 #[derive(Debug)]
 pub(super) struct Expression {
@@ -57,8 +60,8 @@ impl Expression {
     /// R3: the record must have one of the versions that the write names. A renewal also requires that the record is
     /// not marked released. A write that may create the record also accepts that there is none.
     ///
-    /// R15: a claim also requires that the record is not paused. Otherwise a pause could come between its read and the
-    /// claim. A renewal may require that nobody has asked the holder to step down, which is how it hears of that.
+    /// R15: a claim also requires that the record is not paused, and was not since its read. A renewal may require that
+    /// nobody has asked the holder to step down, which is how it hears of that.
     fn condition(&mut self, write: &Write, partition_key: &str) {
         // Long enough for a renewal, so that it does not grow.
         let mut condition = String::with_capacity(160);
@@ -85,6 +88,11 @@ impl Expression {
         for (placeholder, name) in absent {
             self.name(placeholder, name);
             condition.extend([" AND attribute_not_exists(", placeholder, ")"]);
+        }
+        if let (WriteKind::Claim { .. }, Some(next)) = (write.kind, write.pauses.checked_add(1)) {
+            self.name("#pauses", attribute::PAUSES);
+            self.values.insert(":pauses".into(), AttributeValue::N(next.to_string()));
+            condition.extend([" AND ", FEWER_PAUSES]);
         }
         if write.or_absent {
             condition.push(')');
@@ -277,7 +285,7 @@ mod tests {
         let names = ["old", "new"].map(Version::new).into_iter().collect();
         let plan = Plan { heartbeat: Some(Duration::from_millis(2_500)), ..Plan::default() };
         let (version, lease) = (Version::new("new"), Duration::from_secs(10));
-        Write { kind, version, names, or_absent, withdrawn_token: None, unless_asked: false, lease, plan }
+        Write { kind, version, names, or_absent, withdrawn_token: None, unless_asked: false, pauses: 0, lease, plan }
     }
 
     #[test]
@@ -285,7 +293,7 @@ mod tests {
         let of = |kind, or_absent| Expression::of(&write(kind, or_absent), &fields(), "key").condition;
         assert_eq!(of(WriteKind::Renew, false), "#version IN (:known0, :known1) AND attribute_not_exists(#released)");
         assert_eq!(of(WriteKind::Release, false), "#version IN (:known0, :known1)");
-        let free = "#version IN (:known0, :known1) AND attribute_not_exists(#pause)";
+        let free = format!("#version IN (:known0, :known1) AND attribute_not_exists(#pause) AND {FEWER_PAUSES}");
         assert_eq!(of(WriteKind::Claim { token: 2 }, false), free);
         assert_eq!(of(WriteKind::Claim { token: 1 }, true), format!("attribute_not_exists(#key) OR ({free})"));
         let listening = Write { unless_asked: true, ..write(WriteKind::Renew, false) };

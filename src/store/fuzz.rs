@@ -235,6 +235,7 @@ fn check_term(item: &Item, record: &LockRecord) {
                 or_absent: false,
                 withdrawn_token: None,
                 unless_asked,
+                pauses: 0,
                 lease,
                 plan,
             };

@@ -7,7 +7,7 @@ use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::attribute;
 use super::client::Store;
-use super::expression::{Expression, string};
+use super::expression::{Expression, FEWER_PAUSES, string};
 use super::fields::Written;
 use super::instructions::to_value;
 use super::key::Key;
@@ -62,8 +62,7 @@ impl Expression {
                 this.name("#version", attribute::VERSION);
                 this.condition.push_str("attribute_exists(#version) AND attribute_not_exists(#pause) AND ");
                 if *pauses == 0 {
-                    // Also if the count is damaged: otherwise nobody could pause this election again.
-                    this.condition.push_str("(attribute_not_exists(#pauses) OR NOT #pauses >= :pauses)");
+                    this.condition.push_str(FEWER_PAUSES);
                 } else {
                     this.condition.push_str("#pauses = :before");
                     this.values.insert(":before".into(), AttributeValue::N(pauses.to_string()));

@@ -61,14 +61,19 @@ fn instruction(item: &Item, attribute: &str) -> Option<Instruction> {
     })
 }
 
+/// A fraction or an overlarge number counts as the largest, with which a claim's condition omits the count.
+fn pauses(item: &Item) -> Option<u64> {
+    let count = item.get(attribute::PAUSES)?.as_n().ok()?;
+    count.parse().ok().or_else(|| (count.parse::<f64>().ok()? >= 1.0).then_some(u64::MAX))
+}
+
 /// All instructions in a record, if there are any.
 pub(super) fn instructions(item: &Item) -> Option<Arc<Instructions>> {
-    let pauses = item.get(attribute::PAUSES).and_then(|count| count.as_n().ok()?.parse().ok());
     let all = Instructions {
         step_down: instruction(item, attribute::STEP_DOWN),
         nomination: instruction(item, attribute::NOMINATION),
         pause: instruction(item, attribute::PAUSE),
-        pauses: pauses.unwrap_or_default(),
+        pauses: pauses(item).unwrap_or_default(),
     };
     (all != Instructions::default()).then(|| Arc::new(all))
 }

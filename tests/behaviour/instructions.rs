@@ -1,5 +1,6 @@
 //! Operators instruct an election through its record: handoffs, a certain next leader, pauses (R15).
 
+use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, EndReason, Error, ErrorKind, Handoff, LockRecord, Operator, Timing};
 use tokio::time::Instant;
@@ -322,6 +323,40 @@ async fn damaged_pause_count_prevents_no_pause() {
             assert!(locks.operator("alice").resume("job").await.unwrap().pause().is_none());
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_pause_count_prevents_no_claim() {
+    let numbers =
+        ["-1", "0.5", "1.5", "7", "18446744073709551615", "1e30"].map(|count| AttributeValue::N(count.into()));
+    for count in numbers.into_iter().chain([text("many")]) {
+        let locks = candidate().await;
+        locks.acquire("job").await.unwrap().release().await.unwrap();
+        let mut item = raw(&locks.engine, "job").await.unwrap();
+        item.insert("pauseCount".into(), count.clone());
+        put(&locks.engine, &item.iter().map(|(name, value)| (name.as_str(), value.clone())).collect::<Vec<_>>()).await;
+        assert!(locks.try_acquire("job").await.unwrap().is_some(), "{count:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_that_a_pause_has_refused_stays_refused() {
+    let [locks, other] = candidate().pair().await;
+    let operator = other.operator("alice");
+    for _ in 0..3 {
+        within(1_000, locks.acquire("job")).await.unwrap().release().await.unwrap();
+        operator.pause("job").await.unwrap();
+        locks.faults.set(|_| Fault::Duplicate { after: millis(3_000) });
+        assert!(locks.try_acquire("job").await.unwrap().is_none());
+        locks.faults.set(|_| Fault::Deliver);
+        operator.resume("job").await.unwrap();
+        sleep(4_000).await;
+        assert!(other.get("job").await.unwrap().unwrap().is_released());
+    }
+    locks.acquire("job").await.unwrap().release().await.unwrap();
+    let before = locks.faults.calls().len();
+    let _held = locks.try_acquire("job").await.unwrap().unwrap();
+    assert_eq!(locks.faults.calls().len() - before, 1, "past pauses cost no request");
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use crate::protocol::{
     HolderTiming, Loss, Moment, Next, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReceivedAt, ReleaseOutcome,
     Renewal, Response, SentAt, Step as Do, Term, TermPolicy, Version, Write, WriteKind,
 };
-use crate::record::{holds, is_instructed, own_write};
+use crate::record::{Instruct, holds, is_instructed, own_write};
 use crate::timing::Timing;
 
 /// There are no random delays. The order of steps covers what they could change.
@@ -153,8 +153,9 @@ impl Step<'_> {
         let acquisition = self.state.claims;
         let long = acquisition == 1 && self.model.bounds.start == Start::HeldLong;
         let timing = holder_timing(if long { self.model.long } else { self.model.timing });
-        let holder = Holder::claim(expected, token, timing, now).listening();
         let node = self.node(index);
+        let holder =
+            Holder::claim(expected, token, timing, now).after_pauses(node.observation.ended_pauses()).listening();
         let Activity::Following(candidate) = &node.activity else { return };
         let candidate = candidate.clone();
         node.activity = Activity::Leasing(Box::new(Leasing { holder, acquisition, candidate, held: None, writes: 0 }));
@@ -203,18 +204,23 @@ impl Step<'_> {
         node.activity = Activity::Following(next);
     }
 
-    /// R7: a confirmed release leaves no claim that could be applied. An abandoned lease may be released at any time.
+    /// R7: a refusal or a confirmed release leaves no claim that could be applied. An abandoned lease may be released at
+    /// any time.
     fn after_end(&mut self, index: usize, now: Moment) {
         let Some(Leasing { mut holder, acquisition, writes, .. }) = self.state.nodes[index].leasing().cloned() else {
             return;
         };
+        let mut resumed = self.state.record.clone();
+        if let Some(record) = &mut resumed {
+            Instruct::Resume(record.pauses()).apply(record);
+        }
         let is_orphan = |write: &Write| {
             author(&write.version).0 == acquisition
                 && write.kind != WriteKind::Release
-                && holds(write, self.state.record.as_ref())
+                && holds(write, resumed.as_ref())
         };
         match holder.phase() {
-            Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone)
+            Phase::Refused | Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone)
                 if self.state.late.iter().any(is_orphan) =>
             {
                 self.fail(Rule::Orphan);

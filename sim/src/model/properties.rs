@@ -16,7 +16,7 @@ pub(super) const PAUSE: &str = "I11: no paused record is claimed";
 pub(super) const OWN_WRITES: &str = "R3: no write is refused because of the writes before it of the same term";
 pub(super) const OWN_EVIDENCE: &str = "R4: no node gives up on a record of its own";
 pub(super) const DRAIN: &str = "R7: work does not drain past its bound";
-pub(super) const ORPHAN: &str = "R7: no claim can be applied after its release was confirmed";
+pub(super) const ORPHAN: &str = "R7: no claim can be applied after its refusal or its confirmed release";
 pub(super) const REVIVAL: &str = "R8: a lease that is over is never revived";
 
 fn at_most_one_holder(model: &Election, state: &State) -> bool {

@@ -172,7 +172,7 @@ impl Detection {
 
 /// The rules that are broken here, each with small bounds in which that shows.
 #[cfg(feature = "mutants")]
-pub(super) fn suspects() -> [(Mutant, Bounds); 20] {
+pub(super) fn suspects() -> [(Mutant, Bounds); 21] {
     let base = Bounds { nodes: 2, claims: 2, faults: Faults::default(), ..Bounds::default() };
     let with = |faults: Faults| Bounds { faults, ..base };
     let (none, long) = (Faults::default(), Bounds { start: Start::HeldLong, ..base });
@@ -197,6 +197,7 @@ pub(super) fn suspects() -> [(Mutant, Bounds); 20] {
         (Mutant::RequestsKept, with(Faults { instructions: 1, ..none })),
         (Mutant::SuccessorTakesHeldLease, with(Faults { instructions: 1, ..none })),
         (Mutant::PausedClaimed, with(Faults { instructions: 1, ..none })),
+        (Mutant::ClaimOutlastsPause, with(Faults { instructions: 1, duplicates: 1, ..none })),
     ]
 }
 

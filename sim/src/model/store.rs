@@ -97,7 +97,7 @@ impl Step<'_> {
     /// An operator reads the record and writes an instruction at once. Returns whether that changes anything.
     pub(super) fn instruct(&mut self, wanted: Instructing) -> bool {
         let State { record: Some(record), .. } = &mut self.state else { return false };
-        let pauses = record.instructions.as_ref().map_or(0, |instructions| instructions.pauses);
+        let pauses = record.pauses();
         let token = record.token.unwrap_or_default();
         let ask = |successor| Instruct::StepDown { token, at_once: true, successor };
         let instruction = match wanted {

@@ -140,6 +140,7 @@ fn model_checker_detects_broken_rules() {
         ("RequestsKept", "I10"),
         ("SuccessorTakesHeldLease", "I1"),
         ("PausedClaimed", "I11"),
+        ("ClaimOutlastsPause", "R7"),
     ] {
         assert_eq!(by(what), Some(property), "{what}");
     }

@@ -418,8 +418,9 @@ impl World {
         let absence = if self.scenario.deletes { Absence::Free } else { Absence::WaitsOutLease };
         let poll = if on(Mutant::PollsTwice) { timing.poll() / 2 } else { timing.poll() };
         let names = (!self.scenario.locks).then(|| operator::names(index));
-        let candidate =
-            Candidate::new(poll, absence, self.scenario.deletes).with_claim_backoff(backoff).with_names(names);
+        // The first client of a lock has found so many keys new that it claims this one without a read.
+        let create_first = self.scenario.deletes || (self.scenario.locks && index == 0);
+        let candidate = Candidate::new(poll, absence, create_first).with_claim_backoff(backoff).with_names(names);
         // A candidate that follows heartbeats would not poll twice as often.
         if self.scenario.phase_locked && !on(Mutant::PollsTwice) { candidate.phase_locked() } else { candidate }
     }

@@ -168,8 +168,8 @@ impl Holder {
                 }
             }
             None if self.pending.expected() == Some(&found.version) => match self.phase {
-                // R15: an operator has paused the record. The follower waits until it is resumed.
-                Phase::Claiming if found.is_paused() => self.phase = Phase::Refused,
+                // R15: an operator has paused the record. That refuses every copy of this claim, however late.
+                Phase::Claiming if found.is_paused() || found.pauses() > self.pauses => self.phase = Phase::Refused,
                 Phase::Claiming => self.on_miss(true, now, jitter),
                 _ if found.released => self.on_other_holder(Loss::ReleasedByAnother),
                 _ => self.on_expected(now),

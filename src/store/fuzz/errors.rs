@@ -160,8 +160,17 @@ async fn write(store: &Store, operation: &str) -> Option<Result<Written, Error>>
     let version = Version::new("v2");
     let names = [Version::new("v1"), version.clone()].into_iter().collect();
     let (lease, plan) = (Duration::from_secs(10), Plan::default());
-    let write =
-        Write { kind, version, names, or_absent: false, withdrawn_token: None, unless_asked: false, lease, plan };
+    let write = Write {
+        kind,
+        version,
+        names,
+        or_absent: false,
+        withdrawn_token: None,
+        unless_asked: false,
+        pauses: 0,
+        lease,
+        plan,
+    };
     let fields = RecordFields { delete_on_release, ..RecordFields::plain() };
     let permit = store.permit(None).await.expect("a permit is free");
     Some(store.write(permit, &Key::new("job"), &write, &fields, Urgency::Normal).await)

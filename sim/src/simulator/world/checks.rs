@@ -40,11 +40,11 @@ impl World {
         }
     }
 
-    /// R7: no claim is applied after its release was confirmed. That needs a record that stays, and stays readable.
+    /// R7: no claim is applied after its refusal or its confirmed release. That needs a record that stays readable.
     pub(super) fn check_not_given_up(&mut self, by: Option<Acquisition>) {
         let stays = !self.scenario.forgets() && !self.scenario.has(Fault::Damage);
         if let Some(by) = by.filter(|by| stays && self.given_up.contains(by)) {
-            self.fail(format!("R7: the claim of acquisition {by} was applied after its release"));
+            self.fail(format!("R7: the claim of acquisition {by} was applied after its end"));
         }
     }
 

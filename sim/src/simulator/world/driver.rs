@@ -216,8 +216,9 @@ impl World {
     fn claim(&mut self, index: usize, expected: Option<Version>, token: u64, now: Moment) {
         self.acquisitions += 1;
         let node = &mut self.nodes[index];
-        let holder =
-            Holder::claim(expected, token, holder_timing(node.timing), now).polled_every(self.scenario.polled_every);
+        let holder = Holder::claim(expected, token, holder_timing(node.timing), now)
+            .after_pauses(node.observation.ended_pauses())
+            .polled_every(self.scenario.polled_every);
         let holder = if self.scenario.locks { holder } else { holder.listening() };
         let following = std::mem::replace(&mut node.activity, Activity::Down);
         let Activity::Following(candidate) = following else { return };
@@ -302,7 +303,7 @@ impl World {
         let Activity::Leasing(leasing) = std::mem::replace(&mut node.activity, Activity::Down) else { return };
         let timing = node.timing;
         match phase {
-            Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone) => {
+            Phase::Refused | Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone) => {
                 self.given_up.push(leasing.acquisition)
             }
             Phase::Ended(ReleaseOutcome::Expired) if leasing.held.is_some() && self.happens(0.5) => {

@@ -63,8 +63,7 @@ impl World {
 
     /// How many times the record was paused.
     fn pauses(&self) -> u64 {
-        let instructions = self.store.record.as_ref().and_then(|record| record.instructions.as_ref());
-        instructions.map_or(0, |instructions| instructions.pauses)
+        self.store.record.as_ref().map_or(0, |record| record.pauses())
     }
 
     fn send_instruction(&mut self, instruction: Instruct) {
