@@ -7,12 +7,14 @@ mod former_names;
 mod gauge_state;
 mod meter;
 mod progress;
+mod requests;
 mod shards;
 mod trace;
 mod warnings;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::clock::Clock;
@@ -29,6 +31,7 @@ pub(crate) use event::{ShardEvent, ShardGauges};
 use gauge_state::GaugeState;
 use meter::Meter;
 use progress::Progress;
+use requests::RequestSums;
 #[cfg(feature = "schedule")]
 pub(crate) use trace::RunSpan;
 use trace::Tracer;
@@ -45,6 +48,7 @@ pub(crate) struct Telemetry {
     events: mpsc::Sender<Event>,
     progress: Arc<Progress>,
     gauges: Arc<GaugeState>,
+    requests: Arc<Mutex<RequestSums>>,
 }
 
 impl Telemetry {
@@ -74,7 +78,7 @@ impl Telemetry {
         } else {
             tokio::spawn(record_events);
         }
-        Ok(Self { events, progress, gauges })
+        Ok(Self { events, progress, gauges, requests: Arc::default() })
     }
 
     /// Queues an event, or drops it if the queue is full. Never waits.
@@ -87,6 +91,7 @@ impl Telemetry {
 
     /// Completes when every event sent so far is recorded or dropped.
     pub(crate) fn recorded(&self) -> Completion {
+        self.report_requests();
         let completion = Completion::default();
         self.send(Event::Flush { _until: Arc::new(completion.when_dropped()) });
         completion
@@ -113,7 +118,14 @@ impl Telemetry {
     }
 
     pub(crate) fn request(&self, op: Op, units: f64) {
-        self.send(Event::Request { op, units });
+        let event = self.requests.lock().add(op, units);
+        event.into_iter().for_each(|event| self.send(event));
+    }
+
+    /// Reports the requests that were summed. The keeper calls this every 250 ms, and when it ends.
+    pub(crate) fn report_requests(&self) {
+        let events = self.requests.lock().take();
+        events.for_each(|event| self.send(event));
     }
 
     pub(crate) fn table_expires(&self, attribute: &str) {

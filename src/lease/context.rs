@@ -18,8 +18,8 @@ use super::table_state::TableState;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::protocol::{
-    Absence, Consistency, EarlyReads, HolderTiming, Moment, NewKeys, ObserveOutcome, ReadResult, ReceivedAt,
-    ReleaseOutcome, Renewal, SentAt, lease_to_wait,
+    Absence, Consistency, EarlyReads, HeartbeatGroups, HolderTiming, Moment, NewKeys, ObserveOutcome, ReadResult,
+    ReceivedAt, ReleaseOutcome, Renewal, SentAt, lease_to_wait,
 };
 use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem};
 use crate::telemetry::Telemetry;
@@ -76,6 +76,7 @@ pub(crate) struct Context {
     pub(crate) held: Registry,
     pub(super) early_reads: parking_lot::Mutex<EarlyReads>,
     pub(super) new_keys: parking_lot::Mutex<NewKeys>,
+    pub(super) heartbeat_groups: parking_lot::Mutex<HeartbeatGroups>,
     records: RecordCache,
     report: Mutex<Vec<(Key, ReleaseOutcome)>>,
 }
@@ -117,6 +118,7 @@ impl Context {
             closing: CancellationToken::new(),
             held: Registry::default(),
             new_keys: parking_lot::Mutex::default(),
+            heartbeat_groups: parking_lot::Mutex::default(),
             early_reads: parking_lot::Mutex::default(),
             report: Mutex::default(),
         }

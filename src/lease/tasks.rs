@@ -68,11 +68,13 @@ pub(super) async fn keep(
     // Declared last, and therefore dropped first.
     let _ended = MarkEnded(Arc::clone(&context));
     tasks.run(&context, &mut commands).await;
+    context.telemetry.report_requests();
 }
 
 fn monitor_clock(context: Arc<Context>) -> impl Future<Output = ()> + Send {
     watch_for_jumps(context.clock, move |jumped| {
         context.note_progress();
+        context.telemetry.report_requests();
         if jumped {
             context.jumped.send_modify(|()| {});
         }

@@ -10,11 +10,13 @@ use super::types::Moment;
 /// A wrong guess wastes a write, which costs as much as ten reads. So guessing pays if nine keys in ten are new.
 const NEW_IN_A_ROW: u32 = 32;
 
-/// Heartbeats that begin at the same tick share the keeper's wake-up.
-const TICK: Duration = Duration::from_millis(20);
-/// The mean number of heartbeats for each tick. Fewer have nothing to share. More would need more connections at once
-/// than a client keeps open.
-const PER_TICK: std::ops::RangeInclusive<f64> = 1.0..=20.0;
+/// So many heartbeats leave together. They share the keeper's wake-up, and find the SDK's code in the processor's cache.
+const GROUP: u32 = 20;
+/// The time between two groups. It is longer than a round trip, so that they use the same connections.
+const TICK: Duration = Duration::from_millis(40);
+/// The heartbeats a second at which groups are formed. Fewer cost little. With more, the groups of one tick would need
+/// more connections than a client keeps open.
+const RATE: std::ops::RangeInclusive<f64> = 50.0..=1_000.0;
 
 /// Whether the keys that a client has not seen before tend to have no record, as with a lock for each order.
 #[derive(Debug, Default)]
@@ -33,14 +35,36 @@ impl NewKeys {
     }
 }
 
-/// The jitter for the response to a claim, changed so that the first heartbeat falls on a tick if the client holds many
-/// leases. That heartbeat is due a period after `sent`, less this share of half a period.
-pub(crate) fn jitter_on_tick(jitter: f64, sent: Moment, heartbeat: Duration, held: usize) -> f64 {
-    if !PER_TICK.contains(&(held as f64 * TICK.div_duration_f64(heartbeat))) || heartbeat < TICK * 10 {
-        return jitter;
+/// Places the first heartbeats of a client's leases in groups, on one tick after the other.
+#[derive(Debug, Default)]
+pub(crate) struct HeartbeatGroups {
+    tick: Moment,
+    members: u32,
+}
+
+impl HeartbeatGroups {
+    /// The jitter for the response to a claim, if the client holds enough leases for groups. The first heartbeat is due
+    /// a period after `sent`, less this share of half a period.
+    pub(crate) fn jitter(&mut self, sent: Moment, heartbeat: Duration, held: usize) -> Option<f64> {
+        if !RATE.contains(&(held as f64 / heartbeat.as_secs_f64())) || heartbeat < TICK * 10 {
+            return None;
+        }
+        let (latest, range) = (sent.after(heartbeat), heartbeat / 2);
+        if self.members == GROUP {
+            self.begin_group_after(self.tick);
+        }
+        if self.tick > latest {
+            self.begin_group_after(latest.before(range));
+        } else if self.tick < latest.before(range) {
+            // From the middle, claims may come faster or slower than ticks for a while.
+            self.begin_group_after(latest.before(range / 2));
+        }
+        self.members += 1;
+        Some(latest.since(self.tick).div_duration_f64(range))
     }
-    let (latest, range) = (sent.after(heartbeat), heartbeat / 2);
-    let due = latest.before(range.mul_f64(jitter));
-    let tick = Moment::from_nanos(due.nanos() - due.nanos() % u64::from(TICK.subsec_nanos())).after(TICK);
-    latest.since(tick).div_duration_f64(range)
+
+    fn begin_group_after(&mut self, moment: Moment) {
+        let last_tick = moment.nanos() - moment.nanos() % u64::from(TICK.subsec_nanos());
+        *self = Self { tick: Moment::from_nanos(last_tick).after(TICK), members: 0 };
+    }
 }

@@ -54,7 +54,7 @@ mod seal;
 mod term;
 mod types;
 
-pub(crate) use bulk::{NewKeys, jitter_on_tick};
+pub(crate) use bulk::{HeartbeatGroups, NewKeys};
 pub(crate) use candidate::*;
 pub(crate) use contention::*;
 pub(crate) use cut::Cut;

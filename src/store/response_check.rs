@@ -98,11 +98,13 @@ impl Intercept for ResponseCheck {
         if let Some(date) = response.headers().get("date") {
             self.host.answered(date);
         }
-        let body = response.take_body();
-        // A body whose announced length is above the limit is not read at all.
-        let too_long = body.content_length().is_some_and(|length| length > MAX_ANSWER as u64);
-        let limit = if too_long { 0 } else { MAX_ANSWER };
-        *response.body_mut() = SdkBody::from_body_1_x(Limited::new(body, limit));
+        let limit = match response.body().content_length() {
+            Some(length) if length <= MAX_ANSWER as u64 => return Ok(()),
+            // A body whose announced length is above the limit is not read at all.
+            Some(_) => 0,
+            None => MAX_ANSWER,
+        };
+        *response.body_mut() = SdkBody::from_body_1_x(Limited::new(response.take_body(), limit));
         Ok(())
     }
 

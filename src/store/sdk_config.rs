@@ -48,7 +48,7 @@ pub(crate) fn sdk_config(
         .operation_timeout(answer)
         .disable_operation_attempt_timeout()
         .connect_timeout(answer)
-        .read_timeout(answer)
+        .disable_read_timeout()
         .build();
     let retries = RetryConfig::standard()
         .with_max_attempts(MAX_ATTEMPTS)

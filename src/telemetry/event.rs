@@ -34,8 +34,9 @@ pub(crate) enum Event {
     Flush {
         _until: Arc<CompletionGuard>,
     },
-    Request {
+    Requests {
         op: Op,
+        count: u64,
         units: f64,
     },
     TableUnchecked {
@@ -204,7 +205,7 @@ impl Event {
             | Self::Leaderless { name, .. }
             | Self::TokenRegressed { name, .. } => Some(name),
             Self::Flush { .. }
-            | Self::Request { .. }
+            | Self::Requests { .. }
             | Self::TableUnchecked { .. }
             | Self::TableExpires { .. }
             | Self::TableIncompatible { .. }

@@ -173,8 +173,8 @@ impl Meter {
         let labels = |name| labels(&source, election_labels, name);
         let client = client(&source);
         match event {
-            Event::Request { op, units } => {
-                catalog::REQUESTS.counter(client, Some(op.as_str())).increment(1);
+            Event::Requests { op, count, units } => {
+                catalog::REQUESTS.counter(client, Some(op.as_str())).increment(*count);
                 // Counters are whole numbers, but an eventually consistent read costs half a unit. `rate()` works for a
                 // gauge that only rises, too.
                 catalog::CAPACITY_UNITS.gauge(client, Some(op.as_str())).increment(*units);

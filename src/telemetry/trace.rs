@@ -79,7 +79,7 @@ impl Tracer {
             Event::Paused { name, paused: false } => tracing::info!(%name, "resumed"),
             Event::Stopped { name } => tracing::info!(%name, "stopped"),
             Event::Flush { .. }
-            | Event::Request { .. }
+            | Event::Requests { .. }
             | Event::Registered { .. }
             | Event::Gone { .. }
             | Event::Watchdog { .. }

@@ -8,6 +8,7 @@ use dynamo_elector::{ErrorKind, Lock};
 use tokio::time::Instant;
 
 use crate::fixture::{TestClient, lock_user};
+use crate::observability::scrape::{Scrape, recorder};
 use crate::support::{kind, put, record, refusal, since, sleep, within};
 
 async fn hold(locks: &TestClient, count: usize) -> Vec<Lock> {
@@ -83,5 +84,26 @@ async fn heartbeats_of_many_locks_share_wake_ups_and_stay_spread() {
     sleep(2_510).await;
     let sent = sent.lock().unwrap();
     assert_eq!(sent.values().sum::<usize>(), 500, "no heartbeat is late");
-    assert!(sent.len() <= 200 && sent.values().all(|at_once| *at_once <= 20), "{} moments", sent.len());
+    // The first 125 locks form no groups.
+    assert_eq!(sent.values().filter(|at_once| **at_once >= 20).count(), 375 / 20, "{:?}", sent.values());
+    assert!(sent.values().all(|at_once| *at_once <= 25), "{:?}", sent.values());
+}
+
+#[tokio::test(start_paused = true)]
+async fn metrics_count_every_request_of_a_busy_client() {
+    let recorder = recorder();
+    let _counted = metrics::set_default_local_recorder(&recorder);
+    let writes = || {
+        let of = |metric| Scrape::of(&recorder).at(&format!(r#"leader_election_{metric}{{op="UpdateItem"}}"#));
+        ["requests_total", "capacity_units_total"].map(of)
+    };
+    let locks = lock_user().await;
+    let mut held = hold(&locks, 200).await;
+    sleep(260).await;
+    assert_eq!(writes(), [200.0; 2]);
+    held.clear();
+    sleep(10).await;
+    drop(locks);
+    sleep(10).await;
+    assert_eq!(writes(), [400.0; 2], "a client that ends reports the rest");
 }

@@ -9,7 +9,7 @@ use crate::lease::in_flight::StoreResponse;
 use crate::lease::record_content::SentData;
 use crate::protocol::{
     Consistency, Holder, Moment, ObservedRecord, Phase, ReadResult, ReceivedAt, ReleaseOutcome, Response, SentAt,
-    Version, Write, WriteKind, Writer, jitter_on_tick,
+    Version, Write, WriteKind, Writer,
 };
 use crate::store::{StoredItem, TokenChange, Written};
 
@@ -52,7 +52,8 @@ impl LeaseDriver {
         let margin = self.holder.held_until().map_or(Duration::ZERO, |until| until.since(now));
         let jitter = match write.kind {
             WriteKind::Claim { .. } => {
-                jitter_on_tick(jitter, sent.0, self.holder.timing().heartbeat, self.context.held.count())
+                let (heartbeat, held) = (self.holder.timing().heartbeat, self.context.held.count());
+                self.context.heartbeat_groups.lock().jitter(sent.0, heartbeat, held).unwrap_or(jitter)
             }
             WriteKind::Renew | WriteKind::Release => jitter,
         };
