@@ -23,7 +23,27 @@ pub(crate) struct WakerSet {
 #[derive(Debug, Default)]
 struct Waiting {
     latest_id: u64,
-    wakers: BTreeMap<u64, Waker>,
+    /// Most sets have one waker, for which the tree would allocate room for eleven.
+    first: Option<(u64, Waker)>,
+    others: BTreeMap<u64, Waker>,
+}
+
+impl Waiting {
+    /// Returns the waker that it replaces.
+    fn insert(&mut self, id: u64, waker: Waker) -> Option<Waker> {
+        if self.first.as_ref().map_or(self.others.is_empty(), |(first, _)| *first == id) {
+            return self.first.replace((id, waker)).map(|(_, replaced)| replaced);
+        }
+        self.others.insert(id, waker)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Waker> {
+        self.first.take_if(|(first, _)| *first == id).map(|(_, waker)| waker).or_else(|| self.others.remove(&id))
+    }
+
+    fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
+        self.first.take().into_iter().chain(std::mem::take(&mut self.others)).map(|(_, waker)| waker)
+    }
 }
 
 impl WakerSet {
@@ -33,8 +53,8 @@ impl WakerSet {
 
     /// Wakes all waiting tasks. Call it after the change.
     pub(crate) fn wake_all(&self) {
-        let woken = std::mem::take(&mut self.waiting().wakers);
-        for waker in woken.into_values() {
+        let woken = self.waiting().take_all();
+        for waker in woken {
             catch_panic(|| waker.wake());
         }
     }
@@ -72,7 +92,7 @@ impl Registration<'_> {
                 waiting.latest_id += 1;
                 waiting.latest_id
             });
-            waiting.wakers.insert(id, waker)
+            waiting.insert(id, waker)
         };
         drop(replaced);
     }
@@ -81,7 +101,7 @@ impl Registration<'_> {
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
-        let removed = self.set.waiting().wakers.remove(&id);
+        let removed = self.set.waiting().remove(id);
         drop(removed);
     }
 }
@@ -157,12 +177,13 @@ mod tests {
     #[test]
     fn dropped_waiter_removes_its_waker() {
         let set = WakerSet::default();
-        let mut wait = Box::pin(set.until(|| None::<()>));
-        for _ in 0..100 {
-            assert!(poll(&mut wait, false).0.is_pending());
+        let mut waits: Vec<_> = (0..4).map(|_| Box::pin(set.until(|| None::<()>))).collect();
+        let mut wakers = Vec::new();
+        for dropped in [0, 1, 1, 0] {
+            wakers.extend(waits.iter_mut().map(|wait| poll(wait, false).1));
+            drop(waits.remove(dropped));
+            let kept = wakers.iter().filter(|waker| Arc::strong_count(waker) > 1).count();
+            assert_eq!(kept, waits.len(), "one waker for each task, however often it is polled");
         }
-        assert_eq!(set.waiting().wakers.len(), 1, "one waker for each task, however often it is polled");
-        drop(wait);
-        assert!(set.waiting().wakers.is_empty());
     }
 }

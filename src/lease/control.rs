@@ -25,8 +25,8 @@ pub(crate) enum ControlRequest {
     Resign(EndReason),
     /// The same, with a release that changes the record. `late` is answered only if the lease had expired before.
     Release { data: DataChange, delete: bool, late: oneshot::Sender<bool> },
-    /// Sends a heartbeat now.
-    Heartbeat(HeartbeatRequest),
+    /// Sends a heartbeat now. Boxed: every lock would reserve its size.
+    Heartbeat(Box<HeartbeatRequest>),
 }
 
 /// A heartbeat besides the scheduled ones. It combines all that were requested since the last one was taken.
@@ -142,7 +142,7 @@ struct ControlChannel {
 
 #[derive(Default)]
 struct PendingRequests {
-    heartbeat: Option<HeartbeatRequest>,
+    heartbeat: Option<Box<HeartbeatRequest>>,
     /// The first planned end and the first immediate one. Further ones change nothing.
     resign: [Option<EndReason>; 2],
     release: Option<ControlRequest>,

@@ -37,10 +37,7 @@ pub(super) fn grant(
         state: Arc::clone(state),
         control,
         content: Arc::clone(driver.content()),
-        fencing: context.settings.fencing,
         token_trusted: driver.token_is_trusted(),
-        timing: context.settings.timing,
-        renewal: context.settings.renewal,
     });
     // A leadership is unique; the same client may acquire any other lock once more.
     let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };

@@ -5,13 +5,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use super::control::ControlSender;
-use super::fencing::FencingTokens;
 use super::record_content::RecordContent;
 use super::state::LeaseState;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::Renewal;
 use crate::store::Key;
-use crate::timing::Timing;
 
 /// What all handles of one acquisition share. Dropping the last handle releases the lock.
 pub(crate) struct HeldLease {
@@ -20,11 +17,8 @@ pub(crate) struct HeldLease {
     pub(crate) control: Arc<ControlSender>,
     /// Swapped, never changed in place: users that copy it in a loop do not block the keeper (R10).
     pub(crate) content: Arc<ArcSwap<RecordContent>>,
-    pub(crate) fencing: FencingTokens,
     /// Whether the record that was claimed guarantees that the token is new (R6).
     pub(crate) token_trusted: bool,
-    pub(crate) timing: Timing,
-    pub(crate) renewal: Renewal,
 }
 
 impl std::fmt::Debug for HeldLease {

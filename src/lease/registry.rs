@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
 
 use super::held_lease::HeldLease;
 use super::state::LeaseState;
@@ -32,14 +33,16 @@ struct Entry {
     shared: Weak<HeldLease>,
 }
 
+type Entries = BTreeMap<Key, SmallVec<[Entry; 1]>>;
+
 /// All acquisitions of a client whose release is not over. A key has several if an older one still drains.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
-    entries: Mutex<BTreeMap<Key, Vec<Entry>>>,
+    entries: Mutex<Entries>,
 }
 
 impl Registry {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<Entry>>> {
+    fn entries(&self) -> MutexGuard<'_, Entries> {
         self.entries.lock()
     }
 

@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, ErrorKind};
 use crate::lease::{
-    FencingTokens, HeldLease, Keeper, LeaseChange, LeaseState, RecordContent, deletes_tokens, not_held, obstacle,
+    ClientSettings, FencingTokens, HeldLease, Keeper, LeaseChange, LeaseState, RecordContent, deletes_tokens, not_held,
+    obstacle,
 };
 use crate::protocol::{EndReason, ReleaseOutcome, Renewal};
 use crate::store::{DataChange, Key, LeaseFormat, check_data};
@@ -36,12 +37,16 @@ impl Lock {
         Self { lease, keeper: Arc::clone(keeper) }
     }
 
+    fn settings(&self) -> &ClientSettings {
+        &self.keeper.context().settings
+    }
+
     pub(super) fn keeper(&self) -> &Arc<Keeper> {
         &self.keeper
     }
 
     pub(super) fn fencing(&self) -> FencingTokens {
-        self.lease.fencing
+        self.settings().fencing
     }
 
     /// The key.
@@ -86,7 +91,7 @@ impl Lock {
     /// [`ErrorKind::FencingUnavailable`] where tokens are not guaranteed to rise: see [`FencingTokens`].
     pub fn fencing_token(&self) -> Result<u64, Error> {
         let format = self.content().format.unwrap_or(LeaseFormat::GoDuration);
-        match obstacle(self.lease.fencing, format, self.lease.token_trusted) {
+        match obstacle(self.settings().fencing, format, self.lease.token_trusted) {
             Some(error) => Err(error),
             None => Ok(self.lease.state.token()),
         }
@@ -192,10 +197,10 @@ impl Lock {
         }
         // A lock that is ending is released when its work has ended, however long its lease is.
         self.ensure(Duration::ZERO)?;
-        let lease = self.lease.timing.lease_for(validity);
+        let lease = self.settings().timing.lease_for(validity);
         let change = match self.timing_with(lease) {
             // It would be too short for the heartbeat period. So the present lease is longer, and a heartbeat is enough.
-            Err(_) if lease < self.lease.timing.lease() => None,
+            Err(_) if lease < self.settings().timing.lease() => None,
             timing => Some(LeaseChange::AtLeast(timing?)),
         };
         self.send_heartbeat(None, change).await?;
@@ -221,10 +226,10 @@ impl Lock {
     }
 
     fn timing_with(&self, lease: Duration) -> Result<Timing, Error> {
-        let timing = match self.lease.renewal {
-            Renewal::Scheduled => self.lease.timing,
+        let timing = match self.settings().renewal {
+            Renewal::Scheduled => self.settings().timing,
             // There is no heartbeat period that the lease has to fit.
-            Renewal::OnDemand => self.lease.timing.at_most(lease),
+            Renewal::OnDemand => self.settings().timing.at_most(lease),
         };
         timing.with_lease(lease).map_err(|error| {
             Error::new(ErrorKind::InvalidInput, format!("the lease can't be {lease:?}: {error}")).with_source(error)
@@ -348,7 +353,7 @@ impl Release {
     }
 
     fn check(&self) -> Result<(), Error> {
-        if self.delete && self.lock.lease.fencing != FencingTokens::Disabled {
+        if self.delete && self.lock.settings().fencing != FencingTokens::Disabled {
             return Err(deletes_tokens());
         }
         check_data(&self.data)

@@ -1,6 +1,7 @@
 //! The keys of locks.
 
 use std::fmt;
+use std::sync::Arc;
 
 use super::error_text::breaks_a_line;
 use crate::error::{Error, ErrorKind};
@@ -26,20 +27,21 @@ const FENCE_SUFFIX: &str = "#fence";
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    pub(super) partition: String,
-    pub(super) sort: Option<String>,
+    // Shared, because a held lock has seven copies of its key.
+    pub(super) partition: Arc<str>,
+    pub(super) sort: Option<Arc<str>>,
 }
 
 impl Key {
     /// A key without a sort key value.
     pub fn new(partition: impl Into<String>) -> Self {
-        Self { partition: partition.into(), sort: None }
+        Self { partition: Arc::from(partition.into()), sort: None }
     }
 
     /// The same partition key with this sort key value.
     #[must_use]
     pub fn sort(mut self, value: impl Into<String>) -> Self {
-        self.sort = Some(value.into());
+        self.sort = Some(Arc::from(value.into()));
         self
     }
 
@@ -56,14 +58,14 @@ impl Key {
     /// Checks that this name leaves room for the key of a record beside its own.
     #[cfg(feature = "schedule")]
     pub(crate) fn check_room_for(&self, side: &Self) -> Result<(), Error> {
-        let suffix = side.partition.strip_prefix(&self.partition).unwrap_or_default();
+        let suffix = side.partition.strip_prefix(self.partition()).unwrap_or_default();
         let what = format!("name of an election with the record NAME{suffix}");
         check(&what, &self.partition, MAX_STORED.saturating_sub(suffix.len()))
     }
 
     /// The key of this lock's fence record.
     pub(crate) fn fence(&self) -> Self {
-        Self { partition: format!("{}{FENCE_SUFFIX}", self.partition), sort: self.sort.clone() }
+        Self { partition: format!("{}{FENCE_SUFFIX}", self.partition).into(), sort: self.sort.clone() }
     }
 }
 

@@ -60,7 +60,7 @@ impl Schema {
     pub(crate) fn key(&self, key: Key) -> Result<Key, Error> {
         let Key { partition, sort } = key;
         check_partition(&partition)?;
-        let sort = sort.or_else(|| self.sort_value.clone());
+        let sort = sort.or_else(|| self.sort_value.as_deref().map(Into::into));
         match (&self.sort_key, &sort) {
             (Some(name), None) => {
                 return Err(invalid(format!("table {} has the sort key {name:?}: give its value too", self.table)));
