@@ -335,7 +335,7 @@ async fn damaged_pause_count_prevents_no_claim() {
         let mut item = raw(&locks.engine, "job").await.unwrap();
         item.insert("pauseCount".into(), count.clone());
         put(&locks.engine, &item.iter().map(|(name, value)| (name.as_str(), value.clone())).collect::<Vec<_>>()).await;
-        assert!(locks.try_acquire("job").await.unwrap().is_some(), "{count:?}");
+        assert!(within(1_000, locks.try_acquire("job")).await.unwrap().is_some(), "{count:?}");
     }
 }
 
