@@ -62,7 +62,7 @@ pub(crate) use request::{
     AcquireRequest, Candidacy, Creation, ElectionRequest, LockRequest, Pending, Purpose, Reentry, WaitPolicy,
     WorkLimits,
 };
-pub(crate) use runtime::current_runtime;
+pub(crate) use runtime::{current_runtime, spawn_holding};
 pub(crate) use state::{LeaseState, WorkGuard};
 pub(crate) use table_monitor::watch as watch_table;
 pub(crate) use table_state::TableState;

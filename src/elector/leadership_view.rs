@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::fence::Fence;
 use super::term::TermControl;
 use crate::error::Error;
-use crate::lease::{WorkGuard, current_runtime};
+use crate::lease::{WorkGuard, spawn_holding};
 use crate::protocol::EndReason;
 
 /// A read-only view of a [`Leadership`](crate::Leadership) for sub-tasks. Clone it freely; while one exists the release
@@ -142,15 +142,6 @@ impl LeadershipView {
         T: Send + 'static,
     {
         self.ensure(Duration::ZERO)?;
-        let runtime = current_runtime("blocking work runs on a tokio runtime's threads: call it inside of one")?;
-        let view = self.clone();
-        let done = runtime.spawn_blocking(move || work(view));
-        match self.guard(done).await? {
-            Ok(output) => Ok(output),
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => Err(self.control.ended()),
-            },
-        }
+        self.guard(spawn_holding(self.clone(), work)?).await?.ok_or_else(|| self.control.ended())
     }
 }

@@ -11,7 +11,7 @@ use super::group::Group;
 use super::plan::ShardId;
 use crate::elector::Fence;
 use crate::error::{Error, ErrorKind};
-use crate::lease::{LeaseState, WorkGuard, current_runtime};
+use crate::lease::{LeaseState, WorkGuard, spawn_holding};
 use crate::panics::catch_panic;
 use crate::protocol::{EndReason, Moment};
 
@@ -208,13 +208,7 @@ impl Shard {
         T: Send + 'static,
     {
         self.ensure(Duration::ZERO)?;
-        let runtime = current_runtime("blocking work runs on a tokio runtime's threads: call it inside of one")?;
-        let shard = self.clone();
-        // The thread keeps a handle, even if `work` drops the one that it gets.
-        let done = self.guard(runtime.spawn_blocking(move || work(shard.clone()))).await?;
-        done.map_err(|error| {
-            error.try_into_panic().map_or_else(|_| self.not_held(), |panic| std::panic::resume_unwind(panic))
-        })
+        self.guard(spawn_holding(self.clone(), work)?).await?.ok_or_else(|| self.not_held())
     }
 }
 

@@ -245,8 +245,8 @@ fn release_waits_for_guarded_blocking_work() {
                 while view.ensure(Duration::ZERO).is_ok() {
                     std::thread::sleep(Duration::from_millis(5));
                 }
-                std::thread::sleep(Duration::from_millis(500));
                 drop(view);
+                std::thread::sleep(Duration::from_millis(500));
             };
             view_of_work.guard_blocking(slow).await
         });
