@@ -53,7 +53,7 @@ fn input() -> impl Strategy<Value = Input> {
 #[derive(Debug, Clone)]
 enum Request {
     Read,
-    Write(Write),
+    Write(Box<Write>),
 }
 
 #[derive(Debug)]
@@ -180,7 +180,7 @@ impl World {
                     let write = holder.begin(SentAt(now), Version::new(format!("v{number}")));
                     // I5
                     assert!(write.kind != WriteKind::Release || !node.working, "released while work runs");
-                    self.send(index, Request::Write(write));
+                    self.send(index, Request::Write(Box::new(write)));
                 }
                 Step::Read => {
                     holder.begin_read();

@@ -178,7 +178,7 @@ impl Step<'_> {
         if released_under_work {
             self.fail(Rule::ReleaseUnderWork);
         }
-        self.send(index, now, Request::Write(write));
+        self.send(index, now, Request::Write(Box::new(write)));
     }
 
     /// An acquisition is over. One that was never handed out continues its campaign; after a term a new campaign

@@ -60,7 +60,7 @@ pub(super) enum Event {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Request {
     Read(Consistency),
-    Write(Write),
+    Write(Box<Write>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
