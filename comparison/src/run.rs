@@ -34,7 +34,7 @@ pub(crate) struct Options {
     /// Measures only these clients.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<String>,
-    /// How many clients run side by side, except in `many` and `ladder`.
+    /// How many clients run side by side, except in `contention`, `many` and `ladder`.
     #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
     side_by_side: usize,
     /// How many scenarios that measure waiting run side by side. Each needs up to two processors.

@@ -56,9 +56,9 @@ impl Scenario {
         !matches!(self, Self::CutBusy | Self::Many | Self::Ladder | Self::Growth)
     }
 
-    /// Whether each client needs the host for itself.
+    /// Whether each client needs the host for itself. In `contention`, others would run while 18 Java processes start.
     pub(crate) fn runs_clients_alone(self) -> bool {
-        matches!(self, Self::Many | Self::Ladder)
+        matches!(self, Self::Contention | Self::Many | Self::Ladder)
     }
 
     pub(crate) async fn run(self, plan: &Plan, kind: &Kind, client: &mut Client) -> anyhow::Result<()> {
