@@ -200,7 +200,7 @@ impl ObservedRecord {
         self.instructions.as_ref().is_some_and(|instructions| instructions.pause.is_some())
     }
 
-    /// How many times it was paused, with a pause that lasts.
+    /// How many times it was paused, including a current pause.
     pub(crate) fn pauses(&self) -> u64 {
         self.instructions.as_ref().map_or(0, |instructions| instructions.pauses)
     }
