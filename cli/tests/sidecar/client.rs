@@ -59,7 +59,8 @@ impl Server {
     pub(crate) fn open(&self, request: &str, headers: &str) -> std::io::Result<Box<dyn Read + Send>> {
         let mut stream = self.connect()?;
         let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
-        write!(stream, "{request} HTTP/1.1\r\n{host}Connection: close\r\n{headers}\r\n")?;
+        // One write: the server may respond and close before a further piece.
+        stream.write_all(format!("{request} HTTP/1.1\r\n{host}Connection: close\r\n{headers}\r\n").as_bytes())?;
         Ok(Box::new(stream))
     }
 
