@@ -361,7 +361,9 @@ impl Operator {
                 // A candidate has claimed the record just before it was paused, or an earlier pause has let it stay.
                 (Some(_), Some(token)) => Instruct::StepDown { token, request: pause.clone() },
                 (Some(_), None) => return Ok(record),
-                (None, step_down) => Instruct::Pause { pauses: record.pauses(), pause: pause.clone(), step_down },
+                (None, step_down) => {
+                    Instruct::Pause { pauses: record.observed().pauses(), pause: pause.clone(), step_down }
+                }
             };
             // The next read shows whether a leader is left that was not asked.
             let _ = self.write(&key, instruct).await?;

@@ -52,8 +52,7 @@ impl Group {
     }
 
     fn beside(&self, suffix: std::fmt::Arguments<'_>) -> Key {
-        let key = Key::new(format!("{}#{suffix}", self.key.partition()));
-        self.key.sort_value().into_iter().fold(key, Key::sort)
+        self.key.with_suffix(&format!("#{suffix}"))
     }
 
     fn map_key(&self) -> Key {

@@ -65,7 +65,12 @@ impl Key {
 
     /// The key of this lock's fence record.
     pub(crate) fn fence(&self) -> Self {
-        Self { partition: format!("{}{FENCE_SUFFIX}", self.partition).into(), sort: self.sort.clone() }
+        self.with_suffix(FENCE_SUFFIX)
+    }
+
+    /// The key of a record beside this one.
+    pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
+        Self { partition: format!("{}{suffix}", self.partition).into(), sort: self.sort.clone() }
     }
 }
 

@@ -135,11 +135,6 @@ impl LockRecord {
         self.instructions.as_ref()?.pause.as_ref()
     }
 
-    /// How many times the record was paused.
-    pub(crate) fn pauses(&self) -> u64 {
-        self.instructions.as_ref().map_or(0, |instructions| instructions.pauses)
-    }
-
     /// When the holder acquired the lock, by the wall clock of its machine. Meant for people, not for decisions.
     pub fn acquired_at(&self) -> Option<&str> {
         self.acquired_at.as_deref()

@@ -56,18 +56,18 @@ impl Key {
     /// The key of a job's record.
     #[cfg(feature = "schedule")]
     pub(crate) fn job(&self, job: &str) -> Self {
-        Self { partition: format!("{}#job#{job}", self.partition).into(), sort: self.sort.clone() }
+        self.with_suffix(&format!("#job#{job}"))
     }
 
     /// The key of the record in which operators ask the leader for something.
     #[cfg(feature = "schedule")]
     pub(crate) fn schedule(&self) -> Self {
-        Self { partition: format!("{}#schedule", self.partition).into(), sort: self.sort.clone() }
+        self.with_suffix("#schedule")
     }
 
     /// The key of the history of an election's terms.
     pub(crate) fn terms(&self) -> Self {
-        Self { partition: format!("{}#terms", self.partition).into(), sort: self.sort.clone() }
+        self.with_suffix("#terms")
     }
 }
 
