@@ -84,7 +84,8 @@ async fn heartbeats_of_many_locks_share_wake_ups_and_stay_spread() {
     sleep(2_510).await;
     let sent = sent.lock().unwrap();
     assert_eq!(sent.values().sum::<usize>(), 500, "no heartbeat is late");
-    // The first 125 locks form no groups.
+    assert!(sent.len() <= 200, "{} moments", sent.len());
+    // The first 125 locks form no groups, and a few of them may fall on the tick of one.
     assert_eq!(sent.values().filter(|at_once| **at_once >= 20).count(), 375 / 20, "{:?}", sent.values());
     assert!(sent.values().all(|at_once| *at_once <= 25), "{:?}", sent.values());
 }

@@ -6,7 +6,7 @@ use dynamo_elector::{Elector, EndReason, Error, ErrorKind, Handoff, LockRecord, 
 use tokio::time::Instant;
 
 use crate::fixture::{TestClient, admin, candidate};
-use crate::support::{Idle, kind, millis, number, put, raw, record, sleep, slow, text, within};
+use crate::support::{Idle, kind, millis, number, put, raw, record, restore, sleep, slow, text, within};
 
 const HEARTBEAT: u64 = 2_500;
 
@@ -315,9 +315,9 @@ async fn damaged_pause_count_prevents_no_pause() {
     elector.campaign().await.unwrap().resign().await;
     let released = raw(&locks.engine, "job").await.unwrap();
     for damaged in [text("many"), number(0)] {
-        let mut item: Vec<_> = released.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-        item.push(("pauseCount", damaged));
-        put(&locks.engine, &item).await;
+        let mut item = released.clone();
+        item.insert("pauseCount".into(), damaged);
+        restore(&locks.engine, item).await;
         for _ in 0..2 {
             assert!(locks.operator("alice").pause("job").await.unwrap().pause().is_some());
             assert!(locks.operator("alice").resume("job").await.unwrap().pause().is_none());
@@ -334,7 +334,7 @@ async fn damaged_pause_count_prevents_no_claim() {
         locks.acquire("job").await.unwrap().release().await.unwrap();
         let mut item = raw(&locks.engine, "job").await.unwrap();
         item.insert("pauseCount".into(), count.clone());
-        put(&locks.engine, &item.iter().map(|(name, value)| (name.as_str(), value.clone())).collect::<Vec<_>>()).await;
+        restore(&locks.engine, item).await;
         assert!(within(1_000, locks.try_acquire("job")).await.unwrap().is_some(), "{count:?}");
     }
 }
@@ -366,7 +366,7 @@ async fn unreadable_pause_can_be_ended() {
     elector.campaign().await.unwrap().resign().await;
     let mut item = raw(&locks.engine, "job").await.unwrap();
     item.insert("electionPause".into(), number(1));
-    put(&locks.engine, &item.iter().map(|(name, value)| (name.as_str(), value.clone())).collect::<Vec<_>>()).await;
+    restore(&locks.engine, item).await;
     assert!(locks.get("job").await.unwrap().unwrap().pause().is_some());
     assert!(locks.operator("alice").resume("job").await.unwrap().pause().is_none());
 }

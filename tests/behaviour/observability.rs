@@ -12,8 +12,8 @@ use std::time::Duration;
 use dynamo_elector::Elector;
 
 use crate::fixture::candidate;
-use crate::support::{raw, sleep, text};
-use life::{SECRET, Scenario, restore};
+use crate::support::{raw, restore, sleep, text};
+use life::{SECRET, Scenario};
 use scrape::{Scrape, recorder};
 use traced::Traced;
 

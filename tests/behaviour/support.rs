@@ -39,6 +39,11 @@ pub(crate) async fn put(engine: &Embedded, item: &[(&str, AttributeValue)]) {
     item.iter().fold(put, |put, (name, value)| put.item(*name, value.clone())).send().await.unwrap();
 }
 
+/// Puts a whole item back, as a restored backup would.
+pub(crate) async fn restore(engine: &Embedded, item: Item) {
+    engine.client().put_item().table_name("locks").set_item(Some(item)).send().await.unwrap();
+}
+
 /// An intact record of a third-party client, under the key `job`.
 pub(crate) fn record(version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)> {
     vec![

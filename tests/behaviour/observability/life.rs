@@ -5,18 +5,13 @@ use std::time::Duration;
 use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::shards::Shards;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, Embedded, EndReason};
+use dynamo_elector::{Elector, EndReason};
 
 use crate::fixture::{TestClient, scheduler};
-use crate::support::{Item, body, raw, refusal, sleep};
+use crate::support::{body, raw, refusal, restore, sleep};
 
 /// Part of all data, attributes and responses in the scenario.
 pub(super) const SECRET: &str = "secret";
-
-/// Puts a whole item back, as a restored backup would.
-pub(super) async fn restore(engine: &Embedded, item: Item) {
-    engine.client().put_item().table_name("locks").set_item(Some(item)).send().await.unwrap();
-}
 
 pub(crate) struct Scenario {
     pub(super) locks: TestClient,
