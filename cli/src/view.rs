@@ -253,9 +253,8 @@ impl View {
     }
 
     fn sample(&self) {
-        let now = Instant::now();
         for election in self.lock().values() {
-            election.sample(now);
+            election.note(Event::Status);
         }
     }
 

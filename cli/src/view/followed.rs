@@ -82,6 +82,7 @@ impl Followed {
         transitions: MergedTransitions,
         status: StatusWatch,
     ) -> BoxStream<'static, (Arc<Self>, Event)> {
+        self.memory().begin(&status.latest());
         let transitions = transitions.map(|change| Event::Transition(change.transition));
         self.events(select(transitions, status.into_stream().map(|_| Event::Status)).boxed())
     }
@@ -93,21 +94,20 @@ impl Followed {
     }
 
     pub(super) fn note(&self, event: Event) {
-        let Some(status) = self.status() else { return };
         let mut memory = self.memory();
+        let Some(status) = self.status() else { return };
         match (event, &self.source) {
             (Event::Transition(transition), Source::Elector { owner, .. }) => memory.add(owner, &status, &transition),
             (Event::Transition(transition), _) => memory.add("", &status, &transition),
-            (Event::Status, Source::Observer { .. }) => memory.begin(&status),
             (Event::Status, _) => {}
         }
-        memory.sample(&status, self.full(&status), Instant::now());
+        self.sample(&mut memory, &status);
     }
 
-    pub(super) fn sample(&self, now: Instant) {
-        if let Some(status) = self.status() {
-            self.memory().sample(&status, self.full(&status), now);
-        }
+    /// Brings the memory up to the status, which is ahead of the events. Lock the memory before you read the status, or
+    /// an older one may follow a newer one.
+    pub(super) fn sample(&self, memory: &mut Memory, status: &Status) {
+        memory.sample(status, self.full(status), Instant::now());
     }
 
     /// What is left of the lease just after a heartbeat. A leader gives up earlier than others wait.

@@ -87,9 +87,9 @@ impl Memory {
         self.history.add(owner, status.leader.as_deref(), transition);
     }
 
-    /// Notes a leader that led before this process followed the election. There is no transition for it.
+    /// Notes a leader that an observer has found before anybody took its transitions.
     pub(super) fn begin(&mut self, status: &Status) {
-        if let Some(leader) = status.leader.as_ref().filter(|_| self.history.is_empty() || self.vacancy.is_some()) {
+        if let Some(leader) = &status.leader {
             self.changed = Some(Instant::now());
             self.history.see(leader);
         }

@@ -73,7 +73,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn new(election: &Followed) -> Self {
-        let memory = &*election.memory();
+        let memory = &mut *election.memory();
         let mut snapshot = match &election.source {
             Source::Elector { elector, .. } => {
                 let status = elector.status().latest();
@@ -94,7 +94,8 @@ impl Snapshot {
             }
             Source::Observer { status, record, .. } => {
                 let mut snapshot = Self::of_status(election, &status.latest(), memory);
-                let is_released = memory.vacancy.as_ref().is_some_and(|vacancy| vacancy.is_released);
+                // An observer starts for a held record. If it has never seen the holder, that has just released it.
+                let is_released = memory.vacancy.as_ref().is_some_and(|it| it.is_released || it.owner.is_none());
                 if snapshot.state == State::NoLeader && is_released {
                     snapshot.state = State::Free;
                 }
@@ -151,7 +152,8 @@ impl Snapshot {
         }
     }
 
-    fn of_status(election: &Followed, status: &Status, memory: &Memory) -> Self {
+    fn of_status(election: &Followed, status: &Status, memory: &mut Memory) -> Self {
+        election.sample(memory, status);
         let left = status.leader_expires_in().filter(|left| !left.is_zero());
         let led = status.leader.clone().zip(left);
         let lease = led.as_ref().map(|(_, left)| Lease { left: *left, full: election.full(status).max(*left) });

@@ -108,7 +108,7 @@ impl<'a> TableView<'a> {
         }
     }
 
-    fn update(&mut self, found: scan::Found) -> anyhow::Result<()> {
+    pub(super) fn update(&mut self, found: scan::Found) -> anyhow::Result<()> {
         self.view.groups.set(&self.locks, found.groups);
         self.view.schedules.set(&self.locks, found.schedules);
         let before = self.view.lock().clone();

@@ -146,10 +146,6 @@ impl History {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.terms.is_empty()
-    }
-
     fn begin(&mut self, term: Term) {
         self.end();
         self.terms.push_back(term);

@@ -110,6 +110,38 @@ async fn release_is_no_trouble_and_new_names_appear() {
     }
 }
 
+/// Nothing takes the events here: pages and `top` can ask before the view has got to them.
+#[tokio::test]
+async fn snapshot_is_right_before_the_events_are_taken() {
+    let table = Table::new();
+    let (_locks, first) = table.lead("jobs", "a").await;
+    let followed = table.view().await;
+    let view = followed.view();
+    until(&view, "jobs", |election| is_led_by(election, "a")).await;
+    first.shutdown().await;
+    let free = until(&view, "jobs", |election| election.leader.is_none()).await;
+    assert_eq!((free.state, free.problems), (State::Free, Vec::new()));
+
+    let (locks, _second) = table.lead("jobs", "b").await;
+    assert_eq!(until(&view, "jobs", |election| is_led_by(election, "b")).await.fencing_token, Some(2));
+    locks.fail_keeper();
+    let vacant = until(&view, "jobs", |election| election.vacant_for.is_some()).await;
+    assert!(vacant.problems[0].contains("b sends no more heartbeats"), "{vacant:?}");
+}
+
+#[tokio::test]
+async fn release_just_after_a_listing_is_no_trouble() {
+    let table = Table::new();
+    let _other = table.lead("other", "a").await;
+    let mut followed = table.view().await;
+    let (locks, first) = table.lead("jobs", "a").await;
+    let listing = scan::scan(&locks, &table.store, false, |_| true).await.unwrap();
+    first.shutdown().await;
+    followed.update(listing).unwrap();
+    let free = until(&followed.view(), "jobs", |election| election.state != State::Starting).await;
+    assert_eq!((free.state, free.problems), (State::Free, Vec::new()));
+}
+
 #[tokio::test]
 async fn own_term_has_its_reason_and_is_there_once() {
     let table = Table::new();
