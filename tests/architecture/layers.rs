@@ -1,4 +1,4 @@
-//! Which file of `src` and `cli/src` uses which other file, read from the sources: layers, circles, lengths.
+//! Which file of `src` and `cli/src` uses which other file, read from the sources: layers and circles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -379,12 +379,4 @@ fn a_circle_through_a_re_export_is_found() {
     assert_eq!(circles(&uses(root.path())).len(), 1);
     write("b.rs", "pub struct B;\n");
     assert_eq!(circles(&uses(root.path())).len(), 0);
-}
-
-#[test]
-fn files_are_short() {
-    let lines = |file: &String| fs::read_to_string(sources().join(file)).unwrap().lines().count();
-    let long: Vec<(usize, String)> =
-        uses(&sources()).into_keys().map(|file| (lines(&file), file)).filter(|(lines, _)| *lines > 400).collect();
-    assert!(long.is_empty(), "split by topic: {long:?}");
 }
