@@ -1,0 +1,12 @@
+//! What the tests and benchmarks of the library and the command line share.
+
+#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a panic is how a test fails")]
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::exhaustive_enums,
+    clippy::exhaustive_structs,
+    clippy::missing_errors_doc,
+    clippy::return_self_not_must_use,
+    reason = "these lints are for a published API"
+)]
