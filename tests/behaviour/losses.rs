@@ -1,7 +1,7 @@
 //! Every way in which a leadership can end. Each test provokes one reason, and checks the order of notifications
 //! everywhere.
 //!
-//! `tests/architecture.rs` checks that each reason has a test here.
+//! `tests/architecture` checks that each reason has a test here.
 
 mod trace;
 

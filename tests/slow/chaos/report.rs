@@ -212,7 +212,7 @@ impl Report<'_> {
         for (kind, (all, leader)) in self.counts() {
             writeln!(text, "| {} | {all} | {leader} |", kind.name()).unwrap();
         }
-        text += "\nWall clock stepped: not run (it would disturb the host; `tests/architecture.rs` checks that no rule reads a wall clock).\n";
+        text += "\nWall clock stepped: not run (it would disturb the host; `tests/architecture` checks that no rule reads a wall clock).\n";
         writeln!(
             text,
             "\nFrom the fault to the next leader, in seconds, without other faults meanwhile or in the 3 s before:\n\n\

@@ -2,11 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
-#[path = "architecture/futures.rs"]
 mod futures;
-#[path = "architecture/layers.rs"]
 mod layers;
-#[path = "architecture/observability.rs"]
 mod observability;
 
 use std::fs;
@@ -115,10 +112,10 @@ fn quoted(cell: &str) -> Vec<&str> {
 /// versions.
 #[test]
 fn migration_guide_covers_all_exported_symbols() {
-    let code = quoted(include_str!("../docs/migrating.md"));
+    let code = quoted(include_str!("../../docs/migrating.md"));
     let words: Vec<&str> = code.iter().flat_map(|code| code.split(|c: char| !c.is_alphanumeric())).collect();
-    let go = include_str!("interop/symbols/dynamolock-v5.0.0.txt").lines();
-    let symbols = go.chain(include_str!("interop/symbols/dynamodb-lock-client-1.4.0.txt").lines());
+    let go = include_str!("../interop/symbols/dynamolock-v5.0.0.txt").lines();
+    let symbols = go.chain(include_str!("../interop/symbols/dynamodb-lock-client-1.4.0.txt").lines());
     let missing: Vec<&str> = symbols.filter(|symbol| !words.contains(&symbol.rsplit('.').next().unwrap())).collect();
     assert!(missing.is_empty(), "docs/migrating.md does not mention {missing:?}");
 }
@@ -126,7 +123,7 @@ fn migration_guide_covers_all_exported_symbols() {
 /// Rust items are the paths in the guide's text, and all names in its columns "here".
 #[test]
 fn migration_guide_names_only_public_items() {
-    let guide = include_str!("../docs/migrating.md");
+    let guide = include_str!("../../docs/migrating.md");
     let tables = guide.split("\n\n").filter(|block| block.contains("| here |\n"));
     let cells = tables.flat_map(str::lines).map(|row| row.rsplit('|').nth(1).unwrap());
     let paths = guide.split("```").step_by(2).flat_map(quoted).filter(|code| code.contains("::"));
@@ -134,7 +131,7 @@ fn migration_guide_names_only_public_items() {
     assert!(named.contains(&"LockClientBuilder"), "the columns were not found");
 
     // The first path of a line is the item that it declares.
-    let declared = include_str!("../docs/public-api.txt").lines().filter_map(|line| {
+    let declared = include_str!("../../docs/public-api.txt").lines().filter_map(|line| {
         let (_, path) = line.split_once("pub ")?.1.split_once("dynamo_elector::")?;
         let path = path.trim_start_matches("schedule::").replace("<'_>", "").replace("<'a>", "");
         path.split(['(', '<', ' ']).next().map(|path| path.trim_end_matches(':').to_owned())
@@ -151,7 +148,7 @@ fn every_end_reason_has_test() {
     let texts = reasons.split("impl EndReason {").nth(1).unwrap().split("pub fn as_str(self)").nth(1).unwrap();
     let texts: Vec<&str> = texts.split("\n    }\n").next().unwrap().split('"').skip(1).step_by(2).collect();
     assert!(texts.len() >= 16, "{texts:?}");
-    let tests = include_str!("behaviour/losses.rs");
+    let tests = include_str!("../behaviour/losses.rs");
     for reason in texts {
         assert!(tests.contains(&format!("\nasync fn {reason}() {{")), "no test provokes {reason}");
     }
