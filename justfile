@@ -118,7 +118,7 @@ counts:
 model:
     cargo run --release -p dynamo-elector-sim -- model
 
-# Breaks each safety rule and margin on purpose, in the simulator and in the crate; a test must notice each.
+# Breaks safety rules on purpose, in the pure core and in the drivers; a test must notice each.
 mutants *NAMES:
     cargo run --release -p dynamo-elector-sim --features mutants -- mutants
     .ci/mutants {{NAMES}}

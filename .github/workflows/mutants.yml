@@ -1,18 +1,18 @@
-# Each patch of `mutants/` needs a build, which is too slow for every change.
+# The mutants of `tests/mutants` need a build of their own, which is too slow for every change.
 name: Mutants
 
 on:
   schedule:
     - cron: "43 4 * * 1"
   pull_request:
-    paths: ["mutants/**"]
+    paths: ["tests/mutants/**"]
   workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
-  patches:
+  drivers:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
