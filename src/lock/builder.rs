@@ -32,7 +32,7 @@ type Factory = Box<dyn FnOnce() -> BoxFuture<'static, Config> + Send>;
 /// | fencing tokens | in the lock's record | costs nothing |
 /// | delete on release | off | a deleted record forgets its fencing token |
 /// | heartbeats | on | |
-/// | cached records | 16,384 | 8 MB at most |
+/// | cached records | 16,384 | about 11 MB when full |
 /// | create table | no | |
 /// | election labels | on | an alert has to name the election |
 #[must_use = "a builder does nothing until it is built"]
