@@ -10,3 +10,9 @@
     clippy::return_self_not_must_use,
     reason = "these lints are for a published API"
 )]
+
+pub mod clock;
+pub mod exclusion;
+pub mod peer;
+pub mod sdk;
+pub mod server;

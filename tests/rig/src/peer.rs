@@ -1,0 +1,107 @@
+//! A *peer* is a lock client in a process of its own. It finds its settings in the environment, reads commands from its
+//! standard input, and reports on its standard output, one line each.
+//!
+//! The interop tests and the comparison have different commands: see `tests/interop/PROTOCOL.md` and
+//! `comparison/README.md`. The project in `tests/rig/java` serves both with Amazon's lock client.
+
+mod settings;
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+pub use settings::Settings;
+
+/// How to build [`java_jar`].
+pub const JAVA_BUILD: &str = "mvn -q -B -f tests/rig/java package";
+
+/// The Java peer. Its one argument chooses the commands: `interop` or `comparison`.
+pub fn java_jar() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("java/target/peer.jar")
+}
+
+/// A running peer. Dropping it kills the process.
+pub struct Process(Child);
+
+impl Process {
+    /// `on_line` gets each line of the output on another thread, and is dropped at its end. An incomplete last line, as
+    /// a killed process may leave it, is left out.
+    pub fn start(
+        mut command: Command,
+        settings: &Settings,
+        mut on_line: impl FnMut(&str) + Send + 'static,
+    ) -> io::Result<Self> {
+        settings.export(&mut command);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut output = BufReader::new(child.stdout.take().unwrap());
+        std::thread::spawn(move || {
+            let mut line = String::new();
+            while output.read_line(&mut line).is_ok() && line.ends_with('\n') {
+                on_line(line.trim_end_matches(['\r', '\n']));
+                line.clear();
+            }
+        });
+        Ok(Self(child))
+    }
+
+    pub fn send(&self, command: &str) -> io::Result<()> {
+        // In one write, so that the commands of several threads do not mix.
+        self.0.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?.write_all(format!("{command}\n").as_bytes())
+    }
+
+    /// `None` after [`Self::kill`], because the number may then belong to another process.
+    pub fn pid(&self) -> Option<Pid> {
+        // Waiting for a child closes its input.
+        self.0.stdin.is_some().then(|| Pid::from_child(&self.0))
+    }
+
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(self.pid().ok_or(io::ErrorKind::NotFound)?, signal)?)
+    }
+
+    /// Kills the process with `SIGKILL`, so that it releases nothing, and waits for its end.
+    pub fn kill(&mut self) -> io::Result<()> {
+        self.0.kill()?;
+        self.0.wait().map(drop)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.kill();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn peer_gets_settings_and_commands_and_its_incomplete_line_is_dropped() {
+        let settings = Settings {
+            endpoint: "http://127.0.0.1:1".into(),
+            table: "locks".into(),
+            owner: "a".into(),
+            lease: Duration::from_secs(2),
+            heartbeat: Duration::ZERO,
+            poll: Some(Duration::from_millis(50)),
+            attempt_timeout: None,
+            check_interval: Settings::CHECK_INTERVAL,
+        };
+        let mut shell = Command::new("sh");
+        let report = r#""$word $PEER_LEASE_MS $PEER_REFRESH_MS ${PEER_ATTEMPT_TIMEOUT_MS-none}""#;
+        shell.args(["-c", &format!(r"read word; printf '%s\nfrom 1' {report}; read word")]);
+        let (sender, lines) = channel();
+        let mut peer = Process::start(shell, &settings, move |line| sender.send(line.to_owned()).unwrap()).unwrap();
+        peer.send("hello").unwrap();
+        assert_eq!(lines.recv().unwrap(), "hello 2000 50 none");
+        peer.kill().unwrap();
+        assert_eq!(lines.recv().ok(), None);
+        assert!(peer.pid().is_none() && peer.send("hello").is_err());
+    }
+}

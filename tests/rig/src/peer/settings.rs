@@ -1,0 +1,58 @@
+//! The settings of a peer, and the variables that carry them to its process.
+
+use std::process::Command;
+use std::time::Duration;
+
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub endpoint: String,
+    pub table: String,
+    pub owner: String,
+    pub lease: Duration,
+    /// Zero means no heartbeats in the background.
+    pub heartbeat: Duration,
+    /// The pause between two reads of a waiting acquisition. `None` for the client's default.
+    pub poll: Option<Duration>,
+    /// `None` for the default of the client's SDK.
+    pub attempt_timeout: Option<Duration>,
+    /// The pause between two checks of what the client holds.
+    pub check_interval: Duration,
+}
+
+impl Settings {
+    pub const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+    /// Reads them in the peer's process.
+    pub fn from_env() -> Self {
+        let text = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
+        let millis = |name: &str| match text(name).parse() {
+            Ok(number) => Duration::from_millis(number),
+            Err(error) => panic!("{name} is no number of milliseconds: {error}"),
+        };
+        let optional = |name: &str| std::env::var_os(name).map(|_| millis(name));
+        Self {
+            endpoint: text("PEER_ENDPOINT"),
+            table: text("PEER_TABLE"),
+            owner: text("PEER_OWNER"),
+            lease: millis("PEER_LEASE_MS"),
+            heartbeat: millis("PEER_HEARTBEAT_MS"),
+            poll: optional("PEER_POLL_MS"),
+            attempt_timeout: optional("PEER_ATTEMPT_TIMEOUT_MS"),
+            check_interval: optional("PEER_CHECK_MS").unwrap_or(Self::CHECK_INTERVAL),
+        }
+    }
+
+    pub fn export(&self, command: &mut Command) {
+        command.env("PEER_ENDPOINT", &self.endpoint).env("PEER_TABLE", &self.table).env("PEER_OWNER", &self.owner);
+        let times = [
+            ("PEER_LEASE_MS", Some(self.lease)),
+            ("PEER_HEARTBEAT_MS", Some(self.heartbeat)),
+            // The comparison and the interop tests each document one name.
+            ("PEER_POLL_MS", self.poll),
+            ("PEER_REFRESH_MS", self.poll),
+            ("PEER_ATTEMPT_TIMEOUT_MS", self.attempt_timeout),
+            ("PEER_CHECK_MS", Some(self.check_interval)),
+        ];
+        command.envs(times.into_iter().filter_map(|(name, time)| Some((name, time?.as_millis().to_string()))));
+    }
+}

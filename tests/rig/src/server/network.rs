@@ -1,0 +1,244 @@
+//! The way between the clients of one port and the store: its latency and its faults.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::http::{Request, Response, tls};
+use super::log::Log;
+use crate::clock::now;
+
+/// The first byte that a client of TLS sends.
+const TLS_HANDSHAKE: u8 = 22;
+/// A trickle is this many bytes, and then this pause.
+const TRICKLE: (usize, Duration) = (100, Duration::from_millis(10));
+
+/// The latency of a network without faults. By default there is none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Distance {
+    /// Requests and responses each take half of it.
+    pub round_trip: Duration,
+    /// Whether a new connection takes one round trip for the handshake of TCP, and another one for that of TLS.
+    pub delays_handshakes: bool,
+}
+
+/// By default there are none. The connection of a lost message stays open, as behind a firewall that drops packets.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Faults {
+    /// The share of requests that are lost: never applied, never answered.
+    pub request_loss: f64,
+    /// The share of responses that are lost: the request is applied, but never answered.
+    pub response_loss: f64,
+    /// Loses the next request, and then one more each time that this period has passed.
+    pub loss_period: Option<Duration>,
+    /// Loses all requests and responses. Connections are still accepted.
+    pub cut: bool,
+    /// Connections that were opened before this time of [`now`] lose all requests and responses.
+    pub dead_before: u64,
+    /// Connections that were opened before this time of [`now`] are closed.
+    pub closed_before: u64,
+    pub resets: Resets,
+    pub request_delay: Duration,
+    pub response_delay: Duration,
+    /// Each response is later still, by a random time below this.
+    pub jitter: Duration,
+    /// Requests and responses move by 100 bytes in 10 ms.
+    pub trickles: bool,
+}
+
+/// When connections are reset.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Resets {
+    #[default]
+    Never,
+    /// Open ones at once, and new ones as soon as they are opened.
+    AtOnce,
+    /// Each at a random moment within this time.
+    Within(Duration),
+    /// At each request: half of them before it is applied, the others in place of its response.
+    InRequests,
+}
+
+pub(super) type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+pub(super) struct Network {
+    client: usize,
+    distance: Distance,
+    handler: Handler,
+    log: Log,
+    faults: watch::Sender<Faults>,
+    /// When [`Faults::loss_period`] takes the next request.
+    next_loss: AtomicU64,
+}
+
+/// Why a request got no response.
+enum Failure {
+    Lost,
+    Reset,
+}
+
+/// How a connection ends.
+#[derive(PartialEq, Eq)]
+enum End {
+    Close,
+    Reset,
+}
+
+impl Faults {
+    fn silences(&self, opened: u64) -> bool {
+        self.cut || opened < self.dead_before
+    }
+}
+
+impl Network {
+    pub(super) fn new(client: usize, distance: Distance, handler: Handler, log: Log) -> Self {
+        Self { client, distance, handler, log, faults: watch::Sender::default(), next_loss: AtomicU64::new(0) }
+    }
+
+    pub(super) fn set_faults(&self, faults: Faults) {
+        self.next_loss.store(now(), Ordering::SeqCst);
+        self.faults.send_replace(faults);
+    }
+
+    fn faults(&self) -> Faults {
+        *self.faults.borrow()
+    }
+
+    pub(super) async fn accept(self: Arc<Self>, listener: TcpListener) {
+        loop {
+            // A client may disconnect before it is accepted.
+            let Ok((mut stream, _)) = listener.accept().await else { continue };
+            let (network, opened) = (Arc::clone(&self), now());
+            tokio::spawn(async move {
+                let end = tokio::select! { biased;
+                    end = network.interruption(opened) => end,
+                    // A client may disconnect at any time.
+                    end = network.connect(&mut stream, opened) => end.unwrap_or(End::Close),
+                };
+                if end == End::Reset {
+                    let _ = stream.set_zero_linger();
+                }
+            });
+        }
+    }
+
+    /// Returns when a fault ends the connection, whatever that is doing.
+    async fn interruption(&self, opened: u64) -> End {
+        let mut changes = self.faults.subscribe();
+        loop {
+            let faults = *changes.borrow_and_update();
+            match faults.resets {
+                _ if opened < faults.closed_before => return End::Close,
+                Resets::AtOnce => return End::Reset,
+                Resets::Within(time) => tokio::select! {
+                    () = sleep(time.mul_f64(fastrand::f64())) => return End::Reset,
+                    _ = changes.changed() => {}
+                },
+                Resets::Never | Resets::InRequests => changes.changed().await.unwrap(),
+            }
+        }
+    }
+
+    async fn connect(self: &Arc<Self>, stream: &mut TcpStream, opened: u64) -> io::Result<End> {
+        stream.set_nodelay(true)?;
+        self.handshake().await;
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        if first != [TLS_HANDSHAKE] {
+            return self.serve(stream, opened).await;
+        }
+        self.handshake().await;
+        self.serve(tls().accept(stream).await?, opened).await
+    }
+
+    async fn handshake(&self) {
+        if self.distance.delays_handshakes {
+            sleep(self.distance.round_trip).await;
+        }
+    }
+
+    async fn serve(
+        self: &Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+        opened: u64,
+    ) -> io::Result<End> {
+        let mut stream = BufReader::new(stream);
+        while let Some(request) = Request::read(&mut stream).await? {
+            // In a task of its own: a request that was sent is applied, even if its connection ends meanwhile.
+            let mut response = match tokio::spawn(Arc::clone(self).deliver(request, opened)).await? {
+                Ok(response) => response,
+                Err(Failure::Reset) => return Ok(End::Reset),
+                Err(Failure::Lost) => {
+                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+                    break;
+                }
+            };
+            if let Some(mut pieces) = response.raw.take() {
+                while let Some(piece) = pieces.next().await {
+                    self.send(&mut stream, &piece).await?;
+                }
+                break;
+            }
+            self.send(&mut stream, &response.bytes()).await?;
+        }
+        Ok(End::Close)
+    }
+
+    async fn send(&self, to: &mut (impl AsyncWrite + Unpin + Send), bytes: &[u8]) -> io::Result<()> {
+        if !self.faults().trickles {
+            to.write_all(bytes).await?;
+            return to.flush().await;
+        }
+        for piece in bytes.chunks(TRICKLE.0) {
+            to.write_all(piece).await?;
+            to.flush().await?;
+            sleep(TRICKLE.1).await;
+        }
+        Ok(())
+    }
+
+    /// Takes a request to the handler, and its response back.
+    async fn deliver(self: Arc<Self>, request: Request, opened: u64) -> Result<Response, Failure> {
+        let one_way = self.distance.round_trip / 2;
+        let call = self.log.arrived(self.client, request.operation().unwrap_or_default(), &request.json, now());
+        let faults = self.faults();
+        if faults.silences(opened) || fastrand::f64() < faults.request_loss || self.is_loss_due(&faults) {
+            return Err(Failure::Lost);
+        }
+        if faults.resets == Resets::InRequests && fastrand::bool() {
+            return Err(Failure::Reset);
+        }
+        let pieces = if faults.trickles { u32::try_from(request.size / TRICKLE.0).unwrap() } else { 0 };
+        sleep(one_way + faults.request_delay + TRICKLE.1 * pieces).await;
+        let response = (self.handler)(request).await;
+        self.log.served(call, response.status, &response.body, now());
+
+        let faults = self.faults();
+        if faults.silences(opened) || fastrand::f64() < faults.response_loss {
+            return Err(Failure::Lost);
+        }
+        if faults.resets == Resets::InRequests {
+            return Err(Failure::Reset);
+        }
+        sleep(one_way + faults.response_delay + faults.jitter.mul_f64(fastrand::f64())).await;
+        if self.faults().silences(opened) {
+            return Err(Failure::Lost);
+        }
+        self.log.answered(call, now());
+        Ok(response)
+    }
+
+    fn is_loss_due(&self, faults: &Faults) -> bool {
+        let Some(period) = faults.loss_period else { return false };
+        let next = |due| (now() >= due).then(|| due + u64::try_from(period.as_nanos()).unwrap());
+        self.next_loss.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next).is_ok()
+    }
+}
