@@ -131,7 +131,7 @@ cargo-mutants *FLAGS:
 faults SEEDS="50":
     L2_SEEDS={{SEEDS}} cargo test --test faults -- random_faults_preserve random_ends --nocapture
 
-# CHAOS_SEED repeats the faults of a run; CHAOS_OUT is where the report goes.
+# CHAOS_SEED repeats the faults of a run.
 # Kills, stops, cuts off, slows and starves real processes for MINUTES; no two may lead at once.
 chaos MINUTES="3":
     CHAOS_MINUTES={{MINUTES}} cargo test --test slow -- --exact chaos::killed_frozen_or_starved_replicas_never_overlap --nocapture

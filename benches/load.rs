@@ -4,9 +4,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,9 +11,8 @@ use std::time::{Duration, Instant};
 use dynamo_elector::schedule::{Job, Run, Schedule};
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
+use dynamo_elector_rig::clock::{instant, wall_clock};
 use futures::StreamExt;
-
-use support::{clock, now};
 
 /// The latency in each direction.
 const ONE_WAY: Duration = Duration::from_millis(10);
@@ -35,7 +31,7 @@ fn record(faults: &Faults) -> HeartbeatTimes {
     faults.set(move |call| {
         let body: serde_json::Value = serde_json::from_str(&call.body).unwrap();
         if let (true, Some(key)) = (call.operation == "UpdateItem", body["Key"]["key"]["S"].as_str()) {
-            log.lock().unwrap().entry(key.to_owned()).or_default().push(clock());
+            log.lock().unwrap().entry(key.to_owned()).or_default().push(instant());
         }
         Fault::Delay { request: ONE_WAY, response: ONE_WAY }
     });
@@ -77,7 +73,7 @@ fn hold_locks() {
         // Not all at once, because an unoptimised SDK takes seconds for that, and a lease is only ten.
         let held: Vec<_> = futures::stream::iter((0..count).map(acquire)).buffer_unordered(16).collect().await;
         heartbeats.lock().unwrap().clear();
-        let start = clock();
+        let start = instant();
         while start.elapsed() < time {
             let lost = held.iter().filter(|lock| !lock.is_valid() || lock.end_reason().is_some()).count();
             assert_eq!(lost, 0, "lost after {:?}", start.elapsed());
@@ -123,7 +119,7 @@ fn run_jobs() {
         let jobs = (0..count).fold(Schedule::builder(&elector), |schedule, number| {
             let late = Arc::clone(&late);
             let work = move |run: Run| {
-                late.lock().unwrap().push(now().duration_since(run.scheduled_at()).unwrap_or_default());
+                late.lock().unwrap().push(wall_clock().duration_since(run.scheduled_at()).unwrap_or_default());
                 async { Ok(()) }
             };
             schedule.job(Job::every(format!("job-{number}"), Duration::from_secs(1)).at_most_once(), work)

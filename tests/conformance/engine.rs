@@ -8,10 +8,10 @@ use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
 use aws_sdk_dynamodb::config::{BehaviorVersion, Config, Credentials, Region};
 use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use dynamo_elector::{Embedded, LockClient, LockClientBuilder, Timing};
+use dynamo_elector_rig::server::Server;
 
 use super::quirks::Quirk;
 use super::table::Table;
-use crate::server::Server;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -61,7 +61,7 @@ impl Engine {
             Kind::Embedded => Embedded::in_memory().unwrap().client(),
             Kind::Http => {
                 static SERVER: OnceLock<Server> = OnceLock::new();
-                at(&format!("http://{}", SERVER.get_or_init(Server::start).address))
+                at(&SERVER.get_or_init(Server::start).url())
             }
             Kind::Ministack | Kind::Dynalite | Kind::Moto => at(&std::env::var("CONFORMANCE_ENDPOINT").expect(
                 "CONFORMANCE_ENDPOINT is not set: run .ci/conformance ENGINE, or set the endpoint of a running engine",

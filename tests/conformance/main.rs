@@ -11,8 +11,6 @@ mod listing;
 mod locks;
 mod quirks;
 mod reads;
-#[path = "../support/mod.rs"]
-mod support;
 mod table;
 mod tables;
 mod transactions;
@@ -22,7 +20,6 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use engine::{Engine, Kind};
 use futures::FutureExt;
-use support::server;
 
 /// Runs a case, and deletes its tables in any event. A case that is known to fail on this engine must fail.
 fn run(name: &str, case: impl AsyncFnOnce(&Engine)) {

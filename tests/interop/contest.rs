@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::exclusion::{Violation, violations};
+
 use super::journal::Journal;
 use super::peer::{Kind, Peer};
 use super::scenarios::World;
-use crate::clock;
 
 /// Contender 0 is the other client, and 1 and 2 are this crate's.
 const OTHER_CLIENT: usize = 0;
@@ -35,7 +37,7 @@ pub(super) fn contest(kind: &Kind, time: Duration) {
     let mut peers: Vec<Peer> = (0..CONTENDERS).map(|contender| start_peer(&world, kind, contender)).collect();
     let names: Vec<String> = peers.iter().map(|peer| peer.name.clone()).collect();
     let (mut journal, mut kills) = (Journal::default(), 0);
-    let start = clock();
+    let start = instant();
     let mut next_kill = Duration::from_secs(3);
     while start.elapsed() < time {
         for (contender, peer) in peers.iter().enumerate() {
@@ -60,36 +62,32 @@ pub(super) fn contest(kind: &Kind, time: Duration) {
 fn stop_peer(journal: &mut Journal, peer: &mut Peer, contender: usize) {
     peer.kill();
     for line in peer.rest() {
-        // The last line of a killed process may be incomplete.
-        if line.split(' ').count() > 1 && !line.ends_with(' ') {
-            journal.line(contender, &line);
-        }
+        journal.line(contender, &line);
     }
     journal.close(contender);
 }
 
 fn judge(journal: &Journal, names: &[String], kills: u32, seed: u64) {
-    let terms = |contender: usize| journal.beliefs.iter().filter(|belief| belief.contender == contender).count();
-    let overlaps = journal.overlaps();
+    let terms = |contender: usize| journal.beliefs.iter().filter(|belief| belief.holder == contender).count();
+    let violations = violations(&journal.beliefs);
+    let tokens = || journal.beliefs.iter().filter_map(|belief| belief.token);
     println!(
-        "contest of {names:?}, seed {seed}: terms {:?}, {kills} kills, {} overlaps, tokens {:?}..{:?}, {} accepted, {} refused by the fence, errors {:?}",
+        "contest of {names:?}, seed {seed}: terms {:?}, {kills} kills, {} violations, tokens {:?}..{:?}, {} accepted, {} refused by the fence, errors {:?}",
         (0..CONTENDERS).map(terms).collect::<Vec<_>>(),
-        overlaps.len(),
-        journal.tokens().first(),
-        journal.tokens().last(),
+        violations.len(),
+        tokens().min(),
+        tokens().max(),
         journal.accepted.len(),
         journal.refused.len(),
         journal.errors
     );
     assert!((0..CONTENDERS).all(|contender| terms(contender) > 2), "each contender must have held the lock");
-    for overlap in &overlaps {
+    for violation in &violations {
         // A client without a margin reports its end slightly late. No other overlap is allowed.
-        let is_late_report = overlap.first.contender == OTHER_CLIENT
-            && overlap.nanos() <= u64::try_from(REPORTING_DELAY.as_nanos()).unwrap();
-        assert!(is_late_report, "{overlap:?}");
+        let is_late_report = matches!(violation, Violation::Overlap(overlap)
+            if overlap.first.holder == OTHER_CLIENT && Duration::from_nanos(overlap.length()) <= REPORTING_DELAY);
+        assert!(is_late_report, "{violation}");
     }
-    let tokens = journal.tokens();
-    assert!(tokens.windows(2).all(|pair| pair[0] < pair[1]), "tokens rise strictly: {tokens:?}");
     assert!(journal.refused.is_empty(), "a current holder was refused by the fence: {:?}", journal.refused);
     assert!(journal.accepted.len() > 4, "the fenced record was written");
     let unexpected = journal.errors.iter().filter(|error| !error.contains("error refused") && !error.contains("lost"));

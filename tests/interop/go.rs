@@ -6,6 +6,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dynamo_elector_rig::clock::{instant, now};
+use dynamo_elector_rig::peer::Settings;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper_util::client::legacy::Client;
@@ -14,7 +16,7 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime;
 
-use super::peer::{Settings, Verbs, attributes, nanos, serve};
+use super::verbs::{Verbs, attributes, serve};
 
 /// Line numbers of the capture, from 0. The capture also says what the program was doing at each request.
 mod captured {
@@ -104,11 +106,6 @@ pub(super) fn main() {
     serve("dynamolock-scripted", "v5.0.0", &mut { go });
 }
 
-#[allow(clippy::disallowed_methods, reason = "the peer measures real time")]
-fn clock() -> Instant {
-    Instant::now()
-}
-
 fn text(value: &str) -> Value {
     json!({ "S": value })
 }
@@ -147,7 +144,7 @@ impl Go {
     fn version() -> String {
         const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let random = std::iter::repeat_with(|| char::from(BASE32[fastrand::usize(0..32)])).take(52);
-        format!("{}:{}", nanos(), random.collect::<String>())
+        format!("{}:{}", now(), random.collect::<String>())
     }
 
     fn lease_text(&self) -> Value {
@@ -189,7 +186,7 @@ impl Go {
         if let Some(data) = kept.or_else(|| (data != "-").then(|| json!({ "B": data }))) {
             item.insert("data".into(), data);
         }
-        let sent = clock();
+        let sent = instant();
         let applied = self.put((operation, request))? == Put::Applied;
         if applied {
             self.held.lock().unwrap().insert(key.to_owned(), Held { version, lookup: sent, has_heartbeats: true });
@@ -203,7 +200,7 @@ impl Go {
     /// Additional attributes of an earlier read take precedence over the current ones. The original merges them in this
     /// way, and so it restores old values.
     fn acquire(&self, key: &str, wait: Duration, data: &str, more: &[(String, String)]) -> Result<bool, String> {
-        let start = clock();
+        let start = instant();
         let mut time_limit = wait;
         let mut observed: Option<(Value, Instant, Duration)> = None;
         let mut attributes: Map<String, Value> = more.iter().map(|(name, value)| (name.clone(), text(value))).collect();
@@ -222,13 +219,13 @@ impl Go {
                     match &observed {
                         _ if item.get("isReleased").is_some() => Some(captured::PUT_FREE),
                         Some((seen, since, lease)) if seen == version => {
-                            (clock().duration_since(*since) > *lease).then_some(captured::PUT_EXPIRED)
+                            (instant().duration_since(*since) > *lease).then_some(captured::PUT_EXPIRED)
                         }
                         _ => {
                             if observed.is_none() {
                                 time_limit += lease;
                             }
-                            observed = Some((version.clone(), clock(), lease));
+                            observed = Some((version.clone(), instant(), lease));
                             None
                         }
                     }
@@ -241,7 +238,7 @@ impl Go {
             } else if start.elapsed() > time_limit {
                 return Ok(false);
             }
-            std::thread::sleep(self.settings.refresh);
+            std::thread::sleep(self.settings.poll.expect("the tests choose the pause"));
         }
     }
 
@@ -280,7 +277,7 @@ impl Go {
                 captured::HEARTBEAT_WITH_DATA
             }
         };
-        let sent = clock();
+        let sent = instant();
         let applied = self.put(self.capture.fill(line, &self.settings.table, &places))? == Put::Applied;
         let mut locks = self.held.lock().unwrap();
         if applied {
@@ -327,13 +324,13 @@ impl Go {
         loop {
             match self.acquire(key, Duration::from_secs(3_600), "-", &[]) {
                 Ok(true) => {
-                    println!("from {} -", nanos());
-                    let start = clock();
+                    println!("from {} -", now());
+                    let start = instant();
                     while self.is_valid(key) && start.elapsed() < hold {
-                        println!("tick {}", nanos());
+                        println!("tick {}", now());
                         std::thread::sleep(Duration::from_millis(5));
                     }
-                    println!("to {}", nanos());
+                    println!("to {}", now());
                     let _ = self.release(key, false);
                 }
                 Ok(false) => println!("error refused"),

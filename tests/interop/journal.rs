@@ -2,32 +2,13 @@
 
 use std::collections::BTreeMap;
 
-/// An uninterrupted interval in which a contender considered itself the holder, in nanoseconds of the machine's clock.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Belief {
-    pub(crate) contender: usize,
-    pub(crate) from: u64,
-    pub(crate) to: u64,
-    pub(crate) token: Option<u64>,
-}
-
-/// Two beliefs at the same time. `first` began earlier.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Overlap {
-    pub(crate) first: Belief,
-    pub(crate) second: Belief,
-}
-
-impl Overlap {
-    pub(crate) fn nanos(&self) -> u64 {
-        self.first.to.min(self.second.to).saturating_sub(self.second.from)
-    }
-}
+use dynamo_elector_rig::exclusion::Hold;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    open: BTreeMap<usize, Belief>,
-    pub(crate) beliefs: Vec<Belief>,
+    open: BTreeMap<usize, Hold<usize>>,
+    /// When each contender considered itself the holder, in nanoseconds of the clock of the host.
+    pub(crate) beliefs: Vec<Hold<usize>>,
     /// Tokens that the fenced record has accepted and refused.
     pub(crate) accepted: Vec<u64>,
     pub(crate) refused: Vec<u64>,
@@ -43,11 +24,11 @@ impl Journal {
             ["from", at, token] => {
                 self.close(contender);
                 let token = (token != "-").then(|| number(token));
-                self.open.insert(contender, Belief { contender, from: number(at), to: number(at), token });
+                self.open.insert(contender, Hold { holder: contender, token, from: number(at), until: number(at) });
             }
             ["tick" | "to", at] => {
                 if let Some(belief) = self.open.get_mut(&contender) {
-                    belief.to = number(at);
+                    belief.until = number(at);
                 }
                 if words[0] == "to" {
                     self.close(contender);
@@ -63,29 +44,10 @@ impl Journal {
     pub(crate) fn close(&mut self, contender: usize) {
         self.beliefs.extend(self.open.remove(&contender));
     }
-
-    /// All pairs of overlapping beliefs.
-    pub(crate) fn overlaps(&self) -> Vec<Overlap> {
-        let mut sorted = self.beliefs.clone();
-        sorted.sort_by_key(|belief| belief.from);
-        let mut found = Vec::new();
-        for (index, first) in sorted.iter().enumerate() {
-            let later = sorted[index + 1..].iter().take_while(|second| second.from < first.to);
-            found.extend(later.map(|second| Overlap { first: first.clone(), second: second.clone() }));
-        }
-        found
-    }
-
-    /// The tokens of this crate's terms, in the order of their beginning.
-    pub(crate) fn tokens(&self) -> Vec<u64> {
-        let mut sorted: Vec<&Belief> = self.beliefs.iter().filter(|belief| belief.token.is_some()).collect();
-        sorted.sort_by_key(|belief| belief.from);
-        sorted.iter().filter_map(|belief| belief.token).collect()
-    }
 }
 
 #[test]
-fn journal_detects_overlaps_and_tokens() {
+fn lines_become_beliefs() {
     let mut journal = Journal::default();
     for (contender, line) in [
         (0, "from 10 1"),
@@ -100,8 +62,7 @@ fn journal_detects_overlaps_and_tokens() {
         journal.line(contender, line);
     }
     journal.close(2);
-    let overlaps = journal.overlaps();
-    assert_eq!(overlaps.len(), 1, "adjacent beliefs do not overlap: {overlaps:?}");
-    assert_eq!((overlaps[0].first.contender, overlaps[0].second.contender, overlaps[0].nanos()), (0, 1, 6));
-    assert_eq!((journal.tokens(), journal.errors.len(), journal.beliefs.len()), (vec![1, 2], 1, 3));
+    let belief = |holder, token, from, until| Hold { holder, token, from, until };
+    assert_eq!(journal.beliefs, [belief(1, None, 15, 40), belief(0, Some(1), 10, 21), belief(2, Some(2), 40, 50)]);
+    assert_eq!(journal.errors, ["2: error unexpected"]);
 }

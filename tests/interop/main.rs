@@ -11,20 +11,22 @@ mod journal;
 mod ours;
 mod peer;
 mod scenarios;
-#[path = "../support/mod.rs"]
-mod support;
+mod verbs;
 
 use std::time::Duration;
 
 use peer::Kind;
-use support::{ShortLived, clock, sdk, server};
 
 /// The entry point of peer processes: this crate's client and the scripted Go client. Not a test itself, [`peer::Peer`]
 /// starts it.
 #[test]
 #[ignore = "started by the other tests"]
 fn peer_process() {
-    peer::main();
+    match std::env::var("PEER_KIND").as_deref() {
+        Ok("ours") => ours::main(),
+        Ok("go") => go::main(),
+        _ => println!("this is a peer process; set PEER_KIND to `ours` or `go`"),
+    }
 }
 
 macro_rules! with_peer {

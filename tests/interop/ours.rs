@@ -1,20 +1,22 @@
 //! This crate's client as a peer process.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{ErrorKind, FencingTokens, LeaseFormat, Lock, LockClient, Timing};
+use dynamo_elector_rig::clock::{instant, now};
+use dynamo_elector_rig::peer::Settings;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use tokio::runtime::Runtime;
 
-use super::peer::{Settings, Verbs, attributes, base64, data, nanos, serve};
-use crate::sdk;
+use super::verbs::{Verbs, attributes, base64, data, serve};
 
 /// A client of this crate with the settings of a peer, for a process or for the test itself.
 pub(crate) async fn client(settings: &Settings, text: LeaseFormat, fencing: FencingTokens) -> LockClient {
-    let timing = Timing::builder().lease(settings.lease).poll(settings.refresh);
+    let timing = Timing::builder().lease(settings.lease).poll(settings.poll.expect("the tests choose the pause"));
     let timing = timing.heartbeat(settings.heartbeat).build().expect("settings that hold");
-    LockClient::builder(&sdk(&settings.endpoint, &crate::ShortLived::default()), &settings.table)
+    LockClient::builder(&renewing_client(&settings.endpoint, &ShortLived::default()), &settings.table)
         .owner(&settings.owner)
         .lease_format(text)
         .fencing_tokens(fencing)
@@ -39,7 +41,7 @@ pub(super) fn main() {
         if variable("PEER_FENCING") == "record" { FencingTokens::FenceRecord } else { FencingTokens::LockRecord };
     let runtime = Runtime::new().unwrap();
     let locks = runtime.block_on(client(&settings, text, fencing));
-    let journal = sdk(&settings.endpoint, &crate::ShortLived::default());
+    let journal = renewing_client(&settings.endpoint, &ShortLived::default());
     let mut ours = Ours { runtime, locks, held: HashMap::new(), journal };
     serve("dynamo-elector", env!("CARGO_PKG_VERSION"), &mut ours);
 }
@@ -131,19 +133,19 @@ impl Ours {
     }
 
     async fn term(&self, lock: Lock, hold: Duration) {
-        let start = clock();
+        let start = instant();
         match lock.fencing_token() {
             Ok(token) => {
-                println!("from {} {token}", nanos());
+                println!("from {} {token}", now());
                 self.append(token).await;
             }
             Err(error) => return println!("error {}", describe(&error)),
         }
         while lock.is_valid() && start.elapsed() < hold {
-            println!("tick {}", nanos());
+            println!("tick {}", now());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        println!("to {}", nanos());
+        println!("to {}", now());
         let _ = lock.release().await;
     }
 
@@ -170,9 +172,4 @@ impl Ours {
             Err(error) => println!("error {error:?}"),
         }
     }
-}
-
-#[allow(clippy::disallowed_methods, reason = "the peer measures real time")]
-fn clock() -> Instant {
-    Instant::now()
 }

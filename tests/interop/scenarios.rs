@@ -7,12 +7,14 @@ use dynamo_elector::{
     Elector, ErrorKind, FencingTokens, Handoff, Key, Leadership, LeaseFormat, LockClient, LockRecord, Service,
     WorkResult,
 };
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::peer::Settings;
+use dynamo_elector_rig::sdk;
+use dynamo_elector_rig::server::Server;
 use tokio::runtime::Runtime;
 
 use super::ours;
-use super::peer::{Kind, Peer, Settings};
-use crate::server::Server;
-use crate::{ShortLived, clock, sdk};
+use super::peer::{Kind, Peer};
 
 const PEER_LEASE: Duration = Duration::from_secs(2);
 const OUR_LEASE: Duration = Duration::from_secs(3);
@@ -32,7 +34,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(kind: &Kind) -> Self {
         let (server, runtime) = (Server::start(), Runtime::new().unwrap());
-        let client = sdk(&server.url(), &ShortLived::default());
+        let client = sdk::client(&server.url());
         runtime.block_on(async {
             for table in ["locks", "journal"] {
                 let table = LockClient::builder(&client, table).table().unwrap();
@@ -49,7 +51,9 @@ impl World {
             owner: owner.into(),
             lease,
             heartbeat,
-            refresh: REFRESH,
+            poll: Some(REFRESH),
+            attempt_timeout: None,
+            check_interval: Settings::CHECK_INTERVAL,
         }
     }
 
@@ -122,7 +126,7 @@ pub(super) fn peer_lock_is_acquired_after_its_release(kind: &Kind) {
         });
         tokio::time::sleep(PEER_LEASE + PEER_LEASE / 2).await;
         assert!(!waiting.is_finished(), "the peer's heartbeats must be noticed");
-        let released = clock();
+        let released = instant();
         assert_eq!(peer.ask("release job keep"), "released");
         let lock = waiting.await.unwrap().unwrap();
         assert_within(released, Duration::ZERO, REFRESH);
@@ -147,7 +151,7 @@ pub(super) fn peer_acquires_our_lock_after_release(kind: &Kind) {
     assert_eq!(peer.ask("try job"), "refused");
     peer.send("acquire job 20000 - -");
     assert_eq!(peer.line(OUR_LEASE * 2), None, "the peer must notice our heartbeats");
-    let released = clock();
+    let released = instant();
     world.runtime.block_on(async { lock.release().await }).unwrap();
     assert_eq!(peer.answer(), "acquired");
     assert_within(released, Duration::ZERO, REFRESH);
@@ -163,7 +167,7 @@ pub(super) fn dead_peers_lock_is_taken_over(kind: &Kind) {
         let waiting = tokio::spawn(async move { locks.acquire("job").await });
         tokio::time::sleep(PEER_LEASE).await;
         peer.kill();
-        let died = clock();
+        let died = instant();
         let lock = waiting.await.unwrap().unwrap();
         // The wait is a quarter longer than the peer's lease, because such a client keeps no margin itself. The last
         // heartbeat is up to one interval old.
@@ -191,7 +195,7 @@ pub(super) fn try_takes_over(kind: &Kind, lease: Duration, every: Duration) {
         let last_heartbeat = loop {
             tokio::time::sleep(Duration::from_millis(20)).await;
             if version(locks.get("job").await.unwrap()) != first {
-                break clock();
+                break instant();
             }
         };
         peer.kill();
@@ -209,7 +213,7 @@ pub(super) fn own_try_takes_over(kind: &Kind) -> bool {
     let (mut dead, mut peer) = (world.peer(), world.peer());
     assert_eq!(dead.ask("acquire job 0 - -"), "acquired");
     dead.kill();
-    let died = clock();
+    let died = instant();
     while died.elapsed() < PEER_LEASE * 4 {
         if peer.ask("try job") == "acquired" {
             println!("{} took it over {:?} after its holder died", peer.name, died.elapsed());
@@ -229,7 +233,7 @@ pub(super) fn peer_takes_over_our_dead_lock(kind: &Kind) {
     peer.send("acquire job 20000 - -");
     assert_eq!(peer.line(OUR_LEASE), None);
     ours.kill();
-    let died = clock();
+    let died = instant();
     assert_eq!(peer.answer(), "acquired");
     assert_within(died, OUR_LEASE - OUR_LEASE / 4, OUR_LEASE + REFRESH * 2);
     let record = world.get(&world.ours());
@@ -247,7 +251,7 @@ pub(super) fn record_deleted_by_peer_is_free_immediately(kind: &Kind) {
         let waiting = tokio::spawn(async move { locks.acquire("job").await });
         tokio::time::sleep(PEER_LEASE / 2).await;
         assert_eq!(peer.ask("release job delete"), "released");
-        let released = clock();
+        let released = instant();
         assert!(waiting.await.unwrap().unwrap().is_valid());
         assert_within(released, Duration::ZERO, REFRESH);
     });
@@ -274,7 +278,7 @@ pub(super) fn announced_handoff_does_not_affect_peer(kind: &Kind) {
         let elector = elector.clone();
         async move { elector.hand_off().await }
     });
-    let announced = clock();
+    let announced = instant();
     while world.get(&locks).ending().is_none() {
         assert!(announced.elapsed() < SLACK, "the end is not announced");
         std::thread::sleep(Duration::from_millis(5));
@@ -283,7 +287,7 @@ pub(super) fn announced_handoff_does_not_affect_peer(kind: &Kind) {
         assert_eq!(peer.line(Duration::from_millis(5)), None, "the peer must ignore the announcement");
     }
     assert!(announced.elapsed() > REFRESH);
-    let released = clock();
+    let released = instant();
     assert_eq!(peer.answer(), "acquired");
     assert_within(released, Duration::ZERO, REFRESH);
     assert!(world.runtime.block_on(handed_off).is_ok());

@@ -1,16 +1,17 @@
 //! A store that sends invalid responses over TCP: what the client reads of them, where requests go, and when the leader
 //! stops.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Embedded, EndReason, ErrorKind, Leadership, LockClient, Timing};
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
+use dynamo_elector_rig::server::{Response, Server};
+use futures::{Stream, StreamExt, stream};
 use tokio::runtime::Runtime;
-
-use crate::{ShortLived, clock, sdk};
 
 /// What the server does with a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,140 +40,90 @@ enum Mode {
     HangUp,
 }
 
-#[derive(Clone)]
-struct Server {
-    address: SocketAddr,
+struct Store {
+    server: Server,
     mode: Arc<Mutex<Mode>>,
     /// The most bytes that were sent over one connection in another mode than `Answer`.
     longest: Arc<AtomicU64>,
-    requests: Arc<AtomicU64>,
 }
 
-impl Server {
+impl Store {
     fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Self {
-            address: listener.local_addr().unwrap(),
-            mode: Arc::new(Mutex::new(Mode::Answer)),
-            longest: Arc::default(),
-            requests: Arc::default(),
-        };
-        let (acceptor, engine) = (server.clone(), Embedded::in_memory().unwrap());
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let (server, engine) = (acceptor.clone(), engine.clone());
-                // A client may disconnect at any time.
-                std::thread::spawn(move || server.serve(&engine, stream.unwrap()).ok());
+        let (mode, longest) = (Arc::new(Mutex::new(Mode::Answer)), Arc::<AtomicU64>::default());
+        let (engine, current, counter) = (Embedded::in_memory().unwrap(), Arc::clone(&mode), Arc::clone(&longest));
+        let server = Server::with_handler(move |request| {
+            let (engine, mode, longest) = (engine.clone(), *current.lock().unwrap(), Arc::clone(&counter));
+            async move {
+                match mode {
+                    Mode::Answer => request.dispatch(engine).await,
+                    _ => Response::raw(counted(misbehave(mode), longest)),
+                }
             }
         });
-        server
+        Self { server, mode, longest }
     }
 
     fn set_mode(&self, mode: Mode) {
         *self.mode.lock().unwrap() = mode;
     }
 
-    fn serve(&self, engine: &Embedded, stream: TcpStream) -> std::io::Result<()> {
-        let (mut requests, mut responses) = (BufReader::new(stream.try_clone()?), stream);
-        while let Some((target, body)) = request(&mut requests)? {
-            self.requests.fetch_add(1, Ordering::SeqCst);
-            let mode = *self.mode.lock().unwrap();
-            if mode != Mode::Answer {
-                return self.misbehave(mode, &mut responses);
-            }
-            let (status, body) = futures::executor::block_on(engine.dispatch(&target, body));
-            write!(responses, "HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n", body.len())?;
-            responses.write_all(&body)?;
-        }
-        Ok(())
+    fn client(&self) -> aws_sdk_dynamodb::Client {
+        renewing_client(&self.server.url(), &ShortLived::default())
     }
 
-    /// Returns when the connection ends.
-    fn misbehave(&self, mode: Mode, to: &mut TcpStream) -> std::io::Result<()> {
-        let mut sent = 0;
-        let mut send = |bytes: &[u8]| {
-            to.write_all(bytes)?;
-            sent += bytes.len() as u64;
-            self.longest.fetch_max(sent, Ordering::SeqCst);
-            Ok(())
-        };
-        let chunk = vec![b' '; 64 * 1024];
-        match mode {
-            Mode::Answer | Mode::HangUp => Ok(()),
-            Mode::Noise => send(&chunk),
-            Mode::Endless => {
-                send(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")?;
-                loop {
-                    send(b"10000\r\n")?;
-                    send(&chunk)?;
-                    send(b"\r\n")?;
-                }
-            }
-            Mode::Announced => {
-                send(b"HTTP/1.1 200 OK\r\ncontent-length: 1099511627776\r\n\r\n")?;
-                loop {
-                    send(&chunk)?;
-                }
-            }
-            Mode::Trickle => {
-                send(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")?;
-                loop {
-                    send(b"1\r\n \r\n")?;
-                    std::thread::sleep(Duration::from_millis(50));
-                }
-            }
-            Mode::Headers => {
-                send(b"HTTP/1.1 200 OK\r\n")?;
-                loop {
-                    send(b"x-more: and more\r\n")?;
-                    std::thread::sleep(Duration::from_millis(5));
-                }
-            }
-            Mode::ManyHeaders => {
-                send(b"HTTP/1.1 200 OK\r\n")?;
-                loop {
-                    send(b"x-more: and more, as fast as they are read, until the client stops reading\r\n")?;
-                }
-            }
-            Mode::Short => send(b"HTTP/1.1 200 OK\r\ncontent-length: 100000\r\n\r\n{\"ConsumedCapacity\":"),
-            Mode::Redirect(elsewhere) => {
-                let location = format!("HTTP/1.1 307 -\r\nlocation: http://{elsewhere}/\r\ncontent-length: 0\r\n\r\n");
-                send(location.as_bytes())
-            }
-            Mode::ZipBomb => {
-                // Compressed zeros: one block that is copied again and again.
-                let bomb = [b"\x1f\x8b\x08\0\0\0\0\0\0\x03".as_slice(), &[0xed, 0xc1, 0x01], &[0; 32 * 1024]].concat();
-                let head =
-                    format!("HTTP/1.1 200 OK\r\ncontent-encoding: gzip\r\ncontent-length: {}\r\n\r\n", bomb.len());
-                send(head.as_bytes())?;
-                send(&bomb)
-            }
-        }
+    fn requests(&self) -> usize {
+        self.server.calls_since(0).iter().filter(|call| call.served.is_some()).count()
     }
 }
 
-/// The operation and the body of the next request. `None` at the end of the connection.
-fn request(from: &mut BufReader<TcpStream>) -> std::io::Result<Option<(String, Vec<u8>)>> {
-    let (mut target, mut length) = (String::new(), 0);
-    loop {
-        let mut line = String::new();
-        if from.read_line(&mut line)? == 0 {
-            return Ok(None);
+/// What the server sends in place of a response.
+fn misbehave(mode: Mode) -> impl Stream<Item = Vec<u8>> {
+    const OK: &str = "HTTP/1.1 200 OK\r\n";
+    let chunked = format!("{OK}transfer-encoding: chunked\r\n\r\n");
+    let spaces = " ".repeat(64 * 1024);
+    // The beginning, and what follows it again and again after a pause of so many milliseconds.
+    let (start, endless): (Vec<u8>, Option<(String, u64)>) = match mode {
+        Mode::Answer | Mode::HangUp => (Vec::new(), None),
+        Mode::Noise => (spaces.into(), None),
+        Mode::Endless => (chunked.into(), Some((format!("10000\r\n{spaces}\r\n"), 0))),
+        Mode::Announced => (format!("{OK}content-length: 1099511627776\r\n\r\n").into(), Some((spaces, 0))),
+        Mode::Trickle => (chunked.into(), Some(("1\r\n \r\n".into(), 50))),
+        Mode::Headers => (OK.into(), Some(("x-more: and more\r\n".into(), 5))),
+        Mode::ManyHeaders => {
+            let header = "x-more: and more, as fast as they are read, until the client stops reading\r\n";
+            (OK.into(), Some((header.into(), 0)))
         }
-        match line.trim_end().split_once(": ") {
-            None if line.trim_end().is_empty() => break,
-            Some((name, value)) if name.eq_ignore_ascii_case("x-amz-target") => target = value.to_owned(),
-            Some((name, value)) if name.eq_ignore_ascii_case("content-length") => length = value.parse().unwrap(),
-            _ => {}
+        Mode::Short => (format!("{OK}content-length: 100000\r\n\r\n{{\"ConsumedCapacity\":").into(), None),
+        Mode::Redirect(elsewhere) => {
+            (format!("HTTP/1.1 307 -\r\nlocation: http://{elsewhere}/\r\ncontent-length: 0\r\n\r\n").into(), None)
         }
-    }
-    let mut body = vec![0; length];
-    from.read_exact(&mut body)?;
-    Ok(Some((target, body)))
+        Mode::ZipBomb => {
+            // Compressed zeros: one block that is copied again and again.
+            let bomb = [b"\x1f\x8b\x08\0\0\0\0\0\0\x03".as_slice(), &[0xed, 0xc1, 0x01], &[0; 32 * 1024]].concat();
+            let head = format!("{OK}content-encoding: gzip\r\ncontent-length: {}\r\n\r\n", bomb.len());
+            ([head.into(), bomb].concat(), None)
+        }
+    };
+    let rest = stream::iter(endless.into_iter().cycle()).then(async |(piece, pause)| {
+        if pause > 0 {
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+        piece.into_bytes()
+    });
+    stream::iter([start]).chain(rest)
 }
 
-async fn lead(server: &Server) -> (Elector, Leadership) {
-    let client = sdk(&format!("http://{}", server.address), &ShortLived::default());
+/// Raises `longest` to the number of bytes that the server has taken from `pieces`.
+fn counted(pieces: impl Stream<Item = Vec<u8>>, longest: Arc<AtomicU64>) -> impl Stream<Item = Vec<u8>> {
+    let mut sent = 0;
+    pieces.inspect(move |piece| {
+        sent += piece.len() as u64;
+        longest.fetch_max(sent, Ordering::SeqCst);
+    })
+}
+
+async fn lead(store: &Store) -> (Elector, Leadership) {
+    let client = store.client();
     let locks =
         LockClient::builder(&client, "locks").create_table().timing(Timing::aggressive()).build().await.unwrap();
     let elector = Elector::builder(&locks, "e").build().unwrap();
@@ -183,12 +134,12 @@ async fn lead(server: &Server) -> (Elector, Leadership) {
 /// The store of a leader changes to this mode. The leader stops in time and reports the error, and the elector leads
 /// again after the store has recovered. Returns the most bytes that the server could send over one connection.
 fn survive(mode: Mode) -> u64 {
-    let server = Server::start();
+    let store = Store::start();
     Runtime::new().unwrap().block_on(async {
         let timing = Timing::aggressive();
-        let (elector, leadership) = lead(&server).await;
-        server.set_mode(mode);
-        let changed_at = clock();
+        let (elector, leadership) = lead(&store).await;
+        store.set_mode(mode);
+        let changed_at = instant();
         while futures::FutureExt::now_or_never(leadership.cancelled()).is_none() {
             // The token may fire late on a busy machine, but validity is read from the clock.
             assert!(changed_at.elapsed() < timing.validity() * 3, "{mode:?}: the leader never stops");
@@ -202,11 +153,11 @@ fn survive(mode: Mode) -> u64 {
         assert_eq!(last_error.kind, ErrorKind::Unavailable, "{mode:?}: {last_error:?}");
         assert!(last_error.message.len() < 300, "{mode:?}: {last_error:?}");
         drop(leadership);
-        server.set_mode(Mode::Answer);
+        store.set_mode(Mode::Answer);
         let again =
             tokio::time::timeout(Duration::from_secs(30), elector.campaign()).await.expect("no recovery").unwrap();
         assert!(again.is_valid() && again.fencing_token() >= 2, "{mode:?}");
-        server.longest.load(Ordering::SeqCst)
+        store.longest.load(Ordering::SeqCst)
     })
 }
 
@@ -249,36 +200,35 @@ fn garbage_and_truncated_responses_are_rejected() {
 /// Requests contain a signature and the key of a lock, so they must not follow a redirect.
 #[test]
 fn redirects_are_not_followed() {
-    let elsewhere = Server::start();
-    survive(Mode::Redirect(elsewhere.address));
-    assert_eq!(elsewhere.requests.load(Ordering::SeqCst), 0, "a request was sent elsewhere");
+    let elsewhere = Store::start();
+    survive(Mode::Redirect(elsewhere.server.address));
+    assert_eq!(elsewhere.requests(), 0, "a request was sent elsewhere");
 }
 
 /// The user's runtime is dropped while it acquires a lock and the store does not response. Nothing panics, and the
 /// unfinished acquisition blocks no other client.
 #[test]
 fn runtime_dropped_during_request_blocks_no_lock() {
-    let server = Server::start();
+    let store = Store::start();
     let other = Runtime::new().unwrap();
-    let client = |server: &Server| sdk(&format!("http://{}", server.address), &ShortLived::default());
     let locks = other.block_on(async {
-        let builder = LockClient::builder(&client(&server), "locks").create_table().timing(Timing::aggressive());
+        let builder = LockClient::builder(&store.client(), "locks").create_table().timing(Timing::aggressive());
         builder.build().await.unwrap()
     });
     let runtime = Runtime::new().unwrap();
     let first = runtime.block_on(async {
-        LockClient::builder(&client(&server), "locks").timing(Timing::aggressive()).build().await.unwrap()
+        LockClient::builder(&store.client(), "locks").timing(Timing::aggressive()).build().await.unwrap()
     });
-    server.set_mode(Mode::Trickle);
-    let before = server.requests.load(Ordering::SeqCst);
+    store.set_mode(Mode::Trickle);
+    let before = store.requests();
     let client_of_runtime = first.clone();
     let pending = runtime.spawn(async move { client_of_runtime.acquire("job").await.map(|lock| lock.is_valid()) });
-    while server.requests.load(Ordering::SeqCst) == before {
+    while store.requests() == before {
         std::thread::sleep(Duration::from_millis(5));
     }
     drop(runtime);
     assert!(futures::executor::block_on(pending).unwrap_err().is_cancelled());
-    server.set_mode(Mode::Answer);
+    store.set_mode(Mode::Answer);
     let lock = other.block_on(async {
         tokio::time::timeout(Duration::from_secs(20), locks.acquire("job")).await.expect("the lock is blocked").unwrap()
     });

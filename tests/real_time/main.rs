@@ -6,21 +6,20 @@ mod hostile;
 mod observability;
 mod services;
 mod stopping;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Embedded, ErrorKind, Leadership, LockClient, Role, Timing};
-use support::server::{self, Server};
-use support::{ShortLived, clock, config, sdk};
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
+use dynamo_elector_rig::server::Server;
 use tokio::runtime::Runtime;
 
 /// A user's runtime that has already used the same SDK client, and a leadership that was won in it.
 fn lead(server: &Server, credentials: &ShortLived) -> (Runtime, Elector, Leadership) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let client = sdk(&format!("http://{}", server.address), credentials);
+    let client = renewing_client(&server.url(), credentials);
     let (elector, leadership) = runtime.block_on(async {
         client.list_tables().send().await.expect("opens a connection in the user's runtime");
         let builder = LockClient::builder(&client, "locks").create_table().timing(Timing::aggressive());
@@ -38,7 +37,7 @@ fn block(runtime: &Runtime, time: Duration, mut check: impl FnMut(Duration)) {
         runtime.spawn(async move { std::thread::sleep(time) });
     }
     runtime.block_on(async {
-        let start = clock();
+        let start = instant();
         while start.elapsed() < time {
             check(start.elapsed());
             std::thread::sleep(Duration::from_millis(5));
@@ -52,11 +51,12 @@ fn block(runtime: &Runtime, time: Duration, mut check: impl FnMut(Duration)) {
 fn blocked_runtime_does_not_end_lease() {
     let (server, credentials) = (Server::start(), ShortLived::default());
     let (runtime, _elector, leadership) = lead(&server, &credentials);
-    let (writes, provided) = (server.writes(), credentials.provided.load(Ordering::SeqCst));
+    let updates = || server.calls_since(0).iter().filter(|call| call.operation == "UpdateItem" && call.applied).count();
+    let (before, provided) = (updates(), credentials.provided.load(Ordering::SeqCst));
     block(&runtime, Timing::aggressive().lease() * 2, |at| {
         assert!(leadership.is_valid(), "after {at:?}");
     });
-    let heartbeats = server.writes() - writes;
+    let heartbeats = updates() - before;
     assert!(heartbeats >= 6, "{heartbeats} heartbeats in two leases");
     assert!(credentials.provided.load(Ordering::SeqCst) > provided, "credentials were renewed meanwhile");
     runtime.block_on(leadership.resign());
@@ -99,7 +99,7 @@ fn unreachable_endpoint_is_an_error() {
     runtime.block_on(async {
         // A port that was just free, so connections are refused.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let client = sdk(&format!("http://127.0.0.1:{port}"), &ShortLived::default());
+        let client = renewing_client(&format!("http://127.0.0.1:{port}"), &ShortLived::default());
         let locks = LockClient::builder(&client, "locks").timing(Timing::aggressive()).build().await.unwrap();
         assert!(!locks.table_was_checked());
         let error = locks.acquire("job").wait_up_to(Duration::from_secs(2)).await.unwrap_err();

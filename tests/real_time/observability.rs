@@ -7,11 +7,11 @@ use std::time::Duration;
 use aws_credential_types::Credentials;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
+use dynamo_elector_rig::sdk;
+use dynamo_elector_rig::server::Server;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tracing::field::{Field, Visit};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
-
-use crate::server::Server;
 
 /// The buckets that `docs/guide.md` recommends.
 fn seconds() -> Vec<f64> {
@@ -79,7 +79,7 @@ impl<S: tracing::Subscriber> Layer<S> for OwnThreads {
 fn credentials_and_data_never_appear_in_telemetry() {
     let (traced, metrics, server) = (OwnThreads::record(), global_recorder(), Server::start());
     let credentials = Credentials::new("secret-id", "secret-key", Some("secret-session".into()), None, "test");
-    let client = aws_sdk_dynamodb::Client::from_conf(crate::config(&server.url(), credentials).build());
+    let client = aws_sdk_dynamodb::Client::from_conf(sdk::config(&server.url(), credentials).build());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let builder = LockClient::builder(&client, "locks").owner("traced-node").create_table();
         let locks = builder.timing(Timing::aggressive()).build().await.unwrap();

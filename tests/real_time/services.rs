@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, EndReason, ErrorKind, Leadership, LockClient, Service, Timing, WorkResult};
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
+use dynamo_elector_rig::server::Server;
 use tokio::runtime::Runtime;
-
-use crate::server::Server;
-use crate::{ShortLived, clock, sdk};
 
 const SCENARIO_VARIABLE: &str = "SERVICES_PART";
 const ENDPOINT: &str = "SERVICES_ENDPOINT";
@@ -196,7 +196,7 @@ async fn leaves_nothing(endpoint: &str, network: &str) {
     let (idle, connections) = (tasks(), sockets());
     assert_eq!(threads(), 0);
     {
-        let client = sdk(endpoint, &ShortLived::default());
+        let client = renewing_client(endpoint, &ShortLived::default());
         let table = format!("locks-{network}");
         let builder = LockClient::builder(&client, table).create_table().timing(Timing::aggressive());
         let locks = builder.build().await.unwrap();
@@ -219,9 +219,9 @@ async fn leaves_nothing(endpoint: &str, network: &str) {
         locks.shutdown().await;
     }
     // The keeper ends when its last handle is dropped.
-    let deadline = clock() + Duration::from_secs(30);
+    let deadline = instant() + Duration::from_secs(30);
     while (threads(), tasks(), sockets()) != (0, idle, connections) {
-        assert!(clock() < deadline, "left: {} threads, {} tasks, {} sockets", threads(), tasks(), sockets());
+        assert!(instant() < deadline, "left: {} threads, {} tasks, {} sockets", threads(), tasks(), sockets());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     println!("nothing is left: {network}");
@@ -251,7 +251,7 @@ fn release_waits_for_guarded_blocking_work() {
             view_of_work.guard_blocking(slow).await
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let start = clock();
+        let start = instant();
         leadership.resign().await;
         assert!(start.elapsed() >= Duration::from_millis(450), "released while work still ran: {:?}", start.elapsed());
         assert_eq!(work.await.unwrap().unwrap_err().kind(), ErrorKind::NotHeld);
@@ -297,7 +297,7 @@ fn work_that_blocks_immediately_trips_watchdog() {
             let elector = builder.build().unwrap();
             electors.push((elector.clone(), start_blocked_work(elector, campaigned)));
         }
-        let start = clock();
+        let start = instant();
         for (elector, _) in &electors {
             let mut status = elector.status();
             let ended = status.wait_for(|status| status.last_end.is_some());

@@ -1,28 +1,25 @@
 //! Real processes on one host, in real time. They are killed, stopped, cut off, slowed down and starved. Each process
 //! records when it believed that it led, with a clock that all of them share. So overlap is measured, not inferred.
 //!
-//! `just chaos 60` runs it for an hour. `CHAOS_SEED` repeats the faults of a run, and `CHAOS_OUT` is the folder for its
-//! report.
+//! `just chaos 60` runs it for an hour. `CHAOS_SEED` repeats the faults of a run.
 
-mod chart;
 mod checker;
-mod engine;
 mod faults;
 mod jobs;
 mod journal;
-mod proxy;
 mod replica;
-mod report;
 mod run;
+mod summary;
+mod tables;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use checker::{Evidence, Verdict};
 use dynamo_elector::Timing;
+use dynamo_elector_rig::clock::now;
 use faults::{Kind, Plan};
-use journal::{nanos, now};
-use report::Settings;
+use journal::nanos;
 use run::Run;
 
 const ROLE_VARIABLE: &str = "CHAOS_PART";
@@ -119,16 +116,14 @@ fn killed_stopped_or_disconnected_leaders_never_overlap() {
     );
 }
 
-/// `CHAOS_MINUTES`, `CHAOS_SEED` and `CHAOS_OUT` set the duration, the faults, and the folder for the report.
+/// `CHAOS_MINUTES` and `CHAOS_SEED` set the duration and the faults.
 #[test]
 fn killed_frozen_or_starved_replicas_never_overlap() {
     let _alone = crate::alone();
     let set = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
     let minutes: f64 = set("CHAOS_MINUTES").map_or(3.0, |text| text.parse().unwrap());
     let seed: u64 = set("CHAOS_SEED").map_or_else(now, |text| text.parse().unwrap());
-    let out = set("CHAOS_OUT").map_or_else(|| tempfile::tempdir().unwrap().keep(), PathBuf::from);
-    std::fs::create_dir_all(&out).unwrap();
-    println!("SEED={seed}, {minutes} minutes, report in {}", out.display());
+    println!("SEED={seed}, {minutes} minutes");
     let journals = tempfile::tempdir().unwrap();
     let mut run = Run::start(journals.path(), REPLICAS);
     assert!(run.run_for(Duration::from_secs(60), |run| run.leader().is_some()), "no leader");
@@ -145,15 +140,13 @@ fn killed_frozen_or_starved_replicas_never_overlap() {
     run.run_for(Duration::from_nanos(end.saturating_sub(now())), |_| false);
     run.finish();
     let mut verdict = judge(&run, journals.path());
-    let settings = Settings { minutes, seed, replicas: REPLICAS, lasted: now() - start };
     if (run.faults.len() as f64) < minutes * MIN_FAULTS_PER_MINUTE {
         verdict.failures.push(format!("only {} faults in {minutes} minutes", run.faults.len()));
     }
     if verdict.jobs.iter().any(|job| job.started == 0) {
         verdict.failures.push("a scheduled job has never run, so nothing was checked".to_owned());
     }
-    report::write(&out, &settings, &run.faults, &verdict);
-    println!("{}", std::fs::read_to_string(out.join("chaos.md")).unwrap());
+    summary::print(now() - start, &run.faults, &verdict);
     if !verdict.failures.is_empty() {
         let kept = journals.keep();
         panic!("SEED={seed}: {:#?}\njournals: {}", verdict.failures, kept.display());

@@ -1,27 +1,18 @@
 //! Connections that break without a sign, and connections that are slow to open. Tested with real sockets and the SDK's
 //! own HTTP client.
 
-use std::collections::VecDeque;
 use std::future::IntoFuture;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, LockClient, LockClientBuilder, Role, Timing};
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
+use dynamo_elector_rig::server::{Distance, Faults, Server, certificate};
 use futures::future::join_all;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
-use crate::server::Server;
-use crate::{ShortLived, sdk};
-
-/// What happens to the open connections when the proxy is cut. New connections work.
+/// What happens to the open connections of a port. New connections work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cut {
     /// They stay open but lose all data, as behind a middlebox that has forgotten them.
@@ -30,80 +21,17 @@ enum Cut {
     Close,
 }
 
-/// A proxy with a given round-trip time, whose open connections can be broken.
-#[derive(Clone)]
-struct Proxy {
-    address: SocketAddr,
-    cut: Arc<watch::Sender<Option<Cut>>>,
-}
-
-impl Proxy {
-    async fn to(upstream: SocketAddr, round_trip: Duration) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let cut = Arc::new(watch::Sender::new(None));
-        let cuts = Arc::clone(&cut);
-        tokio::spawn(async move {
-            loop {
-                let (client, _) = listener.accept().await.unwrap();
-                let mut cuts = cuts.subscribe();
-                cuts.mark_unchanged();
-                tokio::spawn(async move {
-                    // TCP's handshake takes one round trip before data can be sent.
-                    tokio::time::sleep(round_trip).await;
-                    let server = TcpStream::connect(upstream).await.unwrap();
-                    let (from_client, to_client) = client.into_split();
-                    let (from_server, to_server) = server.into_split();
-                    let half = round_trip / 2;
-                    let requests = forward(from_client, to_server, half, cuts.clone());
-                    let responses = forward(from_server, to_client, half, cuts);
-                    tokio::join!(requests, responses);
-                });
-            }
+impl Cut {
+    fn apply(self, port: &Server) {
+        port.set_faults(match self {
+            Self::Drop => Faults { dead_before: now(), ..Faults::default() },
+            Self::Close => Faults { closed_before: now(), ..Faults::default() },
         });
-        Self { address, cut }
-    }
-
-    fn cut(&self, how: Cut) {
-        self.cut.send_replace(Some(how));
     }
 }
 
-/// Forwards bytes in one direction, with this latency.
-async fn forward(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    latency: Duration,
-    mut cuts: watch::Receiver<Option<Cut>>,
-) {
-    let mut in_flight: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
-    let mut buffer = vec![0; 16 * 1024];
-    let mut drops = false;
-    loop {
-        let due = in_flight.front().map(|(due, _)| *due);
-        let arrival = async {
-            match due {
-                Some(due) => tokio::time::sleep_until(due).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! { biased;
-            changed = cuts.changed(), if !drops => match changed.ok().and_then(|()| *cuts.borrow()) {
-                Some(Cut::Drop) => drops = true,
-                Some(Cut::Close) | None => return,
-            },
-            () = arrival => {
-                let Some((_, bytes)) = in_flight.pop_front() else { return };
-                if !drops && to.write_all(&bytes).await.is_err() {
-                    return;
-                }
-            }
-            read = from.read(&mut buffer) => match read {
-                Ok(length) if length > 0 => in_flight.push_back((Instant::now() + latency, buffer[..length].to_vec())),
-                _ => return,
-            }
-        }
-    }
+fn distant_port(server: &Server, round_trip_ms: u64) -> Server {
+    server.open_port(Distance { round_trip: Duration::from_millis(round_trip_ms), delays_handshakes: true })
 }
 
 fn profiles() -> [(&'static str, Timing); 4] {
@@ -116,7 +44,7 @@ fn profiles() -> [(&'static str, Timing); 4] {
 }
 
 fn builder(endpoint: &str, table: String, timing: Timing) -> LockClientBuilder {
-    let client = sdk(endpoint, &ShortLived::default());
+    let client = renewing_client(endpoint, &ShortLived::default());
     LockClient::builder(&client, table).create_table().timing(timing)
 }
 
@@ -161,11 +89,9 @@ async fn break_idle_connections() {
     // The longest lease takes the most time, so it only runs with the most connections.
     let all = all.filter(|((name, _), idle)| *name != "economy" || *idle == 200);
     let cases = all.map(|((name, timing), idle)| {
-        let (upstream, bursts) = (server.address, Arc::clone(&bursts));
+        let (port, bursts) = (distant_port(&server, 20), Arc::clone(&bursts));
         async move {
-            let proxy = Proxy::to(upstream, Duration::from_millis(20)).await;
-            let endpoint = format!("http://{}", proxy.address);
-            let locks = builder(&endpoint, format!("locks-{name}-{idle}"), timing).build().await.unwrap();
+            let locks = builder(&port.url(), format!("locks-{name}-{idle}"), timing).build().await.unwrap();
             let running = Elector::builder(&locks, "e").start().unwrap();
             running.elector().wait_for_leadership().await.unwrap();
             // This many concurrent requests open as many connections.
@@ -178,7 +104,7 @@ async fn break_idle_connections() {
                 tokio::time::timeout(Duration::from_secs(60), wait_for_steady_leader(running.elector(), settled)).await;
             steady.unwrap_or_else(|_| panic!("{name}, before: no steady leader"));
             for _ in 0..if name == "economy" { 1 } else { 2 } {
-                proxy.cut(Cut::Drop);
+                Cut::Drop.apply(&port);
                 let what = format!("{name}, {idle} idle connections");
                 assert_keeps_leading(running.elector(), timing.validity() + Duration::from_secs(1), &what).await;
             }
@@ -186,31 +112,6 @@ async fn break_idle_connections() {
         }
     });
     join_all(cases).await;
-}
-
-/// A TLS proxy in front of the server. Writes its certificate to the file `trust`.
-async fn terminate_tls(upstream: SocketAddr, trust: &Path) -> SocketAddr {
-    let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    std::fs::write(trust, signed.cert.pem()).unwrap();
-    let key = PrivateKeyDer::try_from(signed.signing_key.serialize_der()).unwrap();
-    let config =
-        ServerConfig::builder().with_no_client_auth().with_single_cert(vec![signed.cert.der().clone()], key).unwrap();
-    let acceptor = TlsAcceptor::from(Arc::new(config));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        loop {
-            let (stream, _) = listener.accept().await.unwrap();
-            let acceptor = acceptor.clone();
-            tokio::spawn(async move {
-                // A client may disconnect during the handshake.
-                let Ok(mut client) = acceptor.accept(stream).await else { return };
-                let mut server = TcpStream::connect(upstream).await.unwrap();
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-            });
-        }
-    });
-    address
 }
 
 /// A process reads its trusted certificates once, from the environment. So this test runs in its own process.
@@ -234,8 +135,8 @@ fn leader_is_elected_over_slow_tls_connections() {
 #[ignore = "started by the test before it, in a process that trusts its certificate"]
 async fn tls_election_subprocess() {
     let Some(trust) = std::env::var_os("TLS_TEST_AUTHORITY") else { return };
-    let server = Server::start();
-    let secure = terminate_tls(server.address, Path::new(&trust)).await;
+    std::fs::write(trust, certificate()).unwrap();
+    let server = &Server::start();
     let all = [20_u64, 100, 200, 300].into_iter().flat_map(|round_trip| {
         let cuts = [Cut::Drop, Cut::Close];
         profiles().into_iter().flat_map(move |profile| cuts.map(|cut| (round_trip, profile, cut)))
@@ -243,8 +144,8 @@ async fn tls_election_subprocess() {
     // The longest lease takes the most time, so it only runs with the longest round trip.
     let all = all.filter(|(round_trip, (name, _), _)| *name != "economy" || *round_trip == 300);
     let results = join_all(all.map(|(round_trip, (name, timing), cut)| async move {
-        let proxy = Proxy::to(secure, Duration::from_millis(round_trip)).await;
-        let endpoint = format!("https://localhost:{}", proxy.address.port());
+        let port = distant_port(server, round_trip);
+        let endpoint = format!("https://{}", port.address);
         let table = format!("locks-{name}-{round_trip}-{cut:?}");
         let what = format!("{name} at {round_trip} ms, {cut:?}");
         let locks = builder(&endpoint, table, timing).build().await.unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -257,7 +158,7 @@ async fn tls_election_subprocess() {
             .unwrap();
         let took = start.elapsed();
         assert_keeps_leading(running.elector(), timing.heartbeat().min(Duration::from_secs(2)) * 2, &what).await;
-        proxy.cut(cut);
+        cut.apply(&port);
         assert_keeps_leading(running.elector(), timing.validity() + Duration::from_secs(1), &what).await;
         assert_eq!(running.elector().status().latest().role, Role::Leader);
         running.shutdown().await.unwrap();

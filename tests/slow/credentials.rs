@@ -2,8 +2,6 @@
 //! hang, return credentials that expire soon, or have them revoked. All combinations run in parallel, each with its own
 //! election.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,11 +19,12 @@ use aws_sdk_dynamodb::Client;
 use aws_smithy_types::DateTime;
 use aws_smithy_types::date_time::Format;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing, Transition};
+use dynamo_elector_rig::clock::{instant, wall_clock};
+use dynamo_elector_rig::sdk::config;
+use dynamo_elector_rig::server::{Request, Response, Server};
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use tokio::runtime::Runtime;
-
-use crate::{clock, config, now};
 
 /// What a source of credentials does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,116 +63,76 @@ const REVOKED: &str = "REVOKED";
 /// One server for DynamoDB, the credentials endpoint of a container, and the metadata service of an instance.
 #[derive(Clone)]
 struct Host {
-    address: SocketAddr,
+    url: String,
+    source: Arc<Source>,
+    _server: Arc<Server>,
+}
+
+struct Source {
     mode: Mode,
     minutes: bool,
-    loads: Arc<AtomicU32>,
-    revoked: Arc<Mutex<bool>>,
+    loads: AtomicU32,
+    revoked: Mutex<bool>,
     engine: Embedded,
 }
 
 impl Host {
     fn start(mode: Mode, minutes: bool) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let host = Self {
-            address: listener.local_addr().unwrap(),
-            mode,
-            minutes,
-            loads: Arc::default(),
-            revoked: Arc::default(),
-            engine: Embedded::in_memory().unwrap(),
+        let engine = Embedded::in_memory().unwrap();
+        let source = Arc::new(Source { mode, minutes, loads: AtomicU32::new(0), revoked: Mutex::default(), engine });
+        let served = Arc::clone(&source);
+        let server = Server::with_handler(move |request| Arc::clone(&served).respond(request));
+        Self { url: server.url(), source, _server: Arc::new(server) }
+    }
+}
+
+impl Source {
+    async fn respond(self: Arc<Self>, request: Request) -> Response {
+        if self.mode == Mode::Slow && request.path != "/" {
+            // The SDK allows the metadata service one second for each of three steps.
+            tokio::time::sleep(Duration::from_millis(700)).await;
+        }
+        let response = match request.path.as_str() {
+            "/latest/api/token" => Response::new(200, "token"),
+            "/latest/meta-data/iam/security-credentials/" => Response::new(200, "role"),
+            "/" => self.store(request).await,
+            _ => self.credentials().await,
         };
-        let server = host.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let host = server.clone();
-                // A client may disconnect at any time.
-                std::thread::spawn(move || host.serve(stream.unwrap()).ok());
-            }
-        });
-        host
+        response.with_header("x-aws-ec2-metadata-token-ttl-seconds", "21600")
     }
 
-    fn url(&self) -> String {
-        format!("http://{}", self.address)
-    }
-
-    fn serve(&self, stream: TcpStream) -> std::io::Result<()> {
-        let (mut requests, mut responses) = (BufReader::new(stream.try_clone()?), stream);
-        while let Some((line, headers, body)) = request(&mut requests)? {
-            let path = line.split(' ').nth(1).unwrap_or_default();
-            if self.mode == Mode::Slow && path != "/" {
-                // The SDK allows the metadata service one second for each of three steps.
-                std::thread::sleep(Duration::from_millis(700));
-            }
-            let (status, body) = match path {
-                "/latest/api/token" => (200, b"token".to_vec()),
-                "/latest/meta-data/iam/security-credentials/" => (200, b"role".to_vec()),
-                "/" => self.store(&headers, body),
-                _ => self.credentials(),
-            };
-            let ttl = "x-aws-ec2-metadata-token-ttl-seconds: 21600";
-            write!(responses, "HTTP/1.1 {status} -\r\n{ttl}\r\ncontent-length: {}\r\n\r\n", body.len())?;
-            responses.write_all(&body)?;
-        }
-        Ok(())
-    }
-
-    fn store(&self, headers: &[(String, String)], body: Vec<u8>) -> (u16, Vec<u8>) {
-        let header = |name: &str| headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
-        if *self.revoked.lock().unwrap() && header("authorization").is_some_and(|signed| signed.contains(REVOKED)) {
+    async fn store(&self, request: Request) -> Response {
+        if *self.revoked.lock().unwrap()
+            && request.header("authorization").is_some_and(|signed| signed.contains(REVOKED))
+        {
             let body = r#"{"__type":"com.amazonaws.dynamodb.v20120810#ExpiredTokenException","message":"The session has ended"}"#;
-            return (400, body.into());
+            return Response::new(400, body);
         }
-        futures::executor::block_on(self.engine.dispatch(header("x-amz-target").unwrap_or_default(), body))
+        request.dispatch(self.engine.clone()).await
     }
 
-    fn credentials(&self) -> (u16, Vec<u8>) {
+    async fn credentials(&self) -> Response {
         let number = self.loads.fetch_add(1, Ordering::SeqCst);
         match self.mode {
-            Mode::Fail if number < 2 || number % 2 == 1 => return (500, b"{}".to_vec()),
-            Mode::Hang if number % 2 == 1 => std::thread::sleep(Duration::from_secs(180)),
+            Mode::Fail if number < 2 || number % 2 == 1 => return Response::new(500, "{}"),
+            Mode::Hang if number % 2 == 1 => tokio::time::sleep(Duration::from_secs(180)).await,
             _ => {}
         }
-        (200, json(self.mode, number, self.minutes).into())
+        Response::new(200, json(self.mode, number, self.minutes))
     }
 }
 
 fn json(mode: Mode, number: u32, minutes: bool) -> String {
     let key = if mode == Mode::Revoked && number == 0 { format!("{REVOKED}0") } else { format!("AKID{number}") };
-    let expires = DateTime::from(now() + mode.lifetime(minutes)).fmt(Format::DateTime).unwrap();
+    let expires = DateTime::from(wall_clock() + mode.lifetime(minutes)).fmt(Format::DateTime).unwrap();
     let fixed = r#""Version":1,"Code":"Success","SecretAccessKey":"secret","SessionToken":"t","Token":"t""#;
     format!(r#"{{{fixed},"AccessKeyId":"{key}","Expiration":"{expires}"}}"#)
 }
 
-type Parts = (String, Vec<(String, String)>, Vec<u8>);
-
-/// The first line, the headers and the body of the next request. `None` at the end of the connection.
-fn request(from: &mut BufReader<TcpStream>) -> std::io::Result<Option<Parts>> {
-    let mut first = String::new();
-    if from.read_line(&mut first)? == 0 {
-        return Ok(None);
-    }
-    let mut headers = Vec::new();
-    loop {
-        let mut line = String::new();
-        from.read_line(&mut line)?;
-        match line.trim_end().split_once(": ") {
-            Some((name, value)) => headers.push((name.to_ascii_lowercase(), value.to_owned())),
-            None => break,
-        }
-    }
-    let length =
-        headers.iter().find(|(name, _)| name == "content-length").map_or(0, |(_, value)| value.parse().unwrap());
-    let mut body = vec![0; length];
-    from.read_exact(&mut body)?;
-    Ok(Some((first, headers, body)))
-}
-
 /// Runs an election with these credentials, and describes its result.
 async fn lead(what: String, host: Host, provider: impl ProvideCredentials + 'static, time: Duration) -> String {
-    let client = Client::from_conf(config(&host.url(), provider).build());
-    let start = clock();
+    let client = Client::from_conf(config(&host.url, provider).build());
+    let start = instant();
     let locks = loop {
         // Without credentials the client cannot create its table. A service would be restarted, so this tries again.
         match locks_of(&client).await {
@@ -188,7 +147,7 @@ async fn lead(what: String, host: Host, provider: impl ProvideCredentials + 'sta
     tokio::time::timeout(Duration::from_secs(20), elector.wait_for_leadership()).await.expect(&what).unwrap();
     let elected = start.elapsed();
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    *host.revoked.lock().unwrap() = true;
+    *host.source.revoked.lock().unwrap() = true;
     tokio::time::sleep(time).await;
     let last_error = elector.status().latest().last_error.clone();
     assert!(elector.status().latest().is_leader() && last_error.is_none(), "{what}: {last_error:?}");
@@ -196,7 +155,7 @@ async fn lead(what: String, host: Host, provider: impl ProvideCredentials + 'sta
     let events: Vec<_> = transitions.collect().await;
     let demoted = events.iter().filter(|events| matches!(events, Transition::Demoted { .. })).count();
     assert_eq!(demoted, 1, "{what}: only the shutdown may end a term: {events:?}");
-    format!("{what}: elected after {elected:?}, {} loads over HTTP", host.loads.load(Ordering::SeqCst))
+    format!("{what}: elected after {elected:?}, {} loads over HTTP", host.source.loads.load(Ordering::SeqCst))
 }
 
 async fn locks_of(client: &Client) -> Result<LockClient, dynamo_elector::Error> {
@@ -212,7 +171,7 @@ impl dynamo_elector::Service for IdleService {
 }
 
 fn metadata(host: &Host) -> ImdsCredentialsProvider {
-    let client = imds::Client::builder().endpoint(host.url()).unwrap().build();
+    let client = imds::Client::builder().endpoint(&host.url).unwrap().build();
     ImdsCredentialsProvider::builder().imds_client(client).build()
 }
 
@@ -260,20 +219,20 @@ async fn lead_in_subprocess(what: String, host: Host, name: &'static str, value:
     let host_to_revoke = host.clone();
     std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(3_500));
-        *host_to_revoke.revoked.lock().unwrap() = true;
+        *host_to_revoke.source.revoked.lock().unwrap() = true;
     });
     let done = tokio::task::spawn_blocking(move || {
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", "credentials::subprocess_entry_point", "--ignored", "--nocapture"]);
         child
             .env(ROLE_VARIABLE, format!("{name} {}", time.as_millis()))
-            .env("CREDENTIALS_STORE", host.url())
+            .env("CREDENTIALS_STORE", &host.url)
             .env(name, value);
         child.env("AWS_SECRET_ACCESS_KEY", "secret").stdin(Stdio::null());
         let output = child.output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && text.contains("elected after"), "{what}: {text}");
-        let loads = host.loads.load(Ordering::SeqCst);
+        let loads = host.source.loads.load(Ordering::SeqCst);
         format!("{what}: in its own process, {loads} loads over HTTP")
     });
     done.await.unwrap()
@@ -286,8 +245,7 @@ fn subprocess_entry_point() {
     let Ok(role) = std::env::var(ROLE_VARIABLE) else { return };
     let (name, millis) = role.split_once(' ').unwrap();
     let time = Duration::from_millis(millis.parse().unwrap());
-    let address = std::env::var("CREDENTIALS_STORE").unwrap().trim_start_matches("http://").parse().unwrap();
-    let host = Host { address, ..Host::start(Mode::Expire, false) };
+    let host = Host { url: std::env::var("CREDENTIALS_STORE").unwrap(), ..Host::start(Mode::Expire, false) };
     let result = Runtime::new().unwrap().block_on(async {
         match name {
             "AWS_ACCESS_KEY_ID" => lead(role.clone(), host, EnvironmentVariableCredentialsProvider::new(), time).await,
@@ -313,7 +271,7 @@ fn run_all(time: Duration, minutes: bool) {
             );
             all.push(lead(of("credential_process"), host(), process(mode, minutes, folder.path()), time).boxed());
             let container = host();
-            let url = format!("{}/credentials", container.url());
+            let url = format!("{}/credentials", container.url);
             let name = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
             hosts.extend([service.clone(), container.clone()]);
             all.push(lead_in_subprocess(of("container"), container, name, url, time).boxed());
@@ -325,8 +283,8 @@ fn run_all(time: Duration, minutes: bool) {
         let results = join_all(all).await;
         // Each source was asked again while its first credentials were in use.
         for host in hosts {
-            let loads = host.loads.load(Ordering::SeqCst);
-            assert!(loads >= 2, "{:?}: {loads} loads", host.mode);
+            let loads = host.source.loads.load(Ordering::SeqCst);
+            assert!(loads >= 2, "{:?}: {loads} loads", host.source.mode);
         }
         results
     });

@@ -6,9 +6,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use dynamo_elector::{Elector, LockClient, Timing};
-
-use crate::server::{Network, Server};
-use crate::{ShortLived, clock, sdk};
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
+use dynamo_elector_rig::server::{Faults, Server};
 
 const PROFILE: &str = "LATENCY_PROFILE";
 const ENDPOINT: &str = "LATENCY_ENDPOINT";
@@ -48,7 +48,7 @@ fn start(profile: &str, endpoint: &str) -> Child {
 
 /// Waits until every election has a leader, and then for `watched`. Returns the begin and end of every term.
 fn watch(events: &Receiver<String>, elections: usize, watched: Duration) -> Vec<String> {
-    let (mut received, start, mut time_limit) = (Vec::new(), clock(), Duration::from_secs(120));
+    let (mut received, start, mut time_limit) = (Vec::new(), instant(), Duration::from_secs(120));
     while let Some(left) = time_limit.checked_sub(start.elapsed()) {
         match events.recv_timeout(left) {
             Ok(event) => received.push(event),
@@ -75,9 +75,9 @@ fn late_responses_do_not_end_leadership_between_processes() {
 /// seconds.
 fn contest(name: &str, elections: usize, watched: Duration) {
     let (server, (_, jitter)) = (Server::start(), profile(name));
-    let locks = LockClient::builder(&sdk(&server.url(), &ShortLived::default()), "locks").create_table();
+    let locks = LockClient::builder(&renewing_client(&server.url(), &ShortLived::default()), "locks").create_table();
     drop(tokio::runtime::Runtime::new().unwrap().block_on(locks.build()).unwrap());
-    server.answer_through(Network { jitter, swallows: Some((clock(), Duration::from_secs(5) / PROCESSES)) });
+    server.set_faults(Faults { jitter, loss_period: Some(Duration::from_secs(5) / PROCESSES), ..Faults::default() });
     let (sender, events) = channel();
     let mut processes: Vec<Child> = (0..PROCESSES).map(|_| start(name, &server.url())).collect();
     for process in &mut processes {
@@ -117,7 +117,7 @@ fn candidate_subprocess() {
         let _ = std::io::stdin().read(&mut [0]);
         std::process::exit(0);
     });
-    let client = sdk(&std::env::var(ENDPOINT).unwrap(), &ShortLived::default());
+    let client = renewing_client(&std::env::var(ENDPOINT).unwrap(), &ShortLived::default());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let locks = LockClient::builder(&client, "locks").timing(profile(&name).0).build().await.unwrap();
         let terms = (0..elections()).map(|number| {

@@ -8,12 +8,8 @@ mod connections;
 mod credentials;
 mod keeper_isolation;
 mod latency;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use support::{ShortLived, clock, config, now, sdk, server};
 
 /// Held by tests that load the machine and by tests that measure it, so that one of them runs at a time.
 fn alone() -> MutexGuard<'static, ()> {

@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use dynamo_elector::Timing;
-pub(crate) use failover::Failover;
-pub(crate) use thaw::Thaw;
+use dynamo_elector_rig::exclusion::{Hold, Violation, violations};
+use failover::Failover;
+use thaw::Thaw;
 
-use super::engine::Effect;
 use super::faults::InjectedFault;
 use super::jobs::JobVerdict;
-use super::journal::{Belief, Event, Process, beliefs, events, nanos, seconds};
+use super::journal::{Belief, Event, Process, beliefs, events, nanos};
+use super::tables::Effect;
 
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
@@ -47,9 +48,6 @@ pub(crate) struct Verdict {
     pub(crate) overlaps: usize,
     /// The shortest time from the end of one belief to the beginning of the next.
     pub(crate) smallest_gap: Option<u64>,
-    /// The same after a term that ended neither by a shutdown nor by a kill. Such a term is released as soon as its
-    /// work has ended, so this is the duration of that and not a safety margin.
-    pub(crate) smallest_forced_gap: Option<u64>,
     /// Fenced writes that the table accepted, refused, and accepted although it had accepted a higher token before.
     pub(crate) applied: usize,
     pub(crate) refused: usize,
@@ -98,44 +96,22 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
 
 /// I1, I2: beliefs never overlap, and later ones have larger tokens.
 fn exclusion(evidence: &Evidence, verdict: &mut Verdict) {
-    let forced = |event: &Event| match event {
-        Event::Ended { token, reason, .. } => (reason != "shut_down").then_some(*token),
-        _ => None,
-    };
-    let forced: BTreeSet<u64> = evidence.events.values().flatten().filter_map(forced).collect();
     let mut beliefs = evidence.beliefs.clone();
-    beliefs.sort_unstable_by_key(|belief| (belief.from, belief.token));
+    beliefs.sort_unstable_by_key(|belief| belief.from);
+    // A belief includes its last moment.
+    let hold = |belief: &Belief| Hold {
+        holder: belief.process,
+        token: Some(belief.token),
+        from: belief.from,
+        until: belief.until + 1,
+    };
+    for violation in violations(&beliefs.iter().map(hold).collect::<Vec<_>>()) {
+        verdict.overlaps += usize::from(matches!(violation, Violation::Overlap(_)));
+        verdict.failures.push(violation.to_string());
+    }
     verdict.terms = beliefs.iter().map(|belief| belief.token).collect::<BTreeSet<_>>().len();
-    for pair in beliefs.windows(2) {
-        let [earlier, later] = pair else { unreachable!("windows of two") };
-        if later.token <= earlier.token {
-            verdict.failures.push(format!("the token did not increase: {earlier:?}, then {later:?}"));
-        }
-    }
-    // A leader that was seen by a single check has no certain belief.
-    let mut certain = beliefs.into_iter().filter(|belief| belief.from <= belief.until);
-    let Some(mut longest) = certain.next() else { return };
-    verdict.led = longest.until - longest.from;
-    for belief in certain {
-        verdict.led += belief.until - belief.from;
-        match belief.from.checked_sub(longest.until) {
-            Some(gap @ 1..) => {
-                let smaller = |before: Option<u64>| Some(before.map_or(gap, |smaller| smaller.min(gap)));
-                verdict.smallest_gap = smaller(verdict.smallest_gap);
-                if forced.contains(&longest.token) {
-                    verdict.smallest_forced_gap = smaller(verdict.smallest_forced_gap);
-                }
-            }
-            _ => {
-                verdict.overlaps += 1;
-                let time = seconds(longest.until.min(belief.until) - belief.from);
-                verdict.failures.push(format!("two leaders at once for {time} s: {longest:?} and {belief:?}"));
-            }
-        }
-        if belief.until > longest.until {
-            longest = belief;
-        }
-    }
+    verdict.led = beliefs.iter().map(|belief| belief.until.saturating_sub(belief.from)).sum();
+    verdict.smallest_gap = beliefs.windows(2).map(|pair| pair[1].from.saturating_sub(pair[0].until)).min();
 }
 
 /// I4: the table accepts no fenced effect after one of a later term.

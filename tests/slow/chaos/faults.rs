@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use dynamo_elector::Timing;
+use dynamo_elector_rig::server::{Faults, Resets};
 use fastrand::Rng;
 
 use super::journal::Process;
-use super::proxy::Mode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Kind {
@@ -73,15 +73,17 @@ pub(crate) struct Plan {
     /// Hits the current leader, otherwise `replica`.
     pub(crate) leader: bool,
     pub(crate) replica: usize,
-    pub(crate) mode: Mode,
+    /// What happens to the network of the replica.
+    pub(crate) network: Faults,
     /// The number of busy processes per processor.
     pub(crate) burners: usize,
 }
 
 impl Plan {
     pub(crate) fn at_leader(kind: Kind, after: Duration, duration: Duration) -> Self {
-        let mode = if kind == Kind::Cut { Mode::Cut } else { Mode::Passes };
-        Self { kind, after, duration, leader: true, replica: 0, mode, burners: 0 }
+        let resets = if kind == Kind::Cut { Resets::AtOnce } else { Resets::Never };
+        let network = Faults { resets, ..Faults::default() };
+        Self { kind, after, duration, leader: true, replica: 0, network, burners: 0 }
     }
 
     /// Draws a fault of at most 7.5 s, 8 to 16 s after the previous one. A quarter follow within 2 s, while the
@@ -103,15 +105,16 @@ impl Plan {
             _ => lease.mul_f64(0.3 + 2.2 * fraction),
         };
         let delay = Duration::from_millis(rng.u64(50..1500));
-        let mode = match kind {
-            Kind::Cut => Mode::Cut,
-            Kind::LoseRequests => Mode::LosesRequests,
-            Kind::LoseResponses => Mode::LosesResponses,
-            Kind::HalfOpen => Mode::HalfOpen,
-            Kind::Slow => Mode::Slow { delay, trickles: rng.bool() },
-            Kind::ResetStorm => Mode::ResetStorm,
-            Kind::ResetRequests => Mode::ResetsRequests,
-            _ => Mode::Passes,
+        let none = Faults::default();
+        let network = match kind {
+            Kind::Cut => Faults { resets: Resets::AtOnce, ..none },
+            Kind::LoseRequests => Faults { request_loss: 1.0, ..none },
+            Kind::LoseResponses => Faults { response_loss: 1.0, ..none },
+            Kind::HalfOpen => Faults { cut: true, ..none },
+            Kind::Slow => Faults { request_delay: delay, response_delay: delay, trickles: rng.bool(), ..none },
+            Kind::ResetStorm => Faults { resets: Resets::Within(Duration::from_millis(300)), ..none },
+            Kind::ResetRequests => Faults { resets: Resets::InRequests, ..none },
+            _ => none,
         };
         let after = if rng.f64() < 0.25 { rng.u64(200..2_000) } else { rng.u64(8_000..16_000) };
         Self {
@@ -120,7 +123,7 @@ impl Plan {
             duration,
             leader: rng.f64() < 0.8,
             replica: rng.usize(0..replicas),
-            mode,
+            network,
             burners: rng.usize(1..=3),
         }
     }

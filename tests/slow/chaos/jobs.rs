@@ -6,10 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use dynamo_elector::schedule::{CatchUp, Job, JobStatus, Run, Schedule, ScheduleAdmin};
 use dynamo_elector::{Elector, LockClient};
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::sdk::client;
 
-use super::engine::LOCKS;
-use super::journal::{Event, Journal, Process, now};
-use super::replica::{ELECTION, client};
+use super::journal::{Event, Journal, Process};
+use super::replica::ELECTION;
+use super::tables::LOCKS;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Repeats no run.

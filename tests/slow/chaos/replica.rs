@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aws_credential_types::Credentials;
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::config::retry::RetryConfig;
 use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
@@ -14,12 +13,14 @@ use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Elector, Fence, Leadership, LockClient, Timing, WorkResult};
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::sdk::{client, config, permanent};
 use rustix::process::Signal;
 use tokio::sync::Semaphore;
 
-use super::engine::{EFFECTS, FENCED, LOCKS, PLAIN};
 use super::jobs;
-use super::journal::{Event, Journal, Process, now};
+use super::journal::{Event, Journal, Process};
+use super::tables::{EFFECTS, FENCED, LOCKS, PLAIN};
 
 pub(crate) const ENDPOINT: &str = "CHAOS_ENDPOINT";
 pub(crate) const REPLICA: &str = "CHAOS_REPLICA";
@@ -86,18 +87,10 @@ pub(crate) fn run() {
     std::process::exit(0);
 }
 
-fn config(endpoint: &str) -> aws_sdk_dynamodb::config::Builder {
-    crate::config(endpoint, Credentials::new("id", "secret", None, None, "test"))
-}
-
-pub(crate) fn client(endpoint: &str) -> Client {
-    Client::from_conf(config(endpoint).build())
-}
-
 /// For effects: requests without retries.
 fn plain_client(endpoint: &str) -> Client {
     let timeouts = TimeoutConfig::builder().operation_timeout(Duration::from_secs(4)).build();
-    let config = config(endpoint).retry_config(RetryConfig::disabled()).timeout_config(timeouts);
+    let config = config(endpoint, permanent()).retry_config(RetryConfig::disabled()).timeout_config(timeouts);
     Client::from_conf(config.build())
 }
 

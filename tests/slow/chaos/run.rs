@@ -5,16 +5,17 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use dynamo_elector::schedule::JobStatus;
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::{Distance, Faults, Server};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Runtime;
 
 use super::ROLE_VARIABLE;
-use super::engine::{Effects, serve};
 use super::faults::{InjectedFault, Kind, Plan};
 use super::jobs;
-use super::journal::{Belief, Process, last_belief, nanos, now};
-use super::proxy::{Mode, Proxy};
+use super::journal::{Belief, Process, last_belief, nanos};
 use super::replica::{ENDPOINT, JOURNALS, PROCESS_NUMBER, REPLICA};
+use super::tables::{Effects, serve};
 
 const STEP: Duration = Duration::from_millis(2);
 /// A belief that was confirmed within this time counts as current.
@@ -25,7 +26,7 @@ const STOP_TIMEOUT: u64 = 30_000_000_000;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Replica {
-    proxy: Proxy,
+    port: Server,
     process: Process,
     /// `None` while the replica is down.
     child: Option<Child>,
@@ -50,7 +51,6 @@ struct ScheduledEnd {
 
 pub(crate) struct Run {
     folder: PathBuf,
-    /// Runs the proxies and the table.
     runtime: Runtime,
     replicas: Vec<Replica>,
     pub(crate) effects: Effects,
@@ -76,17 +76,14 @@ fn program(role: &str) -> Command {
 impl Run {
     /// The thread that calls this must also drive the run, because children end with the thread that started them.
     pub(crate) fn start(folder: &Path, count: usize) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let runtime = Runtime::new().unwrap();
         let effects = Effects::default();
-        let proxies = runtime.block_on(async {
-            let upstream = serve(&effects).await;
-            futures::future::join_all((0..count).map(|_| Proxy::start(upstream))).await
-        });
-        let replica = |(index, proxy)| {
-            let process = Process { replica: index, number: 0 };
-            Replica { proxy, process, child: None, stopped: false, stopping_since: None, current_fault: None }
+        let server = runtime.block_on(serve(&effects));
+        let replica = |index| {
+            let (port, process) = (server.open_port(Distance::default()), Process { replica: index, number: 0 });
+            Replica { port, process, child: None, stopped: false, stopping_since: None, current_fault: None }
         };
-        let replicas = proxies.into_iter().enumerate().map(replica).collect();
+        let replicas = (0..count).map(replica).collect();
         let (faults, failures, plans) = (Vec::new(), Vec::new(), Vec::new());
         let folder = folder.to_owned();
         let (scheduled, burners, replaced_processes) = (Vec::new(), Vec::new(), Vec::new());
@@ -115,7 +112,7 @@ impl Run {
         (replica.stopping_since, replica.stopped) = (None, false);
         let errors = std::fs::File::create(replica.process.file(&self.folder, "errors")).unwrap();
         let child = program("replica")
-            .env(ENDPOINT, format!("http://{}", replica.proxy.address))
+            .env(ENDPOINT, replica.port.url())
             .env(REPLICA, index.to_string())
             .env(PROCESS_NUMBER, replica.process.number.to_string())
             .env(JOURNALS, &self.folder)
@@ -200,7 +197,7 @@ impl Run {
                 self.replaced_processes.push((fault, self.replicas[index].child.take().unwrap()));
                 self.launch(index);
             }
-            _ => self.replicas[index].proxy.set(plan.mode),
+            _ => self.replicas[index].port.set_faults(plan.network),
         }
         self.scheduled.push(ScheduledEnd { at: now() + nanos(plan.duration), replica: index, fault });
     }
@@ -236,7 +233,7 @@ impl Run {
                 kill_process(Pid::from_child(&replaced.1), Signal::CONT).unwrap();
                 return self.scheduled.push(ScheduledEnd { at: now() + RUNS_BESIDE_SUCCESSOR, ..*scheduled });
             }
-            _ => self.replicas[scheduled.replica].proxy.set(Mode::Passes),
+            _ => self.replicas[scheduled.replica].port.set_faults(Faults::default()),
         }
         self.replicas[scheduled.replica].current_fault = None;
     }
@@ -307,7 +304,7 @@ impl Run {
             self.signal(index, Signal::TERM);
         }
         self.run_for(RECOVERY_TIMEOUT * 2, |run| run.stopping_count() == 0);
-        self.jobs = self.runtime.block_on(jobs::statuses(&format!("http://{}", self.replicas[0].proxy.address)));
+        self.jobs = self.runtime.block_on(jobs::statuses(&self.replicas[0].port.url()));
     }
 
     fn stopping_count(&self) -> usize {

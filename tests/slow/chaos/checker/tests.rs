@@ -25,12 +25,8 @@ fn only_failure(evidence: &Evidence) -> String {
 
 #[test]
 fn consecutive_leaders_pass_and_gap_is_measured() {
-    let mut evidence = evidence(&["1 100 200\n3 450 500\n", "2 210 390\n"]);
-    evidence.events.insert(process(0), events("ended 1 205 shut_down\n"));
-    evidence.events.insert(process(1), events("ended 2 395 deadline\n"));
-    let verdict = judge(&evidence);
+    let verdict = judge(&evidence(&["1 100 200\n3 450 500\n", "2 210 390\n"]));
     assert!(verdict.failures.is_empty(), "{verdict:?}");
-    assert_eq!(verdict.smallest_forced_gap, Some(60), "the first term ended by a shutdown");
     assert_eq!((verdict.terms, verdict.overlaps, verdict.smallest_gap, verdict.led), (3, 0, Some(10), 330));
     assert_eq!((verdict.applied, verdict.refused, verdict.stale), (3, 0, 0));
 }
@@ -40,17 +36,18 @@ fn overlap_with_a_long_earlier_term_is_found() {
     for journals in [["1 100 200\n", "2 200 300\n"], ["1 100 900\n3 950 960\n", "2 300 400\n"]] {
         let verdict = judge(&evidence(&journals));
         assert_eq!((verdict.overlaps, verdict.failures.len()), (1, 1), "{verdict:?}");
-        assert!(verdict.failures[0].contains("two leaders at once"), "{verdict:?}");
+        assert!(verdict.failures[0].contains("two holders at once"), "{verdict:?}");
     }
     let long = judge(&evidence(&["1 100 900\n", "2 300 400\n3 500 600\n"]));
     assert_eq!(long.overlaps, 2, "the first belief overlaps with both others: {long:?}");
 }
 
 #[test]
-fn single_check_is_no_overlap_but_token_counts() {
+fn single_check_counts() {
     // The second belief begins after its last check, so there was a single check.
-    let verdict = judge(&evidence(&["1 100 200\n", "2 150 140\n"]));
-    assert!(verdict.failures.is_empty(), "{verdict:?}");
+    let verdict = judge(&evidence(&["1 100 200\n", "2 250 140\n"]));
+    assert!(verdict.failures.is_empty(), "the check may have been after the first term: {verdict:?}");
+    assert!(only_failure(&evidence(&["1 100 200\n", "2 150 140\n"])).contains("two holders at once"));
     assert!(only_failure(&evidence(&["2 100 200\n", "1 250 240\n"])).contains("did not increase"));
 }
 
