@@ -5,9 +5,11 @@ mod protocol;
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use aws_sdk_dynamodb::config::{BehaviorVersion, Credentials, Region};
 use dynamo_elector::{Elector, ErrorKind, Leadership, Lock, LockClient, ReleaseOutcome, Timing};
-use protocol::{Client, ClientInfo, Held, Loss, Settings, fail, serve};
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::peer::Settings;
+use dynamo_elector_rig::sdk;
+use protocol::{Client, ClientInfo, Held, Loss, fail, serve};
 
 /// The layer of the crate that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -40,18 +42,8 @@ fn timing(settings: &Settings) -> Result<Timing, String> {
     timing.build().map_err(|error| error.to_string())
 }
 
-/// A client of the SDK for one endpoint of the harness.
-pub(crate) fn sdk_client(endpoint: &str) -> aws_sdk_dynamodb::Client {
-    let config = aws_sdk_dynamodb::Config::builder()
-        .behavior_version(BehaviorVersion::latest())
-        .region(Region::from_static("us-east-1"))
-        .endpoint_url(endpoint)
-        .credentials_provider(Credentials::new("id", "secret", None, None, "comparison"));
-    aws_sdk_dynamodb::Client::from_conf(config.build())
-}
-
 async fn connect(settings: &Settings) -> Result<LockClient, String> {
-    let locks = LockClient::builder(&sdk_client(&settings.endpoint), &settings.table)
+    let locks = LockClient::builder(&sdk::client(&settings.endpoint), &settings.table)
         .owner(&settings.owner)
         .timing(timing(settings)?);
     locks.build().await.map_err(|error| text(&error))

@@ -4,9 +4,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use anyhow::Context;
+use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::now;
 use crate::statistics::{Summary, seconds};
 
 /// Between two samples of the load.

@@ -2,7 +2,6 @@
 //! `comparison/README.md`.
 
 mod busy;
-mod clock;
 mod driver;
 mod host;
 mod network;

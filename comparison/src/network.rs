@@ -1,189 +1,127 @@
-//! One engine for all clients, and an HTTP endpoint for each of them. An endpoint simulates a client's network: it adds
-//! the round trip and the faults, and logs every request.
+//! The rig's server as all scenarios use it: one engine that reports what each request costs, and a port with the same
+//! round trip for each client.
 
-mod log;
-
-use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::Embedded;
-use http_body_util::{BodyExt, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use dynamo_elector_rig::server::{Call, Distance, Log, Server};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
-use crate::clock::now;
-pub(crate) use log::{Call, Cost, Log};
+use crate::statistics::{Summary, seconds};
 
-/// Faults of one client's network. By default there are none.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(crate) struct Faults {
-    /// The share of requests that are lost: never applied, never answered.
-    pub(crate) request_loss: f64,
-    /// The share of responses that are lost: the request is applied, but never answered.
-    pub(crate) response_loss: f64,
-    /// Loses all requests and responses. Connections are still accepted.
-    pub(crate) cut: bool,
-    /// Added to the way of each response.
-    pub(crate) response_delay: Duration,
-    /// Connections that were opened before this time lose all requests.
-    pub(crate) dead_before: u64,
-}
+/// The operations whose capacity units the engine can report.
+const METERED: [&str; 7] = ["GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query", "Scan", "TransactWriteItems"];
 
-/// The engine, and the log of all requests to it.
-#[derive(Clone)]
 pub(crate) struct Network {
-    engine: Embedded,
-    log: Log,
+    server: Server,
     round_trip: Duration,
-}
-
-/// One client's access to the engine.
-pub(crate) struct Endpoint {
-    pub(crate) address: SocketAddr,
-    /// Identifies the client in the log.
-    pub(crate) client: usize,
-    faults: Arc<Mutex<Faults>>,
-    accept_task: tokio::task::JoinHandle<()>,
-}
-
-impl Endpoint {
-    pub(crate) fn set_faults(&self, faults: Faults) {
-        *self.faults.lock().unwrap_or_else(PoisonError::into_inner) = faults;
-    }
-}
-
-impl Drop for Endpoint {
-    fn drop(&mut self) {
-        self.accept_task.abort();
-    }
 }
 
 impl Network {
     /// Creates `tables` with the partition key `key`. The second field names the attribute for DynamoDB's time to live.
     pub(crate) async fn start(round_trip: Duration, tables: &[(&str, Option<&str>)]) -> anyhow::Result<Self> {
-        let network = Self { engine: Embedded::in_memory()?, log: Log::default(), round_trip };
+        let engine = Embedded::in_memory()?;
         for (table, expires_by) in tables {
-            network
-                .dispatch(
-                    "CreateTable",
-                    &json!({
-                        "TableName": table, "BillingMode": "PAY_PER_REQUEST",
-                        "KeySchema": [{ "AttributeName": "key", "KeyType": "HASH" }],
-                        "AttributeDefinitions": [{ "AttributeName": "key", "AttributeType": "S" }],
-                    }),
-                )
-                .await?;
+            let body = json!({
+                "TableName": table, "BillingMode": "PAY_PER_REQUEST",
+                "KeySchema": [{ "AttributeName": "key", "KeyType": "HASH" }],
+                "AttributeDefinitions": [{ "AttributeName": "key", "AttributeType": "S" }],
+            });
+            dispatch(&engine, "CreateTable", &body).await?;
             if let Some(attribute) = expires_by {
                 let specification = json!({ "AttributeName": attribute, "Enabled": true });
                 let body = json!({ "TableName": table, "TimeToLiveSpecification": specification });
-                network.dispatch("UpdateTimeToLive", &body).await?;
+                dispatch(&engine, "UpdateTimeToLive", &body).await?;
             }
         }
-        Ok(network)
-    }
-
-    async fn dispatch(&self, operation: &str, body: &Value) -> anyhow::Result<()> {
-        let (status, response) = self.engine.dispatch(operation, body.to_string().into_bytes()).await;
-        anyhow::ensure!(status == 200, "{operation}: {}", String::from_utf8_lossy(&response));
-        Ok(())
+        let server = Server::with_handler(move |mut request| {
+            if request.operation().is_some_and(|operation| METERED.contains(&operation)) {
+                request.json["ReturnConsumedCapacity"] = json!("TOTAL");
+                request.body = request.json.to_string().into_bytes();
+            }
+            request.dispatch(engine.clone())
+        });
+        Ok(Self { server, round_trip })
     }
 
     pub(crate) fn log(&self) -> &Log {
-        &self.log
+        self.server.log()
     }
 
-    /// Opens an endpoint for one more client, without faults.
-    pub(crate) async fn endpoint(&self) -> anyhow::Result<Endpoint> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let address = listener.local_addr()?;
-        let faults = Arc::new(Mutex::new(Faults::default()));
-        let client = self.log.next_client();
-        let handler = Handler { network: self.clone(), client, faults: Arc::clone(&faults), connected: 0 };
-        let accept_task = tokio::spawn(async move {
-            loop {
-                // An error means that the client closed its connection first.
-                let Ok((stream, _)) = listener.accept().await else { continue };
-                let _ = stream.set_nodelay(true);
-                let handler = Handler { connected: now(), ..handler.clone() };
-                let service = service_fn(move |request| handler.clone().handle(request));
-                let mut connection = hyper::server::conn::http1::Builder::new();
-                connection.timer(TokioTimer::new());
-                tokio::spawn(connection.serve_connection(TokioIo::new(stream), service));
+    /// Opens a port for one more client, without faults.
+    pub(crate) fn endpoint(&self) -> Server {
+        self.server.open_port(Distance { round_trip: self.round_trip, delays_handshakes: false })
+    }
+
+    /// The measured round trip in milliseconds: the median of all answered requests. It exceeds the configured one
+    /// because timers are late by up to a millisecond each way.
+    pub(crate) fn round_trip_ms(&self) -> f64 {
+        let times: Vec<f64> = self.log().round_trips().into_iter().map(|nanos| seconds(0, nanos) * 1e3).collect();
+        Summary::of(&times).p50
+    }
+}
+
+async fn dispatch(engine: &Embedded, operation: &str, body: &Value) -> anyhow::Result<()> {
+    let (status, response) = engine.dispatch(operation, body.to_string().into_bytes()).await;
+    anyhow::ensure!(status == 200, "{operation}: {}", String::from_utf8_lossy(&response));
+    Ok(())
+}
+
+/// Requests and their capacity units.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Cost {
+    pub(crate) reads: usize,
+    pub(crate) read_units: f64,
+    pub(crate) writes: usize,
+    pub(crate) write_units: f64,
+}
+
+impl Cost {
+    /// The price in millionths of a dollar, at the rates of `docs/capacity.md`.
+    pub(crate) fn microdollars(self) -> f64 {
+        self.read_units * 0.125 + self.write_units * 0.625
+    }
+
+    pub(crate) fn of<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Self {
+        let mut cost = Self::default();
+        for call in calls.into_iter().filter(|call| !call.key.is_empty()) {
+            if call.is_write() {
+                cost.writes += 1;
+                cost.write_units += call.units;
+            } else {
+                cost.reads += 1;
+                cost.read_units += call.units;
             }
-        });
-        Ok(Endpoint { address, client, faults, accept_task })
+        }
+        cost
     }
-}
-
-/// Serves the requests of one client.
-#[derive(Clone)]
-struct Handler {
-    network: Network,
-    client: usize,
-    faults: Arc<Mutex<Faults>>,
-    /// When its connection was opened.
-    connected: u64,
-}
-
-impl Handler {
-    fn faults(&self) -> Faults {
-        *self.faults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn handle(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-        let target = request.headers().get("x-amz-target").and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let body = request.into_body().collect().await;
-        let (Some(target), Ok(body)) = (target, body) else { return Ok(response(400, Vec::new())) };
-        let body = serde_json::from_slice(&body.to_bytes()).unwrap_or(Value::Null);
-        let operation = target.rsplit('.').next().unwrap_or_default().to_owned();
-        // In a separate task: a request that was sent is applied, even if the client closes the connection.
-        match tokio::spawn(self.deliver(operation, body)).await {
-            Ok(Some((status, body))) => Ok(response(status, body)),
-            _ => std::future::pending().await,
-        }
-    }
-
-    /// Returns the engine's response, or `None` if the request or the response is lost.
-    async fn deliver(self, operation: String, mut body: Value) -> Option<(u16, Vec<u8>)> {
-        let Network { engine, log, round_trip } = &self.network;
-        let call = log.arrived(self.client, &operation, &body, now());
-        let faults = self.faults();
-        if faults.cut || self.connected < faults.dead_before || fastrand::f64() < faults.request_loss {
-            return None;
-        }
-        tokio::time::sleep(*round_trip / 2).await;
-        if Cost::is_reported_for(&operation) {
-            body["ReturnConsumedCapacity"] = json!("TOTAL");
-        }
-        let (status, response) = engine.dispatch(&operation, body.to_string().into_bytes()).await;
-        log.served(call, status, &response, now());
-        let faults = self.faults();
-        if faults.cut || fastrand::f64() < faults.response_loss {
-            return None;
-        }
-        tokio::time::sleep(*round_trip / 2 + faults.response_delay).await;
-        if self.faults().cut {
-            return None;
-        }
-        log.answered(call, now());
-        Some((status, response))
-    }
-}
-
-/// The engine's response in the form that DynamoDB sends.
-fn response(status: u16, body: Vec<u8>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
-    *response.status_mut() = hyper::StatusCode::from_u16(status).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
-    let json = hyper::header::HeaderValue::from_static("application/x-amz-json-1.0");
-    response.headers_mut().insert(hyper::header::CONTENT_TYPE, json);
-    response
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use aws_sdk_dynamodb::types::AttributeValue;
+    use dynamo_elector_rig::sdk;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn cost_is_logged_for_each_client() {
+        let network = Network::start(Duration::from_millis(40), &[("locks", None)]).await.unwrap();
+        let (one, other) = (network.endpoint(), network.endpoint());
+        let key = || AttributeValue::S("a".into());
+        let create = async |endpoint: &Server| {
+            let put = sdk::client(&endpoint.url()).put_item().table_name("locks").item("key", key());
+            put.condition_expression("attribute_not_exists(#k)").expression_attribute_names("#k", "key").send().await
+        };
+        assert!(create(&one).await.is_ok());
+        assert!(create(&other).await.is_err(), "one engine behind both");
+        sdk::client(&other.url()).get_item().table_name("locks").key("key", key()).send().await.unwrap();
+
+        assert!(network.round_trip_ms() >= 40.0, "{}", network.round_trip_ms());
+        assert_eq!(Cost::of(&one.calls_since(0)), Cost { writes: 1, write_units: 1.0, ..Cost::default() });
+        let refused = Cost { reads: 1, read_units: 0.5, writes: 1, write_units: 1.0 };
+        assert_eq!(Cost::of(&other.calls_since(0)), refused, "a refused write costs a unit");
+        assert_eq!(network.log().writes_applied("a").len(), 1);
+    }
+}

@@ -4,17 +4,17 @@
 pub(crate) mod kind;
 mod usage;
 
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use dynamo_elector_rig::peer::{Process, Settings};
+use dynamo_elector_rig::server::Server;
+use rustix::process::Signal;
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::{Child, ChildStdin, Command};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 
-use crate::network::{Endpoint, Network};
+use crate::network::Network;
 pub(crate) use kind::{Kind, Tuning};
 pub(crate) use usage::Usage;
 
@@ -97,7 +97,7 @@ impl LeaseSettings {
         Self {
             lease: Duration::from_millis(lease),
             heartbeat: Duration::from_millis(heartbeat),
-            check_interval: Duration::from_millis(5),
+            check_interval: Settings::CHECK_INTERVAL,
         }
     }
 
@@ -116,13 +116,12 @@ impl Default for LeaseSettings {
 
 /// A running driver with its client. Dropping this kills the process.
 pub(crate) struct Peer {
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoint: Server,
     /// Name and version of the client.
     pub(crate) version: String,
     pub(crate) promise: Option<Promise>,
     offers: Vec<String>,
-    child: Child,
-    input: Mutex<ChildStdin>,
+    process: Process,
     events: watch::Receiver<Vec<Event>>,
 }
 
@@ -132,34 +131,27 @@ pub(crate) struct Mark(usize);
 
 impl Peer {
     pub(crate) async fn start(kind: &Kind, network: &Network, settings: LeaseSettings) -> anyhow::Result<Self> {
-        let endpoint = network.endpoint().await?;
+        let endpoint = network.endpoint();
+        let LeaseSettings { lease, heartbeat, check_interval } = settings;
+        let settings = Settings {
+            endpoint: endpoint.url(),
+            table: kind.table.clone(),
+            owner: format!("client-{}", endpoint.client),
+            lease,
+            heartbeat,
+            poll: (kind.tuning == Tuning::ShortPoll).then_some(Duration::from_millis(50)),
+            attempt_timeout: (kind.tuning == Tuning::Timeouts).then_some(lease / 10),
+            check_interval,
+        };
         let mut command = Command::new(&kind.command[0]);
-        command.args(&kind.command[1..]).env("PEER_ENDPOINT", format!("http://{}", endpoint.address));
-        command.env("PEER_TABLE", &kind.table).env("PEER_OWNER", format!("client-{}", endpoint.client));
-        let millis = |duration: Duration| duration.as_millis().to_string();
-        command.env("PEER_LEASE_MS", millis(settings.lease)).env("PEER_HEARTBEAT_MS", millis(settings.heartbeat));
-        command.env("PEER_CHECK_MS", millis(settings.check_interval));
-        command.envs(match kind.tuning {
-            Tuning::Default => None,
-            Tuning::Timeouts => Some(("PEER_ATTEMPT_TIMEOUT_MS", millis(settings.lease / 10))),
-            Tuning::ShortPoll => Some(("PEER_POLL_MS", "50".into())),
-        });
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit()).kill_on_drop(true);
-        let mut child = command.spawn().with_context(|| format!("{:?} does not start", kind.command))?;
-        let input = Mutex::new(child.stdin.take().context("no input")?);
-        let output = child.stdout.take().context("no output")?;
+        command.args(&kind.command[1..]);
         let (sender, events) = watch::channel(Vec::new());
-        tokio::spawn(async move {
-            let mut lines = BufReader::new(output).lines();
-            while let Ok(Some(line)) = lines.next_line().await {
-                match serde_json::from_str(&line) {
-                    Ok(event) => sender.send_modify(|events: &mut Vec<Event>| events.push(event)),
-                    Err(error) => eprintln!("not an event, {error}: {line}"),
-                }
-            }
+        let process = Process::start(command, &settings, move |line| match serde_json::from_str(line) {
+            Ok(event) => sender.send_modify(|events: &mut Vec<Event>| events.push(event)),
+            Err(error) => eprintln!("not an event, {error}: {line}"),
         });
-        let mut peer =
-            Self { endpoint, version: String::new(), promise: None, offers: Vec::new(), child, input, events };
+        let process = process.with_context(|| format!("{:?} does not start", kind.command))?;
+        let mut peer = Self { endpoint, version: String::new(), promise: None, offers: Vec::new(), process, events };
         let ready = |event: &Event| match event {
             Event::Ready { name, version, offers, promise } => {
                 Some((format!("{name} {version}"), offers.clone(), *promise))
@@ -181,11 +173,9 @@ impl Peer {
     }
 
     /// Sends a command, and returns the mark before its events.
-    pub(crate) async fn send(&self, command: &str) -> anyhow::Result<Mark> {
+    pub(crate) fn send(&self, command: &str) -> anyhow::Result<Mark> {
         let mark = self.mark();
-        let mut input = self.input.lock().await;
-        input.write_all(format!("{command}\n").as_bytes()).await.context("the driver ended")?;
-        input.flush().await?;
+        self.process.send(command).context("the driver ended")?;
         Ok(mark)
     }
 
@@ -240,7 +230,7 @@ impl Peer {
 
     /// Acquires `key`, and returns when the driver was informed.
     pub(crate) async fn acquire(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
-        let mark = self.send(&format!("acquire {key}")).await?;
+        let mark = self.send(&format!("acquire {key}"))?;
         self.wait_for_acquired(mark, key, timeout).await
     }
 
@@ -256,7 +246,7 @@ impl Peer {
     /// so.
     pub(crate) async fn release(&self, key: &str, keep: bool, timeout: Duration) -> anyhow::Result<u64> {
         let option = if keep && self.offers("keep") { " keep" } else { "" };
-        let mark = self.send(&format!("release {key}{option}")).await?;
+        let mark = self.send(&format!("release {key}{option}"))?;
         let released = |event: &Event| match event {
             Event::Released { at, key: of } if of == key => Some(*at),
             _ => None,
@@ -266,7 +256,7 @@ impl Peer {
 
     /// Acquires `count` locks, and returns the mark before the first.
     pub(crate) async fn hold(&self, prefix: &str, count: usize, timeout: Duration) -> anyhow::Result<Mark> {
-        let mark = self.send(&format!("hold {prefix} {count}")).await?;
+        let mark = self.send(&format!("hold {prefix} {count}"))?;
         let acquired =
             |event: &Event| matches!(event, Event::Acquired { key, .. } if key.starts_with(prefix)).then_some(());
         let held = self.collect(mark, count, timeout, acquired).await?.len();
@@ -280,26 +270,17 @@ impl Peer {
         self.release("warm", false, START_TIMEOUT).await.map(drop)
     }
 
-    fn pid(&self) -> anyhow::Result<Pid> {
-        pid(&self.child)
-    }
-
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        Ok(kill_process(self.pid()?, signal)?)
+        Ok(self.process.signal(signal)?)
     }
 
     /// Kills the process, and waits for its end.
-    pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
-        Ok(self.child.kill().await?)
+    pub(crate) fn kill(&mut self) -> anyhow::Result<()> {
+        Ok(self.process.kill()?)
     }
 
     /// Processor time and memory of the process.
     pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
-        Usage::of(self.pid()?)
+        Usage::of(self.process.pid().context("the process ended")?)
     }
-}
-
-pub(crate) fn pid(child: &Child) -> anyhow::Result<Pid> {
-    let id = child.id().context("the process ended")?;
-    Pid::from_raw(i32::try_from(id)?).context("no process")
 }

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use dynamo_elector_rig::clock::wall_clock;
 use futures::{StreamExt, TryStreamExt, stream};
+use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::busy::BusyThreads;
-use crate::clock::wall_clock;
 use crate::host;
 use crate::peer::kind::profile;
 use crate::peer::{Kind, LeaseSettings, Peer};
@@ -109,7 +110,7 @@ impl Run<'_> {
         let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
         let run = ScenarioRun {
             name: scenario,
-            date: wall_clock().format(&Rfc3339)?,
+            date: OffsetDateTime::from(wall_clock()).format(&Rfc3339)?,
             revision: self.revision.clone(),
             peers: self.peers.clone(),
             clients_at_once,

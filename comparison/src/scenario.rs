@@ -18,9 +18,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::{Call, Log};
 use serde::{Deserialize, Serialize};
 
-use crate::network::{Call, Log, Network};
+use crate::network::Network;
 use crate::peer::kind::{LEASES, LOCKS};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer};
 use crate::results::Client;
@@ -135,9 +137,9 @@ pub(crate) async fn follow(
     settings: LeaseSettings,
     keys: &[String],
 ) -> anyhow::Result<Mark> {
-    let (from, mark) = (crate::clock::now(), peer.mark());
+    let (from, mark) = (now(), peer.mark());
     for key in keys {
-        peer.send(&format!("acquire {key}")).await?;
+        peer.send(&format!("acquire {key}"))?;
     }
     let has_read_all = || {
         let calls = network.log().of(peer.endpoint.client, from);

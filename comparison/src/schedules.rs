@@ -11,15 +11,15 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 use dynamo_elector::LockClient;
 use dynamo_elector::schedule::ScheduleAdmin;
-use rustix::process::{Signal, kill_process};
+use dynamo_elector_rig::sdk;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::driver::sdk_client;
 use crate::network::Network;
+use crate::peer::Usage;
 use crate::peer::kind::LOCKS;
-use crate::peer::{Usage, pid};
 use crate::report::table::grid;
 use crate::statistics::Summary;
 use replica::{ELECTION, Scheduler, Start};
@@ -98,8 +98,8 @@ impl Fleet {
 /// Returns the scheduler's row of the table.
 async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Result<Vec<String>> {
     let network = Network::start(ROUND_TRIP, &[(LOCKS, None)]).await?;
-    let access = network.endpoint().await?;
-    let endpoint = format!("http://{}", access.address);
+    let access = network.endpoint();
+    let endpoint = access.url();
     let fleet = Fleet::new(scheduler, 1, Some(&endpoint))?;
     let mut replicas = (0..REPLICAS).map(|_| fleet.start_replica()).collect::<anyhow::Result<Vec<_>>>()?;
     let first = fleet.wait_for(1).await? + 1;
@@ -132,7 +132,7 @@ async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Res
     let starts = fleet.starts.borrow().clone();
     let (ran, repeated) = count_runs(&starts, first..first + options.seconds);
     let due = usize::try_from(options.seconds)?;
-    let locks = LockClient::builder(&sdk_client(&endpoint), LOCKS).build().await?;
+    let locks = LockClient::builder(&sdk::client(&endpoint), LOCKS).build().await?;
     let jobs = ScheduleAdmin::new(&locks, ELECTION)?.jobs().await?;
     // The record of the job also counts occurrences that no replica has started. tokio-cron-scheduler has no record.
     let known: u64 = jobs.iter().map(|job| job.runs + job.open.len() as u64 + job.missed).sum();
@@ -141,6 +141,11 @@ async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Res
     let latest = starts.iter().map(|start| start.late).fold(0.0, f64::max);
     let counts = [faults, terms, due, repeated, due - ran, reported].map(|count| count.to_string());
     Ok([&[scheduler.name()], &counts[..], &[format!("{latest:.1} s")]].concat())
+}
+
+fn pid(child: &Child) -> anyhow::Result<Pid> {
+    let id = child.id().context("the process ended")?;
+    Pid::from_raw(i32::try_from(id)?).context("no process")
 }
 
 /// How many occurrences of one job ran in a period, and how many of them more than once.

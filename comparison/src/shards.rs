@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::Call;
+use dynamo_elector_rig::server::Server;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::clock::now;
-use crate::network::{Call, Endpoint, Network};
+use crate::network::Network;
 use crate::peer::kind::LOCKS;
 use crate::report::table::grid;
 use crate::statistics::{Summary, seconds};
@@ -93,7 +95,7 @@ struct Group<'a> {
     options: &'a Options,
     members: Vec<Child>,
     network: Network,
-    endpoint: Endpoint,
+    endpoint: Server,
     output: PipeWriter,
     owners: watch::Sender<Owners>,
 }
@@ -102,7 +104,7 @@ impl<'a> Group<'a> {
     /// Returns when the group is balanced.
     async fn start(client: Client, options: &'a Options) -> anyhow::Result<Self> {
         let network = Network::start(ROUND_TRIP, &[(LOCKS, None)]).await?;
-        let (endpoint, (input, output)) = (network.endpoint().await?, std::io::pipe()?);
+        let (endpoint, (input, output)) = (network.endpoint(), std::io::pipe()?);
         let owners = watch::Sender::new(Owners::default());
         let mut group =
             Self { client, options, members: Vec::new(), network, endpoint, output, owners: owners.clone() };
@@ -137,7 +139,7 @@ impl<'a> Group<'a> {
             ]);
             command.arg(&self.options.jar);
         }
-        command.arg(format!("http://{}", self.endpoint.address)).env("AWS_EC2_METADATA_DISABLED", "true");
+        command.arg(self.endpoint.url()).env("AWS_EC2_METADATA_DISABLED", "true");
         command.stdout(self.output.try_clone()?).kill_on_drop(true);
         Ok(command)
     }
@@ -169,19 +171,19 @@ impl<'a> Group<'a> {
             "shards were lost without a fault: is this host too busy?"
         );
         self.members[0].kill().await?;
-        self.owners.send_modify(|owners| _ = owners.held.remove("0"));
+        self.owners.send_modify(|owners| owners.note_crash("0"));
         self.time_until(PATIENCE, |owners| owners.running() == SHARDS).await.context("no recovery")
     }
 
     /// Replaces the member that has crashed. The start of its process is not counted.
     async fn join(&mut self) -> anyhow::Result<Vec<String>> {
-        self.owners.send_modify(|owners| (owners.starts, owners.overlaps) = (0, 0));
+        self.owners.send_modify(Owners::restart_counts);
         self.add_member()?;
         self.time_until(PATIENCE, |owners| owners.held.len() == MEMBERS).await.context("no new member")?;
         let limit = Duration::from_secs(self.options.join_seconds);
         let time = self.time_until(limit, |owners| owners.is_balanced(SHARDS, MEMBERS)).await;
         let owners = self.owners.borrow();
         let time = time.map_or_else(|| format!("over {limit:?}: {:?}", owners.shares()), |time| format!("{time:.1} s"));
-        Ok(vec![time, format!("{} of {} moves", owners.overlaps, owners.starts)])
+        Ok(vec![time, format!("{} of {} moves", owners.overlaps(), owners.starts)])
     }
 }

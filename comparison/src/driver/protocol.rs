@@ -11,49 +11,13 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::clock::now;
+// A driver with a manifest of its own includes this file, and cannot depend on the rig.
+use super::{Settings, now};
 
 /// How many acquisitions of `hold` run at once.
 const CONCURRENT_ACQUISITIONS: usize = 16;
 /// A check that is later than this is reported as a pause. Nanoseconds.
 const PAUSE: u64 = 200_000_000;
-
-/// The settings from the environment.
-#[derive(Clone)]
-pub(crate) struct Settings {
-    pub(crate) endpoint: String,
-    pub(crate) table: String,
-    pub(crate) owner: String,
-    pub(crate) lease: Duration,
-    pub(crate) heartbeat: Duration,
-    /// `None`: the client's default.
-    pub(crate) poll: Option<Duration>,
-    /// `None`: the default of the client's SDK.
-    pub(crate) attempt_timeout: Option<Duration>,
-    pub(crate) check_interval: Duration,
-}
-
-impl Settings {
-    /// Ends the process with a message if a setting is missing or wrong.
-    pub(crate) fn from_env() -> Self {
-        let optional = |name: &str| std::env::var(name).ok();
-        let text = |name: &str| optional(name).unwrap_or_else(|| fail(&format!("{name} is not set")));
-        let millis = |name: &str, text: String| match text.parse() {
-            Ok(number) => Duration::from_millis(number),
-            Err(_) => fail(&format!("{name} is no number of milliseconds: {text}")),
-        };
-        Self {
-            endpoint: text("PEER_ENDPOINT"),
-            table: text("PEER_TABLE"),
-            owner: text("PEER_OWNER"),
-            lease: millis("PEER_LEASE_MS", text("PEER_LEASE_MS")),
-            heartbeat: millis("PEER_HEARTBEAT_MS", text("PEER_HEARTBEAT_MS")),
-            poll: optional("PEER_POLL_MS").map(|text| millis("PEER_POLL_MS", text)),
-            attempt_timeout: optional("PEER_ATTEMPT_TIMEOUT_MS").map(|text| millis("PEER_ATTEMPT_TIMEOUT_MS", text)),
-            check_interval: millis("PEER_CHECK_MS", optional("PEER_CHECK_MS").unwrap_or_else(|| "5".into())),
-        }
-    }
-}
 
 pub(crate) fn fail(message: &str) -> ! {
     eprintln!("driver: {message}");

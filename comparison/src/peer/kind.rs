@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use dynamo_elector_rig::peer::{JAVA_BUILD, java_jar};
+
 use crate::scenario::Scenario::{self, Contention, Cost, Cut, Dead, Growth, Holds, Ladder, Loops, Loss, Many, Slow};
 
 /// Which default of its client the driver replaces.
@@ -67,10 +69,13 @@ impl Kind {
         // Only locks are taken in turns. Both layers share the keeper, so one of them shows its processor time.
         let (elector, lock) =
             (this("elector", &[Loops, Contention, Holds, Many, Ladder][..]), this("lock", &[Growth][..]));
-        let jar = peers.join("java/target/peer.jar");
+        let jar = java_jar();
         let java = Self {
-            build: Some((jar.clone(), "mvn -q -B package in comparison/peers/java")),
-            ..Self::new("dynamodb-lock-client", vec!["java".into(), "-jar".into(), jar.display().to_string()])
+            build: Some((jar.clone(), JAVA_BUILD)),
+            ..Self::new(
+                "dynamodb-lock-client",
+                vec!["java".into(), "-jar".into(), jar.display().to_string(), "comparison".into()],
+            )
         };
         // With the same profile as this program.
         let driver = peers.join("dynamodb-lease/target").join(profile()?).join("comparison-peer-dynamodb-lease");

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use crate::network::Call;
+use dynamo_elector_rig::server::Call;
+
 use crate::peer::{Event, LeaseSettings};
 
 /// The time from an acquisition until the client reported the loss, clipped to the window of the measurement.

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::exclusion::{Hold, overlaps};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use crate::clock::now;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Turn};
 use crate::statistics::{Summary, seconds};
@@ -68,14 +69,14 @@ async fn once(plan: &Plan, kind: &Kind, processes: usize) -> anyhow::Result<Once
     for round in 0..plan.count(1, 10) {
         let (start, command) = (now(), format!("work once-{round} 1 {workers} {HOLD_MS} 1"));
         let work = peers.iter().map(|peer| async {
-            let turns = turns(peer, peer.send(&command).await?, workers, Duration::from_secs(120)).await?;
+            let turns = turns(peer, peer.send(&command)?, workers, Duration::from_secs(120)).await?;
             anyhow::ensure!(turns.len() == workers, "a worker had no turn");
             Ok(turns)
         });
         let turns = try_join_all(work).await?.concat();
         times.push(seconds(start, turns.iter().map(|turn| turn.until).max().context("no turn")?));
         prices.push(peers.iter().map(|peer| microdollars(&network, peer, start)).sum());
-        in_use += seconds_in_use(turns)?;
+        in_use += seconds_in_use(&turns)?;
     }
     Ok(Once {
         seconds: Summary::of(&times),
@@ -94,7 +95,7 @@ async fn in_a_loop(plan: &Plan, kind: &Kind, clients: usize, each: usize) -> any
     let peer = Peer::start(kind, &network, LeaseSettings::default().rarely_checked()).await?;
     let workers = clients * each;
     let total = workers * plan.count(2, 100);
-    let mark = peer.send(&format!("work loop {clients} {each} {HOLD_MS} {total}")).await?;
+    let mark = peer.send(&format!("work loop {clients} {each} {HOLD_MS} {total}"))?;
     let turns = turns(&peer, mark, total, plan.seconds(60, 900)).await?;
     let (first, last) = turns.first().zip(turns.last()).context("no turn")?;
     let time = seconds(first.from, last.until);
@@ -103,7 +104,7 @@ async fn in_a_loop(plan: &Plan, kind: &Kind, clients: usize, each: usize) -> any
         workers,
         turns: turns_of_each(&turns, workers),
         microdollars_per_turn: microdollars(&network, &peer, 0) / turns.len() as f64,
-        in_use_percent: seconds_in_use(turns)? / time * 100.0,
+        in_use_percent: seconds_in_use(&turns)? / time * 100.0,
     })
 }
 
@@ -121,9 +122,10 @@ fn turns_of_each(turns: &[Turn], workers: usize) -> Summary {
     Summary::of(&(0..workers).map(of).collect::<Vec<_>>())
 }
 
-fn seconds_in_use(mut turns: Vec<Turn>) -> anyhow::Result<f64> {
-    turns.sort_by_key(|turn| turn.from);
-    anyhow::ensure!(turns.windows(2).all(|pair| pair[0].until <= pair[1].from), "two workers had the lock at once");
+fn seconds_in_use(turns: &[Turn]) -> anyhow::Result<f64> {
+    let hold = |turn: &Turn| Hold { holder: turn.worker, token: None, from: turn.from, until: turn.until };
+    let overlaps = overlaps(&turns.iter().map(hold).collect::<Vec<_>>());
+    anyhow::ensure!(overlaps.is_empty(), "two workers had the lock at once: {:?}", overlaps.first());
     Ok(turns.iter().map(|turn| seconds(turn.from, turn.until)).sum())
 }
 
@@ -143,7 +145,7 @@ mod tests {
 
     #[test]
     fn overlapping_turns_fail_the_scenario() {
-        assert_eq!(seconds_in_use(vec![turn(1, 5, 7), turn(0, 1, 2)]).unwrap(), 3.0);
-        assert!(seconds_in_use(vec![turn(1, 5, 7), turn(0, 1, 6)]).is_err());
+        assert_eq!(seconds_in_use(&[turn(1, 5, 7), turn(0, 1, 2)]).unwrap(), 3.0);
+        assert!(seconds_in_use(&[turn(1, 5, 7), turn(0, 1, 6)]).is_err());
     }
 }

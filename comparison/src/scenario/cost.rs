@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, follower, takeover_times};
-use crate::clock::now;
 use crate::network::{Cost, Network};
 use crate::peer::{Kind, LeaseSettings, Peer};
 

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::Context;
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, follow, takeover_times};
-use crate::clock::now;
-use crate::network::Faults;
 use crate::peer::{Event, Kind, LeaseSettings, Peer, Promise};
 use crate::statistics::{Summary, seconds};
 

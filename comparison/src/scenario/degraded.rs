@@ -4,12 +4,13 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::claims::{claims, expired_claims};
-use crate::clock::now;
-use crate::network::{Cost, Faults, Network};
+use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer};
 use crate::statistics::seconds;
 

@@ -1,5 +1,6 @@
 //! Kills the holder, and measures when another client takes over.
 
+use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, follower, holder, takeover_times};
@@ -27,8 +28,8 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
     let (mut delays, mut from_kill) = (Vec::new(), Vec::new());
     for _ in 0..plan.count(2, 30) {
         let (next, mark) = follower(kind, &network, settings, KEY).await?;
-        let killed = crate::clock::now();
-        holder.kill().await?;
+        let killed = now();
+        holder.kill()?;
         let acquired = next.wait_for_acquired(mark, KEY, settings.lease * 8).await?;
         let (last, first) = takeover_times(&network, KEY, &holder, &next)?;
         delays.push(seconds(last, first) - settings.lease.as_secs_f64());

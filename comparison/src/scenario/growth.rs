@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
 use super::many::{Round, economy, round};
 use super::{Plan, holder};
-use crate::clock::now;
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::seconds;
 
@@ -91,7 +91,7 @@ async fn followers(kind: &Kind, plan: &Plan, count: usize) -> anyhow::Result<Poi
     let settings = LeaseSettings::default();
     let _holder = holder(kind, &network, settings, KEY).await?;
     let peer = Peer::start(kind, &network, settings).await?;
-    let mark = peer.send(&format!("follow {KEY} {count}")).await?;
+    let mark = peer.send(&format!("follow {KEY} {count}"))?;
     let following = |event: &Event| match event {
         Event::Following { count, .. } => Some(*count),
         _ => None,

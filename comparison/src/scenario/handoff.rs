@@ -1,5 +1,6 @@
 //! The holder releases while another client waits. Measures how long no client holds the lock.
 
+use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, follow, follower, holder, takeover_times};
@@ -27,7 +28,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
     let (mut gaps_ms, mut notices_ms) = (Vec::new(), Vec::new());
     let count = plan.count(3, 30);
     for number in 1..=count {
-        let requested = crate::clock::now();
+        let requested = now();
         holder.release(KEY, false, settings.lease * 3).await?;
         let acquired = next.wait_for_acquired(mark, KEY, settings.lease * 3).await?;
         let (released, _) = takeover_times(&network, KEY, &holder, &next)?;
@@ -38,7 +39,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
             mark = follow(&next, &network, settings, &[KEY.to_owned()]).await?;
         }
     }
-    let round_trip_ms = network.log().round_trip_ms();
+    let round_trip_ms = network.round_trip_ms();
     let round_trips: Vec<f64> = gaps_ms.iter().map(|gap| gap / round_trip_ms).collect();
     Ok(Measurement {
         gap_ms: Summary::of(&gaps_ms),

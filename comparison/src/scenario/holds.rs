@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use dynamo_elector_rig::clock::now;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, takeover_times};
-use crate::clock::now;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::{Summary, seconds};
@@ -82,7 +82,7 @@ impl Pair {
         let Self { network, holder, next } = self;
         holder.acquire(key, TIMEOUT).await?;
         // A client of its own, so that waits do not share a budget of reads.
-        let mark = next.send(&format!("follow {key} 1")).await?;
+        let mark = next.send(&format!("follow {key} 1"))?;
         let follows = |event: &Event| matches!(event, Event::Following { key: of, .. } if of == key).then_some(());
         next.wait_for(mark, TIMEOUT, follows).await?;
         let late = now() + MINUTE;

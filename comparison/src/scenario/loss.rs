@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::claims::{claims, expired_claims};
-use crate::clock::now;
-use crate::network::Faults;
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::seconds;
 
@@ -47,11 +47,11 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
         let events = peer.events_since(mark);
         for event in &events[handled..] {
             match event {
-                Event::Lost { key, .. } => drop(peer.send(&format!("acquire {key}")).await?),
+                Event::Lost { key, .. } => drop(peer.send(&format!("acquire {key}"))?),
                 Event::Error { text, command } => {
                     errors += 1;
                     let failed = command.as_deref().with_context(|| text.clone())?;
-                    peer.send(failed).await?;
+                    peer.send(failed)?;
                 }
                 _ => {}
             }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::server::Call;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::claims::{claims, expired_claims};
-use crate::clock::now;
 use crate::host::Ticks;
-use crate::network::Call;
 use crate::peer::{Kind, LeaseSettings, Peer, Usage};
 use crate::statistics::{Summary, seconds};
 

@@ -1,11 +1,11 @@
 //! Stops the holder's process for two leases. Measures whether it claims the lock after the resume, and when it is
 //! informed of the loss.
 
+use dynamo_elector_rig::clock::now;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::{Plan, first_lost, follower, holder, takeover_times};
-use crate::clock::now;
 use crate::peer::{Event, Kind, LeaseSettings};
 use crate::statistics::{Summary, seconds};
 

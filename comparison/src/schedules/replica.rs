@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, ValueEnum};
 use dynamo_elector::schedule::{CatchUp, Job, Run, Schedule, ScheduleBuilder};
 use dynamo_elector::{Elector, Embedded, Error, Leadership, LockClient, Timing};
+use dynamo_elector_rig::clock::wall_clock;
+use dynamo_elector_rig::sdk;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio_cron_scheduler::JobScheduler;
 
-use crate::clock::wall_clock;
-use crate::driver::sdk_client;
 use crate::peer::kind::LOCKS;
 
 pub(super) const ELECTION: &str = "jobs";
@@ -58,7 +58,7 @@ pub(super) struct Start {
 impl Start {
     fn print(due: Option<SystemTime>, term: Option<u64>) {
         let since_1970 = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now = since_1970(wall_clock().into());
+        let now = since_1970(wall_clock());
         let due = due.map_or(now, since_1970).as_secs();
         let late = now.as_secs_f64() - due as f64;
         println!("{}", json!(Self { due, late, process: std::process::id(), term }));
@@ -73,7 +73,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         return pending().await;
     }
     let locks = match endpoint {
-        Some(endpoint) => LockClient::builder(&sdk_client(&endpoint), LOCKS),
+        Some(endpoint) => LockClient::builder(&sdk::client(&endpoint), LOCKS),
         None => LockClient::embedded(&Embedded::in_memory()?, LOCKS),
     };
     let elector = Elector::builder(&locks.timing(Timing::aggressive()).build().await?, ELECTION).build()?;

@@ -5,9 +5,9 @@
 use clap::Args;
 use dynamo_elector::LockClient;
 use dynamo_elector::shards::{Shard, Shards};
+use dynamo_elector_rig::sdk;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use crate::driver::sdk_client;
 use crate::peer::kind::LOCKS;
 
 pub(super) const SHARDS: usize = 256;
@@ -20,7 +20,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(Options { endpoint, member }: Options) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let locks = LockClient::builder(&sdk_client(&endpoint), LOCKS).build().await?;
+    let locks = LockClient::builder(&sdk::client(&endpoint), LOCKS).build().await?;
     let shards = Shards::builder(&locks, "orders").count(SHARDS.try_into()?).build()?;
     println!("{member} ready");
     let work = move |shard: Shard| async move {

@@ -1,17 +1,23 @@
 //! The driver for the crate dynamodb-lease.
 
-#[path = "../../../src/clock.rs"]
-#[allow(dead_code, reason = "only the harness reads the wall clock")]
+// This project has a lock file of its own, so it includes these files instead of depending on their crates.
+#[path = "../../../../tests/rig/src/clock.rs"]
+#[allow(dead_code, reason = "a driver reads only one of the clocks")]
 mod clock;
 #[path = "../../../src/driver/protocol.rs"]
 mod protocol;
+#[path = "../../../../tests/rig/src/peer/settings.rs"]
+#[allow(dead_code, reason = "only the harness exports settings")]
+mod settings;
 
 use std::time::Duration;
 
 use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
 use aws_sdk_dynamodb::config::{BehaviorVersion, Credentials, Region};
+use clock::now;
 use dynamodb_lease::Lease;
-use protocol::{Client, ClientInfo, Held, Loss, Settings, fail, serve};
+use protocol::{Client, ClientInfo, Held, Loss, fail, serve};
+use settings::Settings;
 
 const VERSION: &str = "0.22.1";
 
