@@ -1,19 +1,14 @@
-package comparison;
+package peer;
 
 import com.fasterxml.jackson.core.JsonFactory;
 import com.fasterxml.jackson.core.JsonGenerator;
-import java.io.FileDescriptor;
-import java.io.FileOutputStream;
 import java.io.IOException;
-import java.io.PrintStream;
 import java.io.StringWriter;
 import java.io.UncheckedIOException;
-import java.nio.charset.StandardCharsets;
 
-/** Writes events to the harness, one line each, and flushes every line. */
+/** The events of the comparison, one line of JSON each. */
 final class Events {
-  private final PrintStream stream =
-      new PrintStream(new FileOutputStream(FileDescriptor.out), true, StandardCharsets.UTF_8);
+  private final Lines lines = new Lines();
   private final JsonFactory json = new JsonFactory();
 
   private interface Fields {
@@ -31,7 +26,7 @@ final class Events {
     } catch (IOException unexpected) {
       throw new UncheckedIOException(unexpected);
     }
-    stream.println(text);
+    lines.print(text.toString());
   }
 
   void ready(String name, String version, String... offers) {

@@ -1,4 +1,4 @@
-package comparison;
+package peer;
 
 import com.amazonaws.services.dynamodbv2.AcquireLockOptions;
 import com.amazonaws.services.dynamodbv2.AcquireLockOptions.AcquireLockOptionsBuilder;
@@ -6,9 +6,13 @@ import com.amazonaws.services.dynamodbv2.AmazonDynamoDBLockClient;
 import com.amazonaws.services.dynamodbv2.AmazonDynamoDBLockClientOptions;
 import com.amazonaws.services.dynamodbv2.LockItem;
 import com.amazonaws.services.dynamodbv2.ReleaseLockOptions;
+import com.amazonaws.services.dynamodbv2.SendHeartbeatOptions;
 import com.amazonaws.services.dynamodbv2.model.LockCurrentlyUnavailableException;
+import com.amazonaws.services.dynamodbv2.model.LockNotGrantedException;
 import java.io.IOException;
 import java.io.InputStream;
+import java.nio.ByteBuffer;
+import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
 import java.util.concurrent.TimeUnit;
@@ -17,8 +21,9 @@ import software.amazon.awssdk.auth.credentials.StaticCredentialsProvider;
 import software.amazon.awssdk.regions.Region;
 import software.amazon.awssdk.services.dynamodb.DynamoDbClient;
 import software.amazon.awssdk.services.dynamodb.DynamoDbClientBuilder;
+import software.amazon.awssdk.services.dynamodb.model.AttributeValue;
 
-/** The lock client with its defaults, except for the settings of the scenario. */
+/** Amazon's lock client, with the settings of the peer and otherwise its defaults. */
 final class Locks {
   static final String NAME = "dynamodb-lock-client";
 
@@ -34,7 +39,7 @@ final class Locks {
         DynamoDbClient.builder()
             .endpointOverride(settings.endpoint())
             .region(Region.US_EAST_1)
-            .credentialsProvider(StaticCredentialsProvider.create(AwsBasicCredentials.create("id", "secret")));
+            .credentialsProvider(StaticCredentialsProvider.create(AwsBasicCredentials.create("peer", "peer")));
     settings
         .attemptTimeout()
         .ifPresent(timeout -> dynamoDb.overrideConfiguration(override -> override.apiCallAttemptTimeout(timeout)));
@@ -44,8 +49,9 @@ final class Locks {
                 .withOwnerName(settings.owner())
                 .withTimeUnit(TimeUnit.MILLISECONDS)
                 .withLeaseDuration(settings.leaseMs())
+                // Without the background thread the client ignores the period, so 0 is fine.
                 .withHeartbeatPeriod(settings.heartbeatMs())
-                .withCreateHeartbeatBackgroundThread(true)
+                .withCreateHeartbeatBackgroundThread(settings.heartbeatMs() > 0)
                 .build());
   }
 
@@ -54,7 +60,7 @@ final class Locks {
     return new Locks(settings.withOwner(settings.owner() + "-" + number));
   }
 
-  /** The version in the client's own package. */
+  /** The version of the client that really runs. */
   static String version() throws IOException {
     try (InputStream stream =
         AmazonDynamoDBLockClient.class.getResourceAsStream("/META-INF/maven/com.amazonaws/" + NAME + "/pom.properties")) {
@@ -68,24 +74,59 @@ final class Locks {
     return client.acquireLock(options(key).withAdditionalTimeToWaitForLock(NO_LIMIT_MS).build());
   }
 
-  Optional<LockItem> tryAcquire(String key) throws InterruptedException {
+  /** Empty after the timeout, to which this client adds the lease of the record. */
+  Optional<LockItem> acquire(String key, long waitMs, Optional<ByteBuffer> data, Map<String, AttributeValue> attributes)
+      throws InterruptedException {
+    AcquireLockOptionsBuilder options =
+        keeping(key).withAdditionalTimeToWaitForLock(waitMs).withAdditionalAttributes(attributes);
+    data.ifPresent(bytes -> options.withData(bytes).withReplaceData(true));
+    return client.tryAcquireLock(options.build());
+  }
+
+  Optional<LockItem> tryOnce(AcquireLockOptionsBuilder options) throws InterruptedException {
     try {
-      return client.tryAcquireLock(
-          options(key).withShouldSkipBlockingWait(true).withAdditionalTimeToWaitForLock(0L).build());
+      // Without additional time, because the client still sleeps and reads again when another one was faster.
+      return client.tryAcquireLock(options.withShouldSkipBlockingWait(true).withAdditionalTimeToWaitForLock(0L).build());
     } catch (LockCurrentlyUnavailableException held) {
       return Optional.empty();
     }
   }
 
-  private AcquireLockOptionsBuilder options(String key) {
+  /** The client's defaults: an acquisition replaces the data, and a release deletes the record. */
+  AcquireLockOptionsBuilder options(String key) {
     AcquireLockOptionsBuilder options = AcquireLockOptions.builder(key).withTimeUnit(TimeUnit.MILLISECONDS);
     settings.pollMs().ifPresent(options::withRefreshPeriod);
     return options;
   }
 
-  boolean release(LockItem item, boolean keep) {
-    return keep
-        ? client.releaseLock(ReleaseLockOptions.builder(item).withDeleteLock(false).build())
-        : client.releaseLock(item);
+  /** Keeps the data and the record. */
+  AcquireLockOptionsBuilder keeping(String key) {
+    return options(key)
+        .withReplaceData(false)
+        .withDeleteLockOnRelease(false)
+        .withUpdateExistingLockRecord(settings.updateExisting());
+  }
+
+  /** Whether the client still holds the lock. Absent data is not changed. */
+  boolean beat(LockItem item, Optional<ByteBuffer> data, boolean deleteData) {
+    try {
+      client.sendHeartbeat(
+          SendHeartbeatOptions.builder(item).withData(data.orElse(null)).withDeleteData(deleteData).build());
+      return true;
+    } catch (LockNotGrantedException lost) {
+      return false;
+    }
+  }
+
+  boolean release(LockItem item) {
+    return client.releaseLock(item);
+  }
+
+  boolean release(LockItem item, boolean delete) {
+    return client.releaseLock(ReleaseLockOptions.builder(item).withDeleteLock(delete).build());
+  }
+
+  Optional<LockItem> get(String key) {
+    return client.getLock(key, Optional.empty());
   }
 }

@@ -5,15 +5,15 @@
   <modelVersion>4.0.0</modelVersion>
 
   <groupId>dynamo-elector</groupId>
-  <artifactId>interop-peer</artifactId>
+  <artifactId>peer</artifactId>
   <version>0</version>
-  <name>Interop peer on Amazon's DynamoDB lock client</name>
+  <name>Peer process for Amazon's DynamoDB lock client</name>
 
   <properties>
     <lock-client.version>1.4.0</lock-client.version>
-    <!-- Next to 2.32.10, which the lock client is built with: Maven Central does not serve url-connection-client for that one. -->
     <aws-sdk.version>2.32.11</aws-sdk.version>
-    <!-- That of the slf4j-api which this SDK brings. -->
+    <jackson.version>2.19.2</jackson.version>
+    <!-- The version of slf4j-api that this SDK uses. -->
     <slf4j.version>1.7.36</slf4j.version>
 
     <maven.compiler.release>17</maven.compiler.release>
@@ -47,17 +47,14 @@
           <groupId>software.amazon.awssdk</groupId>
           <artifactId>netty-nio-client</artifactId>
         </exclusion>
-        <exclusion>
-          <groupId>software.amazon.awssdk</groupId>
-          <artifactId>apache-client</artifactId>
-        </exclusion>
       </exclusions>
     </dependency>
     <dependency>
-      <groupId>software.amazon.awssdk</groupId>
-      <artifactId>url-connection-client</artifactId>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-core</artifactId>
+      <version>${jackson.version}</version>
     </dependency>
-    <!-- Silences the SDK, and the lock client as well: commons-logging hands over to SLF4J where it finds it. -->
+    <!-- Silences the SDK, and the lock client as well: commons-logging uses SLF4J if it is there. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>

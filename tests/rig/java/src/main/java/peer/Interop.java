@@ -8,8 +8,8 @@ import java.util.Map;
 import java.util.Optional;
 import software.amazon.awssdk.services.dynamodb.model.AttributeValue;
 
-/** Executes the commands of PROTOCOL.md, one after the other. */
-final class Peer {
+/** Executes the commands of tests/interop/PROTOCOL.md, one after the other. */
+final class Interop {
   private static final String NONE = "-";
 
   private final Locks locks;
@@ -21,7 +21,7 @@ final class Peer {
    */
   private final Map<String, LockItem> held = new HashMap<>();
 
-  Peer(Locks locks, Lines lines) {
+  Interop(Locks locks, Lines lines) {
     this.locks = locks;
     this.lines = lines;
   }
@@ -31,11 +31,11 @@ final class Peer {
       String[] fields = command.split(" ", -1);
       switch (fields[0] + "/" + (fields.length - 1)) {
         case "acquire/4" -> lines.print(acquire(fields[1], Long.parseLong(fields[2]), data(fields[3]), attributes(fields[4])));
-        case "try/1" -> lines.print(keep(fields[1], locks.tryOnce(fields[1])));
+        case "try/1" -> lines.print(keep(fields[1], locks.tryOnce(locks.keeping(fields[1]))));
         case "beat/2" -> lines.print(beat(fields[1], fields[2]));
         case "release/2" -> lines.print(release(fields[1], fields[2]));
         case "believes/1" -> lines.print(believes(fields[1]));
-        case "get/1" -> lines.print(locks.get(fields[1]).map(Peer::record).orElse("absent"));
+        case "get/1" -> lines.print(locks.get(fields[1]).map(Interop::record).orElse("absent"));
         case "contend/3" ->
             new Contender(locks, lines, fields[1], Long.parseLong(fields[2]), Long.parseLong(fields[3])).runForever();
         default -> throw new IllegalArgumentException("not a command: " + command);
@@ -92,7 +92,7 @@ final class Peer {
         Long.toString(item.getLeaseDuration()),
         "0",
         item.isExpired() ? "1" : "0",
-        item.getData().map(Peer::base64).orElse(NONE));
+        item.getData().map(Interop::base64).orElse(NONE));
   }
 
   private static Optional<ByteBuffer> data(String field) {

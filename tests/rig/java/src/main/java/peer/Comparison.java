@@ -1,4 +1,4 @@
-package comparison;
+package peer;
 
 import com.amazonaws.services.dynamodbv2.LockItem;
 import java.util.Arrays;
@@ -9,8 +9,11 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 
-/** Executes commands, and checks what is still held: without a session monitor, this client does not report losses. */
-final class Driver {
+/**
+ * Executes the commands of comparison/README.md, and checks what is still held: without a session monitor, this client
+ * does not report losses.
+ */
+final class Comparison {
   /** How many acquisitions of {@code hold} run at once. */
   private static final int CONCURRENT_ACQUISITIONS = 16;
 
@@ -24,7 +27,7 @@ final class Driver {
   /** The additional clients that hold a key. Only its own client can release a lock. */
   private final Map<String, Locks> followers = new ConcurrentHashMap<>();
 
-  Driver(Locks locks, Events events) {
+  Comparison(Locks locks, Events events) {
     this.locks = locks;
     this.events = events;
   }
@@ -59,7 +62,7 @@ final class Driver {
   }
 
   private void tryAcquire(String key, long received) throws InterruptedException {
-    Optional<LockItem> item = locks.tryAcquire(key);
+    Optional<LockItem> item = locks.tryOnce(locks.options(key));
     if (item.isPresent()) {
       acquired(key, received, item.get());
     } else {
@@ -76,7 +79,7 @@ final class Driver {
   private void release(String key, long received, boolean keep) {
     LockItem item = held.remove(key);
     Locks client = Optional.ofNullable(followers.remove(key)).orElse(locks);
-    if (item == null || !client.release(item, keep)) {
+    if (item == null || !(keep ? client.release(item, false) : client.release(item))) {
       throw new IllegalStateException("not held");
     }
     events.done("released", System.nanoTime(), received, key);
@@ -137,7 +140,7 @@ final class Driver {
         long from = System.nanoTime();
         Thread.sleep(holdMs);
         long until = System.nanoTime();
-        if (!client.release(item, false)) {
+        if (!client.release(item)) {
           throw new IllegalStateException("not held");
         }
         events.turn(worker, from, until);
