@@ -15,7 +15,10 @@ use crate::peer::kind::profile;
 use crate::peer::{Kind, LeaseSettings, Peer};
 use crate::report;
 use crate::results::{Client, Results, ScenarioRun, Setup};
-use crate::scenario::{Plan, Scenario};
+use crate::scenario::plan::Plan;
+use crate::scenario::{
+    Scenario, contention, cost, cut, degraded, failover, growth, handoff, holds, ladder, loss, many, pause,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -127,8 +130,29 @@ impl Run<'_> {
 async fn measure(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut Client) -> Result<(), String> {
     let name = format!("{}: {}", scenario.name(), kind.name);
     eprintln!("{name}");
-    let outcome = scenario.run(plan, kind, client).await;
+    let outcome = run_scenario(scenario, plan, kind, client).await;
     outcome.map_err(|error| format!("{name}: {error:#}")).inspect_err(|failure| eprintln!("!! {failure}"))
+}
+
+async fn run_scenario(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut Client) -> anyhow::Result<()> {
+    match scenario {
+        Scenario::Loops => client.loops = Some(contention::run_loops(plan, kind).await?),
+        Scenario::Contention => client.contention = Some(contention::run(plan, kind).await?),
+        Scenario::Holds => client.holds = Some(holds::run(plan, kind).await?),
+        Scenario::Slow => client.slow = Some(degraded::run_slow(plan, kind).await?),
+        Scenario::Dead => client.dead = Some(degraded::run_dead(plan, kind).await?),
+        Scenario::Cost => client.cost = Some(cost::run(plan, kind).await?),
+        Scenario::Failover => client.failover = Some(failover::run(plan, kind).await?),
+        Scenario::Handoff => client.handoff = Some(handoff::run(plan, kind).await?),
+        Scenario::Loss => client.loss = Some(loss::run(plan, kind).await?),
+        Scenario::Cut => client.cut = Some(cut::run(plan, kind).await?),
+        Scenario::Pause => client.pause = Some(pause::run(plan, kind).await?),
+        Scenario::CutBusy => client.cut_busy = Some(cut::run(plan, kind).await?),
+        Scenario::Many => client.many = Some(many::run(plan, kind).await?),
+        Scenario::Ladder => client.ladder = Some(ladder::run(plan, kind).await?),
+        Scenario::Growth => client.growth = Some(growth::run(plan, kind).await?),
+    }
+    Ok(())
 }
 
 fn kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {

@@ -8,7 +8,7 @@ use dynamo_elector_rig::exclusion::{Hold, overlaps};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
+use super::plan::Plan;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Turn};
 use crate::statistics::{Summary, seconds};

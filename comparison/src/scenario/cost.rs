@@ -5,7 +5,8 @@ use std::time::Duration;
 use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
-use super::{Plan, follower, takeover_times};
+use super::plan::Plan;
+use super::steps::{follower, takeover_times};
 use crate::network::{Cost, Network};
 use crate::peer::{Kind, LeaseSettings, Peer};
 

@@ -9,7 +9,8 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
-use super::{Plan, follow, takeover_times};
+use super::plan::Plan;
+use super::steps::{follow, takeover_times};
 use crate::peer::{Event, Kind, LeaseSettings, Peer, Promise};
 use crate::statistics::{Summary, seconds};
 

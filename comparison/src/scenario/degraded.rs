@@ -8,8 +8,8 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
 use super::claims::{claims, expired_claims};
+use super::plan::Plan;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer};
 use crate::statistics::seconds;

@@ -6,7 +6,8 @@ use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
 use super::many::{Round, economy, round};
-use super::{Plan, holder};
+use super::plan::Plan;
+use super::steps::holder;
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::seconds;
 

@@ -3,7 +3,8 @@
 use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
-use super::{Plan, follow, follower, holder, takeover_times};
+use super::plan::Plan;
+use super::steps::{follow, follower, holder, takeover_times};
 use crate::peer::{Kind, LeaseSettings};
 use crate::statistics::{Summary, seconds};
 

@@ -7,7 +7,8 @@ use dynamo_elector_rig::clock::now;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::{Plan, takeover_times};
+use super::plan::Plan;
+use super::steps::takeover_times;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::{Summary, seconds};

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
 use super::many::{Round, round};
+use super::plan::Plan;
 use crate::host::cpus;
 use crate::peer::{Kind, LeaseSettings};
 

@@ -7,8 +7,8 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
 use super::claims::{claims, expired_claims};
+use super::plan::Plan;
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::seconds;
 

@@ -8,8 +8,8 @@ use dynamo_elector_rig::server::Call;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
 use super::claims::{claims, expired_claims};
+use super::plan::Plan;
 use crate::host::Ticks;
 use crate::peer::{Kind, LeaseSettings, Peer, Usage};
 use crate::statistics::{Summary, seconds};

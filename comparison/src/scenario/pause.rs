@@ -5,7 +5,8 @@ use dynamo_elector_rig::clock::now;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::{Plan, first_lost, follower, holder, takeover_times};
+use super::plan::Plan;
+use super::steps::{first_lost, follower, holder, takeover_times};
 use crate::peer::{Event, Kind, LeaseSettings};
 use crate::statistics::{Summary, seconds};
 
