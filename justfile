@@ -1,13 +1,13 @@
 # Runs the quick checks and changes nothing. `.ci/run` runs everything, `.ci/run GROUP` a part of it.
 verify:
     cargo fmt --check
-    cargo clippy --lib --bins --examples --benches --test '*' --all-features -- -D warnings
+    cargo clippy --workspace --lib --bins --examples --benches --test '*' --all-features -- -D warnings
     cargo test
 
 # Formats the code and applies what clippy suggests.
 fix:
     cargo fmt
-    cargo clippy --fix --allow-dirty --all-targets --all-features
+    cargo clippy --workspace --fix --allow-dirty --all-targets --all-features
 
 # Three processes compete for leadership on the embedded engine: one is killed, one stopped, one frozen.
 demo:
@@ -136,7 +136,7 @@ faults SEEDS="50":
 chaos MINUTES="3":
     CHAOS_MINUTES={{MINUTES}} cargo test --test slow -- --exact chaos::killed_frozen_or_starved_replicas_never_overlap --nocapture
 
-# For a smoke run: `just bench --quick --out /tmp/bench`. See comparison/README.md.
+# For a smoke run: `just bench --quick --out /tmp/bench`. See benches/comparison/README.md.
 # Compares this crate with other lock clients and writes docs/benchmarks.md. 70 minutes.
 bench *FLAGS:
     .ci/bench {{FLAGS}}

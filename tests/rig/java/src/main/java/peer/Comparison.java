@@ -10,8 +10,8 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 
 /**
- * Executes the commands of comparison/README.md, and checks what is still held: without a session monitor, this client
- * does not report losses.
+ * Executes the commands of benches/comparison/README.md, and checks what is still held: without a session monitor,
+ * this client does not report losses.
  */
 final class Comparison {
   /** How many acquisitions of {@code hold} run at once. */

@@ -1,5 +1,5 @@
 //! Compares dynamo-elector with other lock clients: the same engine, network and scenarios for all. See
-//! `comparison/README.md`.
+//! `benches/comparison/README.md`.
 
 mod busy;
 mod driver;

@@ -83,7 +83,7 @@ impl Kind {
             table: LEASES.into(),
             build: Some((
                 driver.clone(),
-                "cargo build in comparison/peers/dynamodb-lease, with the profile of this program",
+                "cargo build in benches/comparison/peers/dynamodb-lease, with the profile of this program",
             )),
             ..Self::new("dynamodb-lease", vec![driver.display().to_string()])
         };

@@ -17,7 +17,7 @@ import software.amazon.kinesis.metrics.NullMetricsFactory;
 import software.amazon.kinesis.retrieval.kpl.ExtendedSequenceNumber;
 
 /**
- * KCL's lease coordinator without a stream. It prints the lines that comparison/src/shards/member.rs describes.
+ * KCL's lease coordinator without a stream. It prints the lines that benches/comparison/src/shards/member.rs describes.
  *
  * <p>Arguments: {@code ENDPOINT prepare SHARDS MEMBERS}, or {@code ENDPOINT MEMBER [LEASES_TO_STEAL]}.
  */

@@ -1,4 +1,4 @@
-//! The driver's side of the protocol in `comparison/README.md`, for any lock client in Rust.
+//! The driver's side of the protocol in `benches/comparison/README.md`, for any lock client in Rust.
 
 use std::collections::HashMap;
 use std::future::Future;

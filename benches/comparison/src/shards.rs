@@ -40,7 +40,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 180)]
     join_seconds: u64,
     /// The driver of KCL.
-    #[arg(long, default_value = "comparison/peers/kcl/target/peer.jar")]
+    #[arg(long, default_value = "benches/comparison/peers/kcl/target/peer.jar")]
     jar: PathBuf,
 }
 
@@ -53,7 +53,11 @@ enum Client {
 }
 
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
-    ensure!(options.jar.exists(), "{} is missing: run `mvn -f comparison/peers/kcl package`", options.jar.display());
+    ensure!(
+        options.jar.exists(),
+        "{} is missing: run `mvn -f benches/comparison/peers/kcl package`",
+        options.jar.display()
+    );
     let clients = [("this crate", Client::Shards), ("KCL", Client::Kcl), ("KCL, tuned", Client::TunedKcl)];
     let rows = clients.map(async |(name, client)| {
         anyhow::Ok([vec![name.to_owned()], measure(client, options).await.context(name)?].concat())

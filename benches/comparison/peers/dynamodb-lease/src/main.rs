@@ -1,12 +1,12 @@
 //! The driver for the crate dynamodb-lease.
 
 // This project has a lock file of its own, so it includes these files instead of depending on their crates.
-#[path = "../../../../tests/rig/src/clock.rs"]
+#[path = "../../../../../tests/rig/src/clock.rs"]
 #[allow(dead_code, reason = "a driver reads only one of the clocks")]
 mod clock;
 #[path = "../../../src/driver/protocol.rs"]
 mod protocol;
-#[path = "../../../../tests/rig/src/peer/settings.rs"]
+#[path = "../../../../../tests/rig/src/peer/settings.rs"]
 #[allow(dead_code, reason = "only the harness exports settings")]
 mod settings;
 
