@@ -368,6 +368,15 @@ fn no_files_of_command_line_use_each_other() {
     assert_eq!(circles(&cli_uses()), [] as [BTreeSet<String>; 0], "files that use each other, directly or not");
 }
 
+#[test]
+fn no_files_of_test_programs_use_each_other() {
+    for root in ["benches/comparison/src", "tests/rig/src", "tests/interop", "tests/slow"] {
+        let uses = uses(&Path::new(env!("CARGO_MANIFEST_DIR")).join(root));
+        assert!(uses.values().any(|used| !used.is_empty()), "{root}: does the check still find uses?");
+        assert_eq!(circles(&uses), [] as [BTreeSet<String>; 0], "{root}: files that use each other");
+    }
+}
+
 /// Tests the check: two files use each other, one of them through a name that their parent re-exports.
 #[test]
 fn a_circle_through_a_re_export_is_found() {

@@ -4,6 +4,7 @@
 //! `just chaos 60` runs it for an hour. `CHAOS_SEED` repeats the faults of a run.
 
 mod checker;
+mod evidence;
 mod faults;
 mod jobs;
 mod journal;
@@ -15,14 +16,14 @@ mod tables;
 use std::path::Path;
 use std::time::Duration;
 
-use checker::{Evidence, Verdict};
+use checker::Verdict;
 use dynamo_elector::Timing;
 use dynamo_elector_rig::clock::now;
+use evidence::Evidence;
 use faults::{Kind, Plan};
 use journal::nanos;
 use run::Run;
 
-const ROLE_VARIABLE: &str = "CHAOS_PART";
 const REPLICAS: usize = 4;
 /// With fewer faults a minute, the run proves nothing and fails.
 const MIN_FAULTS_PER_MINUTE: f64 = 3.4;
@@ -31,7 +32,7 @@ const MIN_FAULTS_PER_MINUTE: f64 = 3.4;
 #[test]
 #[ignore = "started by the other tests"]
 fn subprocess_entry_point() {
-    let Ok(role) = std::env::var(ROLE_VARIABLE) else { return };
+    let Ok(role) = std::env::var(replica::ROLE_VARIABLE) else { return };
     replica::die_with_parent();
     match role.as_str() {
         "replica" => replica::run(),

@@ -4,39 +4,16 @@ mod failover;
 mod thaw;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use dynamo_elector::Timing;
 use dynamo_elector_rig::exclusion::{Hold, Violation, violations};
 use failover::Failover;
 use thaw::Thaw;
 
-use super::faults::InjectedFault;
+use super::evidence::Evidence;
 use super::jobs::JobVerdict;
-use super::journal::{Belief, Event, Process, beliefs, events, nanos};
+use super::journal::{Belief, Event, nanos};
 use super::tables::Effect;
-
-#[derive(Debug, Default)]
-pub(crate) struct Evidence {
-    pub(crate) beliefs: Vec<Belief>,
-    pub(crate) events: BTreeMap<Process, Vec<Event>>,
-    pub(crate) faults: Vec<InjectedFault>,
-    /// In the order in which the table accepted or refused them.
-    pub(crate) effects: Vec<Effect>,
-}
-
-impl Evidence {
-    pub(crate) fn read(folder: &Path, processes: &[Process], faults: Vec<InjectedFault>, effects: Vec<Effect>) -> Self {
-        let mut evidence = Self { faults, effects, ..Self::default() };
-        for process in processes {
-            // A process that was killed before it began has no journal.
-            let text = |kind| std::fs::read_to_string(process.file(folder, kind)).unwrap_or_default();
-            evidence.beliefs.extend(beliefs(&text("beliefs"), *process));
-            evidence.events.insert(*process, events(&text("events")));
-        }
-        evidence
-    }
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
@@ -70,7 +47,7 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     let mut verdict = Verdict::default();
     exclusion(evidence, &mut verdict);
     effects(&evidence.effects, &mut verdict);
-    thaw::judge(evidence, &mut verdict);
+    (verdict.frozen, verdict.thaws) = thaw::judge(evidence, &mut verdict.failures);
     let mut trips = Vec::new();
     for event in evidence.events.values().flatten() {
         match event {

@@ -10,8 +10,7 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::client;
 
 use super::journal::{Event, Journal, Process};
-use super::replica::ELECTION;
-use super::tables::LOCKS;
+use super::tables::{ELECTION, LOCKS};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Repeats no run.

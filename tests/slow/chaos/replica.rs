@@ -20,14 +20,14 @@ use tokio::sync::Semaphore;
 
 use super::jobs;
 use super::journal::{Event, Journal, Process};
-use super::tables::{EFFECTS, FENCED, LOCKS, PLAIN};
+use super::tables::{EFFECTS, ELECTION, FENCED, LOCKS, PLAIN};
 
+pub(crate) const ROLE_VARIABLE: &str = "CHAOS_PART";
 pub(crate) const ENDPOINT: &str = "CHAOS_ENDPOINT";
 pub(crate) const REPLICA: &str = "CHAOS_REPLICA";
 pub(crate) const PROCESS_NUMBER: &str = "CHAOS_LIFE";
 pub(crate) const JOURNALS: &str = "CHAOS_JOURNALS";
 
-pub(crate) const ELECTION: &str = "chaos";
 /// The interval between two checks of the leadership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// After a longer pause between two checks, the result of the next one is recorded.

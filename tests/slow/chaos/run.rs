@@ -10,11 +10,10 @@ use dynamo_elector_rig::server::{Distance, Faults, Server};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Runtime;
 
-use super::ROLE_VARIABLE;
 use super::faults::{InjectedFault, Kind, Plan};
 use super::jobs;
 use super::journal::{Belief, Process, last_belief, nanos};
-use super::replica::{ENDPOINT, JOURNALS, PROCESS_NUMBER, REPLICA};
+use super::replica::{ENDPOINT, JOURNALS, PROCESS_NUMBER, REPLICA, ROLE_VARIABLE};
 use super::tables::{Effects, serve};
 
 const STEP: Duration = Duration::from_millis(2);

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::server::{Request, Response, Server};
 
+pub(crate) const ELECTION: &str = "chaos";
 pub(crate) const LOCKS: &str = "locks";
 pub(crate) const EFFECTS: &str = "effects";
 pub(crate) const FENCED: &str = "fenced";

@@ -1,8 +1,8 @@
 //! How long there was no leader after a fault of the leader.
 
+use super::super::evidence::Evidence;
 use super::super::faults::{InjectedFault, Kind};
 use super::super::journal::Belief;
-use super::Evidence;
 
 /// If the leader's term ends later than this after the fault, the fault was not the reason.
 const MAX_FAILOVER: u64 = 20_000_000_000;

@@ -1,6 +1,7 @@
 //! Tests of the checker: it must find each kind of violation in made-up journals.
 
-use super::super::faults::Kind;
+use super::super::faults::{InjectedFault, Kind};
+use super::super::journal::{Process, beliefs, events};
 use super::*;
 
 const MS: u64 = 1_000_000;

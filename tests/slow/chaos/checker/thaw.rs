@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use dynamo_elector::Timing;
 
+use super::super::evidence::Evidence;
 use super::super::faults::{InjectedFault, Kind};
 use super::super::journal::{Event, nanos, seconds};
-use super::{Evidence, Verdict};
 
 /// The token must fire within this time after the deadline. Here it counts from the moment at which the process could
 /// run again.
@@ -25,7 +25,9 @@ pub(crate) struct Thaw {
     pub(crate) starved: u64,
 }
 
-pub(super) fn judge(evidence: &Evidence, verdict: &mut Verdict) {
+/// Returns how many leaders were frozen, and the thaws of those that noticed it.
+pub(super) fn judge(evidence: &Evidence, failures: &mut Vec<String>) -> (usize, Vec<Thaw>) {
+    let (mut frozen, mut thaws) = (0, Vec::new());
     let lease = nanos(Timing::aggressive().lease());
     for fault in &evidence.faults {
         let stop = matches!(fault.kind, Kind::Stop | Kind::StopTwoLeases | Kind::Double);
@@ -34,20 +36,21 @@ pub(super) fn judge(evidence: &Evidence, verdict: &mut Verdict) {
             continue;
         }
         let judged = one(evidence, fault, token, until);
-        verdict.frozen += usize::from(judged != Ok(None));
+        frozen += usize::from(judged != Ok(None));
         match judged {
             Ok(Some(thaw)) => {
                 if thaw.cancelled.saturating_sub(thaw.starved) > nanos(CANCELLED_WITHIN) {
                     let late = format!("the token fired {} s after the resume: {thaw:?}", seconds(thaw.cancelled));
-                    verdict.failures.push(late);
+                    failures.push(late);
                 }
-                verdict.thaws.push(thaw);
+                thaws.push(thaw);
             }
             // The term had ended before the process was stopped.
             Ok(None) => {}
-            Err(failure) => verdict.failures.push(failure),
+            Err(failure) => failures.push(failure),
         }
     }
+    (frozen, thaws)
 }
 
 fn one(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed: u64) -> Result<Option<Thaw>, String> {
