@@ -3,43 +3,58 @@
 //! The replicas of a service share one record, and one of them leads. When the leader crashes, another replica takes
 //! over. When it is cut off, it stops before another can start.
 //!
+//! # Example
+//!
+//! ```rust,no_run
+//! use std::time::Duration;
+//! use dynamo_elector::{BoxError, Elector, Embedded, Leadership, LockClient, WorkResult};
+//! use futures::StreamExt;
+//!
+//! async fn work(leadership: Leadership) -> WorkResult {
+//!     loop {
+//!         println!("working with fencing token {}", leadership.fencing_token());
+//!         // `guard` drops its future and returns an error as soon as this process must stop.
+//!         leadership.guard(tokio::time::sleep(Duration::from_secs(1))).await?;
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), BoxError> {
+//!     let locks = LockClient::embedded(&Embedded::open("locks.db")?, "locks").build().await?;
+//!     let elector = Elector::builder(&locks, "nightly-billing").on_elected(work).start()?.into_elector();
+//!     let mut transitions = elector.transitions();
+//!     elector.shutdown_on_signal()?;
+//!     while let Some(transition) = transitions.next().await {
+//!         println!("{transition:?}");
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! This needs the feature `embedded`, which runs a DynamoDB engine in the process, and the crates `futures` and `tokio`.
+//! Start it in two terminals: one process works, and the other takes over when you stop the first. On AWS, build `locks`
+//! with [`LockClient::builder`].
+//!
 //! # Where to start
 //!
 //! The [`guide`] explains each way to use the crate, with programs to copy.
 //!
 //! | to | use |
 //! | --- | --- |
-//! | run a task on one replica at a time | [`Elector::run`] |
-//! | lead in straight-line code | [`Elector::campaign`], [`Leadership`] |
-//! | run callbacks in the background | [`ElectorBuilder::start`], [`Service`] |
+//! | run work on one replica at a time | [`ElectorBuilder::on_elected`], [`Leadership`] |
+//! | take a lock for one job | [`LockClient::acquire`] |
+//! | run cron jobs that survive a failover | [`schedule::Schedule`] |
+//! | spread thousands of shards over a fleet, with one owner each | [`shards::Shards`] |
+//! | lead in another way | [`Service`], [`Elector::run`], [`Elector::campaign`] |
 //! | serve requests that only the leader may serve | [`Elector::leadership`], the module `web` |
 //! | run many elections | [`ElectorSet`] |
-//! | spread thousands of shards over a fleet, with one owner each | [`shards::Shards`] |
 //! | know who leads, without campaigning | [`Observer`] |
 //! | know who led before, and why it ended | [`LockClient::past_terms`] |
-//! | take a lock for one job | [`LockClient::acquire`] |
 //! | refuse the late writes of a deposed leader | [`Fence`] |
 //! | choose the length of leases | [`Timing`] |
 //! | follow the state of an election | [`Status`], [`Transition`], [`Health`] |
 //! | handle errors | [`ErrorKind`] |
 //! | test your own work | the module `testing` |
-//!
-//! # Example
-//!
-//! ```
-//! use dynamo_elector::{Elector, Embedded, LockClient};
-//!
-//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let engine = Embedded::in_memory()?;
-//! let locks = LockClient::embedded(&engine, "locks").build().await?; // on AWS: LockClient::builder(..)
-//! let elector = Elector::builder(&locks, "nightly-billing").stop_after_success(true).build()?;
-//! elector.run(async |leadership| {
-//!     // `guard` drops the work and returns an error as soon as this process must stop.
-//!     leadership.guard(async { /* your work */ }).await?;
-//!     Ok(())
-//! }).await?;
-//! # Ok(()) }
-//! ```
 //!
 //! # Guarantees
 //!
@@ -55,9 +70,9 @@
 //!
 //! The other pages of the manual are in the folder `docs` of this crate's source, and its README lists them all.
 //!
-//! - `deploying.md`: the table, policies, probes and the grace period
+//! - `deploying.md`: the table, policies, probes, the grace period and local development
 //! - `observability.md` and `runbook.md`: metrics, alerts and errors
-//! - `scheduling.md`: cron jobs
+//! - `scheduling.md` and `shards.md`: cron jobs, and groups of shards
 //! - `capacity.md`: cost and load
 //!
 //! # Features
@@ -90,6 +105,7 @@
 /// [group of shards]: crate::shards
 /// [guarantees]: crate::Leadership#guarantee
 /// [deploying]: crate#the-manual
+/// [local development]: crate#the-manual
 /// [observability]: crate#the-manual
 /// [capacity]: crate#the-manual
 ///
