@@ -18,6 +18,7 @@
 //! | When is a record read, when claimed? | [`Candidate`], with what [`Observation`] knows |
 //! | How do the clients of a lock take turns? | [`Contention`] |
 //! | When is a lease held, until when, and when is it lost? | [`Holder`]; what an answer proves: `holder/responses.rs` |
+//! | When is a failed request repeated? | [`Retry`], with the pauses of a [`Backoff`] |
 //! | What can operators ask for? | [`Instructions`], which change no lease |
 //! | When must work stop, and when is the lease released? | [`Term`] |
 //! | Which fencing token may a term use? | [`Sealing`], where tokens come from a fence record |
@@ -50,6 +51,8 @@ mod instructions;
 mod pending_writes;
 mod poll_schedule;
 mod renewal_phase;
+#[allow(dead_code, reason = "its callers follow")]
+mod retry;
 mod seal;
 mod term;
 mod types;
@@ -64,6 +67,8 @@ pub(crate) use holder::*;
 pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
 pub(crate) use poll_schedule::MOST_PAUSE;
+#[allow(unused_imports, reason = "its callers follow")]
+pub(crate) use retry::{Backoff, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
 pub(crate) use term::{Act, OnDrainTimeout, Term, TermPolicy, Work};
 pub(crate) use types::*;

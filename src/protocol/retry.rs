@@ -1,0 +1,62 @@
+//! When a request is repeated after a transient failure, or after another write came first.
+//!
+//! A failure often has a cause that all processes share, such as a table without capacity, and it may last for an hour.
+//! So the pauses double, which keeps retries from adding to the load, and they are scattered, so that processes that
+//! failed together do not return together. The limit is a deadline and not a number of tries, because the caller knows
+//! how long the result is of use, but not how many requests that takes.
+
+use std::time::Duration;
+
+use super::types::Moment;
+
+/// A pause grows to 1,024 times the first one at most.
+const MAX_DOUBLINGS: u32 = 10;
+
+/// Pauses that double from `first` up to `longest`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Backoff {
+    pub(crate) first: Duration,
+    pub(crate) longest: Duration,
+}
+
+impl Backoff {
+    /// For a request whose caller waits. A conflict with another write is over within a few round trips. DynamoDB
+    /// grants capacity by the second, so a longer pause would leave some unused.
+    pub(crate) const PROMPT: Self = Self { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+
+    /// The pause after `doublings` earlier ones. `jitter`, in `0.0..1.0`, chooses between half of it and all of it. The
+    /// lower half is left out, so that the rate of requests has a limit that does not depend on luck.
+    pub(crate) fn pause(self, doublings: u32, jitter: f64) -> Duration {
+        let pause = self.first.saturating_mul(1 << doublings.min(MAX_DOUBLINGS)).min(self.longest);
+        pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0))
+    }
+}
+
+/// The tries of one request. Only a request that does no harm if it is applied twice may be repeated, or one that is
+/// known not to have been applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Retry {
+    backoff: Backoff,
+    deadline: Moment,
+    failures: u32,
+}
+
+impl Retry {
+    /// Repeats [promptly](Backoff::PROMPT). No try is planned for `deadline` or later; one in flight may end after it.
+    pub(crate) fn until(deadline: Moment) -> Self {
+        Self { backoff: Backoff::PROMPT, deadline, failures: 0 }
+    }
+
+    pub(crate) fn with_backoff(self, backoff: Backoff) -> Self {
+        Self { backoff, ..self }
+    }
+
+    /// When to try again after a try that has failed at `now`. `None`: give up at once, with the error of that try.
+    ///
+    /// The last pause is not shortened to fit: all processes with the same deadline would then return together.
+    pub(crate) fn after_failure(&mut self, now: Moment, jitter: f64) -> Option<Moment> {
+        let next = now.after(self.backoff.pause(self.failures, jitter));
+        self.failures = self.failures.saturating_add(1);
+        (next < self.deadline).then_some(next)
+    }
+}
