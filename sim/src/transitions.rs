@@ -11,6 +11,7 @@ mod observations;
 mod oracle;
 mod poll_schedule;
 mod responses;
+mod retry;
 mod script;
 mod seal;
 mod term;
