@@ -4,7 +4,6 @@ mod acquire;
 mod admin;
 mod builder;
 mod client;
-mod fence;
 mod handle;
 mod lock_events;
 mod operator;

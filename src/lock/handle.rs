@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, ErrorKind};
 use crate::lease::{
-    ClientSettings, FencingTokens, HeldLease, Keeper, LeaseChange, LeaseState, RecordContent, deletes_tokens, not_held,
-    obstacle,
+    ClientSettings, Context, FencingTokens, HeldLease, Keeper, LeaseChange, LeaseState, RecordContent, deletes_tokens,
+    no_randomness, no_tokens, not_held, obstacle,
 };
-use crate::protocol::{EndReason, ReleaseOutcome, Renewal};
-use crate::store::{DataChange, Key, LeaseFormat, check_data};
+use crate::protocol::{EndReason, ReleaseOutcome, Renewal, SealOutcome};
+use crate::store::{DataChange, Key, LeaseFormat, Seal, check_data};
 use crate::timing::Timing;
 
 /// A held lock. It stands for exactly one acquisition: a handle of an earlier one cannot affect it.
@@ -39,14 +39,6 @@ impl Lock {
 
     fn settings(&self) -> &ClientSettings {
         &self.keeper.context().settings
-    }
-
-    pub(super) fn keeper(&self) -> &Arc<Keeper> {
-        &self.keeper
-    }
-
-    pub(super) fn fencing(&self) -> FencingTokens {
-        self.settings().fencing
     }
 
     /// The key.
@@ -381,5 +373,57 @@ impl IntoFuture for Release {
             let unchanged = changes && !lease.state.release_changed();
             Ok(if unchanged && outcome == ReleaseOutcome::Released { ReleaseOutcome::AlreadyGone } else { outcome })
         })
+    }
+}
+
+impl Lock {
+    /// Writes the fencing token of this acquisition into the fence record again if it was lost there. Returns `false`
+    /// if the fence record still has it.
+    ///
+    /// The fence record loses the token if it is deleted, or restored from a backup. Every check of the token then
+    /// fails.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::NotHeld`] if the lock is no longer held, or if the fence record has a larger token.
+    /// - [`ErrorKind::FencingUnavailable`] without [`FencingTokens::FenceRecord`].
+    /// - [`ErrorKind::Held`] if the fence record changed meanwhile.
+    /// - Otherwise the error of the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the request in flight, which may have been applied.
+    pub async fn restore_fence(&self) -> Result<bool, Error> {
+        if self.settings().fencing != FencingTokens::FenceRecord {
+            return Err(no_tokens("there is no fence record; set fencing_tokens(FencingTokens::FenceRecord)"));
+        }
+        let keeper = &self.keeper;
+        let (key, token) = (self.key().clone(), self.state().token());
+        let read = |context: Arc<Context>| async move { context.store.sealed_token(&key).await };
+        let seen = match keeper.call(read).await? {
+            Some(sealed) if sealed == token => return Ok(false),
+            Some(sealed) if sealed > token => {
+                let message = format!("the fence record has the number {sealed}, this term {token}: stop acting on it");
+                return Err(Error::new(ErrorKind::NotHeld, message));
+            }
+            seen => seen,
+        };
+        // R6: the seal is safe only if a write of this lease succeeds that is sent after the read. Then the token that
+        // was read is older than every later term.
+        self.heartbeat().await?;
+        let key = self.key().clone();
+        let seal = |context: Arc<Context>| async move {
+            let version = context.random.version().ok_or_else(no_randomness)?;
+            let lease_format = context.lease_format(&key);
+            let seal = Seal { token, seen, version: &version, owner: &context.settings.owner, lease_format };
+            match context.store.seal(None, &key, &seal).await? {
+                SealOutcome::Done => Ok(true),
+                SealOutcome::Found(_) | SealOutcome::Unknown => {
+                    let message = format!("{} changed meanwhile: try again", key.fence());
+                    Err(Error::new(ErrorKind::Held, message))
+                }
+            }
+        };
+        keeper.call(seal).await
     }
 }

@@ -4,13 +4,12 @@ use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::attribute::{self, Item};
 use super::client::Store;
-use super::decode::{self, lease, millis, token};
 use super::expression::{Expression, string};
 use super::fence_record::Seal;
 use super::fields::Written;
 use super::key::Key;
 use super::lease_format::LeaseFormat;
-use super::record::LockRecord;
+use super::record::{self, LockRecord, lease, millis, token};
 use super::stamp::writer;
 use crate::error::Error;
 use crate::protocol::{MAX_TOKEN, Version, Writer};
@@ -110,13 +109,13 @@ impl Store {
     pub(crate) async fn force_release(&self, seen: &LockRecord, version: &Version) -> Result<Written, Error> {
         let permit = self.permit(None).await?;
         let new_version = (seen.writer() != Writer::Ours).then_some(version);
-        self.admin_write(permit, seen.key(), || Expression::force_release(&seen.version, new_version)).await
+        self.admin_write(permit, seen.key(), || Expression::force_release(&seen.observed().version, new_version)).await
     }
 
     /// Removes everything from a released record except what keeps its fencing tokens rising.
     pub(crate) async fn retire(&self, seen: &LockRecord, version: &Version) -> Result<Written, Error> {
         let permit = self.permit(None).await?;
-        let retire = || Expression::retire(&seen.version, seen.writer(), version, &retired_attributes(seen));
+        let retire = || Expression::retire(&seen.observed().version, seen.writer(), version, &retired_attributes(seen));
         self.admin_write(permit, seen.key(), retire).await
     }
 
@@ -161,7 +160,7 @@ impl Store {
 
     /// Whether a newer version of this crate wrote an item in its own format, readable here or not (R14).
     pub(crate) fn is_newer(item: &Item) -> bool {
-        let version = decode::string(item, attribute::VERSION);
+        let version = record::string(item, attribute::VERSION);
         version.is_ok_and(|version| writer(item, &Version::new(version)) == Writer::Newer)
     }
 }
@@ -198,7 +197,7 @@ pub(super) fn record_repair(item: &Item, lease_text: String, token: u64) -> Reco
     );
     RecordRepair {
         seen: item.get(attribute::VERSION).cloned(),
-        owner: decode::string(item, attribute::OWNER).is_err().then(|| REPAIRED_OWNER.to_owned()),
+        owner: record::string(item, attribute::OWNER).is_err().then(|| REPAIRED_OWNER.to_owned()),
         lease: lease(item).is_err().then_some(lease_text),
         token: Some(token),
         remove,

@@ -7,11 +7,11 @@ use aws_sdk_dynamodb::types::AttributeValue;
 use super::attempts::Urgency;
 use super::attribute::{self, Item};
 use super::client::Store;
-use super::decode::token;
 use super::expression::Expression;
 use super::key::Key;
 use super::lease_format::LeaseFormat;
 use super::operation::Op;
+use super::record::token;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Version};
 

@@ -7,16 +7,14 @@ use aws_sdk_dynamodb::types::{AttributeValue, ConsumedCapacity, ReturnConsumedCa
 
 use super::attempts::{Attempts, Connect, RequestTimeouts, Urgency};
 use super::attribute::Item;
-use super::catch_panic::CatchPanic;
 use super::fields::{DataChange, RecordFields, check_data};
-use super::host::Host;
 use super::key::Key;
 use super::operation::{CapacityMeter, Op, op_of};
 use super::permits::{Permit, Permits};
-use super::response_check::{ReportsCapacity, invalid_response};
+use super::record::StoredItem;
+use super::response_check::{Host, ReportsCapacity, invalid_response};
 use super::schema::Schema;
-use super::sdk_errors::classify;
-use super::stored_item::StoredItem;
+use super::sdk_errors::{CatchPanic, classify};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Moment, WriteKind};
 

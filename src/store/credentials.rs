@@ -4,25 +4,22 @@
 //! request. A provider that is slower than a request would then never succeed. The SDK's cache also asks for new
 //! credentials only shortly before the old ones expire.
 
-mod loaded;
-mod slot;
-
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aws_credential_types::Credentials;
 use aws_sdk_dynamodb::config::{ConfigBag, ResolveCachedIdentity, RuntimeComponents};
 use aws_smithy_runtime_api::client::identity::{
     Identity, IdentityCachePartition, IdentityFuture, ResolveIdentity, SharedIdentityResolver,
 };
+use aws_smithy_types::DateTime;
 use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use self::loaded::millis;
-pub(super) use self::slot::NotSigned;
-use self::slot::{Available, Slot};
 use super::error_text::with_sources;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::describe_panic;
@@ -247,4 +244,225 @@ impl std::fmt::Debug for CredentialsCache {
         // Never shows the credentials.
         f.debug_struct("CredentialsCache").field("slots", &self.shared.lock().len()).finish_non_exhaustive()
     }
+}
+
+/// The shortest pause between the end of a load and the start of the next one. It doubles with each failure.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+
+/// The state of one resolver. It never holds the SDK's runtime components, since those hold the cache.
+#[derive(Default)]
+struct Slot {
+    resolver: Option<SharedIdentityResolver>,
+    latest: Option<Loaded>,
+    /// The load in progress. There is at most one.
+    loading: Option<Loading>,
+    /// The reason why the latest load failed, if it did.
+    failure: Option<String>,
+    failures: u32,
+    /// No load starts before this time.
+    not_before: Option<Instant>,
+    /// Whether DynamoDB has refused the latest credentials, and no load has started since.
+    refused: bool,
+    /// When the last load started that a refusal had caused.
+    asked_again: Option<Instant>,
+}
+
+/// A load in progress.
+#[derive(Clone)]
+struct Loading {
+    since: Instant,
+    /// Its sender is dropped when the load ends.
+    ended: watch::Receiver<()>,
+}
+
+/// Why a request could not be signed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NotSigned(String);
+
+/// What a request can be signed with.
+enum Available {
+    Identity(Identity),
+    /// Nothing until this load ends.
+    Loading(Loading),
+    Nothing(NotSigned),
+}
+
+impl Slot {
+    /// Whether a load should start now. `wall`: the wall clock in milliseconds.
+    fn wants_load(&self, wall: i128, ask_again_after: Duration) -> bool {
+        let now = Instant::now();
+        if self.loading.is_some() || self.not_before.is_some_and(|at| now < at) {
+            return false;
+        }
+        let may_ask_again = self.asked_again.is_none_or(|at| now >= at + ask_again_after);
+        match &self.latest {
+            Some(latest) => latest.is_expired(wall) || latest.needs_refresh(wall) || (self.refused && may_ask_again),
+            None => true,
+        }
+    }
+
+    /// Notes that a load starts. Returns whether a refusal has caused it.
+    fn start_load(&mut self, ended: watch::Receiver<()>) -> bool {
+        self.loading = Some(Loading { since: Instant::now(), ended });
+        let after_refusal = std::mem::take(&mut self.refused);
+        if after_refusal {
+            self.asked_again = Some(Instant::now());
+        }
+        after_refusal
+    }
+
+    /// Stores the result of a load. Returns the reason if the load failed.
+    fn finish_load(
+        &mut self,
+        result: Result<Identity, String>,
+        after_refusal: bool,
+        wall: i128,
+        jitter: f64,
+    ) -> Option<String> {
+        self.loading = None;
+        let has_valid = self.latest.as_ref().is_some_and(|latest| !latest.is_expired(wall));
+        let loaded = result.and_then(|identity| {
+            let loaded = Loaded::new(identity, wall, jitter);
+            // Expired credentials from a provider never replace valid ones.
+            if loaded.was_expired && has_valid {
+                Err("it gave credentials that have expired".to_owned())
+            } else {
+                Ok(loaded)
+            }
+        });
+        match loaded {
+            Ok(mut loaded) => {
+                let previous = self.latest.take();
+                let unchanged = previous.as_ref().is_some_and(|previous| previous.is_same_secret(&loaded));
+                if let Some(previous) = previous.filter(|_| unchanged) {
+                    loaded.since = previous.since;
+                    // The provider will replace credentials that expire. Those that do not were configured by a person.
+                    loaded.is_hopeless = loaded.expires.is_none() && (after_refusal || previous.is_hopeless);
+                }
+                self.refused &= unchanged;
+                self.failure = None;
+                self.pause(if loaded.was_expired { self.failures.saturating_add(1) } else { 0 }, jitter);
+                self.latest = Some(loaded);
+                None
+            }
+            Err(failure) => {
+                // The refused credentials must still be replaced.
+                self.refused |= after_refusal;
+                self.pause(self.failures.saturating_add(1), jitter);
+                self.failure = Some(failure.clone());
+                Some(failure)
+            }
+        }
+    }
+
+    fn pause(&mut self, failures: u32, jitter: f64) {
+        self.failures = failures;
+        let doubled = MIN_PAUSE.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1).min(16)));
+        // Jitter only lengthens the pause, so it never gets shorter than the minimum.
+        self.not_before = Some(Instant::now() + doubled.mul_f64(1.0 + jitter / 2.0).min(MAX_PAUSE));
+    }
+
+    fn available(&self, wall: i128) -> Available {
+        match (&self.latest, &self.loading, &self.failure) {
+            (Some(latest), _, _) if latest.is_usable(wall) => Available::Identity(latest.identity.clone()),
+            (_, Some(loading), _) => Available::Loading(loading.clone()),
+            (latest, None, Some(failure)) => {
+                let expired = if latest.is_some() { ", and what it gave before has expired" } else { "" };
+                let message = format!("the credentials provider failed: {failure}{expired}; it is asked again");
+                Available::Nothing(NotSigned(message))
+            }
+            // They expired within the pause after their load. DynamoDB may still accept them.
+            (Some(latest), None, None) => Available::Identity(latest.identity.clone()),
+            (None, None, None) => Available::Nothing(NotSigned("no credentials have been loaded".into())),
+        }
+    }
+
+    /// The error of a request that has waited too long for a load.
+    fn still_loading(&self, since: Instant) -> NotSigned {
+        let state =
+            if self.latest.is_some() { "the credentials have expired and new ones are" } else { "the credentials are" };
+        NotSigned(format!("{state} still being loaded, for {:.1?} so far: the provider is slow", since.elapsed()))
+    }
+}
+
+/// How long before their expiry credentials are refreshed, but never before half of their remaining time has passed.
+///
+/// Within five minutes an operator can react to a failing provider, while requests still use the old credentials.
+const REFRESH_BEFORE_EXPIRY: Duration = Duration::from_secs(300);
+
+/// The refresh interval of credentials without an expiry. It is the SDK's own: a file may have changed.
+const REFRESH_WITHOUT_EXPIRY: Duration = Duration::from_secs(900);
+
+/// Credentials, with what is known about their use.
+struct Loaded {
+    identity: Identity,
+    /// When these credentials were loaded for the first time.
+    since: Instant,
+    /// By the wall clock, in milliseconds, as providers report it.
+    expires: Option<i128>,
+    /// Whether they had expired when they were loaded. They are used all the same: the wall clock may be wrong, so
+    /// DynamoDB decides.
+    was_expired: bool,
+    /// When to refresh them, by the wall clock, which counts suspended time.
+    refresh_wall: i128,
+    /// When to refresh them, by a clock that cannot be set.
+    refresh_at: Instant,
+    /// Whether DynamoDB refused them, and the provider returned them again. They have no expiry, so the provider will
+    /// not replace them.
+    is_hopeless: bool,
+}
+
+impl Loaded {
+    /// `wall`: the wall clock in milliseconds. `jitter`: a number in `0.0..1.0`, which spreads the refreshes of
+    /// replicas.
+    fn new(identity: Identity, wall: i128, jitter: f64) -> Self {
+        let expires = identity.expiration().map(millis);
+        let left = expires.map(|expires| u64::try_from(expires - wall).unwrap_or(0)).map(Duration::from_millis);
+        let refresh_in = match left {
+            Some(left) => left.saturating_sub(REFRESH_BEFORE_EXPIRY.min(left / 2).mul_f64(1.0 - jitter / 4.0)),
+            None => REFRESH_WITHOUT_EXPIRY.mul_f64(1.0 - jitter / 4.0),
+        };
+        let refresh_millis = i128::try_from(refresh_in.as_millis()).unwrap_or(i128::MAX);
+        Self {
+            was_expired: left.is_some_and(|left| left.is_zero()),
+            refresh_wall: wall.saturating_add(refresh_millis),
+            // An expiry may be too far away for the clock.
+            refresh_at: Instant::now()
+                .checked_add(refresh_in)
+                .unwrap_or_else(|| Instant::now() + REFRESH_WITHOUT_EXPIRY),
+            since: Instant::now(),
+            is_hopeless: false,
+            identity,
+            expires,
+        }
+    }
+
+    fn is_expired(&self, wall: i128) -> bool {
+        self.expires.is_some_and(|expires| expires <= wall)
+    }
+
+    fn is_usable(&self, wall: i128) -> bool {
+        self.was_expired || !self.is_expired(wall)
+    }
+
+    fn needs_refresh(&self, wall: i128) -> bool {
+        wall >= self.refresh_wall || Instant::now() >= self.refresh_at
+    }
+
+    /// Whether both are the same secret. `false` for identities that are no AWS credentials.
+    fn is_same_secret(&self, other: &Self) -> bool {
+        let parts = |identity: &Identity| {
+            let credentials = identity.data::<Credentials>()?;
+            let (key, secret) = (credentials.access_key_id(), credentials.secret_access_key());
+            Some((key.to_owned(), secret.to_owned(), credentials.session_token().map(str::to_owned)))
+        };
+        parts(&self.identity).is_some_and(|own| Some(own) == parts(&other.identity))
+    }
+}
+
+/// A time of the wall clock, in milliseconds.
+fn millis(time: impl Into<DateTime>) -> i128 {
+    time.into().as_nanos() / 1_000_000
 }

@@ -7,12 +7,11 @@ use aws_sdk_dynamodb::types::{AttributeValue, ConditionCheck};
 use super::attempts::Urgency;
 use super::attribute::{self, Item};
 use super::client::Store;
-use super::decode::{Malformed, token};
 use super::expression::Expression;
 use super::key::Key;
 use super::lease_format::LeaseFormat;
 use super::operation::Op;
-use super::stored_item::StoredItem;
+use super::record::{Malformed, StoredItem, token};
 use crate::error::Error;
 use crate::protocol::{Moment, SealOutcome, Version};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::lease_format::LeaseFormat;
+use super::record::StoredItem;
 use super::recorded_end::RecordedEnd;
-use super::stored_item::StoredItem;
 use crate::error::{Error, ErrorKind};
 
 /// What a write stores besides the values of the protocol.

@@ -9,15 +9,13 @@ use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::admin::{record_repair, retired_attributes};
 use super::attribute::{self, Item};
-use super::decode;
 use super::expression::Expression;
 use super::fields::{RecordFields, TokenChange};
 use super::key::Key;
 use super::lease_format::{LeaseFormat, parse};
-use super::record::LockRecord;
+use super::record::{self, LockRecord, StoredItem};
 use super::schema::Schema;
 use super::stamp::stamp;
-use super::stored_item::StoredItem;
 use crate::fuzz::fuzz;
 use crate::protocol::{Plan, Version, Write, WriteKind, Writer};
 use crate::timing::{MAX_LEASE, MIN_LEASE};
@@ -180,10 +178,10 @@ fn check_decoded(item: &Item, record: &LockRecord) {
     assert_eq!(item[attribute::VERSION], AttributeValue::S(record.version().into()));
     assert_eq!(item[attribute::OWNER], AttributeValue::S(record.owner().into()));
     assert!((MIN_LEASE..=MAX_LEASE).contains(&record.lease()), "{record:?}");
-    assert!(record.lease() >= decode::lease(item).unwrap().0, "a lease is never lowered: {record:?}");
+    assert!(record.lease() >= record::lease(item).unwrap().0, "a lease is never lowered: {record:?}");
     assert_eq!(record.is_released(), item.contains_key(attribute::RELEASED));
     assert_eq!(record.data(), item.get(attribute::DATA).map(|data| data.as_b().unwrap().as_ref()));
-    let ours = item.get(attribute::STAMP) == Some(&AttributeValue::S(stamp(&record.version)));
+    let ours = item.get(attribute::STAMP) == Some(&AttributeValue::S(stamp(&record.observed().version)));
     assert_eq!(record.writer() == Writer::Ours, ours, "{record:?}");
     assert!(ours || record.fencing_token().is_none() && record.heartbeat().is_none(), "not trusted: {record:?}");
     assert!(record.observed().token.is_none_or(|token| token <= 1 << 62), "{record:?}");
@@ -224,7 +222,7 @@ fn check_term(item: &Item, record: &LockRecord) {
             [(WriteKind::Claim { token }, "claim"), (WriteKind::Renew, "renewal"), (WriteKind::Release, "release")]
         {
             let version = Version::new(version);
-            let names = [record.version.clone(), version.clone()].into_iter().collect();
+            let names = [record.observed().version, version.clone()].into_iter().collect();
             let lease = Duration::from_millis(u64::try_from(record.lease().as_millis()).unwrap());
             let plan = Plan { heartbeat, ending: heartbeat.filter(|_| kind == WriteKind::Renew), poll: heartbeat };
             let unless_asked = kind == WriteKind::Renew;
@@ -242,7 +240,7 @@ fn check_term(item: &Item, record: &LockRecord) {
             item = apply(&item, &Expression::of(&write, &fields, "key"));
             let now = decoded(&item, "a written record is readable");
             check_decoded(&item, &now);
-            assert_eq!((now.writer(), &now.version, now.owner()), (Writer::Ours, &version, "me"));
+            assert_eq!((now.writer(), &now.observed().version, now.owner()), (Writer::Ours, &version, "me"));
             assert_eq!((now.lease(), now.lease_format()), (lease, record.lease_format()));
             let expected = match change {
                 TokenChange::Set => Some(token),
@@ -265,7 +263,7 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     }
     let (release, retire) = (Version::new("release"), Version::new("retire"));
     let new_version = (record.writer() == Writer::ThirdParty).then_some(&release);
-    let item = apply(item, &Expression::force_release(&record.version, new_version));
+    let item = apply(item, &Expression::force_release(&record.observed().version, new_version));
     let released = decoded(&item, "a released record is readable");
     check_decoded(&item, &released);
     assert!(released.is_released() && released.writer() == record.writer());
@@ -273,7 +271,7 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     assert_eq!((released.attributes(), released.observed().token), (record.attributes(), record.observed().token));
     let item = apply(
         &item,
-        &Expression::retire(&released.version, released.writer(), &retire, &retired_attributes(&released)),
+        &Expression::retire(&released.observed().version, released.writer(), &retire, &retired_attributes(&released)),
     );
     let retired = decoded(&item, "a retired record is readable");
     check_decoded(&item, &retired);

@@ -5,13 +5,12 @@ use aws_sdk_dynamodb::types::{AttributeValue, ReturnConsumedCapacity};
 
 use super::attempts::Urgency;
 use super::attribute::{self, Item};
-use super::catch_panic::CatchPanic;
 use super::client::Store;
-use super::decode::key_of;
 use super::key::{Key, is_fence};
 use super::operation::Op;
+use super::record::{StoredItem, key_of};
 use super::response_check::invalid_response;
-use super::stored_item::StoredItem;
+use super::sdk_errors::CatchPanic;
 use crate::error::Error;
 
 /// Items in a page. Decoding them must not delay renewals, and a listing should need few requests.

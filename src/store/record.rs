@@ -1,4 +1,5 @@
-//! A lock record, as users of the crate see it.
+//! A lock record as users of the crate see it, and how it is decoded from an item of the table. Decoding accepts the
+//! records of other clients too, and names what is wrong with an item.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,42 +8,49 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 
-use super::attribute::{CHECKPOINT, SHARD_MAP};
+use super::attribute::{self, CHECKPOINT, Item, SHARD_MAP};
+use super::instructions::instructions;
 use super::key::Key;
-use super::lease_format::LeaseFormat;
+use super::lease_format::{LeaseFormat, parse};
+use super::recorded_end::{CRASHED, WITHDRAWN, end_reason};
+use super::schema::Schema;
+use super::stamp::writer;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Cut, EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, Version, Writer};
+use crate::protocol::{
+    Cut, EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, ReadResult, Version, Writer,
+};
+use crate::timing::{MAX_LEASE, MIN_LEASE};
 
 /// A lock record as it was read.
 #[derive(Clone, PartialEq)]
 pub struct LockRecord {
-    pub(super) key: Key,
-    pub(super) owner: String,
-    pub(super) version: Version,
-    pub(super) lease: Duration,
-    pub(super) lease_format: LeaseFormat,
-    pub(super) released: bool,
-    pub(super) data: Option<Vec<u8>>,
-    pub(super) writer: Writer,
-    pub(super) token: Option<u64>,
-    pub(super) plan: Plan,
-    pub(super) candidate_name: Option<String>,
-    pub(super) acquired_at: Option<String>,
-    pub(super) instructions: Option<Arc<Instructions>>,
-    pub(super) end_reason: Option<EndReason>,
-    pub(super) ended_at: Option<String>,
+    key: Key,
+    owner: String,
+    version: Version,
+    lease: Duration,
+    lease_format: LeaseFormat,
+    released: bool,
+    data: Option<Vec<u8>>,
+    writer: Writer,
+    token: Option<u64>,
+    plan: Plan,
+    candidate_name: Option<String>,
+    acquired_at: Option<String>,
+    instructions: Option<Arc<Instructions>>,
+    end_reason: Option<EndReason>,
+    ended_at: Option<String>,
     /// The last claim was taken back: its owner never had the lock.
     pub(super) is_withdrawn: bool,
     /// It was released after the death of its holder.
     pub(super) is_crashed: bool,
     /// It only looks like a lock: it has the state of a schedule, or the history of an election.
-    pub(super) is_of_schedule: bool,
-    pub(super) is_history: bool,
-    pub(super) attributes: BTreeMap<String, AttributeValue>,
+    is_of_schedule: bool,
+    is_history: bool,
+    attributes: BTreeMap<String, AttributeValue>,
     /// How long this client has known this version.
-    pub(super) unchanged_for: Duration,
+    unchanged_for: Duration,
     /// How long the version must be unchanged before this client may take over.
-    pub(super) expires_after: Duration,
+    expires_after: Duration,
 }
 
 impl LockRecord {
@@ -226,5 +234,297 @@ impl fmt::Debug for LockRecord {
             .field("data_bytes", &self.data.as_ref().map(Vec::len))
             .field("fencing_token", &self.fencing_token())
             .finish_non_exhaustive()
+    }
+}
+
+/// The item under a key.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum StoredItem {
+    Absent,
+    Malformed(Malformed),
+    Record(Box<LockRecord>),
+}
+
+impl StoredItem {
+    /// Decodes the item under `key`, in a table of this schema.
+    pub(super) fn from_item(item: Option<&Item>, key: &Key, schema: &Schema) -> Self {
+        match item.map(|item| decode(item, key, schema)) {
+            None => Self::Absent,
+            Some(Ok(record)) => Self::Record(Box::new(record)),
+            Some(Err(malformed)) => Self::Malformed(malformed),
+        }
+    }
+
+    /// The error for an item that no candidate may take over (R14: only records of a known format are taken over).
+    pub(crate) fn obstacle(&self, key: &Key) -> Option<Error> {
+        match self {
+            Self::Malformed(what) => Some(Error::new(
+                ErrorKind::MalformedRecord,
+                format!(
+                    "the record under {key} is not a lock record ({what}): it is left alone; repair it, or choose another key"
+                ),
+            )),
+            Self::Record(record) => record.obstacle(),
+            Self::Absent => None,
+        }
+    }
+
+    /// What the protocol needs to know about the item.
+    pub(crate) fn seen(&self) -> ReadResult {
+        match self {
+            Self::Absent => ReadResult::Absent,
+            Self::Malformed(_) => ReadResult::Malformed,
+            Self::Record(record) => ReadResult::Record(record.observed()),
+        }
+    }
+}
+
+/// What is wrong with a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Malformed {
+    attribute: &'static str,
+    problem: &'static str,
+}
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "attribute {} {}", self.attribute, self.problem)
+    }
+}
+
+/// Reads an attribute that must be a non-empty string.
+pub(super) fn string<'a>(item: &'a Item, attribute: &'static str) -> Result<&'a str, Malformed> {
+    match item.get(attribute) {
+        Some(AttributeValue::S(text)) if !text.is_empty() => Ok(text),
+        Some(AttributeValue::S(_)) => Err(Malformed { attribute, problem: "is empty" }),
+        Some(_) => Err(Malformed { attribute, problem: "is not text" }),
+        None => Err(Malformed { attribute, problem: "is missing" }),
+    }
+}
+
+/// The key of an item, unless its key attributes are not text.
+pub(super) fn key_of(item: &Item, schema: &Schema) -> Option<Key> {
+    let text = |name: &String| item.get(name)?.as_s().ok().cloned();
+    let key = Key::new(text(&schema.partition_key)?);
+    match &schema.sort_key {
+        Some(name) => Some(key.sort(text(name)?)),
+        None => Some(key),
+    }
+}
+
+/// Decodes the lock record under `key`.
+fn decode(item: &Item, key: &Key, schema: &Schema) -> Result<LockRecord, Malformed> {
+    use attribute as a;
+    let version = Version::new(string(item, a::VERSION)?);
+    let owner = string(item, a::OWNER)?.to_owned();
+    let (lease, lease_format) = lease(item)?;
+    let data = match item.get(a::DATA) {
+        None => None,
+        Some(AttributeValue::B(data)) => Some(data.as_ref().to_vec()),
+        Some(_) => return Err(Malformed { attribute: a::DATA, problem: "is not binary" }),
+    };
+    let writer = writer(item, &version);
+    // A third-party client may have left old values in our attributes. Only our own stamp makes them trustworthy.
+    let ours = writer == Writer::Ours;
+    let token = if ours { token(item)? } else { token(item).unwrap_or(None) };
+    let written = |name| if ours { string(item, name).ok().map(str::to_owned) } else { None };
+    let attributes = item.iter().filter(|(name, _)| schema.is_additional(name));
+    // Only the presence of the attribute counts: whatever its value or type, the lock was released.
+    let released = item.contains_key(a::RELEASED);
+    let ended = |name| if ours && released { string(item, name).ok() } else { None };
+    // A shorter lease makes no sense, and waiting longer can only delay a takeover.
+    let lease = lease.max(MIN_LEASE);
+    Ok(LockRecord {
+        key: key.clone(),
+        owner,
+        version,
+        lease,
+        lease_format,
+        released,
+        data,
+        writer,
+        token,
+        plan: if ours { plan(item)? } else { Plan::default() },
+        candidate_name: written(a::CANDIDATE),
+        acquired_at: written(a::ACQUIRED_AT),
+        instructions: instructions(item),
+        end_reason: ended(a::END_REASON).and_then(end_reason),
+        ended_at: ended(a::ENDED_AT).map(str::to_owned),
+        is_withdrawn: ended(a::END_REASON) == Some(WITHDRAWN),
+        is_crashed: ended(a::END_REASON) == Some(CRASHED),
+        is_of_schedule: item.contains_key(a::SCHEDULE),
+        is_history: item.contains_key(a::TERMS),
+        attributes: attributes.map(|(name, value)| (name.clone(), value.clone())).collect(),
+        unchanged_for: Duration::ZERO,
+        expires_after: lease,
+    })
+}
+
+/// The lease as it is written in the record, which may be shorter than [`MIN_LEASE`].
+pub(super) fn lease(item: &Item) -> Result<(Duration, LeaseFormat), Malformed> {
+    let attribute = attribute::LEASE;
+    let parsed = parse(string(item, attribute)?).ok_or(Malformed { attribute, problem: "is no duration" })?;
+    if parsed.0 > MAX_LEASE {
+        return Err(Malformed { attribute, problem: "is longer than any lease" });
+    }
+    Ok(parsed)
+}
+
+/// The fencing token, whichever client wrote it.
+pub(super) fn token(item: &Item) -> Result<Option<u64>, Malformed> {
+    let token = number(item, attribute::TOKEN)?;
+    if token.is_some_and(|token| token > MAX_TOKEN) {
+        return Err(Malformed { attribute: attribute::TOKEN, problem: "is larger than any token can be" });
+    }
+    Ok(token)
+}
+
+/// The plan of the holder, whichever client wrote it.
+fn plan(item: &Item) -> Result<Plan, Malformed> {
+    Ok(Plan {
+        heartbeat: millis(item, attribute::HEARTBEAT)?,
+        ending: millis(item, attribute::ENDING)?,
+        poll: millis(item, attribute::POLL)?,
+    })
+}
+
+/// Reads an attribute that holds a number of milliseconds, if it is there.
+pub(super) fn millis(item: &Item, attribute: &'static str) -> Result<Option<Duration>, Malformed> {
+    Ok(number(item, attribute)?.map(Duration::from_millis))
+}
+
+fn number(item: &Item, attribute: &'static str) -> Result<Option<u64>, Malformed> {
+    match item.get(attribute) {
+        None => Ok(None),
+        Some(AttributeValue::N(digits)) => {
+            digits.parse().map(Some).map_err(|_| Malformed { attribute, problem: "is no whole number" })
+        }
+        Some(_) => Err(Malformed { attribute, problem: "is not a number" }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_sdk_dynamodb::primitives::Blob;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn s(text: &str) -> AttributeValue {
+        AttributeValue::S(text.into())
+    }
+
+    fn item(extra: &[(&str, AttributeValue)]) -> Item {
+        let mut item: Item =
+            [("key", s("k")), ("ownerName", s("me")), ("leaseDuration", s("10s")), ("recordVersionNumber", s("v1"))]
+                .into_iter()
+                .chain(extra.iter().cloned())
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect();
+        item.retain(|_, value| *value != AttributeValue::Null(true));
+        item
+    }
+
+    fn schema() -> Schema {
+        Schema::new("locks".into(), "key".into(), None, None).unwrap()
+    }
+
+    fn decode(item: &Item) -> Result<LockRecord, Malformed> {
+        super::decode(item, &Key::new("k"), &schema())
+    }
+
+    fn record(extra: &[(&str, AttributeValue)]) -> LockRecord {
+        decode(&item(extra)).unwrap()
+    }
+
+    #[test]
+    fn attributes_are_trusted_only_with_matching_stamp() {
+        let ours = record(&[("stampedVersion", s("1:v1")), ("fencingToken", AttributeValue::N("7".into()))]);
+        assert_eq!((ours.writer(), ours.fencing_token()), (Writer::Ours, Some(7)));
+        let stale = record(&[("stampedVersion", s("1:v0")), ("fencingToken", AttributeValue::N("7".into()))]);
+        assert_eq!((stale.writer(), stale.fencing_token()), (Writer::ThirdParty, None));
+        assert!(stale.observed().token == Some(7), "the next token is above it all the same");
+        assert_eq!(record(&[("stampedVersion", s("2:v1"))]).writer(), Writer::Newer);
+        assert_eq!(record(&[]).writer(), Writer::ThirdParty);
+    }
+
+    #[test]
+    fn go_and_java_records_are_decoded() {
+        let go =
+            record(&[("recordVersionNumber", s("1795470662840468952:BOI4NYW5JMH3YZQ")), ("leaseDuration", s("3s"))]);
+        assert_eq!((go.lease(), go.lease_format()), (Duration::from_secs(3), LeaseFormat::GoDuration));
+        let java = record(&[("leaseDuration", s("20000")), ("isReleased", s("1"))]);
+        assert_eq!(
+            (java.lease(), java.lease_format(), java.is_released()),
+            (Duration::from_secs(20), LeaseFormat::Milliseconds, true)
+        );
+        let odd = record(&[("isReleased", AttributeValue::Bool(false))]);
+        assert!(odd.is_released(), "only the presence of the attribute counts");
+    }
+
+    #[test]
+    fn forged_lease_is_raised_or_rejected_never_lowered() {
+        assert_eq!(record(&[("leaseDuration", s("0s"))]).lease(), MIN_LEASE);
+        assert_eq!(record(&[("leaseDuration", s("1ns"))]).lease(), MIN_LEASE);
+        for text in ["2562047h47m16.854775807s", "9223372036854775808", "9223372036854775807"] {
+            assert!(decode(&item(&[("leaseDuration", s(text))])).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_record_error_names_the_attribute() {
+        for (name, value, word) in [
+            ("ownerName", AttributeValue::Null(true), "missing"),
+            ("leaseDuration", AttributeValue::N("10".into()), "not text"),
+            ("recordVersionNumber", s(""), "empty"),
+            ("data", s("text"), "binary"),
+            ("leaseDuration", s("soon"), "no duration"),
+        ] {
+            let malformed = decode(&item(&[(name, value)])).unwrap_err().to_string();
+            assert!(malformed.contains(name) && malformed.contains(word), "{malformed}");
+        }
+    }
+
+    #[test]
+    fn forged_token_is_malformed_or_ignored() {
+        let forged = ("fencingToken", AttributeValue::N(u64::MAX.to_string()));
+        assert!(decode(&item(&[("stampedVersion", s("1:v1")), forged.clone()])).is_err());
+        assert_eq!(record(&[forged]).observed().token, None);
+        assert_eq!(record(&[("fencingToken", s("seven"))]).observed().token, None);
+    }
+
+    #[test]
+    fn unknown_attributes_are_additional_attributes() {
+        let record = record(&[("team", s("blue")), ("fencingToken", AttributeValue::N("7".into()))]);
+        assert_eq!(record.attributes().iter().collect::<Vec<_>>(), [(&"team".to_owned(), &s("blue"))]);
+    }
+
+    #[test]
+    fn debug_output_hides_record_data() {
+        let record = record(&[("data", AttributeValue::B(Blob::new(b"secret".to_vec())))]);
+        assert_eq!(record.data(), Some(&b"secret"[..]));
+        assert!(!format!("{record:?}").contains("secret"));
+    }
+
+    fn any_value() -> impl Strategy<Value = AttributeValue> {
+        prop_oneof![
+            any::<String>().prop_map(AttributeValue::S),
+            "[0-9]{1,20}(s|m|h|ms)?".prop_map(AttributeValue::S),
+            any::<String>().prop_map(AttributeValue::N),
+            any::<Vec<u8>>().prop_map(|bytes| AttributeValue::B(Blob::new(bytes))),
+            any::<bool>().prop_map(AttributeValue::Bool),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn record_decoder_never_panics_or_invents_a_version(
+            item in prop::collection::hash_map(prop::sample::select(&attribute::ALL[..]).prop_map(str::to_owned), any_value(), 0..9)
+        ) {
+            if let StoredItem::Record(record) = StoredItem::from_item(Some(&item), &Key::new("k"), &schema()) {
+                prop_assert!(!record.version().is_empty());
+                prop_assert!((MIN_LEASE..=MAX_LEASE).contains(&record.lease()));
+            }
+        }
     }
 }

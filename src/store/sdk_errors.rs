@@ -1,18 +1,30 @@
-//! Turns errors of the SDK into errors of this crate, with a message that says what to do.
+//! What a failed request of the SDK means: the kind of error, what the user can do about it, and whether a write may
+//! have been applied. A panic below a request is such a failure too.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use aws_sdk_dynamodb::config::http::HttpResponse;
+use aws_sdk_dynamodb::config::interceptors::{
+    BeforeDeserializationInterceptorContextMut, FinalizerInterceptorContextRef, InterceptorContext,
+};
+use aws_sdk_dynamodb::config::retry::{ClassifyRetry, RetryAction};
+use aws_sdk_dynamodb::config::{Builder, ConfigBag, Intercept, RuntimeComponents};
 use aws_sdk_dynamodb::error::{ProvideErrorMetadata, SdkError};
+use aws_sdk_dynamodb::operation::update_item::UpdateItemError;
+use aws_sdk_dynamodb::types::CancellationReason;
+use aws_smithy_types::config_bag::{Storable, StoreReplace};
 
 use super::credentials::{NotSigned, RefusedForGood};
-use super::error_codes::by_code;
 use super::error_text::{one_line, truncated, with_sources};
 use super::operation::Op;
 use crate::error::{BoxError, Error, ErrorKind};
+use crate::panics::{catch_panic, catch_panic_message};
 
 /// The message of a panic below a request: in a resolver, an interceptor or an HTTP client.
 #[derive(Debug, thiserror::Error)]
 #[error("it panicked: {0}")]
-pub(super) struct Panicked(pub(super) String);
+struct Panicked(String);
 
 /// Classifies an error, other than a condition that did not hold. `host` is where the request was sent, if known.
 ///
@@ -155,6 +167,250 @@ fn mentions_credentials(error: &(dyn std::error::Error + 'static)) -> bool {
     })
 }
 
+/// Classifies an error by its code, as the DynamoDB API reference describes it in "Common errors" and "Error handling".
+///
+/// `at` begins with the name of the operation.
+fn by_code(at: &str, status: u16, code: &str, message: &str) -> (ErrorKind, String) {
+    if let Some(denied) = denied(at, code) {
+        return denied;
+    }
+    match code {
+        "ResourceNotFoundException" => (ErrorKind::TableMissing, format!("{at}: there is no such table; create it")),
+        "ResourceInUseException" | "TableInUseException" => {
+            (ErrorKind::TableNotReady, format!("{at}: the table is being created, changed or deleted; retry later"))
+        }
+        "ProvisionedThroughputExceededException"
+        | "RequestLimitExceeded"
+        | "ThrottlingException"
+        | "LimitExceededException" => (
+            ErrorKind::Throttled,
+            format!("{at} was throttled ({code}): raise the table's capacity or give the locks a table of their own"),
+        ),
+        "ReplicatedWriteConflictException" => {
+            (ErrorKind::Throttled, format!("{at} met a write to the same item from another Region ({code}): retry"))
+        }
+        "TransactionConflictException" | "TransactionInProgressException" => (
+            ErrorKind::Throttled,
+            format!(
+                "{at} met a transaction on the same item ({code}): retry, and send such transactions one at a time"
+            ),
+        ),
+        "SerializationException" | "UnknownOperationException" => (
+            ErrorKind::InvalidInput,
+            format!("{at} was not understood ({code}): check that the endpoint is DynamoDB's, and of this version"),
+        ),
+        "ValidationException" => refused(at, message),
+        "IdempotentParameterMismatchException" | "ItemCollectionSizeLimitExceededException" => {
+            (ErrorKind::InvalidInput, format!("{at} was refused ({code}): change the request"))
+        }
+        // From the embedded engine.
+        "DatabaseFileGoneException" => (ErrorKind::Unavailable, format!("{at} found no database")),
+        _ => {
+            let code = truncated(code, 60);
+            (ErrorKind::Unavailable, format!("{at} failed on the server's side ({code}, HTTP status {status})"))
+        }
+    }
+}
+
+/// Classifies a cancelled transaction by the reasons of its parts. One that no retry removes comes first.
+pub(crate) fn cancelled(reasons: &[CancellationReason]) -> Option<Error> {
+    let failed = reasons.iter().enumerate().filter_map(|(index, reason)| {
+        let code = reason.code().filter(|code| *code != "None")?;
+        let (kind, advice) = match code {
+            "ValidationError" | "ItemCollectionSizeLimitExceeded" => (ErrorKind::InvalidInput, "change it"),
+            "ThrottlingError" | "ProvisionedThroughputExceeded" => (ErrorKind::Throttled, "raise the table's capacity"),
+            "TransactionConflict" => (ErrorKind::Throttled, "retry, and send such transactions one at a time"),
+            _ => (ErrorKind::Unavailable, "retry"),
+        };
+        let why = one_line(&reason.message().map_or_else(|| code.to_owned(), |message| format!("{code}: {message}")));
+        Some(Error::new(kind, format!("TransactWriteItems was cancelled by its part {} ({why}): {advice}", index + 1)))
+    });
+    failed.min_by_key(|error| error.kind().is_transient())
+}
+
+/// Codes for wrong signatures, credentials and permissions.
+fn denied(at: &str, code: &str) -> Option<(ErrorKind, String)> {
+    let operation = at.split(' ').next().unwrap_or(at);
+    Some(match code {
+        "InvalidSignatureException" | "RequestTimeTooSkewed" | "RequestExpired" | "SignatureDoesNotMatch" => (
+            ErrorKind::AccessDenied,
+            format!("{at} was signed wrongly ({code}): check the secret key and this machine's wall clock"),
+        ),
+        // Not `AccessDenied`: sessions expire and are revoked, and the credentials cache has asked for new ones by
+        // then.
+        "ExpiredTokenException" | "ExpiredToken" | "UnrecognizedClientException" | "InvalidClientTokenId" => (
+            ErrorKind::Credentials,
+            format!(
+                "{at} was refused ({code}): the credentials have expired or were revoked; the provider is asked again"
+            ),
+        ),
+        "AccessDeniedException"
+        | "MissingAuthenticationTokenException"
+        | "MissingAuthenticationToken"
+        | "IncompleteSignatureException"
+        | "IncompleteSignature"
+        | "NotAuthorized"
+        | "OptInRequired" => (
+            ErrorKind::AccessDenied,
+            format!(
+                "{at} was denied ({code}): check the credentials and that their policy permits dynamodb:{operation}"
+            ),
+        ),
+        "SubscriptionRequiredException" => (
+            ErrorKind::AccessDenied,
+            format!("{at} was denied ({code}): this AWS account can't use DynamoDB yet; finish its registration"),
+        ),
+        _ => return None,
+    })
+}
+
+/// What DynamoDB writes about a key that does not fit the table.
+const KEY_MISMATCH: [&str; 3] = ["does not match the schema", "Type mismatch for key", "Missing the key"];
+
+/// A `ValidationException`, whose message has the reason.
+fn refused(at: &str, message: &str) -> (ErrorKind, String) {
+    if message.contains("size") {
+        (ErrorKind::InvalidInput, format!("{at} was refused, the record would be too large: use less data"))
+    } else if KEY_MISMATCH.iter().any(|text| message.contains(text)) {
+        (
+            ErrorKind::TableIncompatible,
+            format!("{at} was refused: check the table's key names and types against the client's settings"),
+        )
+    } else {
+        (ErrorKind::InvalidInput, format!("{at} was refused: check data and additional attributes"))
+    }
+}
+
+/// Stored in an operation's configuration once one of its attempts may have been applied.
+#[derive(Debug)]
+struct MayBeApplied;
+
+impl Storable for MayBeApplied {
+    type Storer = StoreReplace<Self>;
+}
+
+/// A header that this crate adds to the last response if no earlier attempt may have been applied. A header of this
+/// name from the server is removed first.
+const MARK: &str = "dynamo-elector-not-applied";
+
+/// The HTTP status of every request that DynamoDB refuses because of the client.
+const BAD_REQUEST: u16 = 400;
+
+/// Detects failed writes that were certainly not applied (R7: a claim is taken back only if it may have been applied).
+///
+/// DynamoDB throttles and denies a request before it applies anything. But an error ends up to four attempts of the
+/// SDK, and an earlier attempt without an answer, or with a server error, may have been applied.
+///
+/// It follows the attempts of an operation. It does nothing, and allocates nothing, while they succeed.
+#[derive(Debug)]
+pub(super) struct NotApplied;
+
+impl Intercept for NotApplied {
+    fn name(&self) -> &'static str {
+        "dynamo-elector write check"
+    }
+
+    fn modify_before_deserialization(
+        &self,
+        context: &mut BeforeDeserializationInterceptorContextMut<'_>,
+        _: &RuntimeComponents,
+        cfg: &mut ConfigBag,
+    ) -> Result<(), BoxError> {
+        let response = context.response_mut();
+        if response.status().as_u16() == BAD_REQUEST {
+            response.headers_mut().remove(MARK);
+            if cfg.load::<MayBeApplied>().is_none() {
+                response.headers_mut().insert(MARK, "1");
+            }
+        }
+        Ok(())
+    }
+
+    fn read_after_attempt(
+        &self,
+        context: &FinalizerInterceptorContextRef<'_>,
+        _: &RuntimeComponents,
+        cfg: &mut ConfigBag,
+    ) -> Result<(), BoxError> {
+        let Some(Err(error)) = context.output_or_error() else { return Ok(()) };
+        let is_bad_request = context.response().is_some_and(|response| response.status().as_u16() == BAD_REQUEST);
+        let update = error.as_operation_error().and_then(|error| error.downcast_ref::<UpdateItemError>());
+        // A response without an error code does not come from DynamoDB.
+        if !(is_bad_request && update.is_some_and(|error| error.code().is_some())) {
+            cfg.interceptor_state().store_put(MayBeApplied);
+        }
+        Ok(())
+    }
+}
+
+/// Whether DynamoDB refused every attempt of this update before it applied anything.
+pub(super) fn is_refusal(error: &SdkError<UpdateItemError, HttpResponse>) -> bool {
+    let SdkError::ServiceError(response) = error else { return false };
+    response.raw().headers().get(MARK).is_some() && response.err().code().is_some()
+}
+
+/// Settings for an operation that the SDK must not retry once DynamoDB has refused it, whatever the reason.
+pub(super) fn no_retry_after_refusal() -> Builder {
+    Builder::new().retry_classifier(RefusedOnce)
+}
+
+#[derive(Debug)]
+struct RefusedOnce;
+
+impl ClassifyRetry for RefusedOnce {
+    fn classify_retry(&self, context: &InterceptorContext) -> RetryAction {
+        let refused = context.response().is_some_and(|response| response.status().as_u16() == BAD_REQUEST);
+        if refused { RetryAction::RetryForbidden } else { RetryAction::NoActionIndicated }
+    }
+
+    fn name(&self) -> &'static str {
+        "dynamo-elector refused once"
+    }
+}
+
+/// A request of the SDK, on the heap. Every future of the SDK is wrapped in it.
+///
+/// Below a request runs code of others: resolvers that get no thread, a user's interceptors and HTTP client. A panic
+/// there, in a destructor too, ends this request and nothing else on the keeper (R10).
+///
+/// The heap saves memory: the SDK's futures take kilobytes. A future that awaits one would reserve them for its whole
+/// life, which for a lock is as long as it is held.
+pub(super) struct CatchPanic<F>(Option<Pin<Box<F>>>);
+
+impl<F> CatchPanic<F> {
+    pub(super) fn new(request: F) -> Self {
+        Self(Some(Box::pin(request)))
+    }
+
+    fn end(&mut self) {
+        if let Some(request) = self.0.take() {
+            // The message of the panic is dropped: the request is over, and nothing can be done about it.
+            catch_panic(|| drop(request));
+        }
+    }
+}
+
+impl<T, E, F: Future<Output = Result<T, SdkError<E>>>> Future for CatchPanic<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(request) = &mut self.0 else { return Poll::Pending };
+        let result = match catch_panic_message(|| request.as_mut().poll(context)) {
+            Ok(Poll::Pending) => return Poll::Pending,
+            Ok(Poll::Ready(result)) => result,
+            Err(message) => Err(SdkError::construction_failure(Panicked(message))),
+        };
+        self.end();
+        Poll::Ready(result)
+    }
+}
+
+impl<F> Drop for CatchPanic<F> {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,5 +423,37 @@ mod tests {
         );
         assert_eq!(quoted, "; the store says: The signature does not match.");
         assert_eq!(quote(" \n"), "");
+    }
+
+    #[test]
+    fn error_classification_uses_untruncated_message() {
+        let (kind, message) = by_code("x", 400, "ValidationException", &format!("{} size", "y".repeat(1_000)));
+        assert_eq!(kind, ErrorKind::InvalidInput);
+        assert!(message.len() < 100, "{message}");
+    }
+
+    #[test]
+    fn error_codes_map_to_error_kinds() {
+        for (code, kind) in [
+            ("ResourceNotFoundException", ErrorKind::TableMissing),
+            ("ThrottlingException", ErrorKind::Throttled),
+            ("TransactionConflictException", ErrorKind::Throttled),
+            ("AccessDeniedException", ErrorKind::AccessDenied),
+            ("ExpiredTokenException", ErrorKind::Credentials),
+            ("UnrecognizedClientException", ErrorKind::Credentials),
+            ("RequestExpired", ErrorKind::AccessDenied),
+            ("ValidationException", ErrorKind::InvalidInput),
+            ("UnknownOperationException", ErrorKind::InvalidInput),
+            ("SubscriptionRequiredException", ErrorKind::AccessDenied),
+            ("ReplicatedWriteConflictException", ErrorKind::Throttled),
+            ("InternalServerError", ErrorKind::Unavailable),
+            ("SomethingNew", ErrorKind::Unavailable),
+        ] {
+            assert_eq!(by_code("GetItem on table locks", 400, code, "").0, kind, "{code}");
+        }
+        let (_, message) = by_code("GetItem on table locks", 400, "RequestTimeTooSkewed", "");
+        assert!(message.contains("clock"), "{message}");
+        let (_, message) = by_code("UpdateItem on table locks", 400, "TransactionConflictException", "");
+        assert!(message.contains("transaction") && !message.contains("capacity"), "{message}");
     }
 }

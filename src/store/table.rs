@@ -1,19 +1,22 @@
-//! Requests about the table itself: its description, and its creation.
+//! The table itself: its description, whether it can carry locks, and its creation.
 
 use std::time::Duration;
 
 use aws_sdk_dynamodb::Client;
+use aws_sdk_dynamodb::error::BuildError;
 use aws_sdk_dynamodb::operation::create_table::CreateTableError;
-use aws_sdk_dynamodb::types::{AttributeDefinition, KeySchemaElement, KeyType, ScalarAttributeType, TimeToLiveStatus};
+use aws_sdk_dynamodb::operation::create_table::builders::CreateTableFluentBuilder;
+use aws_sdk_dynamodb::types::{
+    AttributeDefinition, BillingMode, KeySchemaElement, KeyType, MultiRegionConsistency, ProvisionedThroughput,
+    ScalarAttributeType, TableDescription, TableStatus, Tag, TimeToLiveStatus,
+};
 
 use super::attempts::Urgency;
-use super::catch_panic::CatchPanic;
 use super::client::Store;
 use super::operation::Op;
 use super::response_check::invalid_response;
 use super::schema::Schema;
-use super::table_options::{TableOptions, invalid_request};
-use super::table_report::TableReport;
+use super::sdk_errors::CatchPanic;
 use crate::error::{Error, ErrorKind};
 
 /// How often, and after what pause, the status of a new table is read: for a minute in total.
@@ -134,5 +137,187 @@ impl Store {
                 _ => Err(self.request_error(Op::CreateTable, error)),
             },
         }
+    }
+}
+
+/// How a missing table is created. An existing table is never changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[must_use = "options do nothing until a table is made with them"]
+pub struct TableOptions {
+    /// Read and write capacity units. `None`: billed on demand.
+    provisioned: Option<(u32, u32)>,
+    tags: Vec<(String, String)>,
+    deletion_protection: bool,
+}
+
+impl TableOptions {
+    /// A table that is billed on demand, the default. There is no capacity to plan, and the traffic of one lock does
+    /// not throttle another.
+    pub fn on_demand() -> Self {
+        Self::default()
+    }
+
+    /// A table with provisioned read and write capacity units. A held lock uses one write unit for each heartbeat.
+    pub fn provisioned(read_units: u32, write_units: u32) -> Self {
+        Self { provisioned: Some((read_units, write_units)), ..Self::default() }
+    }
+
+    /// Adds a tag. Needs the permission `dynamodb:TagResource`.
+    pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.tags.push((key.into(), value.into()));
+        self
+    }
+
+    /// Protects the table from being deleted.
+    pub fn deletion_protection(mut self) -> Self {
+        self.deletion_protection = true;
+        self
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        match self.provisioned {
+            Some((0, _) | (_, 0)) => Err(Error::new(
+                ErrorKind::InvalidInput,
+                "provisioned capacity is 0: give at least 1 unit each, or bill on demand",
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn apply(&self, request: CreateTableFluentBuilder) -> Result<CreateTableFluentBuilder, Error> {
+        let mut request = match self.provisioned {
+            None => request.billing_mode(BillingMode::PayPerRequest),
+            Some((read, write)) => {
+                let units = ProvisionedThroughput::builder()
+                    .read_capacity_units(read.into())
+                    .write_capacity_units(write.into());
+                let units = units.build().map_err(invalid_request)?;
+                request.billing_mode(BillingMode::Provisioned).provisioned_throughput(units)
+            }
+        };
+        for (key, value) in &self.tags {
+            request = request.tags(Tag::builder().key(key).value(value).build().map_err(invalid_request)?);
+        }
+        if self.deletion_protection {
+            request = request.deletion_protection_enabled(true);
+        }
+        Ok(request)
+    }
+}
+
+/// The error for a request to create a table that the SDK cannot build.
+fn invalid_request(error: BuildError) -> Error {
+    Error::new(ErrorKind::InvalidInput, "the table can't be described so").with_source(error)
+}
+
+/// The state of the table, as DynamoDB describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TableReport {
+    /// Whether the table can be used. `false` while it is being created or deleted, and while DynamoDB can't use its
+    /// KMS key. `true` for a status that this crate does not know.
+    pub is_active: bool,
+    /// Whether it is a global table whose Regions agree only eventually. Such a table cannot exclude a second holder.
+    pub is_eventually_consistent: bool,
+    /// The attribute by which DynamoDB expires items, if the table has one. `None` also if that is unknown.
+    ///
+    /// A lock record must never have this attribute: DynamoDB would delete the record, and its fencing token with it.
+    pub ttl_attribute: Option<String>,
+    table: String,
+    status: Option<TableStatus>,
+    mismatch: Option<String>,
+}
+
+impl TableReport {
+    fn new(schema: &Schema, description: &TableDescription) -> Self {
+        Self {
+            table: schema.table.clone(),
+            mismatch: mismatch(schema, description),
+            is_eventually_consistent: is_eventually_consistent(description),
+            is_active: obstacle(description.table_status()).is_none(),
+            status: description.table_status().cloned(),
+            ttl_attribute: None,
+        }
+    }
+
+    fn is_being_deleted(&self) -> bool {
+        self.status == Some(TableStatus::Deleting)
+    }
+
+    /// Checks whether the table can carry locks.
+    pub(crate) fn check(&self, allow_eventually_consistent: bool) -> Result<(), Error> {
+        let table = &self.table;
+        if let Some(mismatch) = &self.mismatch {
+            let message =
+                format!("table {table} does not fit this client: {mismatch}; change the settings or use another table");
+            return Err(Error::new(ErrorKind::TableIncompatible, message));
+        }
+        if self.is_eventually_consistent && !allow_eventually_consistent {
+            let message = format!(
+                "table {table} is a global table with eventual consistency between Regions: two holders are possible. \
+                 Use a table of one Region or one with multi-Region strong consistency"
+            );
+            return Err(Error::new(ErrorKind::TableIncompatible, message));
+        }
+        if let Some(obstacle) = obstacle(self.status.as_ref()) {
+            return Err(Error::new(ErrorKind::TableNotReady, format!("table {table} {obstacle}")));
+        }
+        Ok(())
+    }
+}
+
+/// Why a table with this status can't be used, and what to do about it.
+fn obstacle(status: Option<&TableStatus>) -> Option<&'static str> {
+    match status? {
+        TableStatus::Creating => Some("is being created: wait until it is active"),
+        TableStatus::Deleting => Some("is being deleted: wait until it is gone, and create it again"),
+        TableStatus::InaccessibleEncryptionCredentials => Some(
+            "can't be used, since DynamoDB can't use its KMS key (INACCESSIBLE_ENCRYPTION_CREDENTIALS): give it access again",
+        ),
+        TableStatus::Archiving | TableStatus::Archived => {
+            Some("was archived, since DynamoDB could not use its KMS key for a week: restore it from its backup")
+        }
+        _ => None,
+    }
+}
+
+/// How the table's keys differ from the client's settings.
+fn mismatch(schema: &Schema, table: &TableDescription) -> Option<String> {
+    let quoted = |name: Option<&str>| name.map_or("none".into(), |name| format!("{name:?}"));
+    let named = |kind: &KeyType| {
+        table.key_schema().iter().find(|element| element.key_type() == kind).map(KeySchemaElement::attribute_name)
+    };
+    let (partition, sort) = (named(&KeyType::Hash), named(&KeyType::Range));
+    if partition != Some(schema.partition_key.as_str()) {
+        let setting = &schema.partition_key;
+        return Some(format!("its partition key is {}, the client's setting is {setting:?}", quoted(partition)));
+    }
+    if sort != schema.sort_key.as_deref() {
+        let setting = quoted(schema.sort_key.as_deref());
+        return Some(format!("its sort key is {}, the client's setting is {setting}", quoted(sort)));
+    }
+    let not_text = table.attribute_definitions().iter().find(|definition| {
+        (Some(definition.attribute_name()) == partition || Some(definition.attribute_name()) == sort)
+            && definition.attribute_type() != &ScalarAttributeType::S
+    });
+    not_text.map(|definition| {
+        format!(
+            "its key {:?} has the type {}, text (S) is needed",
+            definition.attribute_name(),
+            definition.attribute_type()
+        )
+    })
+}
+
+/// Whether the Regions of a global table agree only eventually.
+///
+/// The description's own field decides where it is set, since replicas may be missing from a description. It is not set
+/// for global tables of the first version, whose replicas `DescribeTable` does not list. A later global table without
+/// replicas has one Region.
+fn is_eventually_consistent(table: &TableDescription) -> bool {
+    match table.multi_region_consistency() {
+        Some(MultiRegionConsistency::Strong) => false,
+        Some(MultiRegionConsistency::Eventual) => true,
+        Some(_) | None => !table.replicas().is_empty() || table.global_table_version() == Some("2017.11.29"),
     }
 }

@@ -8,15 +8,14 @@ use aws_sdk_dynamodb::types::{ReturnConsumedCapacity, ReturnValue, ReturnValuesO
 
 use super::attempts::Urgency;
 use super::attribute::Item;
-use super::catch_panic::CatchPanic;
 use super::client::Store;
 use super::expression::Expression;
 use super::fields::{RecordFields, Written};
 use super::key::Key;
-use super::not_applied;
 use super::operation::{Op, op_of};
 use super::permits::Permit;
 use super::response_check::{invalid_response, shows_write};
+use super::sdk_errors::{CatchPanic, is_refusal, no_retry_after_refusal};
 use crate::error::Error;
 use crate::protocol::{Write, WriteKind};
 
@@ -108,7 +107,7 @@ impl Store {
         let request = self.update_request(client, key, expression, return_item);
         let result = if is_claim {
             // R13: the SDK does not retry a refused claim, so that candidates do not use up the table's capacity.
-            CatchPanic::new(request.customize().config_override(not_applied::no_retry_after_refusal()).send()).await
+            CatchPanic::new(request.customize().config_override(no_retry_after_refusal()).send()).await
         } else {
             CatchPanic::new(request.send()).await
         };
@@ -127,7 +126,7 @@ impl Store {
                     Ok(Err(failed.item().cloned()))
                 }
                 _ => {
-                    let never_applied = not_applied::is_refusal(&error);
+                    let never_applied = is_refusal(&error);
                     let error = self.request_error(Op::UpdateItem, error);
                     Err(if never_applied { error.never_applied() } else { error })
                 }
