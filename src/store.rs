@@ -1,78 +1,92 @@
 //! The lock table in DynamoDB: requests, expressions, records and errors.
 //!
-//! `Store` translates between the protocol and DynamoDB. It decides nothing about leases.
+//! `Store` translates between the protocol and DynamoDB. It decides nothing about leases. Start at `client.rs`, which
+//! reads a lock's record, and `write.rs`, which writes it. `admin.rs` and `instruct.rs` have the writes of operators,
+//! and `table.rs` the requests about the table itself.
 
 mod admin;
 #[cfg(test)]
 mod allocations;
-mod attempts;
-mod attribute;
-#[cfg(feature = "shards")]
-mod checkpoint;
 mod client;
-mod credentials;
 mod error_text;
-mod expression;
-mod fence_record;
 mod fenced;
-mod fields;
 #[cfg(test)]
 mod fuzz;
-mod history;
 mod instruct;
-mod instructions;
-mod key;
-mod lease_format;
 mod list;
-mod operation;
-mod permits;
-mod record;
-mod recorded_end;
-mod response_check;
-mod schema;
-mod sdk_config;
-mod sdk_errors;
-mod stamp;
 mod table;
-mod text_record;
 mod write;
 
-pub(crate) use attempts::{Connect, RequestTimeouts, Urgency};
-#[cfg(feature = "shards")]
-pub(crate) use checkpoint::{CheckpointWrite, StoredCheckpoint};
+/// How a request reaches DynamoDB, and what its response or its failure means.
+mod transport {
+    pub(super) mod attempts;
+    pub(super) mod credentials;
+    pub(super) mod operation;
+    pub(super) mod permits;
+    pub(super) mod response_check;
+    pub(super) mod sdk_config;
+    pub(super) mod sdk_errors;
+}
+
+/// The format of a lock's record: its key and attributes, how they are written, and how they are read.
+mod format {
+    pub(super) mod attribute;
+    pub(super) mod expression;
+    pub(super) mod fields;
+    pub(super) mod instructions;
+    pub(super) mod key;
+    pub(super) mod lease_format;
+    pub(super) mod record;
+    pub(super) mod recorded_end;
+    pub(super) mod schema;
+    pub(super) mod stamp;
+}
+
+/// The records that lie beside that of a lock or an election.
+mod side_records {
+    #[cfg(feature = "shards")]
+    pub(super) mod checkpoint;
+    pub(super) mod fence_record;
+    pub(super) mod history;
+    pub(super) mod text_record;
+}
+
 pub(crate) use client::Store;
-pub(crate) use credentials::{CredentialsCache, Times};
 pub(crate) use error_text::breaks_a_line;
 #[cfg(feature = "schedule")]
 pub(crate) use error_text::shortened;
 #[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) use error_text::{error_chain, truncated};
-pub(crate) use fence_record::Seal;
 pub(crate) use fenced::{Clauses, and, and_set, is_balanced};
-pub(crate) use fields::{DataChange, RecordFields, TokenChange, Written, check_data};
-pub use history::PastTerm;
+pub(crate) use format::fields::{DataChange, RecordFields, TokenChange, Written, check_data};
+pub(crate) use format::instructions::{check_instruction, check_text};
+pub use format::key::Key;
+pub(crate) use format::key::check_partition;
+pub use format::lease_format::LeaseFormat;
+pub use format::record::LockRecord;
+pub(crate) use format::record::StoredItem;
+pub(crate) use format::recorded_end::RecordedEnd;
+pub(crate) use format::schema::Schema;
 pub(crate) use instruct::Instruct;
-pub(crate) use instructions::{check_instruction, check_text};
-pub use key::Key;
-pub(crate) use key::check_partition;
-pub use lease_format::LeaseFormat;
-pub(crate) use operation::Op;
-pub use record::LockRecord;
-pub(crate) use record::StoredItem;
-pub(crate) use recorded_end::RecordedEnd;
-pub(crate) use response_check::Host;
-pub(crate) use schema::Schema;
-pub(crate) use sdk_config::{own_client, sdk_config};
-pub(crate) use sdk_errors::cancelled;
-pub(crate) use sdk_errors::not_written;
+#[cfg(feature = "shards")]
+pub(crate) use side_records::checkpoint::{CheckpointWrite, StoredCheckpoint};
+pub(crate) use side_records::fence_record::Seal;
+pub use side_records::history::PastTerm;
+#[cfg(feature = "schedule")]
+pub(crate) use side_records::text_record::unusable_text;
+#[cfg(any(feature = "schedule", feature = "shards"))]
+pub(crate) use side_records::text_record::{TextKind, TextRecord, TextWrite, newer_text};
 pub(crate) use table::NotEnsured;
 pub use table::TableOptions;
 pub use table::TableReport;
-#[cfg(feature = "schedule")]
-pub(crate) use text_record::unusable_text;
-#[cfg(any(feature = "schedule", feature = "shards"))]
-pub(crate) use text_record::{TextKind, TextRecord, TextWrite, newer_text};
+pub(crate) use transport::attempts::{Connect, RequestTimeouts, Urgency};
+pub(crate) use transport::credentials::{CredentialsCache, Times};
+pub(crate) use transport::operation::Op;
+pub(crate) use transport::response_check::Host;
+pub(crate) use transport::sdk_config::{own_client, sdk_config};
+pub(crate) use transport::sdk_errors::cancelled;
+pub(crate) use transport::sdk_errors::not_written;
 
 #[cfg(test)]
-pub(crate) use self::attribute::ALL as RESERVED_ATTRIBUTES;
-pub(crate) use self::attribute::TOKEN as TOKEN_ATTRIBUTE;
+pub(crate) use self::format::attribute::ALL as RESERVED_ATTRIBUTES;
+pub(crate) use self::format::attribute::TOKEN as TOKEN_ATTRIBUTE;

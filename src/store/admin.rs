@@ -2,15 +2,15 @@
 
 use aws_sdk_dynamodb::types::AttributeValue;
 
-use super::attribute::{self, Item};
 use super::client::Store;
-use super::expression::{Expression, string};
-use super::fence_record::Seal;
-use super::fields::Written;
-use super::key::Key;
-use super::lease_format::LeaseFormat;
-use super::record::{self, LockRecord, lease, millis, token};
-use super::stamp::writer;
+use super::format::attribute::{self, Item};
+use super::format::expression::{Expression, string};
+use super::format::fields::Written;
+use super::format::key::Key;
+use super::format::lease_format::LeaseFormat;
+use super::format::record::{self, LockRecord, lease, millis, token};
+use super::format::stamp::writer;
+use super::side_records::fence_record::Seal;
 use crate::error::Error;
 use crate::protocol::{MAX_TOKEN, Version, Writer};
 

@@ -8,12 +8,12 @@ use allocation_counter::measure;
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::config::{BehaviorVersion, Region};
 
-use super::attempts::RequestTimeouts;
 use super::client::Store;
-use super::expression::Expression;
-use super::fields::RecordFields;
-use super::key::Key;
-use super::schema::Schema;
+use super::format::expression::Expression;
+use super::format::fields::RecordFields;
+use super::format::key::Key;
+use super::format::schema::Schema;
+use super::transport::attempts::RequestTimeouts;
 use crate::protocol::{Plan, Version, Write, WriteKind};
 use crate::timing::Timing;
 

@@ -5,16 +5,16 @@ use aws_sdk_dynamodb::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_dynamodb::operation::get_item::builders::GetItemFluentBuilder;
 use aws_sdk_dynamodb::types::{AttributeValue, ConsumedCapacity, ReturnConsumedCapacity};
 
-use super::attempts::{Attempts, Connect, RequestTimeouts, Urgency};
-use super::attribute::Item;
-use super::fields::{DataChange, RecordFields, check_data};
-use super::key::Key;
-use super::operation::{CapacityMeter, Op, op_of};
-use super::permits::{Permit, Permits};
-use super::record::StoredItem;
-use super::response_check::{Host, ReportsCapacity, invalid_response};
-use super::schema::Schema;
-use super::sdk_errors::{CatchPanic, classify};
+use super::format::attribute::Item;
+use super::format::fields::{DataChange, RecordFields, check_data};
+use super::format::key::Key;
+use super::format::record::StoredItem;
+use super::format::schema::Schema;
+use super::transport::attempts::{Attempts, Connect, RequestTimeouts, Urgency};
+use super::transport::operation::{CapacityMeter, Op, op_of};
+use super::transport::permits::{Permit, Permits};
+use super::transport::response_check::{Host, ReportsCapacity, invalid_response};
+use super::transport::sdk_errors::{CatchPanic, classify};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Moment, WriteKind};
 

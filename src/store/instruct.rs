@@ -5,12 +5,12 @@
 
 use aws_sdk_dynamodb::types::AttributeValue;
 
-use super::attribute;
 use super::client::Store;
-use super::expression::{Expression, FEWER_PAUSES, string};
-use super::fields::Written;
-use super::instructions::to_value;
-use super::key::Key;
+use super::format::attribute;
+use super::format::expression::{Expression, FEWER_PAUSES, string};
+use super::format::fields::Written;
+use super::format::instructions::to_value;
+use super::format::key::Key;
 use crate::error::Error;
 use crate::protocol::{Instruction, Version};
 

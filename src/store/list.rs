@@ -3,14 +3,14 @@
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::types::{AttributeValue, ReturnConsumedCapacity};
 
-use super::attempts::Urgency;
-use super::attribute::{self, Item};
 use super::client::Store;
-use super::key::{Key, is_fence};
-use super::operation::Op;
-use super::record::{StoredItem, key_of};
-use super::response_check::invalid_response;
-use super::sdk_errors::CatchPanic;
+use super::format::attribute::{self, Item};
+use super::format::key::{Key, is_fence};
+use super::format::record::{StoredItem, key_of};
+use super::transport::attempts::Urgency;
+use super::transport::operation::Op;
+use super::transport::response_check::invalid_response;
+use super::transport::sdk_errors::CatchPanic;
 use crate::error::Error;
 
 /// Items in a page. Decoding them must not delay renewals, and a listing should need few requests.

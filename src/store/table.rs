@@ -11,12 +11,12 @@ use aws_sdk_dynamodb::types::{
     ScalarAttributeType, TableDescription, TableStatus, Tag, TimeToLiveStatus,
 };
 
-use super::attempts::Urgency;
 use super::client::Store;
-use super::operation::Op;
-use super::response_check::invalid_response;
-use super::schema::Schema;
-use super::sdk_errors::CatchPanic;
+use super::format::schema::Schema;
+use super::transport::attempts::Urgency;
+use super::transport::operation::Op;
+use super::transport::response_check::invalid_response;
+use super::transport::sdk_errors::CatchPanic;
 use crate::error::{Error, ErrorKind};
 
 /// How often, and after what pause, the status of a new table is read: for a minute in total.

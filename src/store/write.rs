@@ -6,16 +6,16 @@ use aws_sdk_dynamodb::operation::update_item::UpdateItemError;
 use aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
 use aws_sdk_dynamodb::types::{ReturnConsumedCapacity, ReturnValue, ReturnValuesOnConditionCheckFailure};
 
-use super::attempts::Urgency;
-use super::attribute::Item;
 use super::client::Store;
-use super::expression::Expression;
-use super::fields::{RecordFields, Written};
-use super::key::Key;
-use super::operation::{Op, op_of};
-use super::permits::Permit;
-use super::response_check::{invalid_response, shows_write};
-use super::sdk_errors::{CatchPanic, is_refusal, no_retry_after_refusal};
+use super::format::attribute::Item;
+use super::format::expression::Expression;
+use super::format::fields::{RecordFields, Written};
+use super::format::key::Key;
+use super::transport::attempts::Urgency;
+use super::transport::operation::{Op, op_of};
+use super::transport::permits::Permit;
+use super::transport::response_check::{invalid_response, shows_write};
+use super::transport::sdk_errors::{CatchPanic, is_refusal, no_retry_after_refusal};
 use crate::error::Error;
 use crate::protocol::{Write, WriteKind};
 

@@ -205,7 +205,7 @@ fn documented_grace_periods_match_code() {
 /// The documentation lists exactly the attributes that the code writes.
 #[test]
 fn documented_attributes_match_code() {
-    let record = sources().into_iter().find(|(file, _)| file == "store/attribute.rs").unwrap().1;
+    let record = sources().into_iter().find(|(file, _)| file == "store/format/attribute.rs").unwrap().1;
     let constants = record.split("ALL:").next().unwrap();
     let written: Vec<&str> = constants.split('"').skip(1).step_by(2).collect();
     let rows = rows("wire.md");

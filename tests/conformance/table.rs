@@ -16,7 +16,7 @@ use super::engine::Engine;
 
 pub(super) type Item = HashMap<String, AttributeValue>;
 
-/// The placeholders of `src/store/expression.rs`, and the attributes that they stand for.
+/// The placeholders of `src/store/format/expression.rs`, and the attributes that they stand for.
 const NAMES: [(&str, &str); 11] = [
     ("#key", "key"),
     ("#version", "recordVersionNumber"),

@@ -28,7 +28,7 @@ pub(super) struct JobWrite {
 }
 
 impl StoredJob {
-    /// Whether the condition of this write holds, as `src/store/schedule_record.rs` has it.
+    /// Whether the condition of this write holds, as `src/store/side_records/text_record.rs` has it.
     pub(super) fn accepts(&self, write: &JobWrite) -> bool {
         let is_unchanged = self.version == write.replaces || on(Mutant::UnconditionalJobWrite);
         is_unchanged || self.version == write.version

@@ -23,6 +23,6 @@ impl RecordedEnd {
 }
 
 /// The reason with this name. `None` also for the reason of a newer version.
-pub(super) fn end_reason(text: &str) -> Option<EndReason> {
+pub(in crate::store) fn end_reason(text: &str) -> Option<EndReason> {
     EndReason::ALL.iter().copied().find(|reason| reason.as_str() == text)
 }

@@ -20,13 +20,13 @@ use aws_smithy_json::deserialize::{Token, json_token_iter};
 use aws_smithy_types::body::SdkBody;
 use http_body_util::Limited;
 
-use super::attribute::{self, Item};
 use super::credentials::CredentialsCache;
 use super::operation::Op;
 use crate::error::{BoxError, Error, ErrorKind};
+use crate::store::format::attribute::{self, Item};
 
 /// The error for a response that lacks what DynamoDB always sends. The result of the request is unknown (R5).
-pub(super) fn invalid_response(op: Op, table: &str) -> Error {
+pub(in crate::store) fn invalid_response(op: Op, table: &str) -> Error {
     let message = format!(
         "{} on table {table} got an answer that is none of DynamoDB's: what it would show is missing",
         op.as_str()
@@ -36,7 +36,7 @@ pub(super) fn invalid_response(op: Op, table: &str) -> Error {
 
 /// R5: a write was applied only if the response shows the version that was written. An operator's write without a new
 /// version must show the item.
-pub(super) fn shows_write(attributes: Option<&Item>, version: Option<&AttributeValue>) -> bool {
+pub(in crate::store) fn shows_write(attributes: Option<&Item>, version: Option<&AttributeValue>) -> bool {
     match (attributes, version) {
         (Some(attributes), Some(version)) => attributes.get(attribute::VERSION) == Some(version),
         (attributes, None) => attributes.is_some(),
@@ -47,11 +47,11 @@ pub(super) fn shows_write(attributes: Option<&Item>, version: Option<&AttributeV
 /// Whether this store reports the capacity that a read used, as DynamoDB does. Some emulators never report it; a store
 /// that has reported it once always does.
 #[derive(Debug, Default)]
-pub(super) struct ReportsCapacity(AtomicBool);
+pub(in crate::store) struct ReportsCapacity(AtomicBool);
 
 impl ReportsCapacity {
     /// Whether a read with this capacity may return no item: `false` if the store should have reported the capacity.
-    pub(super) fn allows_absence(&self, capacity: Option<&ConsumedCapacity>) -> bool {
+    pub(in crate::store) fn allows_absence(&self, capacity: Option<&ConsumedCapacity>) -> bool {
         // Relaxed: no other memory depends on this flag.
         if capacity.is_some() {
             self.0.store(true, Ordering::Relaxed);
@@ -71,7 +71,7 @@ const MAX_ANSWER: usize = 16 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct ResponseCheck {
     pub(super) credentials: Option<CredentialsCache>,
-    pub(super) host: Host,
+    pub(in crate::store) host: Host,
 }
 
 impl Intercept for ResponseCheck {
@@ -196,7 +196,7 @@ pub(crate) struct HostInfo {
 
 impl HostInfo {
     /// Known once a request was sent. Error messages name it.
-    pub(super) fn name(&self) -> Option<&str> {
+    pub(in crate::store) fn name(&self) -> Option<&str> {
         self.name.get().map(String::as_str)
     }
 
@@ -222,7 +222,7 @@ impl HostInfo {
 
     /// The time of the host when it sent its latest response, in whole seconds since 1970.
     #[cfg(feature = "schedule")]
-    pub(super) fn time(&self) -> Option<i64> {
+    pub(in crate::store) fn time(&self) -> Option<i64> {
         Some(self.time.load(Ordering::Relaxed)).filter(|time| *time != 0)
     }
 }

@@ -40,9 +40,9 @@ pub struct LockRecord {
     end_reason: Option<EndReason>,
     ended_at: Option<String>,
     /// The last claim was taken back: its owner never had the lock.
-    pub(super) is_withdrawn: bool,
+    pub(in crate::store) is_withdrawn: bool,
     /// It was released after the death of its holder.
-    pub(super) is_crashed: bool,
+    pub(in crate::store) is_crashed: bool,
     /// It only looks like a lock: it has the state of a schedule, or the history of an election.
     is_of_schedule: bool,
     is_history: bool,
@@ -247,7 +247,7 @@ pub(crate) enum StoredItem {
 
 impl StoredItem {
     /// Decodes the item under `key`, in a table of this schema.
-    pub(super) fn from_item(item: Option<&Item>, key: &Key, schema: &Schema) -> Self {
+    pub(in crate::store) fn from_item(item: Option<&Item>, key: &Key, schema: &Schema) -> Self {
         match item.map(|item| decode(item, key, schema)) {
             None => Self::Absent,
             Some(Ok(record)) => Self::Record(Box::new(record)),
@@ -293,7 +293,7 @@ impl fmt::Display for Malformed {
 }
 
 /// Reads an attribute that must be a non-empty string.
-pub(super) fn string<'a>(item: &'a Item, attribute: &'static str) -> Result<&'a str, Malformed> {
+pub(in crate::store) fn string<'a>(item: &'a Item, attribute: &'static str) -> Result<&'a str, Malformed> {
     match item.get(attribute) {
         Some(AttributeValue::S(text)) if !text.is_empty() => Ok(text),
         Some(AttributeValue::S(_)) => Err(Malformed { attribute, problem: "is empty" }),
@@ -303,7 +303,7 @@ pub(super) fn string<'a>(item: &'a Item, attribute: &'static str) -> Result<&'a 
 }
 
 /// The key of an item, unless its key attributes are not text.
-pub(super) fn key_of(item: &Item, schema: &Schema) -> Option<Key> {
+pub(in crate::store) fn key_of(item: &Item, schema: &Schema) -> Option<Key> {
     let text = |name: &String| item.get(name)?.as_s().ok().cloned();
     let key = Key::new(text(&schema.partition_key)?);
     match &schema.sort_key {
@@ -361,7 +361,7 @@ fn decode(item: &Item, key: &Key, schema: &Schema) -> Result<LockRecord, Malform
 }
 
 /// The lease as it is written in the record, which may be shorter than [`MIN_LEASE`].
-pub(super) fn lease(item: &Item) -> Result<(Duration, LeaseFormat), Malformed> {
+pub(in crate::store) fn lease(item: &Item) -> Result<(Duration, LeaseFormat), Malformed> {
     let attribute = attribute::LEASE;
     let parsed = parse(string(item, attribute)?).ok_or(Malformed { attribute, problem: "is no duration" })?;
     if parsed.0 > MAX_LEASE {
@@ -371,7 +371,7 @@ pub(super) fn lease(item: &Item) -> Result<(Duration, LeaseFormat), Malformed> {
 }
 
 /// The fencing token, whichever client wrote it.
-pub(super) fn token(item: &Item) -> Result<Option<u64>, Malformed> {
+pub(in crate::store) fn token(item: &Item) -> Result<Option<u64>, Malformed> {
     let token = number(item, attribute::TOKEN)?;
     if token.is_some_and(|token| token > MAX_TOKEN) {
         return Err(Malformed { attribute: attribute::TOKEN, problem: "is larger than any token can be" });
@@ -389,7 +389,7 @@ fn plan(item: &Item) -> Result<Plan, Malformed> {
 }
 
 /// Reads an attribute that holds a number of milliseconds, if it is there.
-pub(super) fn millis(item: &Item, attribute: &'static str) -> Result<Option<Duration>, Malformed> {
+pub(in crate::store) fn millis(item: &Item, attribute: &'static str) -> Result<Option<Duration>, Malformed> {
     Ok(number(item, attribute)?.map(Duration::from_millis))
 }
 

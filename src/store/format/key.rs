@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::error_text::breaks_a_line;
 use crate::error::{Error, ErrorKind};
+use crate::store::error_text::breaks_a_line;
 
 /// DynamoDB's limit for a partition key.
 const MAX_STORED: usize = 2_048;
@@ -28,8 +28,8 @@ const FENCE_SUFFIX: &str = "#fence";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     // Shared, because a held lock has seven copies of its key.
-    pub(super) partition: Arc<str>,
-    pub(super) sort: Option<Arc<str>>,
+    pub(in crate::store) partition: Arc<str>,
+    pub(in crate::store) sort: Option<Arc<str>>,
 }
 
 impl Key {
@@ -75,7 +75,7 @@ impl Key {
 }
 
 /// Whether a partition key is that of a fence record.
-pub(super) fn is_fence(partition: &str) -> bool {
+pub(in crate::store) fn is_fence(partition: &str) -> bool {
     partition.ends_with(FENCE_SUFFIX)
 }
 
@@ -107,7 +107,7 @@ fn check(what: &str, value: &str, max: usize) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn invalid(message: String) -> Error {
+pub(in crate::store) fn invalid(message: String) -> Error {
     Error::new(ErrorKind::InvalidInput, message)
 }
 

@@ -16,10 +16,10 @@ use aws_sdk_dynamodb::types::CancellationReason;
 use aws_smithy_types::config_bag::{Storable, StoreReplace};
 
 use super::credentials::{NotSigned, RefusedForGood};
-use super::error_text::{one_line, truncated, with_sources};
 use super::operation::Op;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::{catch_panic, catch_panic_message};
+use crate::store::error_text::{one_line, truncated, with_sources};
 
 /// The message of a panic below a request: in a resolver, an interceptor or an HTTP client.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ struct Panicked(String);
 /// Classifies an error, other than a condition that did not hold. `host` is where the request was sent, if known.
 ///
 /// No such error proves that a write was not applied: an earlier attempt inside the SDK may have been.
-pub(super) fn classify<E>(op: Op, table: &str, host: Option<&str>, error: SdkError<E, HttpResponse>) -> Error
+pub(in crate::store) fn classify<E>(op: Op, table: &str, host: Option<&str>, error: SdkError<E, HttpResponse>) -> Error
 where
     E: ProvideErrorMetadata + std::error::Error + Send + Sync + 'static,
 {
@@ -344,13 +344,13 @@ impl Intercept for NotApplied {
 }
 
 /// Whether DynamoDB refused every attempt of this update before it applied anything.
-pub(super) fn is_refusal(error: &SdkError<UpdateItemError, HttpResponse>) -> bool {
+pub(in crate::store) fn is_refusal(error: &SdkError<UpdateItemError, HttpResponse>) -> bool {
     let SdkError::ServiceError(response) = error else { return false };
     response.raw().headers().get(MARK).is_some() && response.err().code().is_some()
 }
 
 /// Settings for an operation that the SDK must not retry once DynamoDB has refused it, whatever the reason.
-pub(super) fn no_retry_after_refusal() -> Builder {
+pub(in crate::store) fn no_retry_after_refusal() -> Builder {
     Builder::new().retry_classifier(RefusedOnce)
 }
 
@@ -375,10 +375,10 @@ impl ClassifyRetry for RefusedOnce {
 ///
 /// The heap saves memory: the SDK's futures take kilobytes. A future that awaits one would reserve them for its whole
 /// life, which for a lock is as long as it is held.
-pub(super) struct CatchPanic<F>(Option<Pin<Box<F>>>);
+pub(in crate::store) struct CatchPanic<F>(Option<Pin<Box<F>>>);
 
 impl<F> CatchPanic<F> {
-    pub(super) fn new(request: F) -> Self {
+    pub(in crate::store) fn new(request: F) -> Self {
         Self(Some(Box::pin(request)))
     }
 

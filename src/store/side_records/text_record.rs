@@ -2,15 +2,15 @@
 
 use aws_sdk_dynamodb::Client;
 
-use super::attempts::Urgency;
-use super::attribute::{self, Item};
-use super::client::Store;
-use super::expression::{Expression, string};
-use super::key::Key;
-use super::lease_format::LeaseFormat;
-use super::operation::Op;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Version};
+use crate::store::client::Store;
+use crate::store::format::attribute::{self, Item};
+use crate::store::format::expression::{Expression, string};
+use crate::store::format::key::Key;
+use crate::store::format::lease_format::LeaseFormat;
+use crate::store::transport::attempts::Urgency;
+use crate::store::transport::operation::Op;
 
 /// What a text is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

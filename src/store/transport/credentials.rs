@@ -20,9 +20,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::error_text::with_sources;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::describe_panic;
+use crate::store::error_text::with_sources;
 
 /// The time limit for one load.
 ///

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::fields::RecordFields;
 use crate::protocol::WriteKind;
+use crate::store::format::fields::RecordFields;
 
 /// A DynamoDB operation, under the name that metrics use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -45,7 +45,7 @@ impl Op {
 }
 
 /// The operation that sends a write.
-pub(super) fn op_of(kind: WriteKind, fields: &RecordFields) -> Op {
+pub(in crate::store) fn op_of(kind: WriteKind, fields: &RecordFields) -> Op {
     if kind == WriteKind::Release && fields.delete_on_release { Op::DeleteItem } else { Op::UpdateItem }
 }
 

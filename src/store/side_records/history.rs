@@ -1,15 +1,15 @@
 //! The history of an election: its ended terms, as text in a record beside its own.
 
-use super::attempts::Urgency;
-use super::client::Store;
-use super::error_text::truncated;
-use super::fields::{RecordFields, TokenChange};
-use super::key::Key;
-use super::record::LockRecord;
-use super::recorded_end::end_reason;
 use super::text_record::{TextKind, TextRecord, TextWrite, newer_text, unusable_text};
 use crate::error::Error;
 use crate::protocol::{Consistency, EndReason, Version};
+use crate::store::client::Store;
+use crate::store::error_text::truncated;
+use crate::store::format::fields::{RecordFields, TokenChange};
+use crate::store::format::key::Key;
+use crate::store::format::record::LockRecord;
+use crate::store::format::recorded_end::end_reason;
+use crate::store::transport::attempts::Urgency;
 
 /// How many characters of an owner name are kept.
 const MAX_OWNER: usize = 100;

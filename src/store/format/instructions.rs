@@ -6,9 +6,9 @@ use std::sync::Arc;
 use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::attribute::{self, Item};
-use super::error_text::breaks_a_line;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Instruction, Instructions};
+use crate::store::error_text::breaks_a_line;
 
 /// Texts of an instruction are at most this long, in bytes. With three of them, a record still uses one write unit.
 const MAX_TEXT: usize = 256;
@@ -34,7 +34,7 @@ pub(crate) fn check_text(what: &str, text: &str) -> Result<(), Error> {
     Err(Error::new(ErrorKind::InvalidInput, format!("{what} {problem}: use a short text in one line")))
 }
 
-pub(super) fn to_value(instruction: &Instruction) -> AttributeValue {
+pub(in crate::store) fn to_value(instruction: &Instruction) -> AttributeValue {
     let texts = [
         ("id", Some(&instruction.id)),
         ("by", Some(&instruction.by)),
@@ -68,7 +68,7 @@ fn pauses(item: &Item) -> Option<u64> {
 }
 
 /// All instructions in a record, if there are any.
-pub(super) fn instructions(item: &Item) -> Option<Arc<Instructions>> {
+pub(in crate::store) fn instructions(item: &Item) -> Option<Arc<Instructions>> {
     let all = Instructions {
         step_down: instruction(item, attribute::STEP_DOWN),
         nomination: instruction(item, attribute::NOMINATION),

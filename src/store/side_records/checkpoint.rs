@@ -4,16 +4,16 @@ use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
 
-use super::attempts::Urgency;
-use super::attribute::{self, Item};
-use super::client::Store;
-use super::expression::Expression;
-use super::key::Key;
-use super::lease_format::LeaseFormat;
-use super::operation::Op;
-use super::record::token;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Version};
+use crate::store::client::Store;
+use crate::store::format::attribute::{self, Item};
+use crate::store::format::expression::Expression;
+use crate::store::format::key::Key;
+use crate::store::format::lease_format::LeaseFormat;
+use crate::store::format::record::token;
+use crate::store::transport::attempts::Urgency;
+use crate::store::transport::operation::Op;
 
 /// A load or a save.
 #[derive(Debug)]

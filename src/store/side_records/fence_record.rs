@@ -4,16 +4,16 @@ use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::types::builders::ConditionCheckBuilder;
 use aws_sdk_dynamodb::types::{AttributeValue, ConditionCheck};
 
-use super::attempts::Urgency;
-use super::attribute::{self, Item};
-use super::client::Store;
-use super::expression::Expression;
-use super::key::Key;
-use super::lease_format::LeaseFormat;
-use super::operation::Op;
-use super::record::{Malformed, StoredItem, token};
 use crate::error::Error;
 use crate::protocol::{Moment, SealOutcome, Version};
+use crate::store::client::Store;
+use crate::store::format::attribute::{self, Item};
+use crate::store::format::expression::Expression;
+use crate::store::format::key::Key;
+use crate::store::format::lease_format::LeaseFormat;
+use crate::store::format::record::{Malformed, StoredItem, token};
+use crate::store::transport::attempts::Urgency;
+use crate::store::transport::operation::Op;
 
 /// One seal: the token that it writes, and the token that it replaces.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Expression {
     }
 
     /// An operator's repair: replaces the value that was seen, whether or not it is a readable token.
-    pub(super) fn repair_fence(seal: &Seal<'_>, seen: Option<&AttributeValue>) -> Self {
+    pub(in crate::store) fn repair_fence(seal: &Seal<'_>, seen: Option<&AttributeValue>) -> Self {
         let mut this = Self::seal(seal);
         if let Some(seen) = seen {
             this.values.insert(":seen".into(), seen.clone());

@@ -68,7 +68,7 @@ pub(crate) enum Urgency {
 pub(crate) type Connect = Box<dyn Fn() -> Client + Send + Sync>;
 
 /// Sends attempts, and replaces connections that may be dead.
-pub(super) struct Attempts {
+pub(in crate::store) struct Attempts {
     current: Mutex<CurrentClient>,
     /// `None`: the user provides the connections, so they are never replaced here.
     reconnect: Option<Connect>,
@@ -97,7 +97,12 @@ fn with_permit<'a, T>(
 }
 
 impl Attempts {
-    pub(super) fn new(client: Client, reconnect: Option<Connect>, table: &str, timeouts: RequestTimeouts) -> Self {
+    pub(in crate::store) fn new(
+        client: Client,
+        reconnect: Option<Connect>,
+        table: &str,
+        timeouts: RequestTimeouts,
+    ) -> Self {
         Self {
             current: Mutex::new(CurrentClient { client, generation: 0 }),
             reconnect,
@@ -110,11 +115,11 @@ impl Attempts {
         }
     }
 
-    pub(super) fn timeouts(&self) -> RequestTimeouts {
+    pub(in crate::store) fn timeouts(&self) -> RequestTimeouts {
         self.timeouts
     }
 
-    pub(super) fn client(&self) -> Client {
+    pub(in crate::store) fn client(&self) -> Client {
         self.current().client.clone()
     }
 
@@ -148,7 +153,7 @@ impl Attempts {
     /// # Cancel safety
     ///
     /// Dropping the future cancels all attempts. Each of them may have been applied, or may still be applied.
-    pub(super) async fn send<T, F>(
+    pub(in crate::store) async fn send<T, F>(
         &self,
         op: Op,
         permit: Option<Permit>,
@@ -249,7 +254,7 @@ impl Attempts {
     }
 
     /// The error of an operation that was not answered.
-    pub(super) fn unanswered(&self, op: Op) -> Error {
+    pub(in crate::store) fn unanswered(&self, op: Op) -> Error {
         Error::new(ErrorKind::Unavailable, format!("{} on table {} was not answered in time", op.as_str(), self.table))
     }
 }

@@ -9,7 +9,7 @@ use crate::protocol::Moment;
 
 /// A number of permits, and the requests that wait for one.
 #[derive(Debug, Clone)]
-pub(super) struct Permits {
+pub(in crate::store) struct Permits {
     queue: Arc<Mutex<Queue>>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Permit {
 }
 
 impl Permits {
-    pub(super) fn new(count: usize) -> Self {
+    pub(in crate::store) fn new(count: usize) -> Self {
         Self { queue: Arc::new(Mutex::new(Queue { free: count, arrivals: 0, waiting: BTreeMap::new() })) }
     }
 
@@ -38,7 +38,7 @@ impl Permits {
     /// # Cancel safety
     ///
     /// A future that is dropped before it completes takes no permit.
-    pub(super) async fn acquire(&self, deadline: Moment) -> Permit {
+    pub(in crate::store) async fn acquire(&self, deadline: Moment) -> Permit {
         let receiver = {
             let mut queue = self.lock();
             if queue.free > 0 {

@@ -55,4 +55,4 @@ pub(crate) const ALL: [&str; 20] = [
 ];
 
 /// An item of the table: its attributes by name.
-pub(super) type Item = HashMap<String, AttributeValue>;
+pub(in crate::store) type Item = HashMap<String, AttributeValue>;

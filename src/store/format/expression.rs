@@ -16,23 +16,23 @@ use crate::protocol::{Version, Write, WriteKind};
 use crate::timing::MIN_LEASE;
 
 /// The count of pauses is below `:pauses`, absent or no number: damage must not refuse writes for ever.
-pub(super) const FEWER_PAUSES: &str = "(attribute_not_exists(#pauses) OR NOT #pauses >= :pauses)";
+pub(in crate::store) const FEWER_PAUSES: &str = "(attribute_not_exists(#pauses) OR NOT #pauses >= :pauses)";
 
 /// The expressions of one request, with their placeholders.
 #[derive(Debug)]
-pub(super) struct Expression {
-    pub(super) update: String,
-    pub(super) condition: String,
-    pub(super) names: HashMap<String, String>,
-    pub(super) values: HashMap<String, AttributeValue>,
-    pub(super) is_claim: bool,
+pub(in crate::store) struct Expression {
+    pub(in crate::store) update: String,
+    pub(in crate::store) condition: String,
+    pub(in crate::store) names: HashMap<String, String>,
+    pub(in crate::store) values: HashMap<String, AttributeValue>,
+    pub(in crate::store) is_claim: bool,
     set: String,
     remove: String,
 }
 
 impl Expression {
     /// Reserves the memory that a heartbeat needs, so that nothing grows while one is built.
-    pub(super) fn new() -> Self {
+    pub(in crate::store) fn new() -> Self {
         const PLACEHOLDERS: usize = 7;
         const CHANGES: usize = 96;
         Self {
@@ -47,7 +47,7 @@ impl Expression {
     }
 
     /// The update and the condition of a write of the protocol.
-    pub(super) fn of(write: &Write, fields: &RecordFields, partition_key: &str) -> Self {
+    pub(in crate::store) fn of(write: &Write, fields: &RecordFields, partition_key: &str) -> Self {
         let mut this = Self::new();
         this.condition(write, partition_key);
         if !(write.kind == WriteKind::Release && fields.delete_on_release) {
@@ -203,50 +203,56 @@ impl Expression {
     }
 
     /// Sets the version, and the stamp that marks the record as written by this crate.
-    pub(super) fn version_and_stamp(&mut self, version: &Version) {
+    pub(in crate::store) fn version_and_stamp(&mut self, version: &Version) {
         self.version(version);
         self.set("#stamp", attribute::STAMP, ":stamp", string(stamp(version)));
     }
 
     /// Sets the version alone, for records whose other attributes must not become trusted.
-    pub(super) fn version(&mut self, version: &Version) {
+    pub(in crate::store) fn version(&mut self, version: &Version) {
         self.set("#version", attribute::VERSION, ":version", string(version.as_str()));
     }
 
-    pub(super) fn token(&mut self, token: u64) {
+    pub(in crate::store) fn token(&mut self, token: u64) {
         // R6: SET, not ADD, since a write that is applied twice must raise the token only once.
         self.set("#token", attribute::TOKEN, ":token", AttributeValue::N(token.to_string()));
     }
 
-    pub(super) fn released(&mut self) {
+    pub(in crate::store) fn released(&mut self) {
         // Exactly the text "1": with any other value, the Java client could never acquire the lock.
         self.set("#released", attribute::RELEASED, ":released", string("1"));
     }
 
     /// Makes a record that holds no lock a valid lock record all the same, which the listings of other clients expect.
-    pub(super) fn like_released_lock(&mut self, owner: &str, lease_format: LeaseFormat) {
+    pub(in crate::store) fn like_released_lock(&mut self, owner: &str, lease_format: LeaseFormat) {
         self.set("#owner", attribute::OWNER, ":owner", string(owner));
         self.set("#lease", attribute::LEASE, ":lease", string(lease_format.format(MIN_LEASE)));
         self.released();
     }
 
-    pub(super) fn name(&mut self, placeholder: &str, name: &str) {
+    pub(in crate::store) fn name(&mut self, placeholder: &str, name: &str) {
         self.names.insert(placeholder.to_owned(), name.to_owned());
     }
 
-    pub(super) fn set(&mut self, placeholder: &str, name: &str, value_placeholder: &str, value: AttributeValue) {
+    pub(in crate::store) fn set(
+        &mut self,
+        placeholder: &str,
+        name: &str,
+        value_placeholder: &str,
+        value: AttributeValue,
+    ) {
         self.name(placeholder, name);
         self.values.insert(value_placeholder.to_owned(), value);
         separated(&mut self.set).extend([placeholder, " = ", value_placeholder]);
     }
 
-    pub(super) fn remove(&mut self, placeholder: &str, name: &str) {
+    pub(in crate::store) fn remove(&mut self, placeholder: &str, name: &str) {
         self.name(placeholder, name);
         separated(&mut self.remove).push_str(placeholder);
     }
 
     /// Joins the changes into the update expression.
-    pub(super) fn finish(&mut self) {
+    pub(in crate::store) fn finish(&mut self) {
         let separator = if self.set.is_empty() { "" } else { " " };
         self.update = if self.set.is_empty() { String::new() } else { format!("SET {}", self.set) };
         if !self.remove.is_empty() {
@@ -255,7 +261,7 @@ impl Expression {
     }
 }
 
-pub(super) fn string(text: impl Into<String>) -> AttributeValue {
+pub(in crate::store) fn string(text: impl Into<String>) -> AttributeValue {
     AttributeValue::S(text.into())
 }
 
