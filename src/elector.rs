@@ -5,7 +5,6 @@ mod builder;
 
 mod campaign;
 mod run;
-mod start;
 
 mod follow;
 mod health;
@@ -26,14 +25,11 @@ mod lease_events;
 mod membership;
 mod observer;
 mod service;
-mod service_handle;
 mod status_publisher;
 mod status_watch;
 mod term;
-mod term_runner;
 mod transition_buffer;
 mod transitions;
-mod user_code;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,9 +45,9 @@ pub use health::Health;
 pub use leadership::Leadership;
 pub use leadership_view::LeadershipView;
 pub use observer::{Observer, ObserverBuilder};
+pub use run::ServiceHandle;
 use service::LeaderCallback;
 pub use service::{Demoted, Service, TermEnded, WorkResult};
-pub use service_handle::ServiceHandle;
 #[cfg(feature = "shards")]
 pub(crate) use signals::at_signal;
 pub use signals::termination;

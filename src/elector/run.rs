@@ -1,15 +1,25 @@
-//! `run`: leadership as the scope of a future.
+//! Runs user code in one term after the other: the work of `run`, and the callbacks of a service.
+//!
+//! `run` and services have two short term loops and not one generic one. The compiler could not tell that the future of a
+//! generic one is `Send`, and users spawn it.
 
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
+use super::campaign::CampaignGuard;
 use super::leadership::{Leadership, Scope};
-use super::service_handle::{ServiceHandle, ServingGuard};
-use super::term_runner::{Ended, TermGuard};
-use super::{Elector, WorkResult};
-use crate::error::Error;
-use crate::lease::current_runtime;
+use super::term::{ENDED, TermControl};
+use super::{Demoted, Elector, Service, TermEnded, WorkResult};
+use crate::error::{BoxError, Error, ErrorKind};
+use crate::lease::{WorkGuard, current_runtime};
+use crate::lock::Lock;
+use crate::panics::{catch_panic, catch_panic_message, describe_panic};
+use crate::protocol::{EndReason, Moment, OnDrainTimeout, ReleaseOutcome};
+use crate::status::StopReason;
 
 /// Work that returns `Ok` within this time is probably not meant to end the term, if it does so again and again.
 const QUICK_RETURN: Duration = Duration::from_secs(1);
@@ -148,5 +158,394 @@ impl Elector {
             elector.run_terms(work).await
         };
         Ok(ServiceHandle::new(self, runtime.spawn(terms)))
+    }
+}
+
+impl Elector {
+    /// Runs a service in the background, on the current tokio runtime. Its callbacks are called in order, on one task.
+    /// It campaigns for as long as it lives, like [`run`](Self::run), and stops with [`shutdown`](Self::shutdown).
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Busy`](crate::ErrorKind::Busy) if this elector is already in use,
+    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) outside of a tokio runtime.
+    pub fn start<S: Service>(&self, service: S) -> Result<ServiceHandle, Error> {
+        let runtime = current_runtime("a service runs on a tokio runtime: start it inside of one")?;
+        let serving = ServingGuard::begin(self)?;
+        Ok(ServiceHandle::new(self, runtime.spawn(self.clone().serve(serving, service))))
+    }
+
+    /// One term after the other, until this elector stops. The service is dropped before `_serving`: only then may
+    /// another begin.
+    async fn serve<S: Service>(self, _serving: ServingGuard, mut service: S) -> Result<(), Error> {
+        loop {
+            let (lock, term) = match self.next_term().await {
+                Ok(won) => won,
+                Err(result) => return result,
+            };
+            let stop = self.serve_term(&mut service, lock, &term).await;
+            // R7: the outcome of the release is known before anything new begins.
+            let outcome = term.state().outcome().await;
+            self.released(&mut service, &term, outcome).await;
+            if let Some((reason, result)) = stop {
+                self.stop(reason);
+                return result;
+            }
+        }
+    }
+
+    /// One term, from the election to the end of all work.
+    async fn serve_term<S: Service>(&self, service: &mut S, lock: Lock, term: &TermControl) -> Stop {
+        // I5: no release while this exists. What `on_elected` has left running is stopped by `on_demoted`.
+        let _work_guard = WorkGuard::new(term.state());
+        let guard = TermGuard::new(term);
+        let leadership = Leadership::new(lock, term.clone(), &self.inner.publisher, Scope::Term);
+        let mut ended = self.run_work(term, async { service.on_elected(leadership).await }).await;
+        if matches!(ended, Ended::Ok) {
+            // The return of `on_elected` does not end the term, which lasts until it is lost or given up.
+            self.wait_for_token(term).await;
+            ended = Ended::Stopped;
+        }
+        let stop = self.end_term_after(guard, ended, "on_elected");
+        // If `on_elected` has failed, the term ends only now.
+        self.wait_for_token(term).await;
+        self.demoted(service, term).await;
+        stop
+    }
+
+    async fn demoted<S: Service>(&self, service: &mut S, term: &TermControl) {
+        let state = term.state();
+        let demoted = Demoted {
+            fencing_token: state.token(),
+            reason: state.reason().unwrap_or(EndReason::Resigned),
+            held_for: state.cancelled_at().map_or_else(|| state.held_for(), |at| at.since(state.since())),
+            time_left: self.time_left(term),
+        };
+        self.call("on_demoted", async { service.on_demoted(demoted).await }, self.work_timeout(term)).await;
+    }
+
+    async fn released<S: Service>(&self, service: &mut S, term: &TermControl, outcome: ReleaseOutcome) {
+        let state = term.state();
+        let held_for = state.held_for();
+        let ended = TermEnded {
+            fencing_token: state.token(),
+            reason: state.reason().unwrap_or(EndReason::Resigned),
+            outcome,
+            held_for,
+            #[allow(deprecated, reason = "a former field is kept equal")]
+            held: held_for,
+        };
+        // This process does not campaign meanwhile, so the callback gets no more time than work has to drain.
+        let timeout = tokio::time::sleep(self.inner.settings.drain_timeout);
+        self.call("on_released", async { service.on_released(ended).await }, timeout).await;
+    }
+
+    /// Waits until the token of the term has fired.
+    async fn wait_for_token(&self, term: &TermControl) {
+        tokio::select! { biased;
+            () = term.state().cancelled() => {}
+            never = self.inner.publisher.watchdog().feed() => match never {},
+        }
+    }
+
+    /// Runs a callback until it returns or `timeout` is over, and reports its failure.
+    async fn call(&self, name: &'static str, callback: impl Future<Output = ()>, timeout: impl Future<Output = ()>) {
+        let why = match self.run_user_code(callback, timeout).await {
+            Finished::Returned(()) => return,
+            Finished::Panicked(why) => why,
+            Finished::TimedOut => "it did not return in time and was dropped".to_owned(),
+        };
+        self.inner.publisher.callback_failed(name, why);
+    }
+}
+
+/// A service that runs in the background. Dropping this does not stop it; [`Elector::shutdown`] does.
+#[derive(Debug)]
+pub struct ServiceHandle {
+    elector: Elector,
+    task: JoinHandle<Result<(), Error>>,
+}
+
+impl ServiceHandle {
+    fn new(elector: &Elector, task: JoinHandle<Result<(), Error>>) -> Self {
+        Self { elector: elector.clone(), task }
+    }
+
+    /// The elector, to be kept in the state of a web service: for status, transitions, health and shutdown.
+    pub fn elector(&self) -> &Elector {
+        &self.elector
+    }
+
+    /// The elector alone; the service goes on.
+    pub fn into_elector(self) -> Elector {
+        self.elector
+    }
+
+    /// Waits until the service has stopped, by itself or by a shutdown.
+    ///
+    /// # Errors
+    ///
+    /// As [`Elector::run`]; [`ErrorKind::KeeperFailed`] also if the tokio runtime of the service was shut down.
+    ///
+    /// # Cancel safety
+    ///
+    /// The service goes on.
+    pub async fn join(self) -> Result<(), Error> {
+        self.task.await.unwrap_or_else(|error| {
+            Err(Error::new(ErrorKind::KeeperFailed, "the service's task was ended from outside").with_source(error))
+        })
+    }
+
+    /// [`Elector::shutdown`], and then [`join`](Self::join).
+    ///
+    /// # Errors
+    ///
+    /// As [`join`](Self::join).
+    ///
+    /// # Cancel safety
+    ///
+    /// After the first poll, the shutdown continues even if the future is dropped.
+    pub async fn shutdown(self) -> Result<(), Error> {
+        self.elector.shutdown().await;
+        self.join().await
+    }
+}
+
+/// Marks an elector as served by a background task, until the task is over in whatever way.
+struct ServingGuard {
+    serving: watch::Sender<bool>,
+    /// Dropped after the mark is gone: only then may another task begin.
+    _campaign_guard: CampaignGuard,
+}
+
+impl ServingGuard {
+    fn begin(elector: &Elector) -> Result<Self, Error> {
+        let campaign_guard = elector.begin_campaigns()?;
+        let serving = elector.inner.serving.clone();
+        serving.send_replace(true);
+        Ok(Self { serving, _campaign_guard: campaign_guard })
+    }
+}
+
+impl Drop for ServingGuard {
+    fn drop(&mut self) {
+        self.serving.send_replace(false);
+    }
+}
+
+/// How work ended.
+enum Ended {
+    Ok,
+    /// With the reason for people, and the error of the work unless it panicked.
+    Failed(String, Option<BoxError>),
+    /// It stopped because the term ended.
+    Stopped,
+    /// It did not stop in time and was dropped.
+    Dropped,
+}
+
+impl Ended {
+    /// Why the term ends, if nothing else has ended it before.
+    fn reason(&self) -> EndReason {
+        match self {
+            Self::Ok => EndReason::WorkEnded,
+            Self::Failed(..) => EndReason::WorkFailed,
+            Self::Stopped | Self::Dropped => EndReason::Resigned,
+        }
+    }
+}
+
+/// Why the elector stops after a term, and with which result; `None` if it goes on.
+type Stop = Option<(StopReason, Result<(), Error>)>;
+
+/// Ends the term when its work has ended, or when the future that runs it is dropped.
+struct TermGuard {
+    term: TermControl,
+    reason: EndReason,
+}
+
+impl TermGuard {
+    fn new(term: &TermControl) -> Self {
+        Self { term: term.clone(), reason: EndReason::Resigned }
+    }
+}
+
+impl Drop for TermGuard {
+    fn drop(&mut self) {
+        self.term.resign(self.reason);
+    }
+}
+
+impl Elector {
+    /// Wins the next term of a loop; `Err` with the result of the loop if there will be none.
+    async fn next_term(&self) -> Result<(Lock, TermControl), Result<(), Error>> {
+        self.win().await.map_err(|error| self.no_more_terms(error))
+    }
+
+    /// Ends a term whose work has ended, and decides whether this elector stops because of it.
+    fn end_term_after(&self, mut guard: TermGuard, ended: Ended, name: &'static str) -> Stop {
+        guard.reason = ended.reason();
+        self.settle(ended, name)
+    }
+
+    /// Polls the work to its end, or until its time is over.
+    async fn run_work(&self, term: &TermControl, work: impl Future<Output = WorkResult>) -> Ended {
+        // I5: no release while this exists. It is dropped after the work.
+        let _work_guard = WorkGuard::new(term.state());
+        match self.run_user_code(work, self.work_timeout(term)).await {
+            Finished::Returned(Ok(())) => Ended::Ok,
+            Finished::Returned(Err(error)) => failure(term, error),
+            Finished::Panicked(why) => Ended::Failed(why, None),
+            Finished::TimedOut => Ended::Dropped,
+        }
+    }
+
+    /// Records how the work ended, and decides whether this elector stops because of it.
+    fn settle(&self, ended: Ended, name: &'static str) -> Stop {
+        let settings = &self.inner.settings;
+        match ended {
+            Ended::Ok => {
+                self.in_use().failures = 0;
+                settings.stop_after_success.then_some((StopReason::WorkEnded, Ok(())))
+            }
+            Ended::Stopped => {
+                self.in_use().failures = 0;
+                None
+            }
+            Ended::Dropped => {
+                self.inner.publisher.advise(
+                    "the work went on after its token had fired, and was dropped at its bound: let it return when \
+                     cancelled() fires, or allow it more by drain_timeout",
+                );
+                self.in_use().failures = 0;
+                None
+            }
+            Ended::Failed(why, error) => {
+                self.inner.publisher.callback_failed(name, why.clone());
+                self.count_failure();
+                if !settings.stop_after_failure {
+                    // The destructor of an error is user code, too.
+                    catch_panic(|| drop(error));
+                    return None;
+                }
+                let failed = Error::new(ErrorKind::WorkFailed, format!("the work failed: {why}"));
+                Some((StopReason::WorkFailed, Err(failed.with_source(error.unwrap_or_else(|| why.into())))))
+            }
+        }
+    }
+
+    fn count_failure(&self) {
+        let mut in_use = self.in_use();
+        in_use.failures = in_use.failures.saturating_add(1);
+    }
+
+    /// The result of the loop when no further term can be won.
+    fn no_more_terms(&self, error: Error) -> Result<(), Error> {
+        if error.kind() != ErrorKind::ShutDown {
+            return Err(error);
+        }
+        self.inner.publisher.stopped(StopReason::ShutDown);
+        Ok(())
+    }
+}
+
+/// What an error of the work means. It is user code, which may panic when it is formatted or dropped.
+fn failure(term: &TermControl, error: BoxError) -> Ended {
+    match catch_panic_message(|| (term.is_over() && is_end_of_term(&*error), error.to_string())) {
+        Ok((true, _)) => {
+            catch_panic(|| drop(error));
+            Ended::Stopped
+        }
+        Ok((false, why)) => Ended::Failed(why, Some(error)),
+        Err(panic) => Ended::Failed(format!("its error panicked: {panic}"), Some(error)),
+    }
+}
+
+/// Whether work only reports that the term has ended, by handing on what `guard` or `ensure` returned.
+fn is_end_of_term(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes.any(|cause| cause.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::NotHeld))
+        // `anyhow` and `eyre` hide the types of the errors that they wrap, but their debug text shows them.
+        || format!("{error:?}").contains(ENDED)
+}
+
+/// How often the deadline of the work is checked again. It comes earlier if the lease is lost meanwhile.
+const RECHECK: Duration = Duration::from_millis(50);
+
+/// How user code ended.
+enum Finished<T> {
+    Returned(T),
+    /// With the message of the panic.
+    Panicked(String),
+    /// It was dropped, since its time was over.
+    TimedOut,
+}
+
+impl Elector {
+    /// Polls user code inline until it returns, or drops it when `timeout` is over. Polls it at least once.
+    async fn run_user_code<T>(&self, code: impl Future<Output = T>, timeout: impl Future<Output = ()>) -> Finished<T> {
+        let mut code = Box::pin(AssertUnwindSafe(code).catch_unwind());
+        let finished = tokio::select! { biased;
+            result = &mut code => match result {
+                Ok(output) => Finished::Returned(output),
+                Err(panic) => Finished::Panicked(describe_panic(panic)),
+            },
+            () = timeout => Finished::TimedOut,
+            // Fed by the very task that polls user code: code that blocks its thread does not feed the watchdog.
+            never = self.inner.publisher.watchdog().feed() => match never {},
+        };
+        // Destructors are user code, too.
+        match catch_panic_message(|| drop(code)) {
+            Ok(()) => finished,
+            Err(message) => Finished::Panicked(format!("it panicked while it was dropped: {message}")),
+        }
+    }
+
+    /// Waits until the work of a term must be dropped (R7). Where the keeper aborts the process instead, this returns only
+    /// if the keeper has failed.
+    async fn work_timeout(&self, term: &TermControl) {
+        let state = term.state();
+        state.cancelled().await;
+        // The token also fires when user code drops the leadership while its work goes on: that is a resignation.
+        if state.reason().is_none() {
+            term.resign(EndReason::Resigned);
+        }
+        if self.inner.settings.on_drain_timeout == OnDrainTimeout::Abort {
+            state.outcome().await;
+        }
+        let clock = state.clock();
+        loop {
+            let (deadline, now) = (self.work_deadline(term), clock.now());
+            if now >= deadline {
+                return;
+            }
+            // R9: timers stand still while the machine is suspended. Short sleeps notice the hard deadline soon after.
+            tokio::time::sleep(deadline.since(now).min(RECHECK)).await;
+        }
+    }
+
+    /// Until when work may go on after its token has fired (R7): the hard deadline after a forced end, else the drain
+    /// timeout. A lease that is lost during a drain gives the work no more time.
+    fn work_deadline(&self, term: &TermControl) -> Moment {
+        let state = term.state();
+        let drained =
+            state.cancelled_at().unwrap_or_else(|| state.clock().now()).after(self.inner.settings.drain_timeout);
+        match state.reason() {
+            _ if !term.is_lost() => drained,
+            Some(reason) if !reason.is_forced() => drained.min(state.hard_deadline()),
+            Some(_) | None => state.hard_deadline(),
+        }
+    }
+
+    /// How long work may still drain after a planned end. `None` after any other end, and once the lease is lost.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn drain_left(&self, view: &super::leadership_view::LeadershipView) -> Option<Duration> {
+        let is_planned = view.end_reason().is_some_and(EndReason::is_planned) && !view.term().is_lost();
+        is_planned.then(|| self.time_left(view.term()))
+    }
+
+    /// How long work may still go on after its token has fired.
+    fn time_left(&self, term: &TermControl) -> Duration {
+        self.work_deadline(term).since(term.state().clock().now())
     }
 }
