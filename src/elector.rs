@@ -13,22 +13,18 @@ mod control;
 mod signals;
 
 // What they are made of.
-mod advertised;
 mod elector_set;
 mod fence;
 #[cfg(test)]
 mod fuzz;
 mod leader_listener;
 mod leadership;
-mod leadership_view;
-mod lease_events;
 mod membership;
 mod observer;
 mod service;
 mod status_publisher;
 mod status_watch;
 mod term;
-mod transition_buffer;
 mod transitions;
 
 use std::sync::{Arc, Mutex};
@@ -42,8 +38,7 @@ pub use builder::ElectorBuilder;
 pub use elector_set::ElectorSet;
 pub use fence::{Fence, FenceCondition, Fenced, FencedRequest, FencedWrite};
 pub use health::Health;
-pub use leadership::Leadership;
-pub use leadership_view::LeadershipView;
+pub use leadership::{Leadership, LeadershipView};
 pub use observer::{Observer, ObserverBuilder};
 pub use run::ServiceHandle;
 use service::LeaderCallback;

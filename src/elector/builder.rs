@@ -9,7 +9,7 @@ use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::advertised::check_advertised;
+use super::leadership::check_advertised;
 use super::membership::Membership;
 use super::service::{Callbacks, LeaderCallback};
 use super::status_publisher::StatusPublisher;

@@ -7,8 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::membership::{Group, Membership};
 use super::status_publisher::MERGED_TRANSITION_BUFFER;
-use super::transition_buffer::TransitionBuffer;
-use super::transitions::MergedTransitions;
+use super::transitions::{MergedTransitions, TransitionBuffer};
 use super::{Elector, ElectorBuilder};
 use crate::lock::LockClient;
 use crate::store::Key;

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use super::status_publisher::{MERGED_TRANSITION_BUFFER, MergedSender, StatusPublisher};
 use super::status_watch::StatusWatch;
-use super::transition_buffer::TransitionBuffer;
-use super::transitions::MergedTransitions;
+use super::transitions::{MergedTransitions, TransitionBuffer};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{AcquireRequest, ElectionRequest, LeaseObserver, Pending, Purpose};
 use crate::lock::LockClient;

@@ -539,7 +539,7 @@ impl Elector {
 
     /// How long work may still drain after a planned end. `None` after any other end, and once the lease is lost.
     #[cfg(feature = "schedule")]
-    pub(crate) fn drain_left(&self, view: &super::leadership_view::LeadershipView) -> Option<Duration> {
+    pub(crate) fn drain_left(&self, view: &super::LeadershipView) -> Option<Duration> {
         let is_planned = view.end_reason().is_some_and(EndReason::is_planned) && !view.term().is_lost();
         is_planned.then(|| self.time_left(view.term()))
     }
