@@ -10,7 +10,6 @@ mod follow;
 mod health;
 
 mod control;
-mod signals;
 
 // What they are made of.
 mod elector_set;
@@ -22,6 +21,7 @@ mod leadership;
 mod membership;
 mod observer;
 mod service;
+mod signals;
 mod status_publisher;
 mod status_watch;
 mod term;

@@ -1,6 +1,9 @@
 //! Control of an elector from outside of its work: hand leadership off, pause, shut down.
 
+use std::sync::Arc;
+
 use super::Elector;
+use super::signals::at_signal;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{EndReason, ReleaseOutcome};
 use crate::status::StopReason;
@@ -98,6 +101,37 @@ impl Elector {
     pub(super) fn stop(&self, reason: StopReason) {
         self.inner.closing.cancel();
         self.inner.publisher.stopped(reason);
+    }
+}
+
+impl Elector {
+    /// [Shuts this elector down](Self::shutdown) at the first SIGTERM or SIGINT, so that `run` returns and a service
+    /// stops.
+    ///
+    /// Returns at once. The task that it starts ends with the elector.
+    ///
+    /// On Unix a second signal has no effect, and the shutdown continues. SIGKILL ends the process at once, but then the
+    /// lease has to expire.
+    ///
+    /// Give the process a grace period of at least the [notice](crate::ElectorBuilder::handoff_notice), the
+    /// [drain timeout](crate::ElectorBuilder::drain_timeout) and
+    /// [`Timing::operation_timeout`](crate::Timing::operation_timeout) together: 9.8 s by default. `on_released` and
+    /// `on_leader_changed` may each take a drain timeout more.
+    ///
+    /// # Errors
+    ///
+    /// As [`termination`](crate::termination).
+    ///
+    /// # Panics
+    ///
+    /// As [`termination`](crate::termination).
+    pub fn shutdown_on_signal(&self) -> Result<(), Error> {
+        let inner = Arc::downgrade(&self.inner);
+        at_signal(self.inner.gone.clone(), move || async move {
+            if let Some(inner) = inner.upgrade() {
+                Self { inner }.shutdown().await;
+            }
+        })
     }
 }
 

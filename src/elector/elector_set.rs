@@ -6,9 +6,11 @@ use futures::{StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 
 use super::membership::{Group, Membership};
+use super::signals::at_signal;
 use super::status_publisher::MERGED_TRANSITION_BUFFER;
 use super::transitions::{MergedTransitions, TransitionBuffer};
 use super::{Elector, ElectorBuilder};
+use crate::error::Error;
 use crate::lock::LockClient;
 use crate::store::Key;
 
@@ -37,7 +39,7 @@ use crate::store::Key;
 /// ```
 #[derive(Clone)]
 pub struct ElectorSet {
-    pub(super) group: Arc<Group>,
+    group: Arc<Group>,
 }
 
 impl ElectorSet {
@@ -85,6 +87,27 @@ impl ElectorSet {
         self.group.closing.cancel();
         let electors = self.electors();
         stream::iter(&electors).for_each_concurrent(None, |elector| elector.shutdown()).await;
+    }
+}
+
+impl ElectorSet {
+    /// [Shuts all members down](Self::shutdown) that exist at the first SIGTERM or SIGINT. A second signal acts as with
+    /// [`Elector::shutdown_on_signal`].
+    ///
+    /// # Errors
+    ///
+    /// As [`termination`](crate::termination).
+    ///
+    /// # Panics
+    ///
+    /// As [`termination`](crate::termination).
+    pub fn shutdown_on_signal(&self) -> Result<(), Error> {
+        let group = Arc::downgrade(&self.group);
+        at_signal(self.group.closing.clone(), move || async move {
+            if let Some(group) = group.upgrade() {
+                Self { group }.shutdown().await;
+            }
+        })
     }
 }
 

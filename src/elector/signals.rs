@@ -1,19 +1,16 @@
 //! SIGTERM and SIGINT, tied to a graceful shutdown.
 
-use std::sync::Arc;
-
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Elector, ElectorSet};
 use crate::error::{Error, ErrorKind};
 use crate::lease::current_runtime;
 
 /// Waits for a signal that asks the process to end: SIGTERM or SIGINT (Ctrl-C) on Unix, Ctrl-C elsewhere.
 ///
 /// From the first call on, these signals no longer end the process by themselves. This releases nothing: await
-/// [`Elector::shutdown`] afterwards, or the next leader has to wait for the lease. [`Elector::shutdown_on_signal`] does
-/// both.
+/// [`Elector::shutdown`](crate::Elector::shutdown) afterwards, or the next leader has to wait for the
+/// lease. [`Elector::shutdown_on_signal`](crate::Elector::shutdown_on_signal) does both.
 ///
 /// # Errors
 ///
@@ -80,56 +77,4 @@ fn listen() -> Result<impl Future<Output = ()> + Send, Error> {
             std::future::pending().await
         }
     })
-}
-
-impl Elector {
-    /// [Shuts this elector down](Self::shutdown) at the first SIGTERM or SIGINT, so that `run` returns and a service
-    /// stops.
-    ///
-    /// Returns at once. The task that it starts ends with the elector.
-    ///
-    /// On Unix a second signal has no effect, and the shutdown continues. SIGKILL ends the process at once, but then the
-    /// lease has to expire.
-    ///
-    /// Give the process a grace period of at least the [notice](crate::ElectorBuilder::handoff_notice), the
-    /// [drain timeout](crate::ElectorBuilder::drain_timeout) and
-    /// [`Timing::operation_timeout`](crate::Timing::operation_timeout) together: 9.8 s by default. `on_released` and
-    /// `on_leader_changed` may each take a drain timeout more.
-    ///
-    /// # Errors
-    ///
-    /// As [`termination`](crate::termination).
-    ///
-    /// # Panics
-    ///
-    /// As [`termination`](crate::termination).
-    pub fn shutdown_on_signal(&self) -> Result<(), Error> {
-        let inner = Arc::downgrade(&self.inner);
-        at_signal(self.inner.gone.clone(), move || async move {
-            if let Some(inner) = inner.upgrade() {
-                Self { inner }.shutdown().await;
-            }
-        })
-    }
-}
-
-impl ElectorSet {
-    /// [Shuts all members down](Self::shutdown) that exist at the first SIGTERM or SIGINT. A second signal acts as with
-    /// [`Elector::shutdown_on_signal`].
-    ///
-    /// # Errors
-    ///
-    /// As [`termination`](crate::termination).
-    ///
-    /// # Panics
-    ///
-    /// As [`termination`](crate::termination).
-    pub fn shutdown_on_signal(&self) -> Result<(), Error> {
-        let group = Arc::downgrade(&self.group);
-        at_signal(self.group.closing.clone(), move || async move {
-            if let Some(group) = group.upgrade() {
-                Self { group }.shutdown().await;
-            }
-        })
-    }
 }
