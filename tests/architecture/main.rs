@@ -74,7 +74,7 @@ fn restricted_apis_are_used_only_where_allowed() {
     for (file, code) in sources() {
         let has = |word: &str| code.lines().any(|line| !line.trim_start().starts_with("//") && line.contains(word));
         assert!(!has("\"ADD "), "{file} uses ADD");
-        let exceptions = ["lock/builder/build.rs", "lease/keeper.rs"];
+        let exceptions = ["lock/builder.rs", "lease/keeper.rs"];
         if module_of(&file) != "telemetry" && !exceptions.contains(&file.as_str()) {
             assert!(!has("tracing::"), "{file} traces on the keeper");
             assert!(!has("metrics::"), "{file} records metrics on the keeper");
