@@ -2,18 +2,9 @@
 //!
 //! [`TimingBuilder::build`] checks all inequalities, so every [`Timing`] that a user can have is valid.
 
-// The simulator's package includes this file by path. With these attributes both packages find the modules.
-#[path = "timing/builder.rs"]
-mod builder;
-#[path = "timing/error.rs"]
-mod error;
-
 use std::time::Duration;
 
 use crate::protocol::{HolderTiming, Renewal};
-#[allow(unused_imports, reason = "the simulator's package uses it in tests alone")]
-pub use builder::TimingBuilder;
-pub use error::TimingError;
 
 /// The shortest lease. A shorter one in a record is read as this long, which can only delay a takeover.
 pub(crate) const MIN_LEASE: Duration = Duration::from_secs(1);
@@ -246,4 +237,316 @@ fn guard(lease: Duration) -> Duration {
 /// How far this clock can advance before a lease has passed on any other clock: `L (1 - rho) / (1 + rho)`.
 fn safe_lease(lease: Duration, drift: f64) -> Duration {
     lease.mul_f64((1.0 - drift) / (1.0 + drift))
+}
+
+/// The longest default of the operation timeout: a lost request is noticed within seconds, however long the lease.
+const MAX_OPERATION: Duration = Duration::from_secs(5);
+/// Heartbeats that follow each other faster do not shorten the default: the network needs time to answer.
+const MIN_OPERATION: Duration = Duration::from_millis(500);
+/// The default validity as a share of the lease. The rest is a margin for clocks that disagree.
+///
+/// A smaller share would not change the failover, but a holder would survive only shorter outages.
+const VALIDITY_SHARE: f64 = 0.8;
+
+/// Builds a [`Timing`]; see [`Timing::builder`].
+///
+/// These are the defaults, with `L` for the lease and `H` for the heartbeat:
+///
+/// - lease: 10 s
+/// - heartbeat: `L/4`
+/// - validity: `0.8 L`
+/// - operation timeout: the shortest of `L/5`, 5 s, and `H` (or 0.5 s if `H` is shorter than that)
+/// - attempt timeout: half of the operation timeout
+/// - poll: `L/10`, between 0.1 s and 1 s
+/// - drift: 1 %
+#[derive(Debug, Clone, Copy, Default)]
+#[must_use]
+pub struct TimingBuilder {
+    lease: Option<Duration>,
+    heartbeat: Option<Duration>,
+    validity: Option<Duration>,
+    operation_timeout: Option<Duration>,
+    attempt_timeout: Option<Duration>,
+    poll: Option<Duration>,
+    max_drift: Option<f64>,
+}
+
+impl TimingBuilder {
+    /// Sets [`Timing::lease`], in whole milliseconds.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease = Some(lease);
+        self
+    }
+
+    /// Sets [`Timing::heartbeat`].
+    pub fn heartbeat(mut self, heartbeat: Duration) -> Self {
+        self.heartbeat = Some(heartbeat);
+        self
+    }
+
+    /// Sets [`Timing::validity`]. A longer one survives longer outages, a shorter one tolerates larger errors of
+    /// clocks.
+    pub fn validity(mut self, validity: Duration) -> Self {
+        self.validity = Some(validity);
+        self
+    }
+
+    /// Sets [`Timing::operation_timeout`].
+    pub fn operation_timeout(mut self, timeout: Duration) -> Self {
+        self.operation_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets [`Timing::attempt_timeout`].
+    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets [`Timing::poll`].
+    pub fn poll(mut self, poll: Duration) -> Self {
+        self.poll = Some(poll);
+        self
+    }
+
+    /// Sets [`Timing::max_drift`] as a fraction: `0.01` is 1 %.
+    pub fn max_drift(mut self, rho: f64) -> Self {
+        self.max_drift = Some(rho);
+        self
+    }
+
+    /// Checks all inequalities and returns the timing.
+    ///
+    /// # Errors
+    ///
+    /// The first [`TimingError`] that applies. Each has both sides of its inequality.
+    pub fn build(self) -> Result<Timing, TimingError> {
+        let lease = self.lease.unwrap_or(Timing::default().lease);
+        let heartbeat = self.heartbeat.unwrap_or(lease / 4);
+        // A lost request is to be noticed before the next heartbeat is due.
+        let longest = heartbeat.clamp(MIN_OPERATION, MAX_OPERATION);
+        let operation_timeout = self.operation_timeout.unwrap_or((lease / 5).min(longest));
+        let timing = Timing {
+            lease,
+            heartbeat,
+            validity: self.validity.unwrap_or(lease.mul_f64(VALIDITY_SHARE)),
+            operation_timeout,
+            attempt_timeout: self.attempt_timeout.unwrap_or(operation_timeout / 2),
+            poll: self.poll.unwrap_or_else(|| (lease / 10).clamp(Duration::from_millis(100), Duration::from_secs(1))),
+            max_drift: self.max_drift.unwrap_or(DEFAULT_DRIFT),
+        };
+        timing.checked()
+    }
+}
+
+impl Timing {
+    /// Returns a builder for a custom timing. Usually it is enough to set the lease: the defaults follow from it.
+    pub fn builder() -> TimingBuilder {
+        TimingBuilder::default()
+    }
+
+    /// Returns a builder with the values of this timing, to change some of them.
+    pub fn to_builder(self) -> TimingBuilder {
+        TimingBuilder {
+            lease: Some(self.lease),
+            heartbeat: Some(self.heartbeat),
+            validity: Some(self.validity),
+            operation_timeout: Some(self.operation_timeout),
+            attempt_timeout: Some(self.attempt_timeout),
+            poll: Some(self.poll),
+            max_drift: Some(self.max_drift),
+        }
+    }
+
+    /// Returns this timing with another lease. The validity keeps its share of the lease, and the rest stays as it is.
+    ///
+    /// # Errors
+    ///
+    /// The first [`TimingError`] that applies, for example for a lease that is too short for the heartbeat.
+    pub fn with_lease(self, lease: Duration) -> Result<Self, TimingError> {
+        // In whole nanoseconds, since rounding could push a validity that just fits over a bound. `build` refuses a
+        // lease above the maximum.
+        let within = lease.min(MAX_LEASE).as_nanos();
+        let validity = self.validity.as_nanos() * within / self.lease.as_nanos();
+        self.to_builder().lease(lease).validity(Duration::from_nanos_u128(validity)).build()
+    }
+
+    fn checked(self) -> Result<Self, TimingError> {
+        let Self { lease, heartbeat, validity, operation_timeout, attempt_timeout, poll, max_drift } = self;
+        if lease < MIN_LEASE || lease > MAX_LEASE || lease.subsec_nanos() % 1_000_000 != 0 {
+            return Err(TimingError::Lease { lease, min: MIN_LEASE, max: MAX_LEASE });
+        }
+        if !(0.0..0.5).contains(&max_drift) {
+            return Err(TimingError::Drift { max_drift });
+        }
+        for (name, value) in
+            [("heartbeat", heartbeat), ("validity", validity), ("attempt timeout", attempt_timeout), ("poll", poll)]
+        {
+            if value < Duration::from_millis(1) {
+                return Err(TimingError::Zero { name, value });
+            }
+        }
+        if heartbeat >= lease {
+            return Err(TimingError::HeartbeatTooLong { heartbeat, lease });
+        }
+        if attempt_timeout > operation_timeout / 2 {
+            return Err(TimingError::AttemptTooLong { attempt_timeout, operation_timeout });
+        }
+        let needed = heartbeat.saturating_add(operation_timeout.saturating_mul(2));
+        if validity < needed {
+            return Err(TimingError::ValidityTooShort { validity, needed });
+        }
+        let ends = validity.saturating_add(guard(lease));
+        let allowed = safe_lease(lease, max_drift);
+        if ends > allowed {
+            return Err(TimingError::ValidityTooLong { ends, allowed, lease, max_drift });
+        }
+        if poll > lease {
+            return Err(TimingError::PollTooLong { poll, lease });
+        }
+        Ok(self)
+    }
+}
+
+/// The inequality that a timing violates, with both of its sides.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TimingError {
+    /// The lease is out of range, or not in whole milliseconds, which the record needs.
+    #[error("lease is {lease:?}: choose whole milliseconds between {min:?} and {max:?}")]
+    #[non_exhaustive]
+    Lease {
+        /// The value that was set.
+        lease: Duration,
+        /// The shortest allowed lease.
+        min: Duration,
+        /// The longest allowed lease.
+        max: Duration,
+    },
+    /// A duration is shorter than a millisecond.
+    #[error("{name} is {value:?}: it must be at least 1ms")]
+    #[non_exhaustive]
+    Zero {
+        /// The name of the setting.
+        name: &'static str,
+        /// The value that was set.
+        value: Duration,
+    },
+    /// The bound on the error of clock rates is not a fraction from 0 to below one half.
+    #[error("max_drift is {max_drift:?}: it is a fraction, at least 0 and below 0.5 (0.01 is 1 %)")]
+    #[non_exhaustive]
+    Drift {
+        /// The value that was set.
+        max_drift: f64,
+    },
+    /// `H < L` does not hold.
+    #[error("heartbeat {heartbeat:?} is not shorter than the lease {lease:?}: a quarter of the lease is usual")]
+    #[non_exhaustive]
+    HeartbeatTooLong {
+        /// The value that was set.
+        heartbeat: Duration,
+        /// The lease, which must be longer.
+        lease: Duration,
+    },
+    /// `p <= A/2` does not hold: after a silent attempt there would be no time for a second one before the operation
+    /// counts as missed.
+    #[error("attempt timeout {attempt_timeout:?} is more than half of the operation timeout {operation_timeout:?}")]
+    #[non_exhaustive]
+    AttemptTooLong {
+        /// The value that was set.
+        attempt_timeout: Duration,
+        /// The operation timeout, of which it may be half.
+        operation_timeout: Duration,
+    },
+    /// `V >= H + 2 A` does not hold: one lost heartbeat would end the term of a healthy leader.
+    #[error(
+        "validity {validity:?} is shorter than heartbeat + 2 × operation timeout = {needed:?}: shorten either, or lengthen the lease"
+    )]
+    #[non_exhaustive]
+    ValidityTooShort {
+        /// The value that was set.
+        validity: Duration,
+        /// `H + 2 A`.
+        needed: Duration,
+    },
+    /// `V + g <= L (1 - rho) / (1 + rho)` does not hold: another client could take over before this holder stops.
+    #[error(
+        "validity + guard = {ends:?} is more than the {allowed:?} that a lease of {lease:?} leaves with clocks off by {max_drift:?}: shorten the validity or lengthen the lease"
+    )]
+    #[non_exhaustive]
+    ValidityTooLong {
+        /// `V + g`.
+        ends: Duration,
+        /// `L (1 - rho) / (1 + rho)`.
+        allowed: Duration,
+        /// The lease.
+        lease: Duration,
+        /// `rho`.
+        max_drift: f64,
+    },
+    /// `P <= L` does not hold.
+    #[error("poll {poll:?} is longer than the lease {lease:?}")]
+    #[non_exhaustive]
+    PollTooLong {
+        /// The value that was set.
+        poll: Duration,
+        /// The lease.
+        lease: Duration,
+    },
+}
+
+#[cfg(feature = "serde")]
+mod settings {
+    use std::time::Duration;
+
+    use serde::de::{Deserialize, Deserializer, Error as _};
+
+    use super::{Timing, TimingBuilder};
+
+    /// A [`Timing`] in a configuration file: a profile, a profile with some values changed, or values alone.
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct TimingSettings {
+        profile: Option<Profile>,
+        lease_ms: Option<u64>,
+        heartbeat_ms: Option<u64>,
+        validity_ms: Option<u64>,
+        operation_timeout_ms: Option<u64>,
+        attempt_timeout_ms: Option<u64>,
+        poll_ms: Option<u64>,
+        max_drift: Option<f64>,
+    }
+
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    enum Profile {
+        Economy,
+        Default,
+        Fast,
+        Aggressive,
+    }
+
+    impl<'de> Deserialize<'de> for Timing {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            let settings = TimingSettings::deserialize(from)?;
+            let timing = match settings.profile {
+                None => Self::builder(),
+                Some(Profile::Economy) => Self::economy().to_builder(),
+                Some(Profile::Default) => Self::default().to_builder(),
+                Some(Profile::Fast) => Self::fast().to_builder(),
+                Some(Profile::Aggressive) => Self::aggressive().to_builder(),
+            };
+            let set = |timing: TimingBuilder, value: Option<u64>, set: fn(TimingBuilder, Duration) -> TimingBuilder| {
+                value.map_or(timing, |millis| set(timing, Duration::from_millis(millis)))
+            };
+            let timing = set(timing, settings.lease_ms, TimingBuilder::lease);
+            let timing = set(timing, settings.heartbeat_ms, TimingBuilder::heartbeat);
+            let timing = set(timing, settings.validity_ms, TimingBuilder::validity);
+            let timing = set(timing, settings.operation_timeout_ms, TimingBuilder::operation_timeout);
+            let timing = set(timing, settings.attempt_timeout_ms, TimingBuilder::attempt_timeout);
+            let timing = set(timing, settings.poll_ms, TimingBuilder::poll);
+            let timing = settings.max_drift.map_or(timing, |drift| timing.max_drift(drift));
+            timing.build().map_err(D::Error::custom)
+        }
+    }
 }

@@ -25,6 +25,7 @@ mod shard_plan;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/shard_plan.rs"));
 #[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
+#[allow(unexpected_cfgs, reason = "the published crate has the feature `serde`")]
 #[path = "../../src/timing.rs"]
 mod timing;
 

@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{SerializeStruct, Serializer};
 
 use super::{LeaderInfo, Role, Status, StoreError};
 use crate::protocol::{EndReason, Instruction, ReleaseOutcome};
-use crate::timing::{Timing, TimingBuilder};
 
 pub(crate) fn millis<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_u64(whole_millis(*duration))
@@ -99,52 +97,5 @@ impl Serialize for Status {
         fields.serialize_field("election_pause", &self.election_pause)?;
         fields.serialize_field("last_contact_ms", &self.last_contact().map(whole_millis))?;
         fields.end()
-    }
-}
-
-/// A [`Timing`] in a configuration file: a profile, a profile with some values changed, or values alone.
-#[derive(serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TimingSettings {
-    profile: Option<Profile>,
-    lease_ms: Option<u64>,
-    heartbeat_ms: Option<u64>,
-    validity_ms: Option<u64>,
-    operation_timeout_ms: Option<u64>,
-    attempt_timeout_ms: Option<u64>,
-    poll_ms: Option<u64>,
-    max_drift: Option<f64>,
-}
-
-#[derive(serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Profile {
-    Economy,
-    Default,
-    Fast,
-    Aggressive,
-}
-
-impl<'de> Deserialize<'de> for Timing {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let settings = TimingSettings::deserialize(from)?;
-        let timing = match settings.profile {
-            None => Self::builder(),
-            Some(Profile::Economy) => Self::economy().to_builder(),
-            Some(Profile::Default) => Self::default().to_builder(),
-            Some(Profile::Fast) => Self::fast().to_builder(),
-            Some(Profile::Aggressive) => Self::aggressive().to_builder(),
-        };
-        let set = |timing: TimingBuilder, value: Option<u64>, set: fn(TimingBuilder, Duration) -> TimingBuilder| {
-            value.map_or(timing, |millis| set(timing, Duration::from_millis(millis)))
-        };
-        let timing = set(timing, settings.lease_ms, TimingBuilder::lease);
-        let timing = set(timing, settings.heartbeat_ms, TimingBuilder::heartbeat);
-        let timing = set(timing, settings.validity_ms, TimingBuilder::validity);
-        let timing = set(timing, settings.operation_timeout_ms, TimingBuilder::operation_timeout);
-        let timing = set(timing, settings.attempt_timeout_ms, TimingBuilder::attempt_timeout);
-        let timing = set(timing, settings.poll_ms, TimingBuilder::poll);
-        let timing = settings.max_drift.map_or(timing, |drift| timing.max_drift(drift));
-        timing.build().map_err(D::Error::custom)
     }
 }
