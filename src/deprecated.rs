@@ -4,8 +4,6 @@
 
 #![allow(non_upper_case_globals, reason = "the constants stand for former variants")]
 
-mod cost;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,8 +32,8 @@ replaced! {
     "use `StoreError`" pub type Trouble = StoreError;
     "use `FencingTokens`" pub type Fencing = FencingTokens;
     "use `LeaseFormat`" pub type DurationText = LeaseFormat;
-    "use the formulas of docs/capacity.md" pub type Workload = cost::Workload;
-    "use the formulas of docs/capacity.md" pub type Usage = cost::Usage;
+    "use the formulas of docs/capacity.md" pub type Workload = crate::cost::Workload;
+    "use the formulas of docs/capacity.md" pub type Usage = crate::cost::Usage;
 }
 
 impl FencingTokens {

@@ -127,6 +127,7 @@ mod documents {
 }
 
 mod clock;
+mod cost;
 mod deprecated;
 mod elector;
 #[cfg(feature = "embedded")]

@@ -30,7 +30,7 @@ include!(concat!(env!("OUT_DIR"), "/shard_plan.rs"));
 mod timing;
 
 #[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
-#[path = "../../src/deprecated/cost.rs"]
+#[path = "../../src/cost.rs"]
 mod capacity;
 mod capacity_tables;
 pub mod cli;

@@ -266,11 +266,12 @@ impl Crate {
 }
 
 /// The layers of the crate from the bottom up. A module may use only the modules that are listed with it.
-const MAY_USE: [(&str, &[&str]); 18] = [
+const MAY_USE: &[(&str, &[&str])] = &[
     ("protocol", &[]),
     ("panics", &[]),
     ("error", &[]),
     ("timing", &["protocol"]),
+    ("cost", &["protocol", "timing"]),
     ("wake", &["panics"]),
     ("clock", &["protocol"]),
     ("embedded", &["clock", "error"]),
@@ -288,7 +289,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
     ("shards", &["clock", "elector", "error", "lease", "lock", "panics", "protocol", "store", "telemetry"]),
     (
         "deprecated",
-        &["elector", "embedded", "error", "lease", "lock", "protocol", "status", "store", "testing", "timing"],
+        &["cost", "elector", "embedded", "error", "lease", "lock", "protocol", "status", "store", "testing", "timing"],
     ),
     ("testing", &["elector", "embedded", "error", "lock", "schedule", "shards", "store", "timing"]),
 ];
