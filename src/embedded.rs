@@ -5,7 +5,6 @@ mod engine;
 #[cfg(feature = "test-util")]
 mod faults;
 mod file;
-mod identity;
 mod turn;
 
 use std::path::Path;

@@ -8,7 +8,6 @@ mod definitions;
 mod driver;
 mod job;
 mod job_clock;
-mod job_set;
 mod job_status;
 mod ledger;
 mod overtime;
@@ -22,8 +21,8 @@ pub(crate) mod wall_clock;
 
 pub use admin::ScheduleAdmin;
 pub use builder::{Schedule, ScheduleBuilder};
+pub use definitions::JobSet;
 pub use job::Job;
-pub use job_set::JobSet;
 pub use job_status::{JobStatus, PauseStatus, RunState, RunStatus, ScheduleSummary};
 pub use plan::{CatchUp, Delivery, Overlap};
 pub use run::{Run, RunCause};

@@ -3,7 +3,6 @@
 //! Start with [`Shards`]. [`ShardAdmin`] is for operators, and for processes that only look owners up.
 
 mod admin;
-mod builder;
 mod checkpoint;
 mod driver;
 mod group;
@@ -19,10 +18,9 @@ mod tasks;
 mod text;
 
 pub use admin::ShardAdmin;
-pub use builder::ShardsBuilder;
 pub use checkpoint::{Checkpoint, MAX_CHECKPOINT_BYTES};
 pub use plan::MemberState;
-pub use run::Shards;
+pub use run::{Shards, ShardsBuilder};
 pub use shard::Shard;
 pub use status::{GroupStatus, LocalStatus, MemberStatus, ShardMap, ShardState, ShardStatus, shard_of};
 pub use text::{MAX_MAP_BYTES, MAX_MEMBERS, MAX_SHARDS};

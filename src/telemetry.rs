@@ -8,7 +8,6 @@ mod gauge_state;
 mod meter;
 mod progress;
 mod requests;
-mod shards;
 mod trace;
 mod warnings;
 

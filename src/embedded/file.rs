@@ -8,7 +8,6 @@ use std::time::Duration;
 use dynoxide::Database;
 use parking_lot::Mutex;
 
-use super::identity::{Identity, identify, is_locked_elsewhere};
 use super::turn::Turns;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
@@ -190,4 +189,33 @@ fn invalid(why: &str) -> io::Error {
 /// An error that may pass.
 fn busy(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::ResourceBusy, why)
+}
+
+/// Device and inode: which file has a name at present. That, and whether another process uses the file, is known on Unix
+/// alone. Windows refuses to delete or replace an open file.
+type Identity = (u64, u64);
+
+/// The file under this name, and how many names it has.
+#[cfg(unix)]
+fn identify(path: &Path) -> io::Result<(Identity, u64)> {
+    use std::os::unix::fs::MetadataExt;
+    std::fs::metadata(path).map(|file| ((file.dev(), file.ino()), file.nlink()))
+}
+
+#[cfg(not(unix))]
+fn identify(_: &Path) -> io::Result<(Identity, u64)> {
+    Ok((Identity::default(), 1))
+}
+
+/// Whether another process has a POSIX lock on the file. **Drops those of this process**, as closing a file does.
+#[cfg(unix)]
+fn is_locked_elsewhere(path: &Path) -> io::Result<bool> {
+    use rustix::process::{FlockType, fcntl_getlk};
+    let file = std::fs::File::options().write(true).open(path)?;
+    Ok(fcntl_getlk(&file, &FlockType::WriteLock.into())?.is_some())
+}
+
+#[cfg(not(unix))]
+fn is_locked_elsewhere(_: &Path) -> io::Result<bool> {
+    Ok(false)
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admin::ScheduleAdmin;
-use super::definitions::Definitions;
+use super::definitions::{Definitions, JobSet, Work};
 use super::job::Job;
 use super::job_clock::JobClock;
-use super::job_set::{JobSet, Work};
 use super::ledger::Record;
 use super::reporter::Reporter;
 use super::run::Run;
@@ -74,7 +73,7 @@ pub struct ScheduleBuilder {
 
 impl std::fmt::Debug for ScheduleBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let jobs: Vec<&Job> = self.jobs.jobs.iter().map(|(job, _)| job).collect();
+        let jobs: Vec<&Job> = self.jobs.jobs().collect();
         f.debug_struct("ScheduleBuilder").field("jobs", &jobs).finish_non_exhaustive()
     }
 }
@@ -204,8 +203,7 @@ impl ScheduleBuilder {
 
     /// Adds all these jobs, and takes their digest.
     pub fn jobs(mut self, jobs: JobSet) -> Self {
-        self.jobs.jobs.extend(jobs.jobs);
-        self.jobs.digest = jobs.digest;
+        self.jobs.append(jobs);
         self
     }
 

@@ -12,9 +12,8 @@ use tokio::sync::watch;
 use tokio::task::{Id, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::definitions::Definition;
+use super::definitions::{Definition, Work};
 use super::job_clock::JobClock;
-use super::job_set::Work;
 use super::ledger::{Record, Stored};
 use super::overtime::Overtime;
 use super::plan::{JobControl, JobState, JobTerm, Occurrence, OpenRun, Planner, Step};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use metrics::Gauge;
 
 use super::catalog::{self, MetricLabels, MetricSource};
-use super::event::{ElectionLabels, Event, JobEvent, JobGauges, LockEvent, Name};
+use super::event::{ElectionLabels, Event, JobEvent, JobGauges, LockEvent, Name, ShardEvent};
 use super::gauge_state::{ElectionState, GaugeState};
 
 /// Belongs to the telemetry thread.
@@ -181,7 +181,7 @@ impl Meter {
             }
             Event::Lock { what, .. } => self.count_lock(what),
             Event::Job { name, job, what } => count_job(MetricLabels { job: Some(job), ..labels(name) }, what),
-            Event::Shards { name, what } => super::shards::count(MetricLabels { name: Some(name), ..client }, what),
+            Event::Shards { name, what } => count_shards(MetricLabels { name: Some(name), ..client }, what),
             Event::Elected { name, token, .. } => {
                 if labels(name).name.is_some() {
                     #[allow(clippy::cast_precision_loss, reason = "a gauge is a float; exact up to 2^53 terms")]
@@ -288,6 +288,33 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         | JobEvent::AttemptFailed { .. }
         | JobEvent::Retried { .. }
         | JobEvent::Recovered => {}
+    }
+}
+
+#[allow(clippy::cast_precision_loss, reason = "all are below 2^20")]
+fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
+    let add = |metric: catalog::Metric, number: usize| metric.counter(labels, None).increment(number as u64);
+    match what {
+        ShardEvent::Gauges(gauges) => {
+            // Each time, since a recorder may have been installed meanwhile.
+            catalog::register_group(labels);
+            for (metric, value) in [
+                (catalog::SHARDS, gauges.shards),
+                (catalog::SHARDS_OWNED, gauges.owned),
+                (catalog::SHARDS_UNOWNED, gauges.unowned),
+                (catalog::SHARDS_IMBALANCE, gauges.imbalance),
+                (catalog::SHARDS_FAILING, gauges.failing),
+                (catalog::SHARD_MEMBERS, gauges.members),
+                (catalog::SHARD_MAP_BYTES, gauges.map_bytes),
+            ] {
+                metric.gauge(labels, None).set(value as f64);
+            }
+        }
+        ShardEvent::Started { number } => add(catalog::SHARD_STARTS, *number),
+        ShardEvent::Failed { number, .. } => add(catalog::SHARD_FAILURES, *number),
+        ShardEvent::Evicted { number } => add(catalog::SHARD_EVICTIONS, *number),
+        ShardEvent::StoreFailed { .. } => add(catalog::SHARD_MAP_ERRORS, 1),
+        ShardEvent::Joined { .. } | ShardEvent::Left { .. } | ShardEvent::Dropped { .. } | ShardEvent::Recovered => {}
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::Span;
 
-use super::event::{Event, JobEvent, LockEvent, Name};
+use super::event::{Event, JobEvent, LockEvent, Name, ShardEvent};
 use crate::protocol::{EndReason, ReleaseOutcome};
 
 /// Belongs to the telemetry thread.
@@ -29,7 +29,7 @@ impl Tracer {
         match event {
             Event::Lock { key, what } => trace_lock(key, what),
             Event::Job { name, job, what } => self.in_term(name, || trace_job(name, job, what)),
-            Event::Shards { name, what } => super::shards::trace(name, what),
+            Event::Shards { name, what } => trace_shards(name, what),
             Event::TableUnchecked { .. }
             | Event::TableIncompatible { .. }
             | Event::TableExpires { .. }
@@ -211,6 +211,28 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
             let why = format_args!("it is {ahead:.0} s ahead of the store's; jobs follow the store's");
             warn_first!(*first, %name, %job, %why, "the clock of this host is wrong");
         }
+    }
+}
+
+fn trace_shards(name: &Name, what: &ShardEvent) {
+    match what {
+        ShardEvent::Gauges(_) => {}
+        ShardEvent::Joined { key } => tracing::info!(%name, %key, "joining the group of shards"),
+        ShardEvent::Left { reason } => tracing::info!(%name, %reason, "left the group of shards"),
+        ShardEvent::Started { number } => tracing::debug!(%name, number, "shards started"),
+        ShardEvent::Evicted { number } => tracing::info!(%name, number, "evicted members whose leases had ended"),
+        ShardEvent::Failed { why, first: true, .. } => tracing::warn!(%name, %why, "the work of a shard failed"),
+        ShardEvent::Failed { why, first: false, .. } => tracing::debug!(%name, %why, "the work of a shard failed"),
+        ShardEvent::Dropped { number } => {
+            tracing::warn!(%name, number, "shards did not stop in time: return and drop each handle when cancelled");
+        }
+        ShardEvent::StoreFailed { kind, why, first: true } => {
+            tracing::warn!(%name, kind = kind.as_str(), %why, "the records of the shards fail; retrying");
+        }
+        ShardEvent::StoreFailed { kind, why, first: false } => {
+            tracing::debug!(%name, kind = kind.as_str(), %why, "the records of the shards still fail");
+        }
+        ShardEvent::Recovered => tracing::info!(%name, "the records of the shards work again"),
     }
 }
 
