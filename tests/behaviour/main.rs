@@ -19,7 +19,6 @@ mod elections;
 mod errors;
 mod fenced_writes;
 mod fencing_tokens;
-mod fixture;
 mod handles;
 mod handoff;
 mod heartbeats;
@@ -43,14 +42,12 @@ mod release_file;
 mod released;
 mod requests;
 mod retries;
-mod roles;
 mod schedule;
 mod scripted;
 mod services;
 mod shards;
 mod shutdown;
 mod starts;
-mod support;
 mod table_checks;
 mod tables;
 mod telemetry;
@@ -63,10 +60,9 @@ mod watching;
 mod web;
 mod work_failures;
 mod work_limits;
-#[allow(dead_code, reason = "the fault tests use the rest")]
-mod workers;
 
 use dynamo_elector::testing::Faults;
+use dynamo_elector_rig::simulated::{fixture, fleet, roles, support, workers};
 
 fn operations(faults: &Faults, from: usize) -> Vec<String> {
     faults.calls()[from..].iter().map(|(call, _)| call.operation.clone()).collect()

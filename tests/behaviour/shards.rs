@@ -1,7 +1,6 @@
 //! Groups of shards: members join, leave and die. `tests/faults/shards.rs` has large groups.
 
 mod checkpoints;
-mod fleet;
 mod input;
 mod operators;
 mod work;
@@ -12,7 +11,7 @@ use dynamo_elector::{EndReason, ErrorKind, LockClient, WorkResult};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::sync::mpsc;
 
-use self::fleet::{Fleet, until};
+use crate::fleet::{Fleet, until};
 use crate::support::{at, key_of, millis, sleep, slow, snapshot, within};
 
 async fn idle(shard: Shard) -> WorkResult {

@@ -25,14 +25,4 @@ mod tables;
 mod timing;
 mod world;
 
-#[allow(dead_code, reason = "the behaviour tests use the rest")]
-#[path = "../behaviour/fixture.rs"]
-mod fixture;
-#[allow(dead_code, reason = "the behaviour tests use the rest")]
-#[path = "../behaviour/roles/mod.rs"]
-mod roles;
-#[allow(dead_code, reason = "the behaviour tests use the rest")]
-#[path = "../behaviour/support.rs"]
-mod support;
-#[path = "../behaviour/workers.rs"]
-mod workers;
+use dynamo_elector_rig::simulated::{fixture, fleet, support, workers};

@@ -1,10 +1,6 @@
 //! Large groups of shards: the times, moves and costs of `docs/shards.md`, and random faults. `--nocapture` prints them.
 //! `SHARDS_THOROUGH=1` adds further deploys and seeds, and the largest group.
 
-#[allow(dead_code, reason = "the behaviour tests use the rest")]
-#[path = "../behaviour/shards/fleet.rs"]
-mod fleet;
-
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -16,7 +12,7 @@ use futures::future::join_all;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::Instant;
 
-use self::fleet::{Fleet, until};
+use crate::fleet::{Fleet, until};
 use crate::support::{at, kind, millis, put, raw, simulated, sleep, slow, snapshot, text};
 
 const COUNTS: [u32; 2] = [256, 10_000];

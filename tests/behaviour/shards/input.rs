@@ -5,8 +5,8 @@ use std::time::Duration;
 use dynamo_elector::shards::{ShardState, Shards, ShardsBuilder, shard_of};
 use dynamo_elector::{ErrorKind, FencingTokens, LockClient};
 
-use super::fleet::Fleet;
 use super::{client, idle};
+use crate::fleet::Fleet;
 use crate::support::{bytes, kind, number, put, raw, sleep, text, within};
 
 /// Format 1, as `docs/wire.md` shows it.

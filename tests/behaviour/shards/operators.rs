@@ -4,7 +4,7 @@ use dynamo_elector::EndReason;
 use dynamo_elector::shards::{ShardState, shard_of};
 use dynamo_elector::testing::Fault;
 
-use super::fleet::{Fleet, until};
+use crate::fleet::{Fleet, until};
 use crate::support::{delete, raw, sleep};
 
 #[tokio::test(start_paused = true)]

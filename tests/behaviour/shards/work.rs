@@ -8,8 +8,8 @@ use dynamo_elector::testing::{Fault, ScriptedGroup};
 use dynamo_elector::{EndReason, ErrorKind};
 use tokio::time::Instant;
 
-use super::fleet::{Fleet, until};
 use super::{client, handing_out, idle};
+use crate::fleet::{Fleet, until};
 use crate::support::{drop_after, kind, millis, sleep, within};
 
 #[tokio::test(start_paused = true)]

@@ -16,3 +16,4 @@ pub mod exclusion;
 pub mod peer;
 pub mod sdk;
 pub mod server;
+pub mod simulated;

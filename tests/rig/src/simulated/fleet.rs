@@ -10,19 +10,19 @@ use dynamo_elector::shards::{Shard, ShardsBuilder};
 use dynamo_elector::testing::{ScriptedGroup, ScriptedMember};
 use tokio::time::Instant;
 
-use crate::support::{sleep, slow, within};
+use super::support::{sleep, slow, within};
 
 #[derive(Default)]
-pub(crate) struct Journal {
+pub struct Journal {
     /// The latest fencing token of each shard, and when its work stopped.
     latest: BTreeMap<String, (u64, Option<Instant>)>,
     violations: Vec<String>,
-    pub(crate) running: usize,
-    pub(crate) starts: usize,
-    pub(crate) last_start: Option<Instant>,
-    pub(crate) last_reason: Option<EndReason>,
+    pub running: usize,
+    pub starts: usize,
+    pub last_start: Option<Instant>,
+    pub last_reason: Option<EndReason>,
     /// From the stop of a shard to its next start.
-    pub(crate) longest_gap: Duration,
+    pub longest_gap: Duration,
 }
 
 /// Exists for as long as the work of a shard.
@@ -55,18 +55,18 @@ impl Drop for Working {
 }
 
 /// The group `g`. Round trips take 10 ms.
-pub(crate) struct Fleet {
+pub struct Fleet {
     group: ScriptedGroup,
     journal: Arc<Mutex<Journal>>,
 }
 
 impl Fleet {
     /// Work takes 100 ms to drain.
-    pub(crate) async fn new() -> Self {
+    pub async fn new() -> Self {
         Self::draining_for(100).await
     }
 
-    pub(crate) async fn draining_for(millis: u64) -> Self {
+    pub async fn draining_for(millis: u64) -> Self {
         let journal = Arc::new(Mutex::default());
         let shared = Arc::clone(&journal);
         let work = move |shard| {
@@ -80,14 +80,14 @@ impl Fleet {
         Self { group: ScriptedGroup::new("g", work).await.unwrap(), journal }
     }
 
-    pub(crate) async fn start(&self, settings: impl FnOnce(ShardsBuilder) -> ShardsBuilder + Send) -> ScriptedMember {
+    pub async fn start(&self, settings: impl FnOnce(ShardsBuilder) -> ShardsBuilder + Send) -> ScriptedMember {
         let member = self.join(settings).await.unwrap();
         member.faults().set(|_| slow(5, 5));
         member
     }
 
     /// Starts members in quick succession, and waits until the group has settled.
-    pub(crate) async fn members<const N: usize>(&self, count: u32) -> [ScriptedMember; N] {
+    pub async fn members<const N: usize>(&self, count: u32) -> [ScriptedMember; N] {
         let mut members = Vec::new();
         for _ in 0..N {
             members.push(self.start(|member| member.count(count)).await);
@@ -97,19 +97,19 @@ impl Fleet {
         members.try_into().unwrap()
     }
 
-    pub(crate) fn journal(&self) -> MutexGuard<'_, Journal> {
+    pub fn journal(&self) -> MutexGuard<'_, Journal> {
         self.journal.lock().unwrap()
     }
 
     /// Counts starts and gaps from now on.
-    pub(crate) fn measure(&self) -> Instant {
+    pub fn measure(&self) -> Instant {
         let mut journal = self.journal();
         (journal.starts, journal.longest_gap) = (0, Duration::ZERO);
         Instant::now()
     }
 
     /// The shards of each member once the group has settled, in ascending order. All of them run.
-    pub(crate) async fn shares(&self) -> Vec<usize> {
+    pub async fn shares(&self) -> Vec<usize> {
         self.settle().await.unwrap();
         let mut shares: Vec<usize> = self.admin().status().await.unwrap().members.iter().map(|it| it.shards).collect();
         shares.sort_unstable();
@@ -135,7 +135,7 @@ impl Drop for Fleet {
 }
 
 /// Waits for at most two minutes.
-pub(crate) async fn until(holds: impl Fn() -> bool) {
+pub async fn until(holds: impl Fn() -> bool) {
     within(120_000, async {
         while !holds() {
             sleep(10).await;

@@ -10,34 +10,32 @@ use dynamo_elector::testing::Faults;
 use policy::{Grant, Policy, Request};
 use recorder::sent;
 
-pub(crate) struct Role {
+pub struct Role {
     /// All of them together.
     policies: &'static [&'static str],
     /// A key that the policy grants. The scenario uses it. All keys of other tests stand for it.
     key: &'static str,
 }
 
-pub(crate) const CANDIDATE: Role =
-    Role { policies: &[include_str!("../../../iam/candidate.json")], key: "nightly-billing" };
-pub(crate) const FENCED_WRITER: Role =
-    Role { policies: &[include_str!("../../../iam/fenced-writer.json")], key: "nightly-billing" };
-pub(crate) const OBSERVER: Role =
-    Role { policies: &[include_str!("../../../iam/observer.json")], key: "nightly-billing" };
-pub(crate) const LOCK_USER: Role =
-    Role { policies: &[include_str!("../../../iam/lock-user.json")], key: "reports/daily" };
-pub(crate) const ADMIN: Role = Role { policies: &[include_str!("../../../iam/admin.json")], key: "nightly-billing" };
+pub const CANDIDATE: Role =
+    Role { policies: &[include_str!("../../../../iam/candidate.json")], key: "nightly-billing" };
+pub const FENCED_WRITER: Role =
+    Role { policies: &[include_str!("../../../../iam/fenced-writer.json")], key: "nightly-billing" };
+pub const OBSERVER: Role = Role { policies: &[include_str!("../../../../iam/observer.json")], key: "nightly-billing" };
+pub const LOCK_USER: Role = Role { policies: &[include_str!("../../../../iam/lock-user.json")], key: "reports/daily" };
+pub const ADMIN: Role = Role { policies: &[include_str!("../../../../iam/admin.json")], key: "nightly-billing" };
 
 /// Campaigns, and runs scheduled jobs.
-pub(crate) const SCHEDULER: Role = Role {
-    policies: &[include_str!("../../../iam/candidate.json"), include_str!("../../../iam/scheduler.json")],
+pub const SCHEDULER: Role = Role {
+    policies: &[include_str!("../../../../iam/candidate.json"), include_str!("../../../../iam/scheduler.json")],
     key: "nightly-billing",
 };
-pub(crate) const SCHEDULE_OPERATOR: Role =
-    Role { policies: &[include_str!("../../../iam/schedule-operator.json")], key: "nightly-billing" };
-pub(crate) const SHARD_MEMBER: Role =
-    Role { policies: &[include_str!("../../../iam/shard-member.json")], key: "nightly-billing" };
-pub(crate) const SHARD_OPERATOR: Role =
-    Role { policies: &[include_str!("../../../iam/shard-operator.json")], key: "nightly-billing" };
+pub const SCHEDULE_OPERATOR: Role =
+    Role { policies: &[include_str!("../../../../iam/schedule-operator.json")], key: "nightly-billing" };
+pub const SHARD_MEMBER: Role =
+    Role { policies: &[include_str!("../../../../iam/shard-member.json")], key: "nightly-billing" };
+pub const SHARD_OPERATOR: Role =
+    Role { policies: &[include_str!("../../../../iam/shard-operator.json")], key: "nightly-billing" };
 
 fn lines<T: ToString>(things: impl IntoIterator<Item = T>) -> String {
     things.into_iter().map(|thing| format!("\n  {}", thing.to_string())).collect()
@@ -50,7 +48,7 @@ fn assert_granted<'a>(policy: &Policy, requests: impl IntoIterator<Item = &'a Re
 
 impl Role {
     /// Checks the requests of a test's client.
-    pub(crate) fn check(&self, client: &Faults) {
+    pub fn check(&self, client: &Faults) {
         let mut sent = sent(client);
         // The fixture creates the table through the client. In production that is the administrator's task.
         sent.retain(|request| request.action != "CreateTable");
@@ -64,7 +62,7 @@ impl Role {
     }
 
     /// Checks that the requests of the role's scenario are granted, and need every grant.
-    pub(crate) fn check_scenario(&self, clients: &[Faults]) {
+    pub fn check_scenario(&self, clients: &[Faults]) {
         let policy = Policy::all(self.policies);
         let sent: BTreeSet<Request> = clients.iter().flat_map(sent).collect();
         assert_granted(&policy, &sent);

@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn policy_allows_only_its_actions_keys_and_table() {
-        let policy = include_str!("../../../iam/candidate.json");
+        let policy = include_str!("../../../../../iam/candidate.json");
         for (action, key, allowed) in [
             ("GetItem", Some("nightly-billing"), true),
             ("UpdateItem", Some("nightly-billing#fence"), true),
@@ -243,7 +243,7 @@ mod tests {
     /// The condition `Null` denies requests without a key.
     #[test]
     fn null_guard_denies_requests_without_a_key() {
-        let policy = include_str!("../../../iam/lock-user.json");
+        let policy = include_str!("../../../../../iam/lock-user.json");
         assert!(!allows(policy, &request("GetItem", None)));
         let unguarded = policy.replace(",\n        \"Null\": { \"dynamodb:LeadingKeys\": \"false\" }", "");
         assert!(allows(&unguarded, &request("GetItem", None)));

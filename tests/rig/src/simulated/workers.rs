@@ -7,11 +7,11 @@ use dynamo_elector::LockClient;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::fixture::{TestClient, lock_user, table};
-use crate::support::{sleep, slow, within};
+use super::fixture::{TestClient, lock_user, table};
+use super::support::{sleep, slow, within};
 
 /// Clients of one table, with this round trip in milliseconds.
-pub(crate) async fn clients(count: u64, round_trip: u64) -> Vec<TestClient> {
+pub async fn clients(count: u64, round_trip: u64) -> Vec<TestClient> {
     let (engine, mut clients) = (table().await, Vec::new());
     for seed in 1..=count {
         let client = lock_user().on(&engine).seed(seed).await;
@@ -24,14 +24,14 @@ pub(crate) async fn clients(count: u64, round_trip: u64) -> Vec<TestClient> {
 }
 
 /// The reads and the writes of these clients so far.
-pub(crate) fn requests(clients: &[TestClient]) -> (usize, usize) {
+pub fn requests(clients: &[TestClient]) -> (usize, usize) {
     let calls: Vec<_> = clients.iter().flat_map(|client| client.faults.calls()).collect();
     let count = |operation| calls.iter().filter(|(call, _)| call.operation == operation).count();
     (count("GetItem"), count("UpdateItem"))
 }
 
 /// Holds the lock for `hold` milliseconds, and returns the fencing token.
-pub(crate) async fn turn(locks: &LockClient, hold: u64) -> u64 {
+pub async fn turn(locks: &LockClient, hold: u64) -> u64 {
     let lock = locks.acquire("job").await.unwrap();
     let token = lock.fencing_token().unwrap();
     sleep(hold).await;
@@ -40,7 +40,7 @@ pub(crate) async fn turn(locks: &LockClient, hold: u64) -> u64 {
 }
 
 /// Workers, spread over the clients, loop until they have had `total` turns. Returns the turns of each, and the time.
-pub(crate) async fn loops(clients: &[TestClient], workers: usize, hold: u64, total: u32) -> (Vec<u32>, Duration) {
+pub async fn loops(clients: &[TestClient], workers: usize, hold: u64, total: u32) -> (Vec<u32>, Duration) {
     let (start, turns, in_use) = (Instant::now(), RefCell::new(vec![0; workers]), Cell::new(false));
     let work = async |worker: usize| {
         while turns.borrow().iter().sum::<u32>() < total {

@@ -1,4 +1,4 @@
-//! Helpers for these tests: raw items, request bodies, slow responses.
+//! Small helpers: raw items, request bodies, slow responses.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, IntoFuture};
@@ -19,33 +19,33 @@ use dynamo_elector::{Elector, Embedded, Error, ErrorKind, Leadership, ReleaseOut
 use metrics_exporter_prometheus::PrometheusRecorder;
 use tokio::task::JoinHandle;
 
-pub(crate) type Item = HashMap<String, AttributeValue>;
+pub type Item = HashMap<String, AttributeValue>;
 
-pub(crate) fn text(text: &str) -> AttributeValue {
+pub fn text(text: &str) -> AttributeValue {
     AttributeValue::S(text.into())
 }
 
-pub(crate) fn number(number: u64) -> AttributeValue {
+pub fn number(number: u64) -> AttributeValue {
     AttributeValue::N(number.to_string())
 }
 
-pub(crate) fn bytes(bytes: impl Into<Vec<u8>>) -> AttributeValue {
+pub fn bytes(bytes: impl Into<Vec<u8>>) -> AttributeValue {
     AttributeValue::B(Blob::new(bytes))
 }
 
 /// Puts a whole item, as third-party clients do. An existing item is replaced.
-pub(crate) async fn put(engine: &Embedded, item: &[(&str, AttributeValue)]) {
+pub async fn put(engine: &Embedded, item: &[(&str, AttributeValue)]) {
     let put = engine.client().put_item().table_name("locks");
     item.iter().fold(put, |put, (name, value)| put.item(*name, value.clone())).send().await.unwrap();
 }
 
 /// Puts a whole item back, as a restored backup would.
-pub(crate) async fn restore(engine: &Embedded, item: Item) {
+pub async fn restore(engine: &Embedded, item: Item) {
     engine.client().put_item().table_name("locks").set_item(Some(item)).send().await.unwrap();
 }
 
 /// An intact record of a third-party client, under the key `job`.
-pub(crate) fn record(version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)> {
+pub fn record(version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)> {
     vec![
         ("key", text("job")),
         ("ownerName", text("third-party")),
@@ -55,42 +55,42 @@ pub(crate) fn record(version: &str, lease: &str) -> Vec<(&'static str, Attribute
 }
 
 /// The item as stored in the table.
-pub(crate) async fn raw(engine: &Embedded, key: &str) -> Option<Item> {
+pub async fn raw(engine: &Embedded, key: &str) -> Option<Item> {
     let get = engine.client().get_item().table_name("locks").key("key", text(key)).consistent_read(true);
     get.send().await.unwrap().item
 }
 
 /// One attribute of the item under `job`.
-pub(crate) async fn attribute(engine: &Embedded, name: &str) -> Option<AttributeValue> {
+pub async fn attribute(engine: &Embedded, name: &str) -> Option<AttributeValue> {
     raw(engine, "job").await.unwrap().remove(name)
 }
 
-pub(crate) async fn delete(engine: &Embedded, key: &str) {
+pub async fn delete(engine: &Embedded, key: &str) {
     engine.client().delete_item().table_name("locks").key("key", text(key)).send().await.unwrap();
 }
 
-pub(crate) fn body(call: &Call) -> serde_json::Value {
+pub fn body(call: &Call) -> serde_json::Value {
     serde_json::from_str(&call.body).unwrap()
 }
 
 /// The key in a request.
-pub(crate) fn key_of(call: &Call) -> String {
+pub fn key_of(call: &Call) -> String {
     body(call)["Key"]["key"]["S"].as_str().unwrap_or_default().to_owned()
 }
 
 /// The requests since `from`.
-pub(crate) fn since(faults: &Faults, from: usize) -> Vec<Call> {
+pub fn since(faults: &Faults, from: usize) -> Vec<Call> {
     faults.calls()[from..].iter().map(|(call, _)| call.clone()).collect()
 }
 
 /// The value of a placeholder in a request.
-pub(crate) fn value(call: &Call, placeholder: &str) -> Option<serde_json::Value> {
+pub fn value(call: &Call, placeholder: &str) -> Option<serde_json::Value> {
     body(call)["ExpressionAttributeValues"].get(placeholder).cloned()
 }
 
 /// Whether a request is a real claim, and no write to the history. (A standby checks its write permission with a claim of token 0, which always
 /// fails.)
-pub(crate) fn claims(call: &Call) -> bool {
+pub fn claims(call: &Call) -> bool {
     call.operation == "UpdateItem"
         && !key_of(call).ends_with("#terms")
         && value(call, ":owner").is_some()
@@ -98,43 +98,43 @@ pub(crate) fn claims(call: &Call) -> bool {
         && value(call, ":token").is_none_or(|token| token["N"] != "0")
 }
 
-pub(crate) fn slow(request: u64, response: u64) -> Fault {
+pub fn slow(request: u64, response: u64) -> Fault {
     Fault::Delay { request: millis(request), response: millis(response) }
 }
 
 /// A response of DynamoDB that refuses the request.
-pub(crate) fn refusal(exception: &str, message: &str) -> Fault {
+pub fn refusal(exception: &str, message: &str) -> Fault {
     let body =
         serde_json::json!({ "__type": format!("com.amazonaws.dynamodb.v20120810#{exception}"), "message": message });
     Fault::Respond { status: 400, body: body.to_string() }
 }
 
-pub(crate) fn millis(millis: u64) -> Duration {
+pub fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-pub(crate) async fn sleep(length: u64) {
+pub async fn sleep(length: u64) {
     tokio::time::sleep(millis(length)).await;
 }
 
 /// Polls `work` for `length` milliseconds and then drops it.
-pub(crate) async fn drop_after<T>(length: u64, work: impl IntoFuture<Output = T>) -> Option<T> {
+pub async fn drop_after<T>(length: u64, work: impl IntoFuture<Output = T>) -> Option<T> {
     tokio::time::timeout(millis(length), work.into_future()).await.ok()
 }
 
 /// Waits for `work` for at most `bound` milliseconds, and fails if it hangs.
-pub(crate) async fn within<F: IntoFuture>(bound: u64, work: F) -> F::Output {
+pub async fn within<F: IntoFuture>(bound: u64, work: F) -> F::Output {
     tokio::time::timeout(millis(bound), work.into_future()).await.expect("it hangs")
 }
 
 /// Polls `work` once and drops it.
-pub(crate) async fn poll_once<T>(work: impl IntoFuture<Output = T>) {
+pub async fn poll_once<T>(work: impl IntoFuture<Output = T>) {
     let mut work = Box::pin(work.into_future());
     assert!(futures::poll!(&mut work).is_pending(), "it completed before it was dropped");
 }
 
 /// The kind of the error. Also checks that its message is useful and has one line.
-pub(crate) fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
+pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     let error = result.unwrap_err();
     let message = error.to_string();
     assert!(message.len() > 20 && !message.contains('\n'), "{message:?} is not useful");
@@ -142,7 +142,7 @@ pub(crate) fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
 }
 
 /// Each seed has its own runtime in simulated time, so that nothing is left over from another seed.
-pub(crate) fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F::Output {
+pub fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F::Output {
     // The SDK jitters its retries with this generator.
     fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -150,7 +150,7 @@ pub(crate) fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F:
 }
 
 /// A service that does nothing while it leads.
-pub(crate) struct Idle;
+pub struct Idle;
 
 impl Service for Idle {
     async fn on_elected(&mut self, _: Leadership) -> WorkResult {
@@ -159,7 +159,7 @@ impl Service for Idle {
 }
 
 /// The same client, with `carry` between it and its store. `carry` forwards a request or responses itself.
-pub(crate) fn between<F>(client: &Client, forward: F) -> Client
+pub fn between<F>(client: &Client, forward: F) -> Client
 where
     F: Fn(HttpRequest, &SharedHttpConnector) -> HttpConnectorFuture + Send + Sync + 'static,
 {
@@ -201,7 +201,7 @@ where
 
 /// `tracing` caches for each call site whether any subscriber is interested. If a thread without a subscriber gets
 /// there first, other threads miss the event. A global subscriber that answers "sometimes" prevents that.
-pub(crate) fn trace_everywhere() {
+pub fn trace_everywhere() {
     struct SometimesInterested;
     impl tracing::Subscriber for SometimesInterested {
         fn register_callsite(&self, _: &'static tracing::Metadata<'static>) -> tracing::subscriber::Interest {
@@ -225,11 +225,11 @@ pub(crate) fn trace_everywhere() {
 
 /// The log lines of a subscriber.
 #[derive(Clone, Default)]
-pub(crate) struct Lines(Arc<Mutex<Vec<u8>>>);
+pub struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl Lines {
     /// Records what this thread traces while the guard exists.
-    pub(crate) fn record() -> (Self, tracing::subscriber::DefaultGuard) {
+    pub fn record() -> (Self, tracing::subscriber::DefaultGuard) {
         trace_everywhere();
         let lines = Self::default();
         let writer = lines.clone();
@@ -237,11 +237,11 @@ impl Lines {
         (lines, tracing::subscriber::set_default(subscriber))
     }
 
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.0.lock().unwrap().clear();
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
@@ -257,7 +257,7 @@ impl Write for Lines {
 }
 
 /// All recorded metrics, as `name{label=value,…}`. A histogram counts its values.
-pub(crate) fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
+pub fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
     let text = recorder.handle().render();
     let samples = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let metrics = samples.map(|line| {
@@ -272,11 +272,11 @@ pub(crate) fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
     metrics.collect()
 }
 
-pub(crate) fn at(metrics: &BTreeMap<String, f64>, key: &str) -> f64 {
+pub fn at(metrics: &BTreeMap<String, f64>, key: &str) -> f64 {
     metrics.get(key).copied().unwrap_or(f64::NAN)
 }
 
-pub(crate) fn hand_off(elector: &Elector) -> JoinHandle<Option<ReleaseOutcome>> {
+pub fn hand_off(elector: &Elector) -> JoinHandle<Option<ReleaseOutcome>> {
     let elector = elector.clone();
     tokio::spawn(async move { elector.hand_off().await })
 }

@@ -17,36 +17,36 @@ use dynamo_elector::testing::Faults;
 use dynamo_elector::{Embedded, FencingTokens, LockClient, LockClientBuilder};
 use futures::future::LocalBoxFuture;
 
-use crate::roles::{ADMIN, CANDIDATE, LOCK_USER, OBSERVER, Role, SCHEDULER};
+use super::roles::{ADMIN, CANDIDATE, LOCK_USER, OBSERVER, Role, SCHEDULER};
 
 /// A process that campaigns.
-pub(crate) fn candidate() -> Setup {
+pub fn candidate() -> Setup {
     Setup::new(&CANDIDATE)
 }
 
 /// A process that campaigns and runs scheduled jobs.
-pub(crate) fn scheduler() -> Setup {
+pub fn scheduler() -> Setup {
     Setup::new(&SCHEDULER)
 }
 
 /// A process that only reads who leads.
-pub(crate) fn observer() -> Setup {
+pub fn observer() -> Setup {
     Setup::new(&OBSERVER)
 }
 
 /// A process that takes locks.
-pub(crate) fn lock_user() -> Setup {
+pub fn lock_user() -> Setup {
     Setup::new(&LOCK_USER)
 }
 
 /// An administrator, who may also list all locks.
-pub(crate) fn admin() -> Setup {
+pub fn admin() -> Setup {
     Setup::new(&ADMIN)
 }
 
 /// A client that is not built yet. Await it to build it with the usual settings.
 #[must_use]
-pub(crate) struct Setup {
+pub struct Setup {
     role: &'static Role,
     engine: Option<Embedded>,
     faults: Faults,
@@ -59,22 +59,22 @@ impl Setup {
     }
 
     /// On an existing engine instead of a new one.
-    pub(crate) fn on(self, engine: &Embedded) -> Self {
+    pub fn on(self, engine: &Embedded) -> Self {
         Self { engine: Some(engine.clone()), ..self }
     }
 
     /// The seed is also the number in the owner's name, `node-1`. Two clients of one engine need different ones.
-    pub(crate) fn seed(self, seed: u64) -> Self {
+    pub fn seed(self, seed: u64) -> Self {
         Self { seed, ..self }
     }
 
     /// On the network of another client, whose log then has the requests of both.
-    pub(crate) fn faults(self, faults: &Faults) -> Self {
+    pub fn faults(self, faults: &Faults) -> Self {
         Self { faults: faults.clone(), ..self }
     }
 
     /// Builds the client with changed settings.
-    pub(crate) async fn with(self, change: impl FnOnce(LockClientBuilder) -> LockClientBuilder) -> TestClient {
+    pub async fn with(self, change: impl FnOnce(LockClientBuilder) -> LockClientBuilder) -> TestClient {
         let Self { role, engine, faults, seed } = self;
         let engine = engine.unwrap_or_else(|| Embedded::in_memory().unwrap());
         let settings = plain(&engine, &faults).create_table().owner(format!("node-{seed}")).simulated(seed);
@@ -83,7 +83,7 @@ impl Setup {
     }
 
     /// Builds two clients of one engine, with the seeds 1 and 2.
-    pub(crate) async fn pair(self) -> [TestClient; 2] {
+    pub async fn pair(self) -> [TestClient; 2] {
         let one = self.await;
         let two = one.peer(2).await;
         [one, two]
@@ -100,28 +100,28 @@ impl IntoFuture for Setup {
 }
 
 /// An engine with the lock table.
-pub(crate) async fn table() -> Embedded {
+pub async fn table() -> Embedded {
     let engine = Embedded::in_memory().unwrap();
     drop(plain(&engine, &Faults::none()).create_table().build().await.unwrap());
     engine
 }
 
 /// A client with the fewest settings, as in production: it does not create its table.
-pub(crate) fn plain(engine: &Embedded, faults: &Faults) -> LockClientBuilder {
+pub fn plain(engine: &Embedded, faults: &Faults) -> LockClientBuilder {
     LockClient::builder(&engine.client_with_faults(faults), "locks").share_http_client(true).simulated(1)
 }
 
 /// A setting for [`Setup::with`].
-pub(crate) fn fence_record(settings: LockClientBuilder) -> LockClientBuilder {
+pub fn fence_record(settings: LockClientBuilder) -> LockClientBuilder {
     settings.fencing_tokens(FencingTokens::FenceRecord)
 }
 
 /// A [`LockClient`] with its own network, and the engine that it reaches.
 ///
 /// A clone is a plain `LockClient`, for other tasks.
-pub(crate) struct TestClient {
-    pub(crate) engine: Embedded,
-    pub(crate) faults: Faults,
+pub struct TestClient {
+    pub engine: Embedded,
+    pub faults: Faults,
     locks: LockClient,
     role: &'static Role,
     /// The client stays in its test. In another task nobody would notice that its destructor panics.
@@ -130,7 +130,7 @@ pub(crate) struct TestClient {
 
 impl TestClient {
     /// Another client of the same role on the same engine, with its own network.
-    pub(crate) fn peer(&self, seed: u64) -> Setup {
+    pub fn peer(&self, seed: u64) -> Setup {
         Setup::new(self.role).on(&self.engine).seed(seed)
     }
 }
