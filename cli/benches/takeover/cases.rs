@@ -1,13 +1,12 @@
 //! The cases, each with new processes on a new table.
 
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use dynamo_elector_rig::cli::{Place, Running, TREE, built_program, children, guard_of, outlive, tree_of, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::place::{Place, TREE, children, guard_of, outlive, tree_of};
-use crate::program::{Running, wait_for};
 
 /// How many leases run out at a time.
 const PARALLEL: usize = 20;
@@ -29,10 +28,11 @@ fn setting(name: &str, default: &str) -> String {
 }
 
 fn replica(place: &Place) -> Running {
-    let mut command = Command::new(setting("PROGRAM", env!("CARGO_BIN_EXE_dynamo-elector")));
-    command.args(["--embedded", "locks.db", "--timing", &setting("TIMING", "default"), "run", "--name", "e", "--"]);
-    command.args(["sh", "-c", &format!("date +%s%N >> starts; {TREE}")]);
-    command.current_dir(place.path()).stdin(Stdio::null()).stderr(Stdio::null());
+    let program = std::env::var_os("PROGRAM").map_or_else(built_program, PathBuf::from);
+    let (timing, script) = (setting("TIMING", "default"), format!("date +%s%N >> starts; {TREE}"));
+    let mut command =
+        place.with_program(program).command(&["--timing", &timing, "run", "--name", "e", "--", "sh", "-c"]);
+    command.arg(script).stderr(Stdio::null());
     Running::start(command)
 }
 
@@ -46,7 +46,7 @@ fn replicas(place: &Place) -> [Running; 2] {
 }
 
 fn takeover(victim: impl Fn(&Running) -> Pid) -> Duration {
-    let place = Place::new();
+    let place = Place::without_table();
     let [leader, _follower] = replicas(&place);
     let (victim, killed) = (victim(&leader), SystemTime::UNIX_EPOCH.elapsed().unwrap());
     kill_process(victim, Signal::KILL).unwrap();
@@ -55,7 +55,7 @@ fn takeover(victim: impl Fn(&Running) -> Pid) -> Duration {
 
 /// The fault comes right after the claim, when the lease is longest. It lasts while its result lives.
 fn death<T>(fault: impl Fn(&Place, &Running) -> T) -> Duration {
-    let place = Place::new();
+    let place = Place::without_table();
     let leader = replica(&place);
     let (tree, start, mut _fault) = (tree_of(&leader), Instant::now(), None);
     outlive(&tree, || _fault = Some(fault(&place, &leader)));
@@ -78,7 +78,7 @@ fn measure(case: &str, threads: usize, sample: impl Fn() -> Duration + Sync) {
 
 /// PSS divides the pages of the program among the three processes.
 fn memory() {
-    let place = Place::new();
+    let place = Place::without_table();
     let [leader, follower] = replicas(&place);
     println!("\n{:<52} {:>8} {:>8}", "resident KiB", "RSS", "PSS");
     for (name, pid) in

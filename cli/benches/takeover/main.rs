@@ -12,11 +12,6 @@
 
 #[cfg(target_os = "linux")]
 mod cases;
-#[cfg(target_os = "linux")]
-#[path = "../../tests/shared/place.rs"]
-mod place;
-#[path = "../../tests/shared/program.rs"]
-mod program;
 
 fn main() {
     // `cargo test --all-targets` runs it without this argument.

@@ -2,19 +2,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
-#[path = "../shared/program.rs"]
-mod program;
 mod recipes;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dynamo_elector::{Embedded, Timing};
+use dynamo_elector_rig::cli::program;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use yaml_rust2::{Yaml, YamlLoader};
-
-use program::program;
 
 /// What the policies of `iam/` name.
 const TABLE: &str = "arn:aws:dynamodb:REGION:ACCOUNT:table/locks";

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use crate::program::program;
+use dynamo_elector_rig::cli::program;
+
 use crate::{is_accepted, read};
 
 /// The code blocks, with their languages.

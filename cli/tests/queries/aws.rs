@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response};
 use dynamo_elector::Embedded;
+use dynamo_elector_rig::cli::{Done, Place, finish, program};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
@@ -16,9 +17,6 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_util::either::Either;
-
-use crate::fixture::{Done, Table, finish};
-use crate::program::program;
 
 /// A request to DynamoDB.
 #[derive(Debug, Clone)]
@@ -48,7 +46,7 @@ struct Service {
 pub(crate) struct Aws {
     _runtime: Runtime,
     service: Arc<Service>,
-    pub(crate) table: Table,
+    pub(crate) table: Place,
     /// It serves HTTP, and HTTPS with the certificate in `~/ca.pem`.
     pub(crate) port: u16,
 }
@@ -56,7 +54,8 @@ pub(crate) struct Aws {
 impl Aws {
     pub(crate) fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (table, listener) = (Table::new(), runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap());
+        let (table, listener) =
+            (Place::with_table(), runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap());
         let (engine, port) = (Embedded::open(table.file()).unwrap(), listener.local_addr().unwrap().port());
         let service = Arc::new(Service {
             engine,
@@ -80,13 +79,11 @@ impl Aws {
     }
 
     pub(crate) fn home(&self) -> PathBuf {
-        self.table.file().parent().unwrap().to_owned()
+        self.table.path().to_owned()
     }
 
     pub(crate) fn write(&self, file: &str, text: &str) {
-        let path = self.home().join(file);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, text).unwrap();
+        self.table.write(file, text);
     }
 
     pub(crate) fn rule(&self, rule: impl Fn(&mut Call) -> bool + Send + 'static) {

@@ -1,15 +1,14 @@
 //! `unlock`, `repair` and `retire`.
 
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
+use dynamo_elector_rig::cli::{Place, Running, on_terminal, wait_until};
+use dynamo_elector_rig::simulated::support::text;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::fixture::{Table, on_terminal, text};
-use crate::program::{Running, wait_until};
-
 #[test]
 fn unlock_needs_yes_without_a_terminal() {
-    let table = Table::new();
+    let table = Place::with_table();
     let mut holder = Running::start(table.command("--timing aggressive --owner web-1 lock report -- sleep 600"));
     wait_until("the holder", || table.run("status report").code == 0);
     let refused = table.run("unlock report").ends_with(2);
@@ -27,7 +26,7 @@ fn unlock_needs_yes_without_a_terminal() {
 
 #[test]
 fn unlock_asks_on_a_terminal() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("billing", "web-1");
     for answer in ["n", "", "maybe"] {
         let kept = on_terminal(&table, "", "unlock billing", answer).ends_with(1);
@@ -40,9 +39,9 @@ fn unlock_asks_on_a_terminal() {
 
 #[tokio::test]
 async fn repair_frees_a_damaged_record() {
-    let table = Table::new();
+    let table = Place::with_table();
     let lost = AttributeValue::N("99999999999999999999999999999999999999".into());
-    table.put([("key", text("billing")), ("ownerName", text("x")), ("fencingToken", lost)]).await;
+    table.put(&[("key", text("billing")), ("ownerName", text("x")), ("fencingToken", lost)]).await;
     table.run("unlock billing --yes").ends_with(2);
     // The token can't be read. Without this question, the next one would be 1.
     let refused = table.run("repair billing --yes").ends_with(2);
@@ -60,10 +59,10 @@ async fn repair_frees_a_damaged_record() {
 
 #[tokio::test]
 async fn repair_of_a_newer_format_has_its_own_option() {
-    let table = Table::new();
+    let table = Place::with_table();
     let record =
         [("ownerName", "x"), ("leaseDuration", "10000"), ("recordVersionNumber", "v"), ("stampedVersion", "2:v")];
-    table.put([("key", "billing")].into_iter().chain(record)).await;
+    table.put_texts(&[&[("key", "billing")], &record[..]].concat()).await;
     let refused = table.run("repair billing --yes --json").ends_with(2);
     assert_eq!(refused.error_kind(), "newer_format");
     assert!(refused.stderr.contains("--newer-format"), "{refused:?}");
@@ -73,7 +72,7 @@ async fn repair_of_a_newer_format_has_its_own_option() {
 
 #[test]
 fn retire_needs_a_released_record() {
-    let table = Table::new();
+    let table = Place::with_table();
     let leader = table.lead("billing", "web-1");
     let refused = table.run("retire billing --yes").ends_with(2);
     assert!(refused.stderr.contains("web-1 holds billing"), "{refused:?}");

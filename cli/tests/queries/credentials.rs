@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use dynamo_elector_rig::cli::{Running, wait_until};
 use serde_json::json;
 
 use crate::aws::Aws;
-use crate::program::{Running, wait_until};
 
 const CONFIG: &str = "\
 [default]

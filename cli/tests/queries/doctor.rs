@@ -1,9 +1,9 @@
 //! `doctor`. What it says about the machine depends on that machine, so these tests read the other checks.
 
+use dynamo_elector_rig::cli::{Done, Place, on_terminal};
 use serde_json::{Value, json};
 
 use crate::aws::Aws;
-use crate::fixture::{Done, Table, on_terminal};
 
 /// The result of a check, and the command that helps.
 pub(crate) fn check(done: &Done, name: &str) -> (Value, Value) {
@@ -15,7 +15,7 @@ pub(crate) fn check(done: &Done, name: &str) -> (Value, Value) {
 
 #[test]
 fn doctor_finds_no_problem_with_a_leader() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("billing", "web-1");
     let done = table.run("--timing aggressive doctor --name billing --json");
     assert_eq!(check(&done, "table"), (json!("ok"), json!(null)));
@@ -32,7 +32,7 @@ fn doctor_finds_no_problem_with_a_leader() {
 
 #[test]
 fn doctor_names_the_command_that_helps() {
-    let table = Table::new();
+    let table = Place::with_table();
     let done = table.run("doctor --name billing --json").ends_with(1);
     assert_eq!(check(&done, "record"), (json!("problem"), json!("dynamo-elector run --name billing -- COMMAND")));
     let text = table.run("--table other doctor").ends_with(1);
@@ -50,7 +50,7 @@ fn doctor_ends_with_2_if_the_table_is_unreachable() {
 
 #[test]
 fn colour_is_for_terminals_alone() {
-    let table = Table::new();
+    let table = Place::with_table();
     let red = "\u{1b}[31mproblem\u{1b}[0m";
     let arguments = "--table other table check";
     assert!(on_terminal(&table, "", arguments, "").stdout.contains(red));
@@ -76,7 +76,7 @@ fn expiry_is_unknown_without_the_permission() {
 
 #[test]
 fn doctor_finds_a_dead_holder() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.lead_and_crash("billing", "web-1");
     let done = table.run("--timing aggressive doctor --name billing");
     assert!(done.code == 1 && done.stdout.contains("web-1 sends no heartbeats"), "{done:?}");

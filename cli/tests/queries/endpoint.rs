@@ -1,9 +1,9 @@
 //! Commands that reach their table over HTTP, with credentials that take their time.
 
+use dynamo_elector_rig::cli::Done;
 use serde_json::json;
 
 use crate::aws::Aws;
-use crate::fixture::Done;
 
 /// Runs the program with a `credential_process` that takes so many seconds.
 fn run(aws: &Aws, seconds: f32, arguments: &str) -> Done {

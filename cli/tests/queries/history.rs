@@ -1,18 +1,16 @@
 //! `history`: past and present leaders.
 
+use dynamo_elector_rig::cli::{Place, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::fixture::Table;
-use crate::program::wait_until;
-
-fn terms(table: &Table, arguments: &str) -> Vec<Value> {
+fn terms(table: &Place, arguments: &str) -> Vec<Value> {
     table.run(arguments).ok().json()["terms"].as_array().unwrap().clone()
 }
 
 #[test]
 fn history_has_present_and_past_leaders() {
-    let table = Table::new();
+    let table = Place::with_table();
     let none = table.run("history billing").ok();
     assert!(none.stdout.is_empty() && none.stderr.contains("no process has led billing"), "{none:?}");
     let mut first = table.lead("billing", "web-1");
@@ -47,7 +45,7 @@ fn history_has_present_and_past_leaders() {
 
 #[test]
 fn history_of_a_crashed_service_ends_with_the_crash() {
-    let table = Table::new();
+    let table = Place::with_table();
     drop(table.lead("billing", "web-1"));
     let latest = terms(&table, "history billing --verify --json").remove(0);
     assert_eq!((&latest["is_leader"], &latest["is_released"]), (&json!(false), &json!(false)));
@@ -56,7 +54,7 @@ fn history_of_a_crashed_service_ends_with_the_crash() {
 
 #[tokio::test]
 async fn unreadable_history_is_an_error() {
-    let table = Table::new();
-    table.put([("key", "billing#terms"), ("recordVersionNumber", "v"), ("pastTerms", "2\n")]).await;
+    let table = Place::with_table();
+    table.put_texts(&[("key", "billing#terms"), ("recordVersionNumber", "v"), ("pastTerms", "2\n")]).await;
     assert_eq!(table.run("history billing --json").ends_with(2).error_kind(), "newer_format");
 }

@@ -2,8 +2,8 @@
 
 use dynamo_elector::aws_sdk_dynamodb::primitives::Blob;
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
-
-use crate::fixture::{Done, Table, text};
+use dynamo_elector_rig::cli::{Done, Place};
+use dynamo_elector_rig::simulated::support::text;
 
 /// Clears the screen, forges a row, sets the title in two ways, and turns the direction of text.
 const HOSTILE: &str = "a\u{1b}[2J\r\nbilling held\u{1b}]0;x\u{7}\u{9b}31m\u{202e}\u{7f}";
@@ -17,9 +17,9 @@ fn assert_harmless(done: &Done) {
 
 #[tokio::test]
 async fn text_of_strangers_controls_no_terminal() {
-    let table = Table::new();
+    let table = Place::with_table();
     table
-        .put([
+        .put(&[
             ("key", text("billing")),
             ("ownerName", text(HOSTILE)),
             ("leaseDuration", text("10000")),
@@ -30,7 +30,7 @@ async fn text_of_strangers_controls_no_terminal() {
             ("data", AttributeValue::B(Blob::new(HOSTILE))),
         ])
         .await;
-    table.put([("key", text(HOSTILE)), ("ownerName", text(HOSTILE))]).await;
+    table.put(&[("key", text(HOSTILE)), ("ownerName", text(HOSTILE))]).await;
     for arguments in ["status billing", "list", "unlock billing", "unlock billing --yes", "doctor --name billing"] {
         assert_harmless(&table.run(arguments));
         assert_harmless(&table.run(&format!("{arguments} --json")));
@@ -41,9 +41,9 @@ async fn text_of_strangers_controls_no_terminal() {
 
 #[tokio::test]
 async fn json_keeps_the_text_of_strangers() {
-    let table = Table::new();
+    let table = Place::with_table();
     let record = [("ownerName", HOSTILE), ("leaseDuration", "10000"), ("recordVersionNumber", "v")];
-    table.put([("key", "billing")].into_iter().chain(record)).await;
+    table.put_texts(&[&[("key", "billing")], &record[..]].concat()).await;
     let status = table.run("status billing --json").ok();
     assert_eq!(status.json()["leader"]["owner"], HOSTILE);
     assert_harmless(&status);

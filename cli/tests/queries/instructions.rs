@@ -2,20 +2,18 @@
 
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Embedded, LockClient, Timing};
+use dynamo_elector_rig::cli::{Done, Place, Running, on_terminal, wait_until};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::fixture::{Done, Table, on_terminal};
-use crate::program::{Running, wait_until};
-
 /// Two processes that campaign. `web-1` leads.
-fn pair(table: &Table) -> [Running; 2] {
+fn pair(table: &Place) -> [Running; 2] {
     let leader = table.lead("billing", "web-1");
     let other = "--timing aggressive --owner web-2 run --name billing --id second -- sleep 600";
     [leader, Running::start(table.command(other))]
 }
 
-fn leader(table: &Table) -> String {
+fn leader(table: &Place) -> String {
     let status = table.run("status billing --json");
     if status.code == 0 { status.json()["leader"]["owner"].as_str().unwrap().to_owned() } else { String::new() }
 }
@@ -30,7 +28,7 @@ fn instructed(done: Done, outcome: &str, code: i32) -> serde_json::Value {
 
 #[test]
 fn leadership_moves_on_request() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _replicas = pair(&table);
     let refused = instructed(table.run("transfer billing --to web-3 --json"), "refused", 1);
     assert!(refused["message"].as_str().unwrap().contains("web-3 has not accepted"), "{refused}");
@@ -48,7 +46,7 @@ fn leadership_moves_on_request() {
 
 #[test]
 fn paused_election_has_no_leader() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _replicas = pair(&table);
     table.run("pause billing").ends_with(2);
     assert!(on_terminal(&table, "", "pause billing", "n").ends_with(1).stdout.contains("Pause it? [y/N]"));
@@ -70,7 +68,7 @@ fn paused_election_has_no_leader() {
 
 #[test]
 fn crashed_leader_hears_no_request() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.lead_and_crash("billing", "web-1");
     let asked = table.run("hand-off billing --wait 5s").ends_with(2);
     assert!(asked.stdout.contains("web-1 sends no heartbeats"), "{asked:?}");
@@ -79,7 +77,7 @@ fn crashed_leader_hears_no_request() {
 
 #[test]
 fn instructions_without_a_leader_are_refused() {
-    let table = Table::new();
+    let table = Place::with_table();
     instructed(table.run("hand-off billing --json"), "refused", 1);
     let replica = table.lead("billing", "web-1");
     replica.signal(Signal::TERM);
@@ -91,7 +89,7 @@ fn instructions_without_a_leader_are_refused() {
 
 #[test]
 fn second_pause_ends_the_term_that_the_first_has_kept() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("billing", "web-1");
     assert!(table.run("pause billing --yes --keep-leader").ok().stdout.contains("web-1 leads until its term ends"));
     table.run("pause billing --yes").ok();
@@ -100,7 +98,7 @@ fn second_pause_ends_the_term_that_the_first_has_kept() {
 
 #[test]
 fn handoff_without_another_candidate_is_no_success() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("billing", "web-1");
     assert!(table.run("hand-off billing").ends_with(1).stdout.contains("web-1 leads again"));
 }
@@ -108,7 +106,7 @@ fn handoff_without_another_candidate_is_no_success() {
 /// A leader of a version without operators renews as a plain lock does, and keeps the attributes that it does not know.
 #[tokio::test]
 async fn leader_that_ignores_requests_is_reported() {
-    let table = Table::new();
+    let table = Place::with_table();
     let engine = Embedded::open(table.file()).unwrap();
     let locks = LockClient::embedded(&engine, "locks").timing(Timing::fast()).build().await.unwrap();
     let _lock = locks.acquire("billing").await.unwrap();

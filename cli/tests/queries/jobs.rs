@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::{Elector, Embedded, LockClient, ServiceHandle};
+use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::simulated::support::text;
 use serde_json::{Value, json};
 
-use crate::fixture::{Table, text};
-use crate::program::wait_until;
-
 /// Leads `billing` with the jobs `report`, which has run, and `sweep`, which is due once a year.
-async fn schedule(table: &Table) -> ServiceHandle {
+async fn schedule(table: &Place) -> ServiceHandle {
     let engine = Embedded::open(table.file()).unwrap();
     let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
     let elector = Elector::builder(&locks, "billing").build().unwrap();
@@ -33,7 +32,7 @@ fn job(jobs: &Value, name: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_are_shown_and_paused() {
-    let table = Table::new();
+    let table = Place::with_table();
     assert_eq!(table.run("jobs billing list --json").ok().json()["jobs"], json!([]));
     let service = schedule(&table).await;
     let pause = "jobs billing pause report --reason prices --by ada";
@@ -54,7 +53,7 @@ async fn jobs_are_shown_and_paused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_run_on_request() {
-    let table = Table::new();
+    let table = Place::with_table();
     let service = schedule(&table).await;
     let run = table.run("jobs billing trigger sweep --json").ok().json()["run_id"].clone();
     assert!(run.as_str().is_some_and(|run| run.starts_with("sweep@")), "{run}");
@@ -70,7 +69,7 @@ async fn jobs_run_on_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_without_a_leader_show_what_waits() {
-    let table = Table::new();
+    let table = Place::with_table();
     schedule(&table).await.shutdown().await.unwrap();
     table.run("jobs billing backfill sweep 2020-06-01T00:00:00Z 2022-06-01T00:00:00Z").ok();
     tokio::time::sleep(Duration::from_secs(7)).await;
@@ -82,7 +81,7 @@ async fn jobs_without_a_leader_show_what_waits() {
 
 #[tokio::test]
 async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.lead_and_crash("billing", "web-1");
     let at = "2020-01-01T00:00:00Z";
     let control = json!({ "format": 1, "jobs": ["report"], "paused": {}, "requests": [], "lastRequest": at });
@@ -92,7 +91,7 @@ async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
     });
     for (key, state) in [("billing#schedule", control), ("billing#job#report", report)] {
         let state = text(&state.to_string());
-        table.put([("key", text(key)), ("recordVersionNumber", text("v")), ("scheduleState", state)]).await;
+        table.put(&[("key", text(key)), ("recordVersionNumber", text("v")), ("scheduleState", state)]).await;
     }
     let list = table.run("jobs billing list").ok().stdout;
     assert!(["overdue by", "interrupted", "no leader"].iter().all(|text| list.contains(text)), "{list}");

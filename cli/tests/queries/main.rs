@@ -7,14 +7,11 @@ mod changes;
 mod credentials;
 mod doctor;
 mod endpoint;
-mod fixture;
 mod history;
 mod hostile;
 mod instructions;
 mod jobs;
 mod manual;
-#[path = "../shared/program.rs"]
-mod program;
 mod reading;
 mod self_test;
 mod shared_file;

@@ -1,9 +1,7 @@
 //! `completions` and `man`.
 
+use dynamo_elector_rig::cli::{finish, program};
 use tempfile::TempDir;
-
-use crate::fixture::finish;
-use crate::program::program;
 
 #[test]
 fn completions_have_all_visible_commands() {

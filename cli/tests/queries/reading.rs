@@ -1,13 +1,14 @@
 //! `status`, `is-leader` and `list`.
 
+use dynamo_elector_rig::cli::Place;
+use dynamo_elector_rig::simulated::support::text;
 use serde_json::json;
 
 use crate::aws::Aws;
-use crate::fixture::{Table, text};
 
 #[test]
 fn status_shows_the_leader() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("billing", "web-1");
     let status = table.run("status billing").ok();
     for line in [
@@ -33,7 +34,7 @@ fn status_shows_the_leader() {
 
 #[test]
 fn is_leader_compares_the_owner() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("billing", "web-1");
     assert_eq!(table.run("is-leader billing --owner web-1").ok().stdout, "");
     table.run("is-leader billing --owner web").ends_with(1);
@@ -45,7 +46,7 @@ fn is_leader_compares_the_owner() {
 
 #[test]
 fn released_and_missing_records_have_no_leader() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.run("lock report -- true").ok();
     let released = table.run("status report --json").ends_with(1).json();
     assert_eq!((&released["state"], &released["leader"]), (&json!("released"), &json!(null)));
@@ -56,7 +57,7 @@ fn released_and_missing_records_have_no_leader() {
 
 #[test]
 fn only_verify_notices_a_crashed_leader() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.lead_and_crash("billing", "web-1");
     table.run("status billing").ok();
     assert_eq!(table.run("status billing --verify --json").ends_with(1).json()["state"], "expired");
@@ -65,7 +66,7 @@ fn only_verify_notices_a_crashed_leader() {
 
 #[test]
 fn answers_that_cannot_be_had_end_with_2() {
-    let table = Table::missing();
+    let table = Place::without_table();
     assert_eq!(table.run("status billing --json").ends_with(2).error_kind(), "invalid_input");
     assert!(!table.file().exists(), "a query creates no file");
     table.run("table create").ok();
@@ -78,12 +79,12 @@ fn answers_that_cannot_be_had_end_with_2() {
 
 #[tokio::test]
 async fn list_goes_on_after_a_damaged_record() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.run("lock orders/1 -- true").ok();
     table.run("lock reports -- true").ok();
     let sound = table.run("list").ok();
     assert_eq!(sound.stdout.lines().count(), 3, "{sound:?}");
-    table.put([("key", text("orders/0")), ("ownerName", text("x"))]).await;
+    table.put(&[("key", text("orders/0")), ("ownerName", text("x"))]).await;
     let names = |arguments| {
         let done = table.run(arguments);
         let records = done.json()["records"].as_array().unwrap().clone();
@@ -110,7 +111,7 @@ async fn list_goes_on_after_a_damaged_record() {
 
 #[test]
 fn list_finds_a_name_with_brackets() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.run("lock jobs[1] -- true").ok();
     let list = table.run("list jobs[1]").ok();
     assert!(list.stdout.contains("jobs[1]  released"), "{list:?}");

@@ -1,16 +1,16 @@
 //! `doctor --self-test`, on stores and roles that are sound, and on some that are not.
 
+use dynamo_elector_rig::cli::Place;
 use serde_json::json;
 
 use crate::aws::{Aws, Call};
 use crate::doctor::check;
-use crate::fixture::Table;
 
 const STEPS: [&str; 7] = ["permissions", "claims", "heartbeat", "takeover", "fence", "handoff", "pause"];
 
 #[test]
 fn self_test_passes_after_one_that_was_interrupted() {
-    let table = Table::new();
+    let table = Place::with_table();
     table.run("lock dynamo-elector-doctor#self-test -- true").ok();
     table.run("pause dynamo-elector-doctor#self-test --yes").ok();
     table.run("lock dynamo-elector-doctor -- true").ok();

@@ -6,9 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use dynamo_elector::{Embedded, Lock, LockClient, Timing};
-
-use crate::fixture::{Done, Table, finish};
-use crate::program::wait_for;
+use dynamo_elector_rig::cli::{Done, Place, finish, program, wait_for};
+use dynamo_elector_rig::simulated::support::text;
 
 /// Holds `k` in this process, with a lease that outlasts a loaded machine.
 async fn hold(file: &Path) -> Lock {
@@ -18,9 +17,9 @@ async fn hold(file: &Path) -> Lock {
 }
 
 /// Another process runs this, in the folder of the table.
-fn run_on(table: &Table, file: &str, arguments: &str) -> Done {
-    let mut command = table.command(&format!("--embedded {file} {arguments}"));
-    command.current_dir(table.file().parent().unwrap());
+fn run_on(table: &Place, file: &str, arguments: &str) -> Done {
+    let mut command = program();
+    command.args(["--embedded", file]).args(arguments.split(' ')).current_dir(table.path());
     finish(command)
 }
 
@@ -28,7 +27,7 @@ const TRY: &str = "lock k --try -- true";
 
 #[tokio::test]
 async fn file_that_is_opened_again_has_one_holder() {
-    let table = Table::new();
+    let table = Place::with_table();
     let lock = hold(&table.file()).await;
     let link = table.file().with_file_name("link.db");
     symlink("locks.db", &link).unwrap();
@@ -47,19 +46,19 @@ async fn file_that_is_opened_again_has_one_holder() {
 
 #[test]
 fn database_of_one_process_is_refused() {
-    let table = Table::missing();
+    let table = Place::without_table();
     for path in [":memory:", "file::memory:", "file:a?mode=memory", "file:a?nolock=1", "file:"] {
         let done = run_on(&table, path, TRY).ends_with(125);
         assert!(done.stderr.contains("path of a file"), "{done:?}");
     }
     assert_eq!(Embedded::open("").unwrap_err().kind(), dynamo_elector::ErrorKind::InvalidInput);
-    assert_eq!(fs::read_dir(table.file().parent().unwrap()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(table.path()).unwrap().count(), 0);
 }
 
 /// SQLite finds its log by the name of the file, so each name would have its own holders.
 #[tokio::test]
 async fn second_name_of_the_file_is_refused() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _lock = hold(&table.file()).await;
     let other = table.file().with_file_name("other.db");
     fs::hard_link(table.file(), &other).unwrap();
@@ -73,7 +72,7 @@ async fn second_name_of_the_file_is_refused() {
 #[tokio::test]
 async fn deleted_or_replaced_log_is_noticed() {
     for (name, what) in [("locks.db-wal", "deleted"), ("locks.db-shm", "deleted"), ("locks.db-wal", "replaced")] {
-        let table = Table::new();
+        let table = Place::with_table();
         let locks = LockClient::embedded(&Embedded::open(table.file()).unwrap(), "locks").heartbeats(false);
         let locks = locks.build().await.unwrap();
         let _lock = locks.acquire("k").await.unwrap();
@@ -94,12 +93,12 @@ async fn deleted_or_replaced_log_is_noticed() {
 /// SQLite before 3.51.3 can lose a write that overlaps the checkpoint of another connection.
 #[tokio::test]
 async fn writers_take_turns() {
-    let table = Table::new();
+    let table = Place::with_table();
     let client = Embedded::open(table.file()).unwrap().client();
     let turn = fs::File::open(table.file().with_file_name("locks.db-wal")).unwrap();
     turn.lock().unwrap();
     table.run("list").ok();
-    let mut write = Box::pin(client.put_item().table_name("locks").item("key", crate::fixture::text("k")).send());
+    let mut write = Box::pin(client.put_item().table_name("locks").item("key", text("k")).send());
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut write).await.is_err(), "it waits for its turn");
     turn.unlock().unwrap();
     write.await.unwrap();

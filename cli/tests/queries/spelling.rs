@@ -1,7 +1,8 @@
 //! Options and variables as people write them.
 
+use dynamo_elector_rig::cli::{Place, finish};
+
 use crate::aws::Aws;
-use crate::fixture::{Table, finish};
 
 #[test]
 fn usual_spellings_work_as_the_clean_form() {
@@ -31,7 +32,7 @@ fn usual_spellings_work_as_the_clean_form() {
 
 #[test]
 fn doubtful_values_name_their_option_and_cause() {
-    let table = Table::new();
+    let table = Place::with_table();
     assert!(table.run("lock a --wait 1M -- true").ok().stderr.contains("M means months"));
     for (line, cause) in [
         (

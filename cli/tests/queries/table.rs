@@ -4,13 +4,12 @@ use std::path::Path;
 
 use dynamo_elector::Embedded;
 use dynamo_elector::aws_sdk_dynamodb::types::TimeToLiveSpecification;
+use dynamo_elector_rig::cli::{Place, finish, program};
 use serde_json::{Value, json};
-
-use crate::fixture::{Table, finish};
 
 #[test]
 fn table_is_created_once() {
-    let table = Table::missing();
+    let table = Place::without_table();
     let created = json!({ "schema": 1, "table": "locks", "is_created": true });
     assert_eq!(table.run("table create --deletion-protection --json").ok().json(), created);
     assert!(table.run("table create").ok().stdout.contains("was there already"));
@@ -25,7 +24,7 @@ fn result(report: &Value, check: &str) -> Value {
 
 #[tokio::test]
 async fn check_finds_what_is_wrong_with_the_table() {
-    let table = Table::new();
+    let table = Place::with_table();
     assert_eq!(result(&table.run("table check --json").ok().json(), "table"), "ok");
     let missing = table.run("--table other table check").ends_with(1);
     assert!(missing.stdout.contains("fix: dynamo-elector table create --table other"), "{missing:?}");
@@ -40,7 +39,7 @@ async fn check_finds_what_is_wrong_with_the_table() {
 
 #[test]
 fn policy_is_that_of_the_repository() {
-    let table = Table::missing();
+    let table = Place::without_table();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("iam");
     for role in
         ["candidate", "lock-user", "observer", "viewer", "admin", "scheduler", "schedule-operator", "fenced-writer"]
@@ -72,8 +71,8 @@ fn policy_is_right_for_any_name_and_partition() {
         ("eusc-de-east-1", "aws-eusc"),
     ] {
         let line = format!("--table nightly-billing-locks --region {region} table policy scheduler --name z*${{a}}");
-        let mut command = Table::missing().command(&line);
-        command.env_remove("DYNAMO_ELECTOR_EMBEDDED").args(["--account", "1234-5678-9012"]);
+        let mut command = program();
+        command.args(line.split(' ')).args(["--account", "1234-5678-9012"]);
         let statement = &serde_json::from_str::<Value>(&finish(command).ok().stdout).unwrap()["Statement"][0];
         let table = format!("arn:{partition}:dynamodb:{region}:123456789012:table/nightly-billing-locks");
         assert_eq!(statement["Resource"], table);

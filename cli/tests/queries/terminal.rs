@@ -2,18 +2,16 @@
 
 use std::io::{Read, Write};
 
+use dynamo_elector_rig::cli::{Place, finish_on_terminal, start_on_terminal, wait_until};
 use rustix::process::Signal;
 use rustix::termios::{LocalModes, tcgetattr};
-
-use crate::fixture::{Table, finish_on_terminal, start_on_terminal};
-use crate::program::wait_until;
 
 const LEAVE_SCREEN: &str = "\x1b[?1049l";
 const SHOW_CURSOR: &str = "\x1b[?25h";
 
 #[test]
 fn top_restores_the_terminal() {
-    let table = Table::new();
+    let table = Place::with_table();
     let _leader = table.lead("jobs", "web-3");
     for key in [Some(b"q"), Some(b"\x03"), None] {
         let ((top, mut terminal), mut screen) = (start_on_terminal(table.command("top")), Vec::new());
@@ -35,7 +33,7 @@ fn top_restores_the_terminal() {
 
 #[test]
 fn top_needs_a_terminal() {
-    let table = Table::new();
+    let table = Place::with_table();
     let done = table.run("top").ends_with(2);
     assert!(done.stderr.contains("needs a terminal: use `list` or `watch`"), "{done:?}");
     assert_eq!(table.run("--json top").ends_with(2).error_kind(), "invalid_input");

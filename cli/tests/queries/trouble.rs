@@ -3,8 +3,9 @@
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
+use dynamo_elector_rig::cli::{Running, wait_for, wait_until};
+
 use crate::aws::{Aws, Call};
-use crate::program::{Running, wait_for, wait_until};
 
 fn ui(aws: &Aws) -> Running {
     Running::start(aws.command("ui --listen unix:ui.sock"))
@@ -42,8 +43,7 @@ fn failed_last_term_needs_attention_until_it_is_retired() {
 fn repeated_failures_need_attention_while_a_process_leads() {
     let aws = Aws::start();
     aws.write("job", "[ $ELECTION_FENCING_TOKEN -lt 5 ] && sleep 1 && exit 7; touch stays; sleep 600");
-    let mut leader = aws.table.command("--owner web-1 run --name billing --restart in-place -- sh job");
-    leader.current_dir(aws.home());
+    let leader = aws.table.command("--owner web-1 run --name billing --restart in-place -- sh job");
     let _leader = Running::start(leader);
     wait_until("the fifth term", || aws.home().join("stays").exists());
     let _ui = ui(&aws);
@@ -70,7 +70,7 @@ fn dead_holder_costs_no_more_reads_than_a_live_one() {
     let aws = Aws::start();
     aws.table.lead_and_crash("dead", "web-1");
     // `run` would ask for more frequent reads.
-    let _leader = aws.table.serve("live", "web-2");
+    let _leader = aws.table.lead_without_command("live", "web-2");
     let _ui = ui(&aws);
     page_with(&aws, "", "web-1 sends no more heartbeats");
     let dead_reads_beside = |live| {

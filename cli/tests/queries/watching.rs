@@ -5,11 +5,9 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Running, stable};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::fixture::{Table, stable};
-use crate::program::Running;
 
 /// A running `watch`, and the lines that it prints.
 struct Watch {
@@ -18,7 +16,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn start(table: &Table, arguments: &str) -> Self {
+    fn start(table: &Place, arguments: &str) -> Self {
         let mut command = table.command(&format!("--timing aggressive watch {arguments}"));
         let mut process = Running::start({
             command.stdout(Stdio::piped());
@@ -49,7 +47,7 @@ impl Watch {
 
 #[test]
 fn watch_prints_each_change_until_ctrl_c() {
-    let table = Table::new();
+    let table = Place::with_table();
     let watch = Watch::start(&table, "billing --json");
     assert_eq!(watch.change(), (json!("billing"), json!(null)));
     let leader = table.lead("billing", "web-1");
@@ -61,9 +59,11 @@ fn watch_prints_each_change_until_ctrl_c() {
 
 #[tokio::test]
 async fn watch_finds_new_elections_by_their_pattern() {
-    let table = Table::new();
+    let table = Place::with_table();
     // No election can have this name.
-    table.put([("key", "b\u{1b}"), ("ownerName", "x"), ("leaseDuration", "1"), ("recordVersionNumber", "v")]).await;
+    table
+        .put_texts(&[("key", "b\u{1b}"), ("ownerName", "x"), ("leaseDuration", "1"), ("recordVersionNumber", "v")])
+        .await;
     let watch = Watch::start(&table, "b* --scan-every 200ms");
     let (_other, _leader) = (table.lead("other", "web-0"), table.lead("billing", "web-1"));
     let line = watch.line();

@@ -3,19 +3,18 @@
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::program::wait_for;
-use crate::replica::Replica;
+use dynamo_elector_rig::cli::{Place, Serving, wait_for};
 
 const ELECTIONS: usize = 12;
 
 /// Each connection breaks after some events, while terms begin and end. `ROUNDS` sets how many terms each election has.
 #[test]
 fn resumed_stream_has_each_change_once() {
-    let directory = tempfile::tempdir().unwrap();
+    let place = Place::new();
     let names: Vec<String> = (0..ELECTIONS).map(|number| format!("shard-{number}")).collect();
     let mut options = vec!["--drain", "0s", "--name"];
     options.extend(names.iter().map(String::as_str));
-    let replica = Replica::serve(directory.path(), "a", &options);
+    let replica = place.serve("a", &options);
     let done = AtomicBool::new(false);
     let rounds = std::env::var("ROUNDS").map_or(1, |text| text.parse().unwrap());
     let end_all_terms = || {
@@ -56,7 +55,7 @@ fn resumed_stream_has_each_change_once() {
 }
 
 /// Waits until this process leads all elections, and pauses them.
-fn end_terms(replica: &Replica, names: &[String]) {
+fn end_terms(replica: &Serving, names: &[String]) {
     for name in names {
         replica.wait_for_status(&format!("/leader?name={name}"), 200);
         assert_eq!(replica.server.post(&format!("/v1/pause?name={name}")).status, 202);
@@ -70,14 +69,14 @@ fn end_terms(replica: &Replica, names: &[String]) {
 }
 
 /// The position after the latest change.
-fn latest_position(replica: &Replica) -> String {
+fn latest_position(replica: &Serving) -> String {
     replica.server.get("/v1/changes").json()["next"].as_str().unwrap().to_owned()
 }
 
 #[test]
 fn position_of_an_earlier_process_is_noticed() {
-    let directory = tempfile::tempdir().unwrap();
-    let replica = Replica::serve(directory.path(), "a", &["--name", "jobs"]);
+    let place = Place::new();
+    let replica = place.serve("a", &["--name", "jobs"]);
     let mut events = replica.server.events("/v1/events", Some("1-00000000"));
     assert_eq!(events.next().unwrap().kind, "missed");
     assert_eq!(events.next().unwrap().kind, "snapshot");
@@ -86,8 +85,8 @@ fn position_of_an_earlier_process_is_noticed() {
 
 #[test]
 fn long_poll_ends_with_a_change_or_in_time() {
-    let directory = tempfile::tempdir().unwrap();
-    let replica = Replica::serve(directory.path(), "a", &["--name", "jobs", "--drain", "0s"]);
+    let place = Place::new();
+    let replica = place.serve("a", &["--name", "jobs", "--drain", "0s"]);
     replica.wait_for_status("/leader", 200);
     wait_for("the term in the history", || replica.server.get("/v1/history/jobs").json()["terms"].get(0).cloned());
     let position = latest_position(&replica);
@@ -104,8 +103,8 @@ fn long_poll_ends_with_a_change_or_in_time() {
 
 #[test]
 fn clients_that_do_not_read_delay_no_one() {
-    let directory = tempfile::tempdir().unwrap();
-    let replica = Replica::serve(directory.path(), "a", &["--name", "jobs", "--drain", "0s"]);
+    let place = Place::new();
+    let replica = place.serve("a", &["--name", "jobs", "--drain", "0s"]);
     replica.wait_for_status("/leader", 200);
     let open = || {
         let mut stream = replica.server.open("GET /v1/events", "").unwrap();

@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Response, Server, wait_for};
 use rustix::process::Signal;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::client::{Response, Server};
-use crate::program::wait_for;
-use crate::replica::Replica;
 
 /// A response with status 200, on the clock of this machine.
 #[derive(Debug, Clone, Copy)]
@@ -65,8 +62,8 @@ fn poll(server: &Server, done: &CancellationToken) -> (Terms, usize) {
 
 #[test]
 fn at_most_one_process_says_that_it_leads() {
-    let directory = tempfile::tempdir().unwrap();
-    let start = |name: &str| Replica::serve(directory.path(), name, &["--name", "jobs", "--drain", "300ms"]);
+    let place = Place::new();
+    let start = |name: &str| place.serve(name, &["--name", "jobs", "--drain", "300ms"]);
     let mut replicas = [start("a"), start("b")];
     let servers = replicas.each_ref().map(|replica| replica.server.clone());
     let leader = || {
@@ -84,7 +81,7 @@ fn at_most_one_process_says_that_it_leads() {
         // A process that stands still must not go on as the leader.
         let stopped = leader();
         // Stopped in a write, it would keep the file locked for the other one.
-        let turn = std::fs::File::open(directory.path().join("locks.db-wal")).unwrap();
+        let turn = std::fs::File::open(place.path().join("locks.db-wal")).unwrap();
         turn.lock().unwrap();
         replicas[stopped].signal(Signal::STOP);
         thread::sleep(Duration::from_millis(100));
@@ -139,10 +136,10 @@ fn overlap_is_found_only_if_it_is_certain() {
 /// It was stopped before it could notice anything. The requests wait for it.
 #[test]
 fn stopped_process_does_not_answer_for_its_old_term() {
-    let directory = tempfile::tempdir().unwrap();
+    let place = Place::new();
     // The server may respond before or after the keeper has noticed the end, so this needs several processes.
     let replicas = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| {
-        let replica = Replica::serve(directory.path(), name, &["--name", name]);
+        let replica = place.serve(name, &["--name", name]);
         replica.wait_for_status("/leader", 200);
         replica
     });

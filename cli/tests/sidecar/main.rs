@@ -4,14 +4,10 @@
 
 mod addresses;
 mod changes;
-mod client;
 mod exclusion;
 mod hooks;
 mod operator;
 mod pages;
 mod paths;
-#[path = "../shared/program.rs"]
-mod program;
 mod released;
-mod replica;
 mod verbs;

@@ -1,13 +1,10 @@
 //! Requests that concern a whole election, sent to a process that does not lead it.
 
+use dynamo_elector_rig::cli::{Place, Response, Serving, wait_for};
 use serde_json::{Value, json};
 
-use crate::client::Response;
-use crate::program::wait_for;
-use crate::replica::Replica;
-
 /// The end of an accepted request.
-fn end(replica: &Replica, accepted: &Response) -> Value {
+fn end(replica: &Serving, accepted: &Response) -> Value {
     assert_eq!(accepted.status, 202, "{accepted:?}");
     assert_eq!(accepted.json()["outcome"], "in_progress");
     let path = accepted.header("location").unwrap();
@@ -18,12 +15,12 @@ fn end(replica: &Replica, accepted: &Response) -> Value {
 
 #[test]
 fn any_process_hands_off_pauses_and_resumes_an_election() {
-    let folder = tempfile::tempdir().unwrap();
-    let leader = Replica::serve(folder.path(), "a", &["--drain", "0s", "--name", "jobs"]);
+    let place = Place::new();
+    let leader = place.serve("a", &["--drain", "0s", "--name", "jobs"]);
     leader.wait_for_status("/leader", 200);
-    let follower = Replica::serve(folder.path(), "b", &["--drain", "0s", "--name", "jobs"]);
+    let follower = place.serve("b", &["--drain", "0s", "--name", "jobs"]);
     // It takes no part in the election.
-    let other = Replica::serve(folder.path(), "c", &["--name", "other"]);
+    let other = place.serve("c", &["--name", "other"]);
 
     let done = end(&other, &other.server.post("/v1/operator/hand-off?name=jobs&by=alice"));
     assert_eq!((&done["outcome"], &done["leader"], &done["by"]), (&json!("done"), &json!("b"), &json!("alice")));
@@ -50,11 +47,11 @@ fn any_process_hands_off_pauses_and_resumes_an_election() {
 
 #[test]
 fn requests_that_cannot_work_are_refused_at_once() {
-    let folder = tempfile::tempdir().unwrap();
+    let place = Place::new();
     let options = ["serve", "--listen", "127.0.0.1:0", "--name", "jobs"];
-    let remote = Replica::with_port(folder.path(), "a", &options);
+    let remote = place.serve_on_port("a", &options);
     remote.wait_for_status("/leader", 200);
-    let local = Replica::serve(folder.path(), "b", &["--name", "jobs"]);
+    let local = place.serve("b", &["--name", "jobs"]);
     assert_eq!(remote.server.post("/v1/operator/pause?name=jobs&by=alice").status, 401);
     let long = format!("/v1/operator/pause?name=jobs&by={}", "x".repeat(257));
     for (path, status) in [

@@ -2,17 +2,15 @@
 
 use std::process::Stdio;
 
-use crate::client::{Response, Server};
-use crate::program::{Running, program, wait_for};
-use crate::replica::Replica;
+use dynamo_elector_rig::cli::{Place, Response, Running, Server, Serving, wait_for};
 
 const HOSTILE: &str = "<script>alert(1)</script>\"'&";
 
-fn start(folder: &std::path::Path, owner: &str, options: &[&str]) -> Replica {
-    std::fs::write(folder.join("token"), "secret").unwrap();
-    let file = folder.join("token").display().to_string();
+fn start(place: &Place, owner: &str, options: &[&str]) -> Serving {
+    place.write("token", "secret");
+    let file = place.path().join("token").display().to_string();
     let usual = ["serve", "--listen", "127.0.0.1:0", "--drain", "0s", "--name", "jobs/eu", "--api-token-file", &file];
-    let replica = Replica::with_port(folder, owner, &[&usual, options].concat());
+    let replica = place.serve_on_port(owner, &[&usual, options].concat());
     replica.wait_for_status("/leader?name=jobs%2Feu", 200);
     replica
 }
@@ -24,8 +22,8 @@ fn page_with(server: &Server, path: &str, text: &str) -> Response {
 
 #[test]
 fn pages_have_all_without_script_and_nothing_inline() {
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start(folder.path(), "web-3", &["--advertise", "http://web-3.example"]);
+    let place = Place::new();
+    let replica = start(&place, "web-3", &["--advertise", "http://web-3.example"]);
     let election = "/ui/election?name=jobs%2Feu";
     page_with(&replica.server, election, "leads");
     for (path, texts) in [
@@ -63,8 +61,8 @@ fn pages_have_all_without_script_and_nothing_inline() {
 
 #[test]
 fn all_pages_and_files_have_strict_headers() {
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start(folder.path(), "a", &[]);
+    let place = Place::new();
+    let replica = start(&place, "a", &[]);
     for (path, status) in [
         ("/ui", 308),
         ("/ui/", 200),
@@ -87,8 +85,8 @@ fn all_pages_and_files_have_strict_headers() {
 
 #[test]
 fn text_of_records_is_escaped() {
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start(folder.path(), "<img src=x>", &["--advertise", HOSTILE, "--name", HOSTILE]);
+    let place = Place::new();
+    let replica = start(&place, "<img src=x>", &["--advertise", HOSTILE, "--name", HOSTILE]);
     let name = "/ui/election?name=%3Cscript%3Ealert%281%29%3C%2Fscript%3E%22%27%26";
     for path in ["/ui/", name, &name.replace("election?", "operate?do=pause&")] {
         let page = page_with(&replica.server, path, "&lt;img src=x&gt;").body;
@@ -99,8 +97,8 @@ fn text_of_records_is_escaped() {
 
 #[test]
 fn forms_of_other_pages_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start(folder.path(), "a", &[]);
+    let place = Place::new();
+    let replica = start(&place, "a", &[]);
     let status = replica.server.get("/v1/status?name=jobs%2Feu").json();
     let term = status["fencing_token"].to_string();
     let form = |token: &str, term: &str| format!("do=take-out&name=jobs%2Feu&term={term}&token={token}");
@@ -134,10 +132,9 @@ fn forms_of_other_pages_are_refused() {
 }
 
 /// The pages about the whole table.
-fn ui(folder: &std::path::Path, options: &[&str]) -> (Running, Server) {
-    let socket = folder.join("ui.sock");
-    let mut command = program();
-    command.arg("--embedded").arg(folder.join("locks.db")).args(["--timing", "aggressive", "ui", "--listen"]);
+fn ui(place: &Place, options: &[&str]) -> (Running, Server) {
+    let socket = place.path().join("ui.sock");
+    let mut command = place.command("ui --listen");
     command.arg(format!("unix:{}", socket.display())).args(options).stderr(Stdio::null());
     let running = Running::start(command);
     let server = Server::Unix(socket);
@@ -147,10 +144,10 @@ fn ui(folder: &std::path::Path, options: &[&str]) -> (Running, Server) {
 
 #[test]
 fn ui_operates_elections_without_script() {
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start(folder.path(), "web-3", &[]);
-    let token = folder.path().join("token").display().to_string();
-    let (_ui, server) = ui(folder.path(), &["--api-token-file", &token]);
+    let place = Place::new();
+    let replica = start(&place, "web-3", &[]);
+    let token = place.path().join("token").display().to_string();
+    let (_ui, server) = ui(&place, &["--api-token-file", &token]);
     let page = "/ui/election?name=jobs%2Feu";
     let here = "Sec-Fetch-Site: same-origin\r\n";
     let send = |action: &str, rest: &str| {
@@ -180,10 +177,10 @@ fn ui_operates_elections_without_script() {
 
 #[test]
 fn ui_shows_the_whole_table_and_without_token_changes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let replica = start(folder.path(), "web-3", &["--name", "orders"]);
+    let place = Place::new();
+    let replica = start(&place, "web-3", &["--name", "orders"]);
     replica.wait_for_status("/leader?name=orders", 200);
-    let (_ui, server) = ui(folder.path(), &[]);
+    let (_ui, server) = ui(&place, &[]);
     let page = page_with(&server, "/ui/", "All 2 elections have a leader").body;
     assert!(page.contains("orders") && page.contains("jobs/eu") && page.contains("web-3"), "{page}");
     assert!(!server.get("/ui/election?name=orders").body.contains("operate"));

@@ -1,10 +1,8 @@
 //! Each path, for each role and each method.
 
+use dynamo_elector_rig::cli::{Place, Serving, wait_for};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
-
-use crate::program::wait_for;
-use crate::replica::Replica;
 
 /// The status of a path for the leader, for a follower, and for a follower without a leader.
 const PATHS: &[(&str, [u16; 3])] = &[
@@ -38,7 +36,7 @@ const PATHS: &[(&str, [u16; 3])] = &[
     ("/v2", [404, 404, 404]),
 ];
 
-fn check_all(replica: &Replica, column: usize) {
+fn check_all(replica: &Serving, column: usize) {
     for (path, expected) in PATHS {
         for method in ["GET", "HEAD", "OPTIONS"] {
             let response = replica.server.send(&format!("{method} {path}"), "").unwrap();
@@ -53,7 +51,7 @@ fn check_all(replica: &Replica, column: usize) {
 }
 
 /// The history, as soon as its latest term is that of `owner`. It may be a moment behind the status.
-fn history_with(replica: &Replica, election: &str, owner: &str) -> Value {
+fn history_with(replica: &Serving, election: &str, owner: &str) -> Value {
     wait_for("a term in the history", || {
         let history = replica.server.get(&format!("/v1/history/{election}")).json();
         (history["terms"][0]["owner"] == owner).then_some(history)
@@ -62,11 +60,11 @@ fn history_with(replica: &Replica, election: &str, owner: &str) -> Value {
 
 #[test]
 fn paths_depend_on_the_role_and_not_on_the_method() {
-    let directory = tempfile::tempdir().unwrap();
+    let place = Place::new();
     let start = |name: &str| {
         let address = format!("http://{name}.example:8080");
         let arguments = ["--name", "jobs/eu", "--drain", "0s", "--advertise", &address];
-        Replica::serve(directory.path(), name, &arguments)
+        place.serve(name, &arguments)
     };
     let leader = start("a");
     leader.wait_for_status("/leader", 200);
@@ -111,8 +109,8 @@ fn guide_has_all_paths() {
 
 #[test]
 fn several_elections_need_a_name() {
-    let directory = tempfile::tempdir().unwrap();
-    let replica = Replica::serve(directory.path(), "a", &["--name", "x", "--name", "y"]);
+    let place = Place::new();
+    let replica = place.serve("a", &["--name", "x", "--name", "y"]);
     for path in ["/", "/leader", "/follower", "/v1/status", "/v1/token", "/v1/leader/address"] {
         assert_eq!(replica.server.get(path).status, 400, "{path}");
     }
@@ -125,19 +123,19 @@ fn several_elections_need_a_name() {
 /// Clients of `/` lead if they read their own name, and a pod keeps its name when its sidecar restarts.
 #[test]
 fn restarted_process_does_not_report_the_term_of_its_namesake() {
-    let directory = tempfile::tempdir().unwrap();
-    let first = Replica::serve(directory.path(), "pod", &["--name", "jobs"]);
+    let place = Place::new();
+    let first = place.serve("pod", &["--name", "jobs"]);
     first.wait_for_status("/leader", 200);
-    let second = Replica::with_port(directory.path(), "pod", &["serve", "--name", "jobs", "--listen", "127.0.0.1:0"]);
+    let second = place.serve_on_port("pod", &["serve", "--name", "jobs", "--listen", "127.0.0.1:0"]);
     second.wait_for_status("/follower", 200);
     assert_eq!([first, second].each_ref().map(|it| it.server.get("/").json()["name"].clone()), ["pod", ""]);
 }
 
 #[test]
 fn leader_needs_a_running_command() {
-    let directory = tempfile::tempdir().unwrap();
+    let place = Place::new();
     let options = ["run", "--name", "jobs", "--http", "127.0.0.1:0", "--", "sleep", "1000"];
-    let replica = Replica::with_port(directory.path(), "a", &options);
+    let replica = place.serve_on_port("a", &options);
     let child = || {
         let response = replica.server.get("/leader");
         let pid = response.json()["child"]["pid"].as_i64();
@@ -155,14 +153,14 @@ fn leader_needs_a_running_command() {
 
 #[test]
 fn sigterm_hands_off_and_removes_the_socket() {
-    let directory = tempfile::tempdir().unwrap();
-    let start = |name: &str| Replica::serve(directory.path(), name, &["--name", "jobs", "--drain", "0s"]);
+    let place = Place::new();
+    let start = |name: &str| place.serve(name, &["--name", "jobs", "--drain", "0s"]);
     let mut leader = start("a");
     leader.wait_for_status("/leader", 200);
     let follower = start("b");
     leader.signal(Signal::TERM);
     assert_eq!(leader.ended().code(), Some(0));
-    assert!(!directory.path().join("a.sock").exists());
+    assert!(!place.path().join("a.sock").exists());
     follower.wait_for_status("/leader", 200);
     assert_eq!(history_with(&follower, "jobs", "b")["terms"][1]["owner"], "a");
     // A process that starts later learns it from the table.

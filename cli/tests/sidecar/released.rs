@@ -8,11 +8,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use dynamo_elector_rig::cli::{Place, Running, Server, program, wait_for, wait_until};
 use serde_json::Value;
-
-use crate::client::Server;
-use crate::program::{Running, program, wait_for, wait_until};
-use crate::replica::Replica;
 
 #[derive(Default)]
 struct Found(BTreeSet<String>);
@@ -152,10 +149,9 @@ fn released_commands_work_on_released_data() {
 
 #[test]
 fn released_routes_work() {
-    let (folder, mut found) = (tempfile::tempdir().unwrap(), Found::default());
-    let folder = folder.path();
-    let serve =
-        |name| Replica::serve(folder, name, &["--name", "e", "--drain", "100ms", "--advertise", "http://localhost"]);
+    let (place, mut found) = (Place::new(), Found::default());
+    let folder = place.path();
+    let serve = |name| place.serve(name, &["--name", "e", "--drain", "100ms", "--advertise", "http://localhost"]);
     let one = serve("one");
     one.wait_for_status("/leader", 200);
     let two = serve("two");

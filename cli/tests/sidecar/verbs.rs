@@ -1,16 +1,16 @@
 //! Requests that change something, and requests that are too large.
 
-use crate::replica::Replica;
+use dynamo_elector_rig::cli::Place;
 
 const VERBS: [&str; 4] = ["/v1/hand-off", "/v1/resign", "/v1/pause", "/v1/resume"];
 
 #[test]
 fn verbs_need_the_token() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("token");
+    let place = Place::new();
+    let file = place.path().join("token");
     std::fs::write(&file, "secret\n").unwrap();
     let options = ["serve", "--listen", "127.0.0.1:0", "--drain", "0s", "--name", "jobs", "--api-token-file"];
-    let replica = Replica::with_port(directory.path(), "a", &[&options[..], &[file.to_str().unwrap()]].concat());
+    let replica = place.serve_on_port("a", &[&options[..], &[file.to_str().unwrap()]].concat());
     replica.wait_for_status("/leader", 200);
     let send = |path: &str, headers: &str| replica.server.send(&format!("POST {path}"), headers).unwrap().status;
 
@@ -41,21 +41,21 @@ fn verbs_need_the_token() {
 
 #[test]
 fn without_a_token_file_only_the_socket_has_verbs() {
-    let directory = tempfile::tempdir().unwrap();
+    let place = Place::new();
     let options = ["serve", "--listen", "127.0.0.1:0", "--name", "jobs"];
-    let replica = Replica::with_port(directory.path(), "a", &options);
+    let replica = place.serve_on_port("a", &options);
     for path in VERBS {
         let response = replica.server.send(&format!("POST {path}"), "Authorization: Bearer \r\n").unwrap();
         assert_eq!(response.status, 401, "{path}");
     }
-    let local = Replica::serve(directory.path(), "b", &["--name", "other"]);
+    let local = place.serve("b", &["--name", "other"]);
     assert_eq!(local.server.post("/v1/pause").status, 202);
 }
 
 #[test]
 fn large_requests_are_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let replica = Replica::serve(directory.path(), "a", &["--name", "jobs"]);
+    let place = Place::new();
+    let replica = place.serve("a", &["--name", "jobs"]);
     let send = |headers: &str| replica.server.send("POST /v1/resume", headers).map(|response| response.status);
     assert_eq!(send("Content-Length: 5000\r\n").unwrap(), 413);
     // The server does not read the rest, so the client may see the end of the connection before the response.

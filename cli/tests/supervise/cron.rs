@@ -1,10 +1,8 @@
 //! The jobs of a crontab, as commands.
 
+use dynamo_elector_rig::cli::{Done, Place, Running, WORKER, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::journal::WORKER;
-use crate::{Place, Running, wait_until};
 
 /// Runs until the test creates `go`.
 const WAITS: &str = "@every 1s echo begin >> log; until test -e go; do sleep 0.05; done; echo end >> log\n";
@@ -18,14 +16,15 @@ fn start(crontab: &str, options: &[&str]) -> (Place, Running) {
 }
 
 fn jobs(place: &Place) -> String {
-    place.output(&["jobs", "e", "list", "--json"]).1
+    place.run(&["jobs", "e", "list", "--json"]).stdout
 }
 
 #[test]
 fn dry_run_shows_times_without_a_table() {
     let place = Place::new();
     place.write("crontab", "CRON_TZ=Europe/Berlin\n#: name=bill\n30 2 * * * date +%F");
-    let (code, text, _) = place.output(&["cron", "crontab", "--dry-run", "--from", "2027-03-27", "--json"]);
+    let Done { code, stdout: text, .. } =
+        place.run(&["cron", "crontab", "--dry-run", "--from", "2027-03-27", "--json"]);
     let report: Value = serde_json::from_str(&text).unwrap();
     assert_eq!((code, &report["warnings"][0]["line"]), (0, &json!(3)));
     assert_eq!(
@@ -38,7 +37,7 @@ fn dry_run_shows_times_without_a_table() {
 #[test]
 fn bad_file_gets_all_its_errors_before_any_campaign() {
     let (place, mut cron) = start("@reboot a\n@daily b\n61 * * * * c", &[]);
-    let (code, text, _) = place.output(&["cron", "crontab", "--dry-run"]);
+    let Done { code, stdout: text, .. } = place.run(&["cron", "crontab", "--dry-run"]);
     assert_eq!((code, cron.code()), (1, 125));
     for text in [text, place.lines("output").concat()] {
         assert!(text.contains("crontab:1: ") && text.contains("crontab:3: "), "{text}");

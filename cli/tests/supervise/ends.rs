@@ -3,10 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Running, WORKER, children, guard_of, outlive, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::journal::WORKER;
-use crate::{Place, Running, children, guard_of, outlive, wait_until};
 
 #[test]
 fn killed_supervisor_takes_its_processes_with_it() {
@@ -31,7 +29,7 @@ fn processes_of_stopped_supervisor_die_before_next_term() {
 #[test]
 fn stopped_guard_does_not_save_its_processes() {
     let place = Place::new();
-    let mut leader = place.run(&["--stop-timeout", "100ms"], WORKER);
+    let mut leader = place.supervise(&["--stop-timeout", "100ms"], WORKER);
     place.wait_for_term(1);
     kill_process(guard_of(&leader), Signal::STOP).unwrap();
     leader.signal(Signal::TERM);
@@ -45,7 +43,7 @@ fn command_has_time_to_stop_if_all_processes_are_terminated() {
     let place = Place::new();
     let script =
         "trap 'sleep 0.3; echo stopped >> log; exit 3' TERM; echo ready >> log; while true; do sleep 0.01; done";
-    let mut leader = place.run(&[], script);
+    let mut leader = place.supervise(&[], script);
     wait_until("the command", || !place.lines("log").is_empty());
     kill_process(guard_of(&leader), Signal::TERM).unwrap();
     leader.signal(Signal::TERM);
@@ -66,9 +64,9 @@ fn killed_guard_takes_command_with_it_and_supervisor_kills_the_rest() {
 fn daemon_dies_whatever_its_name_is() {
     let place = Place::new();
     let worker = WORKER.replace("act='", r#"act='printf "\321" > /proc/$$/comm; "#);
-    let leader = place.run(&[], &worker);
+    let leader = place.supervise(&[], &worker);
     place.wait_for_term(1);
-    let _follower = place.run(&[], WORKER);
+    let _follower = place.supervise(&[], WORKER);
     leader.signal(Signal::KILL);
     place.assert_takeover();
 }
@@ -77,7 +75,7 @@ fn daemon_dies_whatever_its_name_is() {
 #[test]
 fn terminated_supervisor_stops_command_and_then_releases() {
     let place = Place::new();
-    let mut leader = place.run(&["--stop-timeout", "300ms"], WORKER);
+    let mut leader = place.supervise(&["--stop-timeout", "300ms"], WORKER);
     place.wait_for_term(1);
     leader.signal(Signal::TERM);
     wait_until("the release", || place.state("e") == "released");
@@ -91,7 +89,7 @@ fn processes_that_fork_without_end_are_killed() {
     let place = Place::new();
     let script =
         "f() { echo x >> forks || exit; sleep 0.1; test $(wc -l < forks) -lt 3000 || exit; f & f & }; f; sleep 100";
-    let leader = place.run(&[], script);
+    let leader = place.supervise(&[], script);
     wait_until("forks", || place.lines("forks").len() > 60);
     outlive(&[guard_of(&leader)], || leader.signal(Signal::KILL));
     place.assert_quiet("forks");
@@ -102,11 +100,11 @@ fn processes_that_fork_without_end_are_killed() {
 #[test]
 fn lost_lease_cuts_the_time_to_stop() {
     let place = Place::new();
-    let mut leader = place.run(&["--stop-timeout", "1h"], WORKER);
+    let mut leader = place.supervise(&["--stop-timeout", "1h"], WORKER);
     place.wait_for_term(1);
     leader.signal(Signal::TERM);
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(place.output(&["unlock", "e", "--yes"]).0, 0);
+    assert_eq!(place.run(&["unlock", "e", "--yes"]).code, 0);
     assert_eq!(leader.code(), 128 + 9);
     place.assert_quiet("journal");
 }
@@ -115,7 +113,7 @@ fn lost_lease_cuts_the_time_to_stop() {
 #[test]
 fn guard_has_another_name() {
     let place = Place::new();
-    let leader = place.run(&[], "sleep 100");
+    let leader = place.supervise(&[], "sleep 100");
     let guard = guard_of(&leader);
     let name = |pid: Pid| std::fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())).unwrap();
     wait_until("the name", || name(guard) == "elector-guard\n");
@@ -160,7 +158,7 @@ fn later_child_outlives_a_killed_guard() {
 #[test]
 fn lease_of_killed_supervisor_is_released_after_its_processes() {
     let place = Place::new();
-    let leader = place.run(&["--timing", "economy"], WORKER);
+    let leader = place.supervise(&["--timing", "economy"], WORKER);
     place.wait_for_term(1);
     leader.signal(Signal::KILL);
     wait_until("the release", || place.state("e") == "released");

@@ -2,9 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use dynamo_elector_rig::cli::{Done, Place, Running};
 use rustix::process::Signal;
-
-use crate::{Place, Running};
 
 /// It ends with 0 when it is asked to stop.
 const POLITE: &str = "trap 'exit 0' TERM; echo started; while :; do sleep 0.01; done";
@@ -59,7 +58,7 @@ fn job_that_is_reported_as_stopped_has_got_the_signal() {
 
 #[test]
 fn giving_up_names_limit_and_last_code() {
-    let (code, _, error) = Place::new().output(&words("run --name e --restart-limit 1/60s -- false"));
+    let Done { code, stderr: error, .. } = Place::new().run(&words("run --name e --restart-limit 1/60s -- false"));
     let message = "--restart-limit 1/60s is reached: the command has ended with exit code 1";
     assert!(code == 122 && error.contains(message), "{code}: {error}");
 }
@@ -100,18 +99,18 @@ fn command_that_cannot_start_is_refused_before_campaigning() {
         ("/", 126, "not a file"),
     ] {
         for verb in ["run --name e --restart-limit 1/1s --", "lock e --"] {
-            let (code, _, error) = place.output(&[words(verb), vec![program]].concat());
+            let Done { code, stderr: error, .. } = place.run(&[words(verb), vec![program]].concat());
             assert!(code == expected && error.contains(cause), "{verb} {program}: {code}: {error}");
         }
     }
-    assert_eq!(place.output(&words("run --name e --on-elected true -- slep")).0, 127);
+    assert_eq!(place.run(&words("run --name e --on-elected true -- slep")).code, 127);
     assert_eq!(place.state("e"), "absent");
 }
 
 #[test]
 fn hook_may_install_the_command() {
     let install = vec!["--on-elected", "ln -s /bin/sh sh", "--", "./sh", "-c", "exit 7"];
-    assert_eq!(Place::new().output(&[words("run --name e --restart never"), install].concat()).0, 7);
+    assert_eq!(Place::new().run(&[words("run --name e --restart never"), install].concat()).code, 7);
 }
 
 #[test]
@@ -123,7 +122,7 @@ fn stop_signal_is_read_as_kill_reads_it() {
         assert_eq!(program.code(), code, "{signal}");
     }
     for wrong in ["stop", "0", "99", "terminate"] {
-        let (code, _, error) = place.output(&["lock", "e", "--stop-signal", wrong, "--", "true"]);
+        let Done { code, stderr: error, .. } = place.run(&["lock", "e", "--stop-signal", wrong, "--", "true"]);
         assert!(code == 125 && error.contains("--stop-signal") && error.contains("TERM"), "{error}");
     }
 }

@@ -3,10 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Done, Place, Running, WORKER, children, wait_until};
 use rustix::process::Signal;
-
-use crate::journal::WORKER;
-use crate::{Place, Running, wait_until};
 
 /// Both files.
 const FILES: [&str; 4] = ["--token-file", "token", "--leader-file", "leader"];
@@ -21,7 +19,8 @@ fn files_exist_while_command_runs() {
     let print = r#"cd /; cat "$ELECTION_TOKEN_FILE"; test -f "${ELECTION_TOKEN_FILE%token}leader" && echo leads"#;
     for token in 1..=2 {
         let run = ["run", "--name", "e", "--on-success", "exit"];
-        let (code, output, error) = place.output(&[&run, &FILES[..], &["--", "sh", "-c", print]].concat());
+        let Done { code, stdout: output, stderr: error } =
+            place.run(&[&run, &FILES[..], &["--", "sh", "-c", print]].concat());
         assert_eq!((code, output), (0, format!("{token}\nleads\n")), "{error}");
         assert_eq!(files(&place), [false; 2]);
     }
@@ -32,7 +31,7 @@ fn files_exist_while_command_runs() {
 #[test]
 fn killed_program_leaves_no_files() {
     let place = Place::new();
-    let program = place.run(&FILES, WORKER);
+    let program = place.supervise(&FILES, WORKER);
     place.wait_for_term(1);
     assert_eq!(files(&place), [true; 2]);
     program.signal(Signal::KILL);
@@ -45,10 +44,10 @@ fn killed_program_leaves_no_files() {
 #[test]
 fn files_of_stopped_program_are_gone_before_next_term() {
     let place = Place::new();
-    let leader = place.run(&FILES, "echo >> started; sleep 100");
+    let leader = place.supervise(&FILES, "echo >> started; sleep 100");
     wait_until("the command", || !place.lines("started").is_empty());
     assert_eq!(files(&place), [true; 2]);
-    let _next = place.run(&[], "ls > found; sleep 100");
+    let _next = place.supervise(&[], "ls > found; sleep 100");
     place.suspend(&leader);
     wait_until("the next term", || place.lines("found").contains(&"locks.db".to_owned()));
     assert!(!place.lines("found").iter().any(|file| file == "token" || file == "leader"), "{:?}", place.lines("found"));
@@ -59,9 +58,9 @@ fn files_of_stopped_program_are_gone_before_next_term() {
 #[test]
 fn files_of_dropped_term_are_removed() {
     let place = Place::new();
-    let leader = place.run(&FILES, "echo >> started; sleep 100");
+    let leader = place.supervise(&FILES, "echo >> started; sleep 100");
     wait_until("the command", || !place.lines("started").is_empty());
-    let guard = crate::children(leader.pid())[0];
+    let guard = children(leader.pid())[0];
     rustix::process::kill_process(guard, Signal::STOP).unwrap();
     place.suspend(&leader);
     // No other term replaces them.
@@ -84,11 +83,11 @@ fn unusable_files_are_refused() {
         ("data", "not written"),
         ("/dev/null", "can't use"),
     ] {
-        let (code, _, error) = place.output(&["run", "--name", "e", "--leader-file", path, "--", "true"]);
+        let Done { code, stderr: error, .. } = place.run(&["run", "--name", "e", "--leader-file", path, "--", "true"]);
         assert!(code == 125 && error.contains(path) && error.contains(problem), "{code}: {error}");
     }
     let same = ["--token-file", "same", "--leader-file", "./same"];
-    let (code, _, error) = place.output(&[&["run", "--name", "e"], &same[..], &["--", "true"]].concat());
+    let Done { code, stderr: error, .. } = place.run(&[&["run", "--name", "e"], &same[..], &["--", "true"]].concat());
     assert!(code == 125 && error.contains("are the same file"), "{code}: {error}");
     assert_eq!(place.lines("data").len() + std::fs::read_dir(place.path()).unwrap().count(), 1);
 }
@@ -100,7 +99,7 @@ fn only_files_of_dead_processes_are_removed_at_the_start() {
     for file in ["token", "leader"] {
         std::fs::write(place.path().join(file), "").unwrap();
     }
-    let leader = place.run(&FILES, "sleep 100");
+    let leader = place.supervise(&FILES, "sleep 100");
     wait_until("the token", || place.lines("token") == ["1"]);
     let _follower = place.follow(&[&FILES[..], &["--on-elected", "ls > found"]].concat(), "sleep 100");
     assert_eq!(files(&place), [true; 2]);
@@ -113,7 +112,7 @@ fn only_files_of_dead_processes_are_removed_at_the_start() {
 #[test]
 fn files_of_another_process_are_kept() {
     let place = Place::new();
-    let mut leader = place.run(&FILES, "echo first >> terms; sleep 100");
+    let mut leader = place.supervise(&FILES, "echo first >> terms; sleep 100");
     place.wait_for_line("terms", "first");
     let mut follower = place.follow(&FILES, "sleep 100");
     follower.signal(Signal::TERM);
@@ -122,7 +121,7 @@ fn files_of_another_process_are_kept() {
     // Either of them may lead then.
     while place.lines("terms").last().is_none_or(|leader| leader == "first") {
         let terms = place.lines("terms").len();
-        assert_eq!(place.output(&["unlock", "e", "--yes"]).0, 0);
+        assert_eq!(place.run(&["unlock", "e", "--yes"]).code, 0);
         wait_until("the next term", || place.lines("terms").len() > terms);
     }
     // The first one notices at its next heartbeat.
@@ -141,7 +140,8 @@ fn hooks_run_around_the_command() {
         "sleep 0.2; echo lost $ELECTION_FENCING_TOKEN >> log; cat; echo output",
     ];
     let run = [&["run", "--name", "e", "--restart-limit", "2/60s"], &hooks[..]].concat();
-    let (code, output, _) = place.output(&[&run, &["--", "sh", "-c", "echo command >> log; exit 4"][..]].concat());
+    let Done { code, stdout: output, .. } =
+        place.run(&[&run, &["--", "sh", "-c", "echo command >> log; exit 4"][..]].concat());
     assert_eq!((code, output.as_str()), (122, ""), "stdout is that of the command");
     assert_eq!(place.lines("log"), ["elected e 1", "command", "lost 1", "elected e 2", "command", "lost 2"]);
 }
@@ -150,7 +150,7 @@ fn hooks_run_around_the_command() {
 fn failed_hook_releases_leadership() {
     let place = Place::new();
     let run = ["run", "--name", "e", "--restart", "never", "--on-elected", "exit 3", "--", "touch", "started"];
-    let (code, _, error) = place.output(&run);
+    let Done { code, stderr: error, .. } = place.run(&run);
     assert!(code == 125 && error.contains("--on-elected has ended with exit code 3"), "{code}: {error}");
     assert!(!place.path().join("started").exists());
 }
@@ -160,10 +160,10 @@ fn failed_hook_releases_leadership() {
 fn hooks_and_checks_are_dead_before_next_term() {
     let place = Place::new();
     let short = ["--hook-timeout", "500ms", "--restart-limit", "100/1s"];
-    let _hooks = place.run(&[&["--on-elected", WORKER], &short[..]].concat(), "touch started");
+    let _hooks = place.supervise(&[&["--on-elected", WORKER], &short[..]].concat(), "touch started");
     place.wait_for_term(1);
     let check = ["--check", WORKER, "--check-every", "100ms", "--check-timeout", "500ms", "--check-failures", "2"];
-    let checks = place.run(&check, "sleep 100");
+    let checks = place.supervise(&check, "sleep 100");
     wait_until("a second program", || place.effects().last().is_some_and(|effect| effect.token > 3));
     checks.signal(Signal::KILL);
     let token = place.effects().last().unwrap().token;
@@ -176,7 +176,7 @@ fn hooks_and_checks_are_dead_before_next_term() {
 fn hook_after_a_term_delays_nobody() {
     let place = Place::new();
     let hook = "until test -e next; do sleep 0.01; done; echo >> lost";
-    let mut leader = place.run(&["--on-lost", hook, "--hook-timeout", "30s"], "echo >> started; sleep 100");
+    let mut leader = place.supervise(&["--on-lost", hook, "--hook-timeout", "30s"], "echo >> started; sleep 100");
     place.wait_for_line("started", "");
     let _next = place.follow(&[], "echo >> next; sleep 100");
     leader.signal(Signal::TERM);
@@ -186,7 +186,8 @@ fn hook_after_a_term_delays_nobody() {
 #[test]
 fn hook_after_a_term_is_killed_after_its_time() {
     let hook = ["--on-lost", "sleep 100", "--hook-timeout", "1s", "--", "true"];
-    let (code, _, error) = Place::new().output(&[&["run", "--name", "e", "--on-success", "exit"], &hook[..]].concat());
+    let Done { code, stderr: error, .. } =
+        Place::new().run(&[&["run", "--name", "e", "--on-success", "exit"], &hook[..]].concat());
     assert!(code == 0 && error.contains("--on-lost has not ended within 1s"), "{code}: {error}");
 }
 
@@ -196,7 +197,7 @@ fn hook_runs_after_lost_lease() {
     let places: Vec<Place> = std::iter::repeat_with(Place::new).take(8).collect();
     let script = "trap '' TERM; echo >> started; while true; do sleep 0.02; done";
     let _programs: Vec<Running> =
-        places.iter().map(|place| place.run(&["--on-lost", "echo >> lost"], script)).collect();
+        places.iter().map(|place| place.supervise(&["--on-lost", "echo >> lost"], script)).collect();
     wait_until("the commands", || places.iter().all(|place| !place.lines("started").is_empty()));
     let _blocked: Vec<_> = places.iter().map(Place::block_table).collect();
     wait_until("the hooks", || places.iter().all(|place| !place.lines("lost").is_empty()));
@@ -208,7 +209,7 @@ fn unhealthy_command_counts_as_failed() {
     let check = ["--check", "echo >> checked; test ! -e ill", "--check-every", "50ms", "--restart", "never"];
     // It ends well after the signal.
     let script = "trap 'exit 0' TERM; echo >> started; while true; do sleep 0.01; done";
-    let mut program = place.run(&check, script);
+    let mut program = place.supervise(&check, script);
     place.wait_for_line("started", "");
     wait_until("some checks", || place.lines("checked").len() > 4);
     assert!(program.0.try_wait().unwrap().is_none(), "it is healthy");
@@ -223,7 +224,7 @@ fn files_are_gone_when_unhealthy_command_must_stop() {
     let check =
         ["--check", "test -e ready || exit 0; cat $ELECTION_TOKEN_FILE >> checked; exit 1", "--check-every", "50ms"];
     let script = "trap 'sleep 0.5; ls > found; exit' TERM; touch ready; while true; do sleep 0.01; done";
-    let mut program = place.run(&[&FILES[..], &check, &["--restart", "never"]].concat(), script);
+    let mut program = place.supervise(&[&FILES[..], &check, &["--restart", "never"]].concat(), script);
     assert_eq!(program.code(), 143);
     assert_eq!(place.lines("checked"), ["1"; 3]);
     let found = place.lines("found");
@@ -249,7 +250,7 @@ fn ended_command_is_not_unhealthy() {
     let place = Place::new();
     let check = ["--check", "exit 1", "--check-every", "2s", "--check-failures", "1", "--settle", "3s"];
     let run = ["run", "--name", "e", "--on-success", "exit"];
-    let (code, _, error) = place.output(&[&run, &check[..], &["--", "true"]].concat());
+    let Done { code, stderr: error, .. } = place.run(&[&run, &check[..], &["--", "true"]].concat());
     assert_eq!(code, 0, "{error}");
 }
 
@@ -270,10 +271,10 @@ fn unhealthy_command_is_stopped_although_the_log_is_stuck() {
 #[test]
 fn command_dies_with_its_guard_while_a_check_runs() {
     let place = Place::new();
-    let leader = place.run(&["--check", "sleep 100", "--check-every", "100ms", "--check-timeout", "1h"], WORKER);
+    let leader = place.supervise(&["--check", "sleep 100", "--check-every", "100ms", "--check-timeout", "1h"], WORKER);
     place.wait_for_term(1);
-    wait_until("the check", || crate::children(leader.pid()).len() == 2);
-    for guard in crate::children(leader.pid()) {
+    wait_until("the check", || children(leader.pid()).len() == 2);
+    for guard in children(leader.pid()) {
         // The end of one may have ended the other.
         _ = rustix::process::kill_process(guard, Signal::KILL);
     }
@@ -286,7 +287,7 @@ fn users_files_of_digits_are_kept() {
     let place = Place::new();
     for (option, text) in [("--leader-file", "4711\n"), ("--token-file", "1\n2\n"), ("--token-file", "4711")] {
         place.write("ids", text);
-        assert_eq!(place.output(&["run", "--name", "e", "--on-success", "exit", option, "ids", "--", "true"]).0, 125);
+        assert_eq!(place.run(&["run", "--name", "e", "--on-success", "exit", option, "ids", "--", "true"]).code, 125);
         assert_eq!(std::fs::read_to_string(place.path().join("ids")).unwrap(), text);
     }
 }
@@ -297,7 +298,7 @@ fn end_of_one_command_spares_the_other() {
     let place = Place::new();
     let check = ["--check", "echo >> checks; test -e once || { touch once; kill -9 $PPID; }; sleep 100"];
     let times = ["--check-every", "50ms", "--check-timeout", "200ms", "--check-failures", "1000"];
-    let _leader = place.run(&[&check[..], &times].concat(), WORKER);
+    let _leader = place.supervise(&[&check[..], &times].concat(), WORKER);
     wait_until("three checks", || place.lines("checks").len() > 2);
     place.write("journal", "");
     place.wait_for_term(1);

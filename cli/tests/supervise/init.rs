@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
+use dynamo_elector_rig::cli::{Done, Place, children, descendants, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
-
-use crate::{Place, children, descendants, guard_of, wait_until};
 
 /// It needs time to stop.
 const JOB: &str = "trap 'sleep 0.3; echo done >> log; exit' TERM; echo ready >> log; while :; do sleep 0.01; done";
@@ -12,7 +11,7 @@ const JOB: &str = "trap 'sleep 0.3; echo done >> log; exit' TERM; echo ready >> 
 #[test]
 fn orphans_are_reaped_while_command_runs() {
     let place = Place::new();
-    let leader = place.run(&[], "for i in $(seq 300); do (true &); done; echo >> forked; exec sleep 100");
+    let leader = place.supervise(&[], "for i in $(seq 300); do (true &); done; echo >> forked; exec sleep 100");
     place.wait_for_line("forked", "");
     wait_until("only guard and command", || descendants(leader.pid()).len() == 2);
     assert_eq!(place.lines("forked").len(), 1);
@@ -56,7 +55,7 @@ fn job_that_outlives_its_wrapper_is_still_killed() {
         let program =
             place.logged(place.command(&["lock", "k", "--stop-timeout", time, "--", "sh", "-c", "sh job; true"]));
         place.wait_for_line("alive", "");
-        crate::outlive(&descendants(program.pid()), || {
+        outlive(&descendants(program.pid()), || {
             program.signal(Signal::TERM);
             if let Some(signal) = then {
                 place.wait_for_line("asked", "");
@@ -71,7 +70,7 @@ fn quit_stops_in_order_and_other_signals_are_forwarded() {
     let place = Place::new();
     let script = r#"for s in WINCH ALRM PWR; do trap "echo $s >> log" $s; done; trap 'exit 9' QUIT
         echo >> log; while :; do sleep 0.01; done"#;
-    let mut program = place.run(&[], script);
+    let mut program = place.supervise(&[], script);
     place.wait_for_line("log", "");
     for (signal, name) in [(Signal::WINCH, "WINCH"), (Signal::ALARM, "ALRM"), (Signal::POWER, "PWR")] {
         // A service manager may send it to all processes.
@@ -87,7 +86,7 @@ fn quit_stops_in_order_and_other_signals_are_forwarded() {
 fn killed_background_processes_are_reported() {
     let place = Place::new();
     for (script, is_reported) in [("sleep 100 &", true), ("sleep 0 & wait", false)] {
-        let (code, _, error) = place.output(&["lock", "k", "--", "sh", "-c", script]);
+        let Done { code, stderr: error, .. } = place.run(&["lock", "k", "--", "sh", "-c", script]);
         assert_eq!((code, error.contains("background processes were killed")), (0, is_reported), "{error}");
     }
 }

@@ -3,9 +3,8 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use dynamo_elector_rig::cli::{Done, Place, Running, TIMING, wait_until};
 use rustix::process::Signal;
-
-use crate::{Place, Running, TIMING, wait_until};
 
 #[test]
 fn command_knows_its_term() {
@@ -13,18 +12,18 @@ fn command_knows_its_term() {
     let print = r#"echo "$ELECTION_NAME $ELECTION_FENCING_TOKEN ${ELECTION_OWNER:+owner}""#;
     let run = ["run", "--name", "billing", "--on-success", "exit", "--", "sh", "-c", print];
     for token in 1..=2 {
-        assert_eq!(place.output(&run).1, format!("billing {token} owner\n"));
+        assert_eq!(place.run(&run).stdout, format!("billing {token} owner\n"));
     }
 }
 
 #[test]
 fn failed_command_is_restarted_up_to_its_limit() {
     let place = Place::new();
-    let mut program = place.run(&["--restart-limit", "2/60s"], "echo $ELECTION_FENCING_TOKEN >> starts; exit 4");
+    let mut program = place.supervise(&["--restart-limit", "2/60s"], "echo $ELECTION_FENCING_TOKEN >> starts; exit 4");
     assert_eq!(program.code(), 122);
     assert_eq!(place.lines("starts"), ["1", "2"]);
     let never = ["run", "--name", "e", "--restart", "never", "--", "sh", "-c", "exit 4"];
-    assert_eq!(place.output(&never).0, 4);
+    assert_eq!(place.run(&never).code, 4);
 }
 
 /// Another replica waits. By default, it would lead after the first failure.
@@ -34,7 +33,8 @@ fn restart_in_place_runs_command_again_on_same_machine() {
     let who = "echo $WHO $ELECTION_FENCING_TOKEN >> starts;";
     let options = ["--restart", "in-place", "--restart-limit", "100/60s"];
     // A follower that reads between release and claim wins, so the other one may lead now and then.
-    let _failing = place.run(&options, &format!("WHO=first; {who} until test -e fail; do sleep 0.01; done; exit 4"));
+    let _failing =
+        place.supervise(&options, &format!("WHO=first; {who} until test -e fail; do sleep 0.01; done; exit 4"));
     place.wait_for_line("starts", "first 1");
     let _other = place.follow(&[], &format!("WHO=other; {who}"));
     place.write("fail", "");
@@ -46,11 +46,11 @@ fn restart_in_place_runs_command_again_on_same_machine() {
 fn lease_is_kept_until_its_effects_have_settled() {
     let place = Place::new();
     let start = Instant::now();
-    assert_eq!(place.output(&["lock", "k", "--settle", "1s", "--", "true"]).0, 0);
+    assert_eq!(place.run(&["lock", "k", "--settle", "1s", "--", "true"]).code, 0);
     assert!(start.elapsed() >= Duration::from_secs(1));
     // A hook that has failed may have sent something too.
     let run = ["run", "--name", "e", "--settle", "1s", "--restart", "never", "--on-elected", "exit 3", "--", "true"];
-    assert_eq!(place.output(&run).0, 125);
+    assert_eq!(place.run(&run).code, 125);
     assert!(start.elapsed() >= Duration::from_secs(2));
 }
 
@@ -58,7 +58,7 @@ fn lease_is_kept_until_its_effects_have_settled() {
 fn metrics_and_log_are_json_for_machines() {
     let place = Place::new();
     let run = ["run", "--name", "e", "--metrics", "emf", "--log-format", "json", "--on-success", "exit"];
-    let (code, _, stderr) = place.output(&[&run[..], &["--on-lost", "exit 3", "--", "true"]].concat());
+    let Done { code, stderr, .. } = place.run(&[&run[..], &["--on-lost", "exit 3", "--", "true"]].concat());
     let lines: Vec<serde_json::Value> = stderr.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(code, 0);
     assert!(lines.iter().any(|line| line["message"] == "elected" && line["name"] == "e"), "{stderr}");
@@ -80,7 +80,7 @@ fn metrics_and_log_are_json_for_machines() {
 #[test]
 fn waiting_program_ends_with_its_signal() {
     let place = Place::new();
-    let _leader = place.run(&[], "echo >> started; sleep 100");
+    let _leader = place.supervise(&[], "echo >> started; sleep 100");
     wait_until("the leader", || !place.lines("started").is_empty());
     for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130), (Signal::QUIT, 131)] {
         let mut follower = place.follow(&[], "echo >> started; sleep 100");
@@ -96,7 +96,7 @@ fn waiting_program_ends_with_its_signal() {
 #[test]
 fn program_that_has_led_before_ends_with_its_signal() {
     let place = Place::new();
-    let mut program = place.run(&[], "echo >> started; until test -e fail; do sleep 0.01; done; exit 4");
+    let mut program = place.supervise(&[], "echo >> started; until test -e fail; do sleep 0.01; done; exit 4");
     wait_until("the first run", || place.lines("started").len() == 1);
     let _next = place.follow(&[], "echo >> next; sleep 100");
     place.write("fail", "");
@@ -110,7 +110,7 @@ fn signals_are_forwarded_and_second_one_kills() {
     let place = Place::new();
     let script = "trap 'echo usr1 >> log' USR1; trap 'echo hup >> log' HUP; trap 'echo term >> log' TERM; \
                   echo ready >> log; while true; do sleep 0.01; done";
-    let mut program = place.run(&["--stop-timeout", "1h"], script);
+    let mut program = place.supervise(&["--stop-timeout", "1h"], script);
     for (signal, expected) in
         [(None, "ready"), (Some(Signal::USR1), "usr1"), (Some(Signal::HUP), "hup"), (Some(Signal::TERM), "term")]
     {
@@ -124,7 +124,7 @@ fn signals_are_forwarded_and_second_one_kills() {
 #[test]
 fn too_long_grace_is_refused_with_both_numbers() {
     let place = Place::new();
-    let (code, _, error) = place.output(&["run", "--name", "e", "--grace", "2s", "--", "true"]);
+    let Done { code, stderr: error, .. } = place.run(&["run", "--name", "e", "--grace", "2s", "--", "true"]);
     assert_eq!(code, 125);
     assert!(error.contains("--grace 2s") && error.contains("2.69"), "{error}");
 }
@@ -145,13 +145,13 @@ fn deleted_program_still_starts_commands() {
 #[test]
 fn follower_logs_for_whom_it_waits() {
     let place = Place::new();
-    let _leader = place.run(&["--owner", "web-1"], "echo >> started; sleep 100");
+    let _leader = place.supervise(&["--owner", "web-1"], "echo >> started; sleep 100");
     place.wait_for_line("started", "");
     for verb in [&["serve", "--name", "e", "--listen", "127.0.0.1:0"][..], &["run", "--name", "e", "--", "true"]] {
         let _follower = place.logged(place.command(verb));
         place.wait_for_line("output", "waiting: web-1 leads");
     }
-    assert_eq!(place.output(&["pause", "e", "--yes"]).0, 0);
+    assert_eq!(place.run(&["pause", "e", "--yes"]).code, 0);
     let _follower = place.follow(&[], "true");
     place.wait_for_line("output", "waiting: the election is paused");
 }

@@ -1,11 +1,8 @@
 //! `run --shards` and the verb `shards`.
 
+use dynamo_elector_rig::cli::{Done, Place, Server, descendants, outlive, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::client::Server;
-use crate::program::wait_for;
-use crate::{Place, descendants, outlive, wait_until};
 
 const WORKER: &str = r#"
     trap 'echo "stop $ELECTION_SHARD" >> log; exit' TERM
@@ -13,25 +10,25 @@ const WORKER: &str = r#"
     sleep 1000 & wait"#;
 
 fn ask(place: &Place, words: &[&str]) -> Value {
-    serde_json::from_str(&place.output(&[words, &["--json"]].concat()).1).unwrap_or_default()
+    serde_json::from_str(&place.run(&[words, &["--json"]].concat()).stdout).unwrap_or_default()
 }
 
 #[track_caller]
 fn change(place: &Place, words: &[&str]) {
-    let (code, _, error) = place.output(&[&["shards", "e"], words].concat());
+    let Done { code, stderr: error, .. } = place.run(&[&["shards", "e"], words].concat());
     assert_eq!(code, 0, "{error}");
 }
 
 #[track_caller]
 fn assert_refused(place: &Place, line: &str, code: i32, cause: &str) {
-    let (found, _, error) = place.output(&line.split(' ').collect::<Vec<_>>());
+    let Done { code: found, stderr: error, .. } = place.run(&line.split(' ').collect::<Vec<_>>());
     assert!(found == code && error.contains(cause), "{line}: {found}, {error}");
 }
 
 #[test]
 fn operators_add_pause_resume_and_remove_shards() {
     let place = Place::new();
-    let mut member = place.run(&["--shard-names", "eu/1, us", "--id", "web-1", "--rebalance-delay", "0"], WORKER);
+    let mut member = place.supervise(&["--shard-names", "eu/1, us", "--id", "web-1", "--rebalance-delay", "0"], WORKER);
     place.wait_for_line("log", "start eu/1");
     place.wait_for_line("log", "start us");
     change(&place, &["add", "São Paulo"]);
@@ -40,21 +37,21 @@ fn operators_add_pause_resume_and_remove_shards() {
     for line in ["start São Paulo", "stop us", "stop eu/1"] {
         place.wait_for_line("log", line);
     }
-    assert!(place.output(&["shards", "e"]).1.contains("paused 1 shard (us)"));
+    assert!(place.run(&["shards", "e"]).stdout.contains("paused 1 shard (us)"));
     wait_until("the owner", || ask(&place, &["shards", "e", "owner", "São Paulo"])["member"]["name"] == "web-1");
     change(&place, &["resume", "us"]);
     wait_until("the second start", || place.lines("log").iter().filter(|line| *line == "start us").count() > 1);
     member.signal(Signal::TERM);
     assert_eq!(member.code(), 0);
-    let (code, text, _) = place.output(&["shards", "e", "status"]);
+    let Done { code, stdout: text, .. } = place.run(&["shards", "e", "status"]);
     assert!(code == 1 && text.contains("2 shards on 0 members, 2 unowned"), "{text}");
-    assert!(place.output(&["doctor", "e"]).1.contains("Without an owner: 2 shards"));
+    assert!(place.run(&["doctor", "e"]).stdout.contains("Without an owner: 2 shards"));
 }
 
 #[test]
 fn records_of_a_group_are_no_elections() {
     let place = Place::new();
-    let _member = place.run(&["--shards", "1", "--rebalance-delay", "0"], WORKER);
+    let _member = place.supervise(&["--shards", "1", "--rebalance-delay", "0"], WORKER);
     place.wait_for_line("log", "start 0");
     for line in ["pause e#member#0 -y", "unlock e#member#1 -y", "retire e#shards -y", "retire e#shard#0 -y"] {
         assert_refused(&place, line, 2, "`shards e");
@@ -62,13 +59,13 @@ fn records_of_a_group_are_no_elections() {
     assert_refused(&place, "status e", 1, "`shards e status`");
     assert_refused(&place, "run --name e --shards 2 -- true", 125, "shards");
     for lock in ["x#shards", "x#member#0"] {
-        assert_eq!(place.output(&["lock", lock, "--", "true"]).0, 0);
-        assert_eq!(place.output(&["retire", lock, "--yes"]).0, 0);
+        assert_eq!(place.run(&["lock", lock, "--", "true"]).code, 0);
+        assert_eq!(place.run(&["retire", lock, "--yes"]).code, 0);
     }
     let listed = ask(&place, &["list"]);
     let names: Vec<_> = listed["records"].as_array().unwrap().iter().map(|record| &record["name"]).collect();
     assert_eq!(json!([names, listed["groups"]]), json!([["x#member#0", "x#shards"], ["e"]]));
-    assert!(place.output(&["list", "--all"]).1.contains("e#member#"));
+    assert!(place.run(&["list", "--all"]).stdout.contains("e#member#"));
 }
 
 #[test]
@@ -86,8 +83,10 @@ fn bad_options_create_no_group() {
 fn checkpoint_outlives_its_command_and_the_url_does_not() {
     let place = Place::new();
     let script = r#"echo "$ELECTION_CHECKPOINT_URL" >> urls; until rm fail 2> /dev/null; do sleep 0.05; done; exit 3"#;
-    let _member =
-        place.run(&["--shards", "1", "--rebalance-delay", "0", "--http", "localhost:0", "--advertise", "here"], script);
+    let _member = place.supervise(
+        &["--shards", "1", "--rebalance-delay", "0", "--http", "localhost:0", "--advertise", "here"],
+        script,
+    );
     let url = |index: usize| {
         let url = wait_for("the command", || place.lines("urls").get(index).cloned());
         let (address, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
@@ -106,13 +105,13 @@ fn checkpoint_outlives_its_command_and_the_url_does_not() {
     place.write("fail", "");
     assert_eq!(server.get(&url(1).1).body, "17");
     assert_eq!(server.post(&first).status, 409);
-    assert_eq!(place.output(&["shards", "e", "checkpoint", "0"]).1, "17");
+    assert_eq!(place.run(&["shards", "e", "checkpoint", "0"]).stdout, "17");
 }
 
 #[test]
 fn slot_of_killed_member_runs_out() {
     let place = Place::new();
-    let member = place.run(&["--shards", "2", "--rebalance-delay", "0"], WORKER);
+    let member = place.supervise(&["--shards", "2", "--rebalance-delay", "0"], WORKER);
     wait_until("both commands", || place.lines("log").len() >= 2);
     outlive(&descendants(member.pid()), || member.signal(Signal::KILL));
     let group = ask(&place, &["shards", "e", "status", "--verify"]);

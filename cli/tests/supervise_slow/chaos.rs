@@ -2,11 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use dynamo_elector_rig::cli::{Place, Running, WORKER, children, wait_until};
 use fastrand::Rng;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::journal::WORKER;
-use crate::{Place, Running, children, wait_until};
 
 /// Starts a daemon in a session of its own, as [`WORKER`] does, and ends.
 const HOOK: &str = r#"
@@ -76,7 +74,7 @@ fn effects_of_two_terms_never_mix() {
     let replica = |index: usize| {
         let restart = ["resign", "in-place"][index % 2];
         let files = ["--restart", restart, "--leader-file", LEADS[index]];
-        place.run(&[&options[..], &hooks, &files].concat(), WORKER)
+        place.supervise(&[&options[..], &hooks, &files].concat(), WORKER)
     };
     let mut replicas = [0, 1, 2].map(replica);
     let mut faults = 0_u32;
@@ -110,11 +108,11 @@ fn leader_killed_at_any_moment_never_overlaps() {
     let hooks = ["--on-elected", "sleep 0.02", "--stop-timeout", "50ms", "--on-lost", "sleep 0.05"];
     let options = [&options[..], &hooks].concat();
     let script = format!("({WORKER}) & sleep 0.2");
-    let mut replicas = [0, 1].map(|_| place.run(&options, &script));
+    let mut replicas = [0, 1].map(|_| place.supervise(&options, &script));
     for _ in 0..setting("CHAOS_SECONDS", 12) {
         std::thread::sleep(Duration::from_millis(rng.u64(..1_500)));
         let leader = replicas.iter().position(|replica| !children(replica.pid()).is_empty()).unwrap_or_default();
-        replicas[leader] = place.run(&options, &script);
+        replicas[leader] = place.supervise(&options, &script);
     }
     let effects = place.effects().len();
     wait_until("work after the last fault", || place.effects().len() > effects);

@@ -2,11 +2,8 @@
 
 use std::process::Command;
 
+use dynamo_elector_rig::cli::{Place, Running, TIMING, children, wait_for, wait_until, without_root};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::place::without_root;
-use crate::program::wait_for;
-use crate::{Place, Running, TIMING, children, wait_until};
 
 /// Which files a container has.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,12 +4,10 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
+use dynamo_elector_rig::cli::{Place, Running, WORKER, children, descendants, outlive, wait_until, without_root};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::container::{Image, Root};
-use crate::journal::WORKER;
-use crate::place::without_root;
-use crate::{Place, Running, outlive, wait_until};
 
 fn with_crontab(text: &str) -> Place {
     let place = Place::new();
@@ -19,7 +17,7 @@ fn with_crontab(text: &str) -> Place {
 }
 
 fn jobs(place: &Place) -> String {
-    place.output(&["jobs", "e", "list", "--json"]).1
+    place.run(&["jobs", "e", "list", "--json"]).stdout
 }
 
 #[test]
@@ -57,7 +55,7 @@ fn lost_lease_or_second_signal_cuts_the_drain() {
         cron.signal(Signal::TERM);
         wait_until("the drain", || !place.path().join("leads").exists());
         if is_lost {
-            assert_eq!(place.output(&["unlock", "e", "--yes"]).0, 0);
+            assert_eq!(place.run(&["unlock", "e", "--yes"]).code, 0);
         } else {
             cron.signal(Signal::TERM);
         }
@@ -81,9 +79,9 @@ fn killed_guard_ends_only_its_own_run() {
     let place = with_crontab("@every 1s echo $PPID >> a; sleep 100\n@every 1s echo $PPID >> b; sleep 100");
     let _cron = place.cron(&["--timing", "economy"]);
     let guards = ["a", "b"].map(|job| Pid::from_raw(place.wait_for_line(job, "").parse().unwrap()).unwrap());
-    outlive(&crate::descendants(guards[0]), || kill_process(guards[0], Signal::KILL).unwrap());
+    outlive(&descendants(guards[0]), || kill_process(guards[0], Signal::KILL).unwrap());
     wait_until("the next run", || place.lines("a").len() > 1);
-    assert_eq!(crate::children(guards[1]).len(), 1);
+    assert_eq!(children(guards[1]).len(), 1);
 }
 
 #[test]
@@ -103,7 +101,7 @@ fn follower_watches_its_file_and_reports_differences() {
     let place = with_crontab("#: name=old\n@every 1s echo >> ticks");
     let _leader = place.cron(&["--timing", "economy"]);
     place.wait_for_line("ticks", "");
-    assert_eq!(place.output(&["jobs", "e", "pause", "old", "--reason", "test"]).0, 0);
+    assert_eq!(place.run(&["jobs", "e", "pause", "old", "--reason", "test"]).code, 0);
     let _follower = place.cron(&["--watch", "--http", "unix:socket"]);
     place.wait_for_line("output", "crontab loaded");
     let gauges = || {

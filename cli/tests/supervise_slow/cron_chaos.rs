@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::time::{Duration, Instant};
 
+use dynamo_elector_rig::cli::{Place, Running, wait_until};
 use fastrand::Rng;
 use jiff::Timestamp;
 use rustix::process::Signal;
 
 use crate::chaos::setting;
-use crate::{Place, Running, wait_until};
 
 /// The jobs of both files, and the seconds between the occurrences that both have.
 const JOBS: [(&str, i64); 4] = [("once", 1), ("always", 1), ("slow", 3), ("moving", 2)];

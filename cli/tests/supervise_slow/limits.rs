@@ -3,11 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Running, WORKER, descendants, guard_of, outlive, without_root};
 use rustix::process::{Signal, kill_process};
-
-use crate::journal::WORKER;
-use crate::place::without_root;
-use crate::{Place, Running, descendants, guard_of, outlive};
 
 /// As if the command had started as many processes as its user may have. This program can't start a thread then, either.
 #[test]

@@ -9,20 +9,11 @@ mod chaos;
 mod container;
 mod cron;
 mod cron_chaos;
-#[path = "../shared/journal.rs"]
-mod journal;
 mod limits;
 mod mounts;
-#[path = "../shared/place.rs"]
-mod place;
-#[path = "../shared/program.rs"]
-mod program;
 mod recipes;
 mod release;
 mod shards;
 mod suspended;
 mod terminal;
 mod under_load;
-
-use place::{Place, TIMING, children, descendants, guard_of, outlive};
-use program::{Running, wait_until};

@@ -2,31 +2,27 @@
 
 use std::process::{Command, Stdio};
 
+use dynamo_elector_rig::cli::{Place, Running, WORKER, guard_of, wait_until};
 use rustix::process::{Signal, kill_process};
 
-use crate::journal::WORKER;
-use crate::{Place, Running, guard_of, wait_until};
-
-impl Place {
-    /// The exit code of a command that finds a dead file system in `mount`. The kernel waits for its answer, which never
-    /// comes. So a process that reads there can't be killed until the command has ended.
-    ///
-    /// `None` if this user can't mount.
-    fn code_beside_dead_mount(&self, command: &Command) -> Option<i32> {
-        std::fs::create_dir(self.path().join("mount")).unwrap();
-        // It accepts the mount, and then reads requests only.
-        let script = r#"
-            exec 3<> /dev/fuse && mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead mount || exit 0
-            dd bs=128k count=1 <&3 > request
-            { printf '\120\0\0\0\0\0\0\0'; tail -c +9 request | head -c 8; printf '\7\0\0\0\37\0\0\0'; head -c 56 /dev/zero; } > answer
-            dd bs=80 count=1 < answer >&3
-            dd bs=128k count=100 <&3 > requests &
-            timeout -k 1 30 "$@" 3>&-; echo $? > code; kill $!"#;
-        let mut shell = Command::new("unshare");
-        shell.args(["--mount", "sh", "-c", script, "sh"]).arg(command.get_program()).args(command.get_args());
-        shell.current_dir(self.path()).status().unwrap();
-        self.lines("code").first().map(|code| code.parse().unwrap())
-    }
+/// The exit code of a command that finds a dead file system in `mount`. The kernel waits for its answer, which never
+/// comes. So a process that reads there can't be killed until the command has ended.
+///
+/// `None` if this user can't mount.
+fn code_beside_dead_mount(place: &Place, command: &Command) -> Option<i32> {
+    std::fs::create_dir(place.path().join("mount")).unwrap();
+    // It accepts the mount, and then reads requests only.
+    let script = r#"
+        exec 3<> /dev/fuse && mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead mount || exit 0
+        dd bs=128k count=1 <&3 > request
+        { printf '\120\0\0\0\0\0\0\0'; tail -c +9 request | head -c 8; printf '\7\0\0\0\37\0\0\0'; head -c 56 /dev/zero; } > answer
+        dd bs=80 count=1 < answer >&3
+        dd bs=128k count=100 <&3 > requests &
+        timeout -k 1 30 "$@" 3>&-; echo $? > code; kill $!"#;
+    let mut shell = Command::new("unshare");
+    shell.args(["--mount", "sh", "-c", script, "sh"]).arg(command.get_program()).args(command.get_args());
+    shell.current_dir(place.path()).status().unwrap();
+    place.lines("code").first().map(|code| code.parse().unwrap())
 }
 
 /// The guard finds it in the process table, which the command has unmounted. If the guard is dead, the supervisor does.
@@ -43,7 +39,7 @@ fn daemon_dies_although_proc_is_unmounted() {
         command.arg("--mount").arg(program.get_program()).args(program.get_args()).current_dir(place.path());
         let leader = Running::start(command);
         place.wait_for_term(1);
-        let _follower = place.run(&[], WORKER);
+        let _follower = place.supervise(&[], WORKER);
         kill_process(if is_guard { guard_of(&leader) } else { leader.pid() }, Signal::KILL).unwrap();
         place.assert_takeover();
     }
@@ -80,7 +76,7 @@ fn assert_code_beside_dead_mount(script: &str, expected: i32) {
     let program = place.command(&[]);
     let mut shell = Command::new("sh");
     shell.args(["-c", script, "sh"]).arg(program.get_program()).args(program.get_args());
-    match place.code_beside_dead_mount(&shell) {
+    match code_beside_dead_mount(&place, &shell) {
         Some(code) => assert_eq!(code, expected),
         None => eprintln!("NOT TRIED: only root can mount"),
     }
@@ -144,7 +140,7 @@ fn dead_mount_ends_no_term_and_delays_no_one() {
     if has_ended() {
         return eprintln!("NOT TRIED: only root can mount");
     }
-    let _next = place.run(&[], "echo >> next; sleep 100");
+    let _next = place.supervise(&[], "echo >> next; sleep 100");
     wait_until("the signal", || !place.lines("stopping").is_empty());
     assert!(place.lines("next").is_empty());
     wait_until("the next term", || !place.lines("next").is_empty());
@@ -157,7 +153,7 @@ fn hook_that_cannot_be_killed_harms_no_later_term() {
     let hook = ["--hook-timeout", "300ms", "--on-lost", "test $ELECTION_FENCING_TOKEN -gt 1 || cat mount/x"];
     let run = [&["run", "--name", "e", "--restart-limit", "3/60s"], &hook[..]].concat();
     let program = place.command(&[&run[..], &["--", "sh", "-c", "sleep 1; echo >> ended; exit 4"]].concat());
-    let Some(code) = place.code_beside_dead_mount(&program) else {
+    let Some(code) = code_beside_dead_mount(&place, &program) else {
         return eprintln!("NOT TRIED: only root can mount");
     };
     assert_eq!((place.lines("ended").len(), code), (3, 122));

@@ -4,10 +4,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
+use dynamo_elector_rig::cli::{children, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 
 use crate::container::{Container, Image, Root};
-use crate::{children, outlive, wait_until};
 
 /// The code block with this text.
 fn block(text: &str) -> &'static str {

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Running, children, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::{Place, Running, children, wait_until};
 
 /// Its lease is 30 s long.
 fn leader(place: &Place, options: &[&str]) -> Running {
-    let leader = place.run(&[&["--timing", "economy"], options].concat(), "echo >> started; sleep 1000");
+    let leader = place.supervise(&[&["--timing", "economy"], options].concat(), "echo >> started; sleep 1000");
     place.wait_for_line("started", "");
     leader
 }

@@ -2,13 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use dynamo_elector_rig::cli::{Done, Place, Running, WORKER, children, wait_until};
 use fastrand::Rng;
 use rustix::process::{Signal, kill_process};
 
 use crate::chaos::{inject_fault, setting};
-use crate::journal::WORKER;
 use crate::recipes::{arguments, block_of};
-use crate::{Place, Running, children, wait_until};
 
 const SHARDS: usize = 6;
 
@@ -33,7 +32,8 @@ fn effects_of_two_owners_never_mix() {
     // A command that restarts in place keeps its fencing token, so each execution signs with its start.
     let worker = WORKER.replace("$WHO", "$START").replace("journal", "journal-$ELECTION_SHARD").replace("0.02", "0.05");
     let worker = format!("export START=$(date +%s%N); {worker}");
-    let member = || place.run(&["--shards", &count, "--rebalance-delay", "500ms", "--stop-timeout", "300ms"], &worker);
+    let member =
+        || place.supervise(&["--shards", &count, "--rebalance-delay", "500ms", "--stop-timeout", "300ms"], &worker);
     let journals: Vec<_> = (0..SHARDS).map(|shard| format!("journal-{shard}")).collect();
     let mut members = [(); 3].map(|()| member());
     wait_for_work(&place, &journals);
@@ -93,9 +93,9 @@ fn recipe_loses_no_item() {
     };
     let (mut first, second) = (start("a"), start("b"));
     settle(&[&first, &second], &[2, 2]);
-    assert_eq!(place.output(&["shards", "orders", "drain", "b"]).0, 0);
+    assert_eq!(place.run(&["shards", "orders", "drain", "b"]).code, 0);
     settle(&[&first, &second], &[4, 0]);
-    assert_eq!(place.output(&["shards", "orders", "undrain", "b"]).0, 0);
+    assert_eq!(place.run(&["shards", "orders", "undrain", "b"]).code, 0);
     first.signal(Signal::TERM);
     assert_eq!(first.code(), 0);
     settle(&[&second], &[4]);
@@ -111,7 +111,7 @@ fn recipe_loses_no_item() {
         let mut items = items(shard);
         items.dedup();
         assert!(items.iter().copied().eq(0..items.len()), "{items:?}");
-        assert_eq!(place.output(&["shards", "orders", "checkpoint", &shard.to_string()]).1, items.len().to_string());
+        assert_eq!(place.run(&["shards", "orders", "checkpoint", &shard.to_string()]).stdout, items.len().to_string());
     }
 }
 
@@ -120,8 +120,11 @@ fn failed_check_restarts_only_its_shard() {
     let place = Place::new();
     let check = ["--check", "test $ELECTION_SHARD = 0", "--check-every", "100ms"];
     let options = [&["--shards", "2", "--rebalance-delay", "0"][..], &check].concat();
-    let _member = place.run(&options, "echo >> starts-$ELECTION_SHARD; exec sleep 1000");
+    let _member = place.supervise(&options, "echo >> starts-$ELECTION_SHARD; exec sleep 1000");
     wait_until("the restart", || place.lines("starts-1").len() > 1);
-    wait_until("the report", || matches!(place.output(&["shards", "e"]), (1, text, _) if text.contains("1 shard (1)")));
+    wait_until(
+        "the report",
+        || matches!(place.run(&["shards", "e"]), Done { code: 1, stdout, .. } if stdout.contains("1 shard (1)")),
+    );
     assert_eq!(place.lines("starts-0").len(), 1);
 }

@@ -4,22 +4,21 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Running, descendants, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
-
-use crate::{Place, Running, descendants, guard_of, outlive, wait_until};
 
 /// The deadline of a command that has not started yet passes while both processes are stopped.
 #[test]
 fn command_does_not_start_after_its_lease() {
     let place = Place::new();
     let script = "echo $ELECTION_FENCING_TOKEN >> starts; sleep 100";
-    let late = place.run(&[], script);
+    let late = place.supervise(&[], script);
     let guard = guard_of(&late);
     // Until then, its parent waits in the kernel and can't be suspended.
     wait_until("its exec", || std::fs::read_to_string(format!("/proc/{guard}/cmdline")).unwrap().contains("__guard"));
     kill_process(guard, Signal::STOP).unwrap();
     place.suspend(&late);
-    let _other = place.run(&[], script);
+    let _other = place.supervise(&[], script);
     place.wait_for_line("starts", "2");
     kill_process(guard, Signal::CONT).unwrap();
     late.signal(Signal::CONT);
@@ -33,7 +32,7 @@ fn command_does_not_start_after_its_lease() {
 fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
     let place = Place::new();
     let script = "trap '' TERM USR1; while true; do echo >> alive; sleep 0.01; done";
-    let mut leader = place.run(&["--restart", "never"], script);
+    let mut leader = place.supervise(&["--restart", "never"], script);
     wait_until("the command", || !place.lines("alive").is_empty());
     kill_process(guard_of(&leader), Signal::STOP).unwrap();
     for _ in 0..1_000 {
@@ -69,7 +68,7 @@ fn command_goes_on_after_its_reader_was_suspended() {
 #[test]
 fn job_that_was_killed_at_its_deadline_is_reported() {
     let place = Place::new();
-    let mut job = place.run(&["--on-success", "exit"], "echo >> started; sleep 100");
+    let mut job = place.supervise(&["--on-success", "exit"], "echo >> started; sleep 100");
     place.wait_for_line("started", "");
     outlive(&descendants(job.pid()), || place.suspend(&job));
     std::thread::sleep(Duration::from_millis(200));

@@ -4,10 +4,8 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use dynamo_elector_rig::cli::{Place, Running, TIMING, children, outlive, wait_until, without_root};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::place::without_root;
-use crate::{Place, Running, TIMING, children, outlive, wait_until};
 
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";

@@ -4,10 +4,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dynamo_elector_rig::cli::{Place, Running, TREE, outlive, tree_of};
 use rustix::process::Pid;
-
-use crate::place::{TREE, tree_of};
-use crate::{Place, Running, outlive};
 
 /// The elector drops the work of a term at the hard limit. On a busy machine, that can be between the death of a guard and
 /// that of its orphans.

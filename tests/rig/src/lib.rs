@@ -11,6 +11,8 @@
     reason = "these lints are for a published API"
 )]
 
+#[cfg(target_os = "linux")]
+pub mod cli;
 pub mod clock;
 pub mod exclusion;
 pub mod peer;

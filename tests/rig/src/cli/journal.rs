@@ -1,10 +1,11 @@
 //! Workers that write what they do to one journal, so that a test can see who was active when.
 
-use crate::{Place, Running, wait_until};
+use super::place::Place;
+use super::process::{Running, wait_until};
 
 /// Writes a line each 20 ms: the time, the fencing token and who writes. A process that has left its session and ignores
 /// `SIGTERM` does the same.
-pub(crate) const WORKER: &str = r#"
+pub const WORKER: &str = r#"
     trap "" TERM
     act='while true; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN $WHO" >> journal; sleep 0.02; done'
     WHO=daemon setsid sh -c "$act" &
@@ -13,20 +14,20 @@ pub(crate) const WORKER: &str = r#"
 
 /// One effect of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Effect {
+pub struct Effect {
     /// In nanoseconds since 1970.
-    pub(crate) at: u64,
-    pub(crate) token: u64,
-    pub(crate) who: String,
+    pub at: u64,
+    pub token: u64,
+    pub who: String,
 }
 
 impl Place {
     /// All effects so far, in the order of time.
-    pub(crate) fn effects(&self) -> Vec<Effect> {
+    pub fn effects(&self) -> Vec<Effect> {
         self.effects_in("journal")
     }
 
-    pub(crate) fn effects_in(&self, journal: &str) -> Vec<Effect> {
+    pub fn effects_in(&self, journal: &str) -> Vec<Effect> {
         let effect = |line: &String| {
             let mut words = line.split(' ');
             let mut number = || words.next()?.parse().ok();
@@ -39,7 +40,7 @@ impl Place {
 
     /// Waits until both processes of the worker are active in this term.
     #[track_caller]
-    pub(crate) fn wait_for_term(&self, token: u64) {
+    pub fn wait_for_term(&self, token: u64) {
         wait_until("the worker of the next term", || {
             let effects = self.effects();
             ["main", "daemon"]
@@ -50,7 +51,7 @@ impl Place {
 
     /// The second term works, and nothing of the first one does.
     #[track_caller]
-    pub(crate) fn assert_takeover(&self) {
+    pub fn assert_takeover(&self) {
         self.wait_for_term(2);
         let effects = self.effects().len();
         wait_until("more work", || self.effects().len() > effects + 6);
@@ -58,15 +59,15 @@ impl Place {
     }
 
     /// Two replicas, the first of which leads.
-    pub(crate) fn replicas(&self) -> [Running; 2] {
-        let first = self.run(&[], WORKER);
+    pub fn replicas(&self) -> [Running; 2] {
+        let first = self.supervise(&[], WORKER);
         self.wait_for_term(1);
         [first, self.follow(&[], WORKER)]
     }
 
     /// No two terms were active at one time.
     #[track_caller]
-    pub(crate) fn assert_no_overlap(&self) {
+    pub fn assert_no_overlap(&self) {
         let effects = self.effects();
         for pair in effects.windows(2) {
             assert!(pair[0].token <= pair[1].token, "{pair:?}: an earlier term is still active");

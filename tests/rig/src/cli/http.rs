@@ -12,17 +12,17 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone)]
-pub(crate) enum Server {
+pub enum Server {
     Tcp(String),
     Unix(PathBuf),
 }
 
 #[derive(Debug)]
-pub(crate) struct Response {
-    pub(crate) status: u16,
+pub struct Response {
+    pub status: u16,
     /// In lower case.
-    pub(crate) head: String,
-    pub(crate) body: String,
+    pub head: String,
+    pub body: String,
 }
 
 trait Stream: Read + Write + Send {}
@@ -30,11 +30,11 @@ trait Stream: Read + Write + Send {}
 impl<S: Read + Write + Send> Stream for S {}
 
 impl Response {
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 }
@@ -56,7 +56,7 @@ impl Server {
     }
 
     /// Sends a request, and leaves the response unread.
-    pub(crate) fn open(&self, request: &str, headers: &str) -> std::io::Result<Box<dyn Read + Send>> {
+    pub fn open(&self, request: &str, headers: &str) -> std::io::Result<Box<dyn Read + Send>> {
         let mut stream = self.connect()?;
         let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
         // One write: the server may respond and close before a further piece.
@@ -65,7 +65,7 @@ impl Server {
     }
 
     /// `request` is a method and a path. Each header ends with `\r\n`.
-    pub(crate) fn send(&self, request: &str, headers: &str) -> std::io::Result<Response> {
+    pub fn send(&self, request: &str, headers: &str) -> std::io::Result<Response> {
         let mut text = String::new();
         self.open(request, headers)?.read_to_string(&mut text)?;
         let (head, body) = text.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
@@ -74,23 +74,23 @@ impl Server {
         Ok(Response { status, head: head.to_lowercase(), body: body.to_owned() })
     }
 
-    pub(crate) fn get(&self, path: &str) -> Response {
+    pub fn get(&self, path: &str) -> Response {
         self.send(&format!("GET {path}"), "").unwrap()
     }
 
-    pub(crate) fn post(&self, path: &str) -> Response {
+    pub fn post(&self, path: &str) -> Response {
         self.send(&format!("POST {path}"), "").unwrap()
     }
 
     /// Sends a form, as a browser does.
-    pub(crate) fn post_form(&self, path: &str, headers: &str, form: &str) -> Response {
+    pub fn post_form(&self, path: &str, headers: &str, form: &str) -> Response {
         // The body follows the last header. The line break after it belongs to no request.
         let headers = format!("{headers}Content-Length: {}\r\n\r\n{form}", form.len());
         self.send(&format!("POST {path}"), &headers).unwrap()
     }
 
     /// The events after a position, or from a snapshot on.
-    pub(crate) fn events(&self, path: &str, after: Option<&str>) -> impl Iterator<Item = Event> + use<> {
+    pub fn events(&self, path: &str, after: Option<&str>) -> impl Iterator<Item = Event> + use<> {
         let headers = after.map(|position| format!("Last-Event-ID: {position}\r\n")).unwrap_or_default();
         let mut lines = BufReader::new(self.open(&format!("GET {path}"), &headers).unwrap()).lines();
         std::iter::from_fn(move || {
@@ -111,14 +111,14 @@ impl Server {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Event {
-    pub(crate) kind: String,
-    pub(crate) id: String,
-    pub(crate) data: Value,
+pub struct Event {
+    pub kind: String,
+    pub id: String,
+    pub data: Value,
 }
 
 impl Event {
-    pub(crate) fn number(&self) -> u64 {
+    pub fn number(&self) -> u64 {
         self.id.split('-').next().unwrap().parse().unwrap()
     }
 }

@@ -1,0 +1,25 @@
+//! The command line as real processes on a file of the embedded engine.
+//!
+//! A test begins with a [`Place`]: a folder for the table, in which it runs commands to their end ([`Done`]) or starts
+//! them ([`Running`], [`Serving`]).
+
+#![allow(clippy::disallowed_methods, reason = "real processes run in real time")]
+
+mod done;
+mod http;
+mod journal;
+mod place;
+mod process;
+mod serving;
+mod terminal;
+
+pub use done::{Done, finish, stable};
+pub use http::{Event, Response, Server};
+pub use journal::{Effect, WORKER};
+pub use place::{Arguments, Place, TIMING};
+pub use process::{
+    Running, TREE, built_program, children, descendants, guard_of, outlive, program, tree_of, wait_for, wait_until,
+    without_root,
+};
+pub use serving::Serving;
+pub use terminal::{finish_on_terminal, on_terminal, start_on_terminal};

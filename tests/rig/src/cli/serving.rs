@@ -1,0 +1,66 @@
+//! Processes with an HTTP server.
+
+use std::fs::File;
+use std::ops::{Deref, DerefMut};
+use std::process::Stdio;
+
+use super::http::Server;
+use super::place::Place;
+use super::process::{Running, wait_for};
+
+/// A [`Running`] process whose server is ready.
+pub struct Serving {
+    process: Running,
+    pub server: Server,
+}
+
+impl Place {
+    /// Starts `serve` as `owner`, on the Unix socket `{owner}.sock`.
+    pub fn serve(&self, owner: &str, arguments: &[&str]) -> Serving {
+        let socket = self.path().join(format!("{owner}.sock"));
+        let address = format!("unix:{}", socket.display());
+        let process = self.start_as(owner, &[&["serve", "--listen", &address], arguments].concat());
+        Serving::when_ready(process, Server::Unix(socket))
+    }
+
+    /// Starts any verb as `owner`. The arguments let it serve on a port that the system chooses.
+    pub fn serve_on_port(&self, owner: &str, arguments: &[&str]) -> Serving {
+        let process = self.start_as(owner, arguments);
+        let line = self.wait_for_line(&format!("{owner}.log"), "HTTP on http://");
+        let (_, address) = line.split_once("HTTP on http://").unwrap();
+        Serving::when_ready(process, Server::Tcp(address.replace("[::]", "127.0.0.1")))
+    }
+
+    /// Its stderr goes to `{owner}.log`.
+    fn start_as(&self, owner: &str, arguments: &[&str]) -> Running {
+        let log = File::options().create(true).append(true).open(self.path().join(format!("{owner}.log"))).unwrap();
+        let mut command = self.command(&["--owner", owner]);
+        command.args(arguments).stdout(Stdio::null()).stderr(log);
+        Running::start(command)
+    }
+}
+
+impl Serving {
+    fn when_ready(process: Running, server: Server) -> Self {
+        wait_for("ready", || server.send("GET /readyz", "").ok().filter(|response| response.status == 200));
+        Self { process, server }
+    }
+
+    pub fn wait_for_status(&self, path: &str, status: u16) {
+        wait_for(&format!("{path} is {status}"), || (self.server.get(path).status == status).then_some(()));
+    }
+}
+
+impl Deref for Serving {
+    type Target = Running;
+
+    fn deref(&self) -> &Running {
+        &self.process
+    }
+}
+
+impl DerefMut for Serving {
+    fn deref_mut(&mut self) -> &mut Running {
+        &mut self.process
+    }
+}

@@ -1,0 +1,42 @@
+//! Commands on a pseudo-terminal.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::process::Command;
+
+use nix::pty::{Winsize, openpty};
+
+use super::done::Done;
+use super::place::Place;
+use super::process::{Running, wait_for};
+
+/// Starts a command on a terminal of the usual size. The file is its keyboard and its screen.
+pub fn start_on_terminal(mut command: Command) -> (Running, File) {
+    let terminal = openpty(&Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 }, None).unwrap();
+    let end = || terminal.slave.try_clone().unwrap();
+    command.env("TERM", "xterm").stdin(end()).stdout(end()).stderr(end());
+    // Processes of other tests may inherit the other end, so a read would not return when this one has ended.
+    rustix::io::ioctl_fionbio(&terminal.master, true).unwrap();
+    (Running::start(command), terminal.master.into())
+}
+
+/// Reads the screen until the process has ended.
+pub fn finish_on_terminal(mut process: Running, mut terminal: &File) -> Done {
+    let mut screen = Vec::new();
+    let status = wait_for("the end", || {
+        let status = process.0.try_wait().unwrap();
+        _ = terminal.read_to_end(&mut screen);
+        status
+    });
+    Done { code: status.code().unwrap(), stdout: String::from_utf8_lossy(&screen).into(), stderr: String::new() }
+}
+
+/// Runs a command on a terminal, with `NO_COLOR` as given, and types a line.
+pub fn on_terminal(place: &Place, no_color: &str, arguments: &str, typed: &str) -> Done {
+    let mut command = place.command(arguments);
+    command.env("NO_COLOR", no_color);
+    let (process, mut terminal) = start_on_terminal(command);
+    // It may have ended without a question.
+    _ = writeln!(terminal, "{typed}");
+    finish_on_terminal(process, &terminal)
+}
