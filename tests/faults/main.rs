@@ -11,7 +11,6 @@ mod denied;
 mod herd;
 mod hostile;
 mod isolation;
-mod journal;
 mod latency;
 mod lost_messages;
 mod pair;
@@ -25,4 +24,4 @@ mod tables;
 mod timing;
 mod world;
 
-use dynamo_elector_rig::simulated::{fixture, fleet, support, workers};
+use dynamo_elector_rig::simulated::{fixture, fleet, roles, support, workers};

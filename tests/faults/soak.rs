@@ -1,17 +1,17 @@
 //! Fifty elections on three replicas for two minutes. Replicas crash and are replaced. No election ever has two
 //! leaders, each has one at the end, and the metrics agree with the transitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use dynamo_elector::testing::Fault;
-use dynamo_elector::{ElectionTransition, ElectorSet, Embedded, Transition};
+use dynamo_elector::{ElectionTransition, ElectorSet, Transition};
 use futures::StreamExt;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::Instant;
 
-use crate::fixture::{TestClient, candidate};
+use crate::roles::CANDIDATE;
 use crate::support::{Idle, sleep, snapshot, within};
+use crate::world::{Replica, World};
 
 const ELECTIONS: usize = 50;
 const MINUTES: u64 = 2;
@@ -21,98 +21,68 @@ const CRASHES: [u64; 4] = [20_000, 45_000, 70_000, 95_000];
 /// How often each transition was received, by the name of its metric.
 type TransitionCounts = Arc<Mutex<BTreeMap<String, f64>>>;
 
-struct Replica {
-    locks: TestClient,
-    group: ElectorSet,
-}
-
-impl Replica {
-    async fn start(engine: &Embedded, seed: u64, counts: &TransitionCounts) -> Self {
-        let locks = candidate().on(engine).seed(seed).with(|settings| settings.election_labels(false)).await;
-        let group = ElectorSet::new(&locks);
-        let (mut transitions, counts) = (group.transitions(), Arc::clone(counts));
-        tokio::spawn(async move {
-            while let Some(ElectionTransition { transition, .. }) = transitions.next().await {
-                let name = match transition {
-                    Transition::Elected { .. } => "leader_election_transitions_total{to=leader}".to_owned(),
-                    Transition::Demoted { reason, .. } => {
-                        format!("leader_election_terms_ended_total{{reason={reason}}}")
-                    }
-                    Transition::Released { outcome, .. } => {
-                        format!("leader_election_release_total{{outcome={}}}", outcome.as_str())
-                    }
-                    Transition::Missed(missed) => panic!("{missed} transitions were missed"),
-                    _ => continue,
-                };
-                *counts.lock().unwrap().entry(name).or_default() += 1.0;
-            }
-        });
-        for election in 0..ELECTIONS {
-            let elector = group.elector(format!("e-{election}")).build().unwrap();
-            drop(elector.start(Idle).unwrap());
+/// Starts a replica that campaigns in all elections.
+async fn start(world: &mut World, index: usize, counts: &TransitionCounts) -> (Replica, ElectorSet) {
+    let mut replica = world.start(index, |settings| settings.election_labels(false)).await;
+    let group = ElectorSet::new(&replica.locks);
+    let (mut transitions, counts) = (group.transitions(), Arc::clone(counts));
+    tokio::spawn(async move {
+        while let Some(ElectionTransition { transition, .. }) = transitions.next().await {
+            let name = match transition {
+                Transition::Elected { .. } => "leader_election_transitions_total{to=leader}".to_owned(),
+                Transition::Demoted { reason, .. } => {
+                    format!("leader_election_terms_ended_total{{reason={reason}}}")
+                }
+                Transition::Released { outcome, .. } => {
+                    format!("leader_election_release_total{{outcome={}}}", outcome.as_str())
+                }
+                Transition::Missed(missed) => panic!("{missed} transitions were missed"),
+                _ => continue,
+            };
+            *counts.lock().unwrap().entry(name).or_default() += 1.0;
         }
-        Self { locks, group }
+    });
+    for election in 0..ELECTIONS {
+        let elector = group.elector(format!("e-{election}")).build().unwrap();
+        replica.join(&elector);
+        drop(elector.start(Idle).unwrap());
     }
-
-    /// Cuts the replica off from the store, so its leaderships end by their deadlines. The process is stopped later.
-    fn crash(&self) {
-        self.locks.faults.set(|_| Fault::LoseRequest);
-        let group = self.group.clone();
-        tokio::spawn(async move {
-            sleep(15_000).await;
-            group.shutdown().await;
-        });
-    }
-
-    fn leads(&self) -> Vec<String> {
-        let leaders = self.group.electors().into_iter().filter(|elector| elector.status().latest().is_leader());
-        leaders.map(|elector| elector.name().to_owned()).collect()
-    }
+    (replica, group)
 }
 
-/// The number of leaders of each election on all replicas, including those that were cut off.
-fn leaders(replicas: &[Replica]) -> BTreeMap<String, usize> {
-    let mut leaders = BTreeMap::new();
-    for name in replicas.iter().flat_map(Replica::leads) {
-        *leaders.entry(name).or_default() += 1;
-    }
-    leaders
+#[test]
+fn fifty_elections_survive_replica_crashes() {
+    World::run(7, workload);
 }
 
-#[tokio::test(start_paused = true)]
-async fn fifty_elections_survive_replica_crashes() {
-    fastrand::seed(7);
+async fn workload(world: &mut World) {
     let recorder = PrometheusBuilder::new().build_recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let engine = Embedded::in_memory().unwrap();
     let counts = TransitionCounts::default();
     let mut replicas = Vec::new();
-    for seed in 1..=3 {
-        replicas.push(Replica::start(&engine, seed, &counts).await);
+    for index in 0..3 {
+        replicas.push(start(world, index, &counts).await);
     }
-    let start = Instant::now();
+    let began = Instant::now();
     let mut crashes = CRASHES.into_iter().peekable();
     let mut crashed = 0;
-    while start.elapsed().as_millis() < u128::from(MINUTES * 60_000) {
-        sleep(100).await;
-        for (name, count) in leaders(&replicas) {
-            assert_eq!(count, 1, "{name} has {count} leaders at {:?}", start.elapsed());
-        }
-        if crashes.next_if(|at| start.elapsed().as_millis() >= u128::from(*at)).is_some() {
-            // Cuts off the oldest running replica, and starts a new one in its place.
-            replicas[crashed].crash();
+    while began.elapsed().as_millis() < u128::from(MINUTES * 60_000) {
+        world.step(100).await;
+        if crashes.next_if(|at| began.elapsed().as_millis() >= u128::from(*at)).is_some() {
+            // The oldest running replica crashes, and a new one starts in its place.
+            let (oldest, group) = replicas[crashed].clone();
+            oldest.crash(15_000, async move { _ = group.shutdown().await });
             crashed += 1;
-            let seed = replicas.len() as u64 + 1;
-            replicas.push(Replica::start(&engine, seed, &counts).await);
+            replicas.push(start(world, replicas.len(), &counts).await);
         }
     }
-    let leaders = leaders(&replicas);
-    assert_eq!(leaders.len(), ELECTIONS, "each election has one leader: {leaders:?}");
     let running = &replicas[crashed..];
     assert_eq!(running.len(), 3);
-    for replica in running {
-        for name in replica.leads() {
-            let record = replica.locks.get(name.as_str()).await.unwrap().unwrap();
+    let led: BTreeSet<&str> = running.iter().flat_map(|(replica, _)| replica.led()).collect();
+    assert_eq!(led.len(), ELECTIONS, "each election has a leader: {led:?}");
+    for (replica, _) in running {
+        for name in replica.led() {
+            let record = replica.locks.get(name).await.unwrap().unwrap();
             assert_eq!(record.owner(), replica.locks.owner(), "{name}");
         }
     }
@@ -125,12 +95,13 @@ async fn fifty_elections_survive_replica_crashes() {
         "crashed replicas have led some elections: {counts:?}"
     );
 
-    for replica in running {
-        within(60_000, replica.group.shutdown()).await;
+    for (_, group) in running {
+        within(60_000, group.shutdown()).await;
     }
     sleep(60_000).await;
     let metrics = snapshot(&recorder);
     assert!(metrics["leader_election_master_status{}"].abs() < 1e-9, "{metrics:#?}");
+    world.check_role(&CANDIDATE);
 }
 
 /// The counters agree with the transitions.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::support::between;
 
 #[derive(Debug, Clone)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     start: Instant,
     text: Arc<Mutex<String>>,
 }
@@ -29,25 +29,25 @@ fn sorted(body: &[u8]) -> String {
 }
 
 impl Journal {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { start: Instant::now(), text: Arc::default() }
     }
 
-    pub(super) fn line(&self, replica: &str, what: &str) {
+    pub(crate) fn line(&self, replica: &str, what: &str) {
         let at = self.start.elapsed().as_micros();
         writeln!(self.text.lock().unwrap(), "{at:>12} {replica:<12} {what}").unwrap();
     }
 
-    pub(super) fn call(&self, replica: &str, call: &Call, fault: &Fault) {
+    pub(crate) fn call(&self, replica: &str, call: &Call, fault: &Fault) {
         self.line(replica, &format!("> {} {} {fault:?}", call.operation, sorted(call.body.as_bytes())));
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.text.lock().unwrap().clone()
     }
 
     /// The same client, with its responses recorded when they arrive.
-    pub(super) fn record_responses(&self, replica: &str, client: &Client) -> Client {
+    pub(crate) fn record_responses(&self, replica: &str, client: &Client) -> Client {
         let (replica, journal) = (replica.to_owned(), self.clone());
         between(client, move |request, store| {
             let target = request.headers().get("x-amz-target").unwrap_or_default().to_owned();
@@ -61,7 +61,7 @@ impl Journal {
     }
 
     /// Records every transition, and calls `elected` with the token of each new term.
-    pub(super) fn follow(&self, replica: &str, elector: &Elector, elected: impl Fn(u64) + Send + 'static) {
+    pub(crate) fn follow(&self, replica: &str, elector: &Elector, elected: impl Fn(u64) + Send + 'static) {
         let (journal, replica, mut transitions) = (self.clone(), replica.to_owned(), elector.transitions());
         tokio::spawn(async move {
             while let Some(transition) = transitions.next().await {
