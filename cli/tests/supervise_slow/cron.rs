@@ -119,20 +119,28 @@ fn follower_watches_its_file_and_reports_differences() {
     assert_eq!(gauges(), [false, true]);
 }
 
+const AS_DAEMON: &str = "#: name=j\n@every 1s daemon echo $(id) $HOME $LOGNAME";
+
 #[test]
-fn user_column_changes_the_user_or_is_refused() {
-    let place = with_crontab("#: name=j\n@every 1s daemon echo $(id) $HOME $LOGNAME");
+fn user_column_is_refused_without_root() {
+    let place = with_crontab(AS_DAEMON);
     place.install();
     let (mut command, user) = (Command::new("env"), without_root());
     command.args(user).args(["./program", "--embedded", "other.db", "cron", "--name", "e", "--user-column", "crontab"]);
     command.current_dir(place.path());
     assert_eq!(place.logged(command).code(), 125);
     place.wait_for_line("output", "crontab:2: this process may not act as daemon");
-    if geteuid().is_root() {
-        let expected = Command::new("sh").args(["-c", "echo j: $(id daemon) ~daemon daemon"]).output().unwrap().stdout;
-        let _cron = place.cron(&["--user-column"]);
-        assert_eq!(place.wait_for_line("output", "j: "), String::from_utf8(expected).unwrap().trim());
-    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn user_column_changes_the_user() {
+    assert!(geteuid().is_root(), "this test needs root");
+    let place = with_crontab(AS_DAEMON);
+    place.install();
+    let expected = Command::new("sh").args(["-c", "echo j: $(id daemon) ~daemon daemon"]).output().unwrap().stdout;
+    let _cron = place.cron(&["--user-column"]);
+    assert_eq!(place.wait_for_line("output", "j: "), String::from_utf8(expected).unwrap().trim());
 }
 
 /// The image has neither `/bin/sh` nor time zones. Its container crashes during a run, and a new one is stopped.

@@ -1,6 +1,7 @@
 //! Supervision that takes long, or needs namespaces or other programs: `cargo test --test supervise_slow`.
 //!
-//! It needs user namespaces, bash, a static busybox, nginx, npm, python3, strace and util-linux. Those of `mounts` need root.
+//! It needs user namespaces, bash, a static busybox, nginx, npm, python3, strace and util-linux.
+//! The tests that need root are ignored; `-- --include-ignored` runs them too.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
