@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{ErrorKind, Lock};
+use dynamo_elector::{EndReason, ErrorKind, Lock, LockClient, Timing};
+use futures::future::join_all;
 use tokio::time::Instant;
 
+use crate::default_timing::{LEASE, TICK, VALIDITY};
 use crate::fixture::{TestClient, lock_user};
 use crate::observability::scrape::{Scrape, recorder};
-use crate::support::{kind, put, record, refusal, since, sleep, within};
+use crate::support::{kind, millis, put, record, refusal, since, sleep, within};
 
 async fn hold(locks: &TestClient, count: usize) -> Vec<Lock> {
     let mut held = Vec::new();
@@ -107,4 +109,63 @@ async fn metrics_count_every_request_of_a_busy_client() {
     drop(locks);
     sleep(10).await;
     assert_eq!(writes(), [400.0; 2], "a client that ends reports the rest");
+}
+
+async fn hundred(locks: &LockClient) -> Vec<Lock> {
+    let all = join_all((0..100).map(|number| locks.acquire(format!("lock-{number}")).into_future())).await;
+    all.into_iter().map(Result::unwrap).collect()
+}
+
+/// Go: a few workers send the heartbeats of all locks, and each round waits for the slowest request. With round trips
+/// of 100 ms on one core, 70 of 100 locks expired.
+#[tokio::test(start_paused = true)]
+async fn hundred_locks_are_renewed_on_time_despite_latency() {
+    let locks = lock_user().await;
+    let held = hundred(&locks).await;
+    let heartbeats = Arc::new(Mutex::new(vec![0_usize; 500]));
+    let (counted, start) = (Arc::clone(&heartbeats), Instant::now());
+    locks.faults.set(move |_| {
+        let tenth = start.elapsed().as_millis() / 100;
+        counted.lock().unwrap()[usize::try_from(tenth).unwrap()] += 1;
+        Fault::Delay { request: millis(50), response: millis(50) }
+    });
+    let expected = VALIDITY - Timing::default().heartbeat() - millis(100) - TICK;
+    while start.elapsed() < LEASE * 5 - millis(100) {
+        sleep(50).await;
+        for lock in &held {
+            let (key, left) = (lock.key(), lock.remaining());
+            assert!(lock.is_valid() && !lock.is_at_risk(), "{key} after {:?}", start.elapsed());
+            assert!(left >= expected, "{key} has {left:?} left after {:?}: renewed late", start.elapsed());
+        }
+    }
+    // All locks were acquired at once, but their heartbeats are spread over half an interval.
+    let heartbeats = heartbeats.lock().unwrap().clone();
+    let (sum, peak) = (heartbeats.iter().sum::<usize>(), heartbeats.iter().max().copied().unwrap());
+    assert!((1_900..=2_100).contains(&sum), "{sum} heartbeats");
+    assert!(peak <= 25, "{peak} heartbeats within 100 ms: {heartbeats:?}");
+}
+
+/// Java: one thread renews all locks in turn and waits up to 30 s for each. One hanging request loses every lock.
+#[tokio::test(start_paused = true)]
+async fn hanging_lock_does_not_delay_other_renewals() {
+    let locks = lock_user().await;
+    let (hanging, others) = (locks.acquire("hangs").await.unwrap(), hundred(&locks).await);
+    locks.faults.set(|call| {
+        let response = millis(20);
+        if call.body.contains("\"S\":\"hangs\"") {
+            Fault::LoseRequest
+        } else {
+            Fault::Delay { request: response, response }
+        }
+    });
+    let start = Instant::now();
+    let expected = VALIDITY - Timing::default().heartbeat() - millis(40) - TICK;
+    while start.elapsed() < LEASE * 3 {
+        sleep(100).await;
+        for lock in &others {
+            assert!(lock.remaining() >= expected && !lock.is_at_risk(), "{} after {:?}", lock.key(), start.elapsed());
+        }
+    }
+    assert_eq!(hanging.end_reason(), Some(EndReason::Deadline));
+    assert_eq!(locks.held().len(), 100);
 }

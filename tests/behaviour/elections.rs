@@ -9,8 +9,9 @@ use dynamo_elector::{Elector, EndReason, ErrorKind, Role, StopReason, Timing, Tr
 use futures::StreamExt;
 use tokio::time::Instant;
 
-use crate::fixture::candidate;
-use crate::support::claims;
+use crate::default_timing::{TICK, VALIDITY};
+use crate::fixture::{candidate, lock_user};
+use crate::support::{claims, is_release, millis, seconds, sleep};
 
 /// A trace of everything that happens, with its simulated time: requests with their bodies, and transitions.
 #[derive(Clone)]
@@ -379,4 +380,96 @@ async fn lagging_transition_reader_learns_missed_count() {
         panic!("the stream continues with a transition");
     };
     assert_eq!(epoch, missed + 1, "the count covers exactly the missed transitions");
+}
+
+/// client-go with `ReleaseOnCancel`: a leader that is cut off tries to release, until another deadline, before it
+/// cancels its work. That gives two leaders in 10 of 10 runs.
+#[tokio::test(start_paused = true)]
+async fn disconnected_leader_stops_work_before_releasing() {
+    for round in 0..10 {
+        let one = lock_user().seed(round).await;
+        let two = one.peer(100).await;
+        let first = Elector::builder(&one, "e").build().unwrap();
+        let second = Elector::builder(&two, "e").build().unwrap();
+        // When the last heartbeat succeeded, when work stopped, when a release was first sent, and when the other
+        // candidate first claimed.
+        let times = Arc::new(Mutex::new([None; 4]));
+        let record = |index: usize| {
+            let times = Arc::clone(&times);
+            move || {
+                times.lock().unwrap()[index].get_or_insert_with(Instant::now);
+            }
+        };
+        let (stopped, released, claimed) = (record(1), record(2), record(3));
+        let (cut_at, sent) = (Instant::now() + millis(400 * round + 3_000), Arc::clone(&times));
+        one.faults.set(move |call| {
+            if is_release(call) {
+                released();
+            }
+            if Instant::now() >= cut_at {
+                return Fault::LoseRequest;
+            }
+            sent.lock().unwrap()[0] = Some(Instant::now());
+            Fault::Deliver
+        });
+        let leading = first.run(async |leadership| {
+            leadership.cancelled().await;
+            assert!(!leadership.is_valid());
+            // In some rounds the work stops after the hanging heartbeat has failed. No release may be sent before.
+            sleep(1_200).await;
+            stopped();
+            Ok(())
+        });
+        let following = async {
+            sleep(1_000).await;
+            two.faults.set(move |call| {
+                if claims(call) {
+                    claimed();
+                }
+                Fault::Deliver
+            });
+            second.campaign().await.unwrap()
+        };
+        let next = tokio::select! { result = leading => panic!("{result:?}"), next = following => next };
+        let [Some(sent), Some(stopped), Some(released), Some(claimed)] = *times.lock().unwrap() else {
+            panic!("{times:?}")
+        };
+        assert!(
+            stopped <= sent + VALIDITY + millis(1_200) + TICK,
+            "round {round}: {:?} after the send",
+            stopped - sent
+        );
+        assert!(released >= stopped, "round {round}: released before work had stopped");
+        assert!(claimed >= stopped + Timing::default().guard(), "round {round}: two leaders");
+        assert_eq!(next.fencing_token(), 2);
+    }
+}
+
+/// Curator: a single dropped TCP connection ends a leadership, in 8 of 8 runs.
+#[tokio::test(start_paused = true)]
+async fn dropped_connection_does_not_end_leadership() {
+    for round in 0..8 {
+        let one = lock_user().seed(round).await;
+        let two = one.peer(100).await;
+        let leader = Elector::builder(&one, "e").build().unwrap();
+        let follower = Elector::builder(&two, "e").build().unwrap();
+        let leadership = leader.campaign().await.unwrap();
+        let rival = tokio::spawn(async move { follower.campaign().await.unwrap().fencing_token() });
+        sleep(300 * round).await;
+        // Even rounds drop one connection, and odd rounds drop every connection for three seconds.
+        let from = one.faults.calls().len();
+        let (mut first, start) = (true, Instant::now());
+        one.faults.set(move |_| {
+            let drops = if round % 2 == 0 { std::mem::take(&mut first) } else { start.elapsed() < seconds(3) };
+            if drops { Fault::ConnectError } else { Fault::Deliver }
+        });
+        while start.elapsed() < seconds(60) {
+            sleep(100).await;
+            assert!(leadership.is_valid() && leadership.end_reason().is_none(), "after {:?}", start.elapsed());
+            assert!(round % 2 == 1 || !leadership.is_at_risk(), "another connection must be opened at once");
+        }
+        assert!(one.faults.calls()[from..].iter().any(|(_, fault)| *fault == Fault::ConnectError));
+        assert!(!rival.is_finished() && leader.status().latest().is_leader());
+        rival.abort();
+    }
 }

@@ -1,13 +1,16 @@
 //! Handles: reentrant locks, locks by key, guarded work, and releases.
 
 use std::future::IntoFuture;
+use std::sync::Arc;
 
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{Elector, EndReason, ErrorKind, Key, ReleaseOutcome};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use crate::default_timing::VALIDITY;
 use crate::fixture::lock_user;
-use crate::support::{attribute, bytes, kind, millis, raw, sleep, slow, text, within};
+use crate::operations;
+use crate::support::{attribute, bytes, cut, is_release, kind, millis, raw, seconds, sleep, slow, text, within};
 
 #[tokio::test(start_paused = true)]
 async fn lock_can_be_released_by_key() {
@@ -232,4 +235,110 @@ async fn unpolled_guard_delays_release_until_drain_timeout() {
     assert!((millis(5_000)..=millis(5_300)).contains(&began.elapsed()), "{:?}", began.elapsed());
     assert!(!lock.is_valid());
     assert_eq!(kind(work.await), ErrorKind::NotHeld);
+}
+
+/// Go: a heartbeat holds a mutex during its request, and `IsExpired()` waits for it.
+#[tokio::test(start_paused = true)]
+async fn hanging_heartbeat_does_not_block_lock_queries() {
+    let locks = lock_user().await;
+    let lock = Arc::new(locks.acquire("job").data("d").await.unwrap());
+    cut(&locks.faults);
+    assert!(timeout(millis(500), lock.heartbeat().into_future()).await.is_err(), "the heartbeat hangs");
+    // On another thread, so that a blocked call would be noticed.
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let (shared, runtime) = (Arc::clone(&lock), tokio::runtime::Handle::current());
+    std::thread::spawn(move || {
+        let _clock = runtime.enter();
+        let is_ensured = shared.ensure(seconds(7)).is_ok();
+        sender.send((shared.is_valid(), shared.remaining(), shared.is_at_risk(), is_ensured, shared.data()))
+    });
+    let state = receiver.recv_timeout(seconds(20)).expect("the calls must not wait for the network");
+    assert_eq!(state, (true, VALIDITY - millis(500), false, true, Some(b"d".to_vec())));
+}
+
+/// Go: locks are identified by their keys. Releasing the handle of a lost lock stops the heartbeats of a newer lock of
+/// the same client.
+#[tokio::test(start_paused = true)]
+async fn stale_handle_does_not_affect_new_lock() {
+    let [one, two] = lock_user().pair().await;
+    let old = one.acquire("job").await.unwrap();
+    // Work that is not polled keeps the old lock from draining while the new one is acquired.
+    let mut work = Box::pin(old.guard(std::future::pending::<()>()));
+    assert!(futures::poll!(&mut work).is_pending());
+    two.force_release("job").await.unwrap();
+    old.cancelled().await;
+    let new = one.acquire("job").await.unwrap();
+    assert_eq!(new.fencing_token().unwrap(), 2);
+    drop(work);
+    assert_eq!(old.release().await.unwrap(), ReleaseOutcome::AlreadyGone);
+    assert!(one.has_lock("job").unwrap() && one.held().len() == 1);
+    let from = one.faults.calls().len();
+    for _ in 0..30 {
+        sleep(1_000).await;
+        assert!(new.is_valid(), "{:?}", new.end_reason());
+        assert!(two.try_acquire("job").await.unwrap().is_none());
+    }
+    assert!(operations(&one.faults, from).len() >= 11, "the new lock must be renewed");
+}
+
+/// Java: a client with the same owner name can release a record that it has only read.
+#[tokio::test(start_paused = true)]
+async fn locks_are_not_shared_by_owner_name() {
+    let one = lock_user().with(|settings| settings.owner("same")).await;
+    let two = one.peer(2).with(|settings| settings.owner("same")).await;
+    let lock = one.acquire("job").await.unwrap();
+    assert_eq!(two.get("job").await.unwrap().unwrap().owner(), two.owner(), "both clients have the same owner name");
+    assert!(!two.has_lock("job").unwrap() && two.held().is_empty());
+    let result = two.acquire("job").reentrant().wait_up_to(seconds(3)).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Timeout, "the other client holds the lock");
+    assert!(two.shutdown().await.locks.is_empty());
+    assert!(
+        !two.faults.calls().iter().any(|(call, _)| call.operation == "UpdateItem"),
+        "the second client must not write"
+    );
+    lock.heartbeat().await.unwrap();
+    assert!(lock.is_valid() && !one.get("job").await.unwrap().unwrap().is_released());
+}
+
+/// Go, Java: a heartbeat was applied although it failed. The release then uses an old version, so it fails, and the
+/// record stays held.
+#[tokio::test(start_paused = true)]
+async fn release_succeeds_after_heartbeat_without_response() {
+    // While the heartbeat is in flight, and after it has failed.
+    for wait in [500, 2_010] {
+        let [one, two] = lock_user().pair().await;
+        let lock = one.acquire("job").await.unwrap();
+        one.faults.set(|call| if is_release(call) { Fault::Deliver } else { Fault::LoseResponse });
+        let _ = timeout(millis(wait), lock.heartbeat().into_future()).await;
+        assert_eq!(lock.release().await.unwrap(), ReleaseOutcome::Released, "after {wait} ms");
+        assert!(two.try_acquire("job").await.unwrap().is_some(), "after {wait} ms");
+    }
+}
+
+/// Vault: unlocking deletes any record. A leader that unlocks late deletes the next leader's lock, and so on.
+#[tokio::test(start_paused = true)]
+async fn late_release_does_not_affect_next_holder() {
+    for deletes in [false, true] {
+        let one = lock_user().with(|settings| settings.delete_on_release(deletes)).await;
+        let two = one.peer(2).with(|settings| settings.delete_on_release(deletes)).await;
+        let lock = one.acquire("job").await.unwrap();
+        let start = Instant::now();
+        // The release is sent at the deadline and takes 15 s to arrive.
+        let late = Fault::Delay { request: seconds(15), response: millis(0) };
+        one.faults.set(move |call| if is_release(call) { late.clone() } else { Fault::LoseRequest });
+        let waiting = tokio::spawn(two.acquire("job").into_future());
+        lock.cancelled().await;
+        assert!(!lock.is_valid());
+        let release = lock.release();
+        tokio::spawn(async move { release.await });
+        let next = waiting.await.unwrap().unwrap();
+        assert!(one.faults.calls().iter().any(|(call, _)| is_release(call)), "the release is in flight");
+        assert!(start.elapsed() < seconds(15));
+        while start.elapsed() < seconds(60) {
+            sleep(1_000).await;
+            assert!(next.is_valid(), "deletes: {deletes}, after {:?}: {:?}", start.elapsed(), next.end_reason());
+        }
+        let record = two.get("job").await.unwrap().unwrap();
+        assert!(record.owner() == "node-2" && !record.is_released());
+    }
 }

@@ -3,13 +3,16 @@
 use std::sync::{Arc, Mutex};
 
 use dynamo_elector::testing::{Call, Fault};
-use dynamo_elector::{Elector, EndReason, ErrorKind};
+use dynamo_elector::{Elector, EndReason, ErrorKind, ReleaseOutcome};
 use serde_json::Value;
-use tokio::time::Instant;
+use tokio::time::{Instant, advance, timeout};
 
+use crate::default_timing::{LEASE, TICK, VALIDITY, assert_counts_from};
 use crate::fixture::lock_user;
+use crate::operations;
 use crate::support::{
-    attribute, bytes, drop_after, kind, millis, poll_once, raw, refusal, since, sleep, slow, value, within,
+    attribute, bytes, cut, delete, drop_after, kind, millis, on_updates, poll_once, raw, refusal, seconds, since,
+    sleep, slow, value, within,
 };
 
 /// The data that each request sets, or `null`.
@@ -305,4 +308,153 @@ async fn release_answers_pending_heartbeat() {
     let began = Instant::now();
     assert_eq!(kind(within(60_000, beating).await.unwrap()), ErrorKind::NotHeld);
     assert!(began.elapsed() <= millis(2_100), "{:?}", began.elapsed());
+}
+
+/// Java: `isExpired()` becomes false again when a delayed heartbeat arrives after 60 s.
+#[tokio::test(start_paused = true)]
+async fn heartbeat_applied_late_does_not_revive_lock() {
+    let [one, two] = lock_user().pair().await;
+    let lock = one.acquire("job").await.unwrap();
+    let version = two.get("job").await.unwrap().unwrap().version().to_owned();
+    let late = Fault::Delay { request: seconds(60), response: millis(0) };
+    let mut first = true;
+    one.faults.set(move |_| if std::mem::take(&mut first) { late.clone() } else { Fault::LoseRequest });
+    let start = Instant::now();
+    assert!(lock.heartbeat().await.is_err());
+    lock.cancelled().await;
+    while start.elapsed() < seconds(100) {
+        assert!(!lock.is_valid() && lock.remaining().is_zero(), "after {:?}", start.elapsed());
+        sleep(500).await;
+    }
+    assert_ne!(two.get("job").await.unwrap().unwrap().version(), version, "the delayed heartbeat was applied");
+    assert!(lock.heartbeat().await.is_err() && !one.has_lock("job").unwrap());
+
+    // If the whole process freezes meanwhile, the response arrives after the deadline.
+    one.faults.set(|_| Fault::Delay { request: millis(0), response: millis(300) });
+    let lock = one.acquire("frozen").await.unwrap();
+    assert!(timeout(millis(100), lock.heartbeat().into_future()).await.is_err(), "the heartbeat is in flight");
+    advance(seconds(60)).await;
+    for _ in 0..1_000 {
+        assert!(!lock.is_valid());
+        sleep(1).await;
+    }
+    assert_eq!(lock.end_reason(), Some(EndReason::Deadline));
+}
+
+/// etcd: a session's end counts from the response, and is checked once a second. That gives two leaders in 18 of 20 runs.
+#[tokio::test(start_paused = true)]
+async fn slow_responses_do_not_extend_deadline() {
+    for round in 0..20 {
+        let one = lock_user().seed(round).await;
+        let two = one.peer(100).await;
+        let lock = one.acquire("job").await.unwrap();
+        let waiting = tokio::spawn(two.acquire("job").into_future());
+        // Responses take up to a second, so a scheduled heartbeat is sometimes in flight beside the requested one.
+        let response = millis(50 + round * 47);
+        let start = Instant::now();
+        let last_sent = std::sync::Arc::new(std::sync::Mutex::new(start));
+        let last_sent_in_script = std::sync::Arc::clone(&last_sent);
+        one.faults.set(move |_| {
+            *last_sent_in_script.lock().unwrap() = Instant::now();
+            Fault::Delay { request: millis(0), response }
+        });
+        sleep(round * 60).await;
+        lock.heartbeat().await.unwrap();
+        assert!(start.elapsed() >= response);
+        let sent = *last_sent.lock().unwrap();
+        assert!(lock.remaining() <= VALIDITY.saturating_sub(response), "validity must not count from the response");
+        cut(&one.faults);
+        lock.cancelled().await;
+        let late = sent.elapsed();
+        assert!(
+            late <= VALIDITY + TICK && late + TICK >= VALIDITY,
+            "responses took {response:?}: {late:?} after the send"
+        );
+        let next = waiting.await.unwrap().unwrap();
+        assert!(!lock.is_valid() && next.is_valid());
+        assert!(sent.elapsed() >= LEASE, "the takeover must wait for the lease: {:?}", sent.elapsed());
+    }
+}
+
+/// Go: a heartbeat was applied although it failed, and is repeated with the same version. The holder counts from the
+/// second send and followers count from the first, so there are two holders.
+#[tokio::test(start_paused = true)]
+async fn deadline_counts_from_first_send_of_heartbeat() {
+    let [one, two] = lock_user().pair().await;
+    let lock = one.acquire("job").await.unwrap();
+    // Repeated by the SDK.
+    on_updates(&one.faults, |update| if update == 1 { Fault::LoseResponse } else { Fault::Deliver });
+    let sent = Instant::now();
+    lock.heartbeat().await.unwrap();
+    assert!(sent.elapsed() >= millis(1_000), "the heartbeat must be sent twice");
+    assert_counts_from(&lock, sent);
+
+    // Several writes fail, and a read shows that one was applied. Then the connection is lost.
+    let waiting = tokio::spawn(two.acquire("job").into_future());
+    sleep(200).await;
+    let (mut updates, mut reads) = (0, 0);
+    one.faults.set(move |call| {
+        let count = if call.operation == "UpdateItem" { &mut updates } else { &mut reads };
+        *count += 1;
+        match (call.operation.as_str(), *count) {
+            ("UpdateItem", 1) => Fault::LoseResponse,
+            ("UpdateItem", _) if reads == 0 => Fault::ServerError,
+            ("GetItem", 1) => Fault::Deliver,
+            _ => Fault::LoseRequest,
+        }
+    });
+    let (from, sent) = (one.faults.calls().len(), Instant::now());
+    assert_eq!(lock.heartbeat().await.unwrap_err().kind(), ErrorKind::Unavailable);
+    while !operations(&one.faults, from).contains(&"GetItem".into()) {
+        assert!(lock.is_valid(), "the lock ended before the read");
+        sleep(10).await;
+    }
+    sleep(5).await;
+    assert_counts_from(&lock, sent);
+    let next = waiting.await.unwrap().unwrap();
+    assert!(!lock.is_valid() && lock.token().is_cancelled() && next.is_valid());
+    assert!(sent.elapsed() >= LEASE && sent.elapsed() < LEASE + millis(1_100), "{:?}", sent.elapsed());
+}
+
+/// Go, Java: a heartbeat was applied although it failed, so the next one fails because of its own version. The lock is
+/// lost, and its record blocks all clients for a lease.
+#[tokio::test(start_paused = true)]
+async fn heartbeat_applied_without_response_is_no_loss() {
+    let [one, two] = lock_user().pair().await;
+    let lock = one.acquire("job").await.unwrap();
+    for round in 0..50 {
+        // The whole operation fails, with all retries of the SDK.
+        one.faults.set(|_| Fault::LoseResponse);
+        assert!(drop_after(2_001, lock.heartbeat()).await.is_none() && lock.is_at_risk());
+        one.faults.set(|_| Fault::Deliver);
+        lock.heartbeat().await.unwrap();
+        assert!(lock.is_valid() && !lock.token().is_cancelled(), "round {round}: {:?}", lock.end_reason());
+    }
+    one.faults.set(|_| Fault::LoseResponse);
+    assert!(drop_after(2_001, lock.heartbeat()).await.is_none() && lock.is_at_risk());
+    one.faults.set(|_| Fault::Deliver);
+    assert_eq!(lock.release().await.unwrap(), ReleaseOutcome::Released);
+    assert!(two.try_acquire("job").await.unwrap().is_some(), "the lock is free without waiting for the lease");
+}
+
+/// Vault: a renewal overwrites any record, and recreates one that a step-down has deleted.
+#[tokio::test(start_paused = true)]
+async fn renewal_does_not_recreate_deleted_record() {
+    for deletes in [false, true] {
+        let one = lock_user().with(|settings| settings.delete_on_release(deletes)).await;
+        let two = one.peer(2).with(|settings| settings.delete_on_release(deletes)).await;
+        let lock = one.acquire("job").await.unwrap();
+        delete(&one.engine, "job").await;
+        assert_eq!(lock.heartbeat().await.unwrap_err().kind(), ErrorKind::NotHeld);
+        assert_eq!(lock.end_reason(), Some(EndReason::RecordGone));
+        assert!(!lock.is_valid() && lock.token().is_cancelled());
+        drop(lock);
+        sleep(30_000).await;
+        assert!(two.get("job").await.unwrap().is_none(), "deletes: {deletes}");
+        let is_write =
+            |call: &dynamo_elector::testing::Call| matches!(call.operation.as_str(), "UpdateItem" | "DeleteItem");
+        let calls = one.faults.calls();
+        let mut bodies = calls.iter().filter(|(call, _)| is_write(call)).map(|(call, _)| &call.body);
+        assert!(bodies.all(|body| body.contains("\"ConditionExpression\":\"")), "each write has a condition");
+    }
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, ErrorKind, LockClient, Timing};
+use tokio::time::{Instant, timeout};
 
 use crate::fixture::{lock_user, plain, table};
 use crate::operations;
-use crate::support::{kind, put, record, text};
+use crate::support::{kind, put, record, seconds, text};
 
 #[tokio::test(start_paused = true)]
 async fn invalid_settings_and_keys_are_rejected() {
@@ -193,4 +194,35 @@ async fn operators_can_repair_records_with_unreadable_numbers() {
     assert_eq!(kind(locks.get("job").await), ErrorKind::MalformedRecord);
     assert!(locks.repair("job").await.unwrap().is_released());
     assert!(locks.acquire("job").await.unwrap().is_valid());
+}
+
+/// A third-party record with or without this version and this release mark.
+fn record_with(version: Option<AttributeValue>, mark: Option<AttributeValue>) -> Vec<(&'static str, AttributeValue)> {
+    let fields = vec![("key", text("job")), ("ownerName", text("third-party")), ("leaseDuration", text("10s"))];
+    let version = version.map(|version| ("recordVersionNumber", version));
+    fields.into_iter().chain(version).chain(mark.map(|mark| ("isReleased", mark))).collect()
+}
+
+/// Go: a record without a version, or with an `isReleased` other than "1", is neither held nor free. Acquiring it never
+/// ends and ignores every timeout.
+#[tokio::test(start_paused = true)]
+async fn acquire_ends_on_malformed_version_or_release_mark() {
+    let marks = [text("0"), text("true"), text(""), AttributeValue::N("1".into()), AttributeValue::Bool(false)];
+    for mark in marks {
+        let locks = lock_user().await;
+        put(&locks.engine, &record_with(Some(text("v1")), Some(mark.clone()))).await;
+        let result = timeout(seconds(60), locks.acquire("job").wait_up_to(seconds(3)).into_future()).await;
+        let lock = result.expect("`acquire` must return").expect("any mark means that the lock is free");
+        assert!(lock.is_valid(), "{mark:?}");
+        let kept = locks.get("job").await.unwrap().unwrap();
+        assert!(!kept.is_released(), "{mark:?} must be removed by the claim");
+    }
+    for (version, mark) in [(None, None), (Some(text("")), None), (None, Some(text("1")))] {
+        let locks = lock_user().await;
+        put(&locks.engine, &record_with(version, mark)).await;
+        let start = Instant::now();
+        let result = timeout(seconds(60), locks.acquire("job").wait_up_to(seconds(3)).into_future()).await;
+        assert_eq!(result.expect("`acquire` must return").unwrap_err().kind(), ErrorKind::MalformedRecord);
+        assert!(start.elapsed() <= seconds(3), "{:?}", start.elapsed());
+    }
 }

@@ -5,9 +5,13 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{EndReason, ErrorKind, Key, ReleaseOutcome};
+use dynamo_elector::{EndReason, ErrorKind, Key, ReleaseOutcome, Timing};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::default_timing::{LEASE, TICK, VALIDITY};
 use crate::fixture::lock_user;
+use crate::operations;
+use crate::support::{cut, millis, seconds, sleep, text};
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_exclusive_until_released() {
@@ -236,4 +240,55 @@ async fn lock_is_invalid_while_release_is_in_flight() {
     assert!(!lock.is_valid() && lock.remaining() == Duration::ZERO);
     locks.faults.set(|_| Fault::Deliver);
     closing.await.unwrap();
+}
+
+/// Rust crates: leases are stored and compared as wall-clock times in whole seconds.
+#[tokio::test(start_paused = true)]
+async fn leases_have_millisecond_precision_without_wall_clock() {
+    for (lease, wall_clock) in [(1_500, "2000-01-01T00:00:00Z"), (2_700, "9999-01-01T00:00:00Z")] {
+        let timing = Timing::builder().lease(millis(lease)).build().unwrap();
+        let one = lock_user().with(|settings| settings.timing(timing)).await;
+        let two = one.peer(2).await;
+        let sent = Instant::now();
+        let lock = one.acquire("job").await.unwrap();
+        cut(&one.faults);
+        // As if the holder's wall clock were decades off.
+        let update = one.engine.client().update_item().table_name("locks").key("key", text("job"));
+        let update =
+            update.update_expression("SET acquiredAt = :at").expression_attribute_values(":at", text(wall_clock));
+        update.send().await.unwrap();
+        let first_read = Instant::now();
+        let next = tokio::spawn(two.acquire("job").into_future());
+        sleep_until(sent + timing.validity() - millis(1)).await;
+        assert!(lock.is_valid());
+        tokio::time::sleep(millis(1) + TICK).await;
+        assert!(!lock.is_valid() && lock.token().is_cancelled());
+        drop(next.await.unwrap().unwrap());
+        let waited = first_read.elapsed();
+        assert!(waited >= millis(lease) && waited < millis(lease + 10), "{lease} ms: {waited:?}");
+    }
+}
+
+/// Two Rust crates: requests have no timeout, and no clock is checked. After a silent loss of the connection,
+/// `is_healthy()` is true for 560 s, although another client has held the lock since 5 s.
+#[tokio::test(start_paused = true)]
+async fn silent_connection_loss_ends_lock_at_deadline() {
+    let [one, two] = lock_user().pair().await;
+    let lock = one.acquire("job").await.unwrap();
+    let waiting = tokio::spawn(two.acquire("job").into_future());
+    sleep(1_000).await;
+    let (from, sent) = (one.faults.calls().len(), Instant::now());
+    lock.heartbeat().await.unwrap();
+    cut(&one.faults);
+    lock.at_risk().await;
+    assert!(sent.elapsed() <= Timing::default().heartbeat() + millis(2_100), "warned after {:?}", sent.elapsed());
+    sleep_until(sent + VALIDITY - millis(1)).await;
+    assert!(lock.is_valid(), "valid until the deadline");
+    timeout(seconds(60), lock.cancelled()).await.expect("the lock is cancelled");
+    assert!(sent.elapsed() <= VALIDITY + TICK, "{:?}", sent.elapsed());
+    assert_eq!((lock.is_valid(), lock.end_reason()), (false, Some(EndReason::Deadline)));
+    let attempts = operations(&one.faults, from).len();
+    assert!(attempts >= 6, "each attempt times out after a second, and another one follows: {attempts}");
+    let next = waiting.await.unwrap().unwrap();
+    assert!(next.is_valid() && sent.elapsed() >= LEASE);
 }

@@ -1,4 +1,7 @@
 //! Locks and electors with the real SDK and the embedded engine, in simulated time.
+//!
+//! A comment that begins with the name of another lock client, such as "Go:", describes a defect of that client. The test
+//! below it shows that this crate is free of it.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
@@ -12,6 +15,7 @@ mod content;
 mod costs;
 mod credentials;
 mod dead_holders;
+mod default_timing;
 mod demotions;
 mod draining;
 mod dropped_handles;
@@ -52,7 +56,6 @@ mod table_checks;
 mod tables;
 mod telemetry;
 mod throttled;
-mod upstream_defects;
 mod validation;
 mod waiting;
 mod wakers;

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{ErrorKind, LockClient, Timing};
-use tokio::time::Instant;
+use dynamo_elector::{EndReason, ErrorKind, LockClient, Timing};
+use tokio::time::{Instant, timeout};
 
+use crate::default_timing::TICK;
 use crate::fixture::lock_user;
-use crate::support::{kind, millis, simulated, sleep, slow, within};
+use crate::support::{cut, kind, millis, put, simulated, sleep, slow, text, within};
 
 /// When a callback ran.
 #[derive(Clone, Default)]
@@ -311,4 +312,66 @@ async fn monitor_does_not_fire_for_renewed_shorter_lease() {
     locks.faults.set(|_| slow(900, 900));
     sleep(60_000).await;
     assert!(lock.is_valid() && fired.times().is_empty());
+}
+
+/// Go: after a lock is lost, its handle still reports that it has not expired, and no callback runs.
+#[tokio::test(start_paused = true)]
+async fn loss_is_reported_immediately_by_all_methods() {
+    let locks = lock_user().await;
+    let fired = Fired::default();
+    let lock = locks.acquire("job").session_monitor(fired.callback()).await.unwrap();
+    let other_record =
+        [("key", "job"), ("ownerName", "intruder"), ("leaseDuration", "10s"), ("recordVersionNumber", "v9")];
+    put(&locks.engine, &other_record.map(|(name, value)| (name, text(value)))).await;
+    assert!(lock.is_valid(), "the holder has not noticed yet");
+    let start = Instant::now();
+    assert_eq!(lock.heartbeat().await.unwrap_err().kind(), ErrorKind::NotHeld);
+    assert_eq!(lock.end_reason(), Some(EndReason::TakenOver));
+    assert!(lock.token().is_cancelled() && !lock.is_valid() && lock.remaining().is_zero());
+    assert_eq!(lock.ensure(millis(0)).unwrap_err().kind(), ErrorKind::NotHeld);
+    assert!(!locks.has_lock("job").unwrap() && locks.held().is_empty());
+    lock.at_risk().await;
+    tokio::time::sleep(TICK).await;
+    assert_eq!(fired.times().len(), 1, "the monitor fires, too");
+    assert!(start.elapsed() < millis(10), "{:?}", start.elapsed());
+}
+
+/// Go: the documented rule for the safe time, lease - 3 x heartbeat, causes false alarms with a healthy store, in 20 of
+/// 20 runs.
+#[tokio::test(start_paused = true)]
+async fn session_monitor_does_not_fire_while_renewals_succeed() {
+    let timing = Timing::default();
+    for seed in 0..20 {
+        let locks = lock_user().seed(seed).await;
+        let (default_monitor, earliest_monitor) = (Fired::default(), Fired::default());
+        let (first, second) = (default_monitor.callback(), earliest_monitor.callback());
+        let one = locks.acquire("one").session_monitor(first).await.unwrap();
+        let two = locks.acquire("two").session_monitor(second).safe_time(timing.max_safe_time()).await.unwrap();
+        let slow = Fault::Delay { request: millis(seed), response: millis(seed * 48) };
+        locks.faults.set(move |_| slow.clone());
+        for _ in 0..10 {
+            // Extra heartbeats, at a different moment of the schedule each time, do not delay the scheduled ones.
+            tokio::time::sleep(timing.heartbeat() * 3 + millis(230)).await;
+            two.heartbeat().await.unwrap();
+        }
+        assert!(one.is_valid() && two.is_valid());
+        assert_eq!(
+            (default_monitor.times().len(), earliest_monitor.times().len()),
+            (0, 0),
+            "seed {seed}: a false alarm"
+        );
+        cut(&locks.faults);
+        one.cancelled().await;
+        two.cancelled().await;
+        assert_eq!(
+            (default_monitor.times().len(), earliest_monitor.times().len()),
+            (1, 1),
+            "seed {seed}: each monitor must fire once"
+        );
+        // The documented rule, as a time before the deadline.
+        let after_last_heartbeat = timing.lease() - timing.heartbeat() * 3;
+        let rule = locks.acquire("three").session_monitor(|| ()).safe_time(timing.validity() - after_last_heartbeat);
+        let result = timeout(TICK, rule.into_future()).await.expect("the error must come without a request");
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::InvalidInput);
+    }
 }

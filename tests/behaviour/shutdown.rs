@@ -3,19 +3,16 @@
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
 
-use dynamo_elector::testing::{Call, Fault, Faults};
+use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, EndReason, ErrorKind, Lock, LockClient, ReleaseOutcome};
 use futures::StreamExt;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use crate::default_timing::VALIDITY;
 use crate::fixture::lock_user;
-use crate::support::{attribute, body, bytes, key_of, kind, millis, raw, since, sleep, slow, within};
-
-/// Whether a request marks a record released.
-fn is_release(call: &Call) -> bool {
-    let update = body(call)["UpdateExpression"].as_str().unwrap_or_default().to_owned();
-    call.operation == "UpdateItem" && update.contains("#released = :released")
-}
+use crate::support::{
+    attribute, bytes, cut, is_release, key_of, kind, millis, raw, seconds, since, sleep, slow, within,
+};
 
 async fn hold_all(locks: &LockClient, count: usize) -> Vec<Lock> {
     let keys = futures::stream::iter((0..count).map(|index| locks.acquire(format!("job-{index:03}")).into_future()));
@@ -222,4 +219,55 @@ async fn released_during_shutdown_means_data_is_stored() {
         let stored = attribute(&locks.engine, "data").await;
         assert_eq!(stored == Some(bytes("checkpoint")), outcome == ReleaseOutcome::Released, "{fault:?}: {outcome}");
     }
+}
+
+/// Java: after one failed release, the other locks are renewed forever.
+#[tokio::test(start_paused = true)]
+async fn shutdown_with_failed_release_stops_all_heartbeats() {
+    let locks = lock_user().await;
+    let mut held = Vec::new();
+    for key in ["a", "b", "c"] {
+        held.push(locks.acquire(key).await.unwrap());
+    }
+    locks.faults.set(|call| if is_release(call) && key_of(call) == "a" { Fault::AccessDenied } else { Fault::Deliver });
+    let from = locks.faults.calls().len();
+    let report = timeout(seconds(60), locks.shutdown()).await.expect("the shutdown must return");
+    assert_eq!(report.unreleased().count(), 1);
+    let calls = locks.faults.calls();
+    assert!(calls[from..].iter().all(|(call, _)| is_release(call)), "only releases, and no heartbeat");
+    sleep(60_000).await;
+    assert_eq!(locks.faults.calls().len(), calls.len(), "no further requests");
+    assert!(held.iter().all(|lock| !lock.is_valid() && lock.end_reason() == Some(EndReason::ShutDown)));
+}
+
+/// client-go with `ReleaseOnCancel`: the same problem after a voluntary end. Here cancelling does not wait for the
+/// network.
+#[tokio::test(start_paused = true)]
+async fn releasing_while_disconnected_cancels_immediately() {
+    let locks = lock_user().await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let second_elector = Elector::builder(&locks, "resigns").build().unwrap();
+    let (leadership, resigned) = (elector.campaign().await.unwrap(), second_elector.campaign().await.unwrap());
+    let view = resigned.view();
+    let (lock, released) = (locks.acquire("job").await.unwrap(), locks.acquire("released").await.unwrap());
+    let token = released.token();
+    cut(&locks.faults);
+    // By now each of them has a hanging heartbeat.
+    sleep(3_000).await;
+    let start = Instant::now();
+    let instant = millis(1);
+    assert!(timeout(instant, elector.shutdown()).await.is_err(), "the network does not answer");
+    assert!(futures::FutureExt::now_or_never(leadership.cancelled()).is_some());
+    assert_eq!(leadership.end_reason(), Some(EndReason::ShutDown));
+    assert!(timeout(instant, resigned.resign()).await.is_err());
+    assert!(futures::FutureExt::now_or_never(view.cancelled()).is_some());
+    assert!(timeout(instant, released.release().into_future()).await.is_err());
+    assert!(token.is_cancelled());
+    assert!(timeout(instant, locks.shutdown()).await.is_err());
+    assert!(lock.token().is_cancelled() && !lock.is_valid() && !locks.has_lock("released").unwrap());
+    assert!(start.elapsed() < millis(20), "{:?}", start.elapsed());
+    // Draining work may continue to write, until the previous deadline.
+    assert!(leadership.is_valid() && view.is_valid());
+    tokio::time::sleep(VALIDITY - seconds(3)).await;
+    assert!(!leadership.is_valid() && !view.is_valid());
 }

@@ -26,7 +26,10 @@ async fn reserved_attribute_names_are_rejected_without_request() {
     }
     assert_eq!(locks.faults.calls().len(), from, "nothing was sent");
     // `key` is not a key attribute of this table.
-    assert!(locks.acquire(("job", "one")).attribute("key", text("x")).await.is_ok());
+    let lock = locks.acquire(("job", "one")).attribute("key", text("x")).await.unwrap();
+    let attributes = [("key".to_owned(), text("x"))].into();
+    assert_eq!(lock.attributes(), attributes, "the key attributes are not among them");
+    assert_eq!(locks.get(("job", "one")).await.unwrap().unwrap().attributes(), &attributes);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use dynamo_elector::testing::{Call, Fault, Faults};
 use dynamo_elector::{ErrorKind, FencingTokens};
-use tokio::time::Instant;
+use tokio::time::{Instant, advance, timeout};
 
+use crate::default_timing::{LEASE, VALIDITY, assert_counts_from};
 use crate::fixture::lock_user;
-use crate::support::{body, delete, kind, millis, put, raw, record, since, sleep, slow, within};
+use crate::operations;
+use crate::support::{body, delete, kind, millis, on_updates, put, raw, record, seconds, since, sleep, slow, within};
 
 fn writes(calls: &[Call]) -> usize {
     calls.iter().filter(|call| call.operation != "GetItem").count()
@@ -290,4 +292,75 @@ async fn clock_set_back_does_not_extend_acquire_timeout() {
     two.set_clock_back(millis(300_000));
     assert_eq!(kind(within(700_000, waiting).await.unwrap()), ErrorKind::Timeout);
     assert!(began.elapsed() <= millis(10_000), "{:?}", began.elapsed());
+}
+
+/// Go: if a write takes longer than the lease, the returned lock has already expired.
+#[tokio::test(start_paused = true)]
+async fn expired_claim_is_never_returned_as_lock() {
+    let locks = lock_user().await;
+    let slow = Fault::Delay { request: millis(0), response: millis(500) };
+    on_updates(&locks.faults, move |_| slow.clone());
+    let start = Instant::now();
+    let lock = locks.acquire("slow").await.unwrap();
+    assert!(start.elapsed() >= millis(500));
+    assert_counts_from(&lock, start);
+
+    // The process freezes for longer than the lease, between the claim and its response.
+    let from = locks.faults.calls().len();
+    let acquisition = tokio::spawn({
+        let locks = locks.clone();
+        async move {
+            let lock = locks.acquire("frozen").await.unwrap();
+            (lock.remaining(), lock.is_valid(), lock)
+        }
+    });
+    sleep(100).await;
+    assert_eq!(operations(&locks.faults, from), ["GetItem", "UpdateItem"], "the claim is in flight");
+    advance(LEASE).await;
+    let (remaining, valid, lock) = acquisition.await.unwrap();
+    assert!(valid && remaining >= VALIDITY - millis(600), "{remaining:?}");
+    assert_eq!(lock.fencing_token().unwrap(), 2, "the expired claim is never returned, and the lock is acquired again");
+}
+
+/// Go: the first failed or throttled read ends an acquisition long before its timeout.
+#[tokio::test(start_paused = true)]
+async fn store_failures_do_not_shorten_acquire_timeout() {
+    for (fault, kind) in [
+        (Fault::ServerError, ErrorKind::Unavailable),
+        (Fault::Throttle, ErrorKind::Throttled),
+        (Fault::ConnectError, ErrorKind::Unavailable),
+        (Fault::LoseRequest, ErrorKind::Unavailable),
+    ] {
+        let locks = lock_user().await;
+        let (start, injected) = (Instant::now(), fault.clone());
+        locks.faults.set(move |_| if start.elapsed() < seconds(5) { injected.clone() } else { Fault::Deliver });
+        let result = timeout(seconds(60), locks.acquire("job").wait_up_to(seconds(20)).into_future()).await;
+        let lock = result.expect("`acquire` must return");
+        assert!(lock.is_ok(), "{fault:?}: {lock:?}");
+        assert!(start.elapsed() >= seconds(5) && start.elapsed() < seconds(8), "{fault:?}: {:?}", start.elapsed());
+
+        let (start, injected) = (Instant::now(), fault.clone());
+        locks.faults.set(move |_| injected.clone());
+        let error = locks.acquire("other").wait_up_to(seconds(20)).await.unwrap_err();
+        assert_eq!(error.kind(), kind, "{fault:?}");
+        // One operation may be in flight when the time is over.
+        let waited = start.elapsed();
+        assert!(waited >= seconds(20) && waited < millis(22_100), "{fault:?}: {waited:?}");
+    }
+}
+
+/// Go: the acquiring write is applied although it fails. The client finds the lock held by itself, and waits for a
+/// lease.
+#[tokio::test(start_paused = true)]
+async fn claim_applied_without_response_does_not_block_client() {
+    // One attempt, and a whole operation.
+    for lost in [1, 2] {
+        let locks = lock_user().await;
+        on_updates(&locks.faults, move |update| if update <= lost { Fault::LoseResponse } else { Fault::Deliver });
+        let start = Instant::now();
+        let lock = locks.acquire("job").await.unwrap();
+        assert!(start.elapsed() < millis(2_500), "{lost} responses lost: {:?}", start.elapsed());
+        assert!(lock.is_valid());
+        assert_eq!(lock.fencing_token().unwrap(), 1, "there is one acquisition only");
+    }
 }

@@ -98,6 +98,25 @@ pub fn claims(call: &Call) -> bool {
         && value(call, ":token").is_none_or(|token| token["N"] != "0")
 }
 
+/// Whether a request releases the lock, by a mark or by deleting the record.
+pub fn is_release(call: &Call) -> bool {
+    call.operation == "DeleteItem" || call.body.contains(":released")
+}
+
+/// Loses every request without an error.
+pub fn cut(faults: &Faults) {
+    faults.set(|_| Fault::LoseRequest);
+}
+
+/// Calls `fault` for every update, with its number from 1. All other requests are delivered.
+pub fn on_updates(faults: &Faults, mut fault: impl FnMut(u32) -> Fault + Send + 'static) {
+    let mut updates = 0;
+    faults.set(move |call| {
+        updates += u32::from(call.operation == "UpdateItem");
+        if call.operation == "UpdateItem" { fault(updates) } else { Fault::Deliver }
+    });
+}
+
 pub fn slow(request: u64, response: u64) -> Fault {
     Fault::Delay { request: millis(request), response: millis(response) }
 }
@@ -111,6 +130,10 @@ pub fn refusal(exception: &str, message: &str) -> Fault {
 
 pub fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+pub fn seconds(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
 }
 
 pub async fn sleep(length: u64) {
