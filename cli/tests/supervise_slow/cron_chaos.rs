@@ -5,6 +5,7 @@ use std::fs::File;
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::{Place, Running, wait_until};
+use dynamo_elector_rig::exclusion::{Hold, assert_exclusive, terms};
 use fastrand::Rng;
 use jiff::Timestamp;
 use rustix::process::Signal;
@@ -27,7 +28,7 @@ struct Line {
     job: String,
     second: i64,
     attempt: u32,
-    token: i64,
+    token: u64,
 }
 
 fn write_crontab(place: &Place, is_second: bool) {
@@ -125,11 +126,11 @@ fn no_occurrence_runs_twice_or_is_lost() {
 }
 
 /// The fencing tokens of the terms that a deploy has ended.
-fn orderly_terms(place: &Place) -> BTreeSet<i64> {
+fn orderly_terms(place: &Place) -> BTreeSet<u64> {
     let (mut terms, mut token) = (BTreeSet::new(), None);
     let lines = (0..3).flat_map(|index| place.lines(&format!("log-{index}")));
     for event in lines.flat_map(|line| serde_json::from_str::<serde_json::Value>(&line)) {
-        token = event["token"].as_i64().or(token);
+        token = event["token"].as_u64().or(token);
         terms.extend(token.filter(|_| event["message"] == "leadership ends" && event["reason"] == "shut_down"));
     }
     terms
@@ -139,7 +140,8 @@ fn orderly_terms(place: &Place) -> BTreeSet<i64> {
 fn judge(place: &Place) {
     let journal = journal(place);
     let orderly = orderly_terms(place);
-    assert!(journal.is_sorted_by_key(|line| line.token), "two terms were active at one time");
+    // All commands append to one file, so the number of a line is its time.
+    assert_exclusive(&terms(journal.iter().zip(0..).map(|(line, at)| Hold::at((), line.token, at))));
     assert!(journal.iter().any(|line| line.token > 1), "no other term has run anything");
     println!("{} terms, {} ended by a deploy", journal.last().unwrap().token, orderly.len());
     for (job, period) in JOBS.into_iter().chain([("extra", i64::MAX)]) {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::{Done, Place, Running, WORKER, children, wait_until};
+use dynamo_elector_rig::exclusion::{Hold, overlaps, terms};
 use fastrand::Rng;
 use rustix::process::{Signal, kill_process};
 
@@ -61,9 +62,9 @@ fn effects_of_two_owners_never_mix() {
     println!("seed {seed}: {faults} faults");
     for journal in &journals {
         let effects = place.effects_in(journal);
-        for pair in effects.windows(2) {
-            assert!(pair[0].token <= pair[1].token && pair[0].who <= pair[1].who, "{journal}: {pair:?} overlap");
-        }
+        place.assert_no_overlap_in(journal);
+        let executions = terms(effects.iter().map(|effect| Hold::at(&effect.who, effect.token, effect.at)));
+        assert_eq!(overlaps(&executions), [], "{journal}: two executions of the command");
         let owners = effects.chunk_by(|one, next| one.token == next.token).count();
         let gap = Duration::from_nanos(effects.windows(2).map(|pair| pair[1].at - pair[0].at).max().unwrap());
         println!("{journal}: {owners} owners, {} effects, longest gap {gap:.1?}", effects.len());

@@ -2,6 +2,7 @@
 
 use super::place::Place;
 use super::process::{Running, wait_until};
+use crate::exclusion::{Hold, assert_exclusive, terms};
 
 /// Writes a line each 20 ms: the time, the fencing token and who writes. A process that has left its session and ignores
 /// `SIGTERM` does the same.
@@ -68,9 +69,13 @@ impl Place {
     /// No two terms were active at one time.
     #[track_caller]
     pub fn assert_no_overlap(&self) {
-        let effects = self.effects();
-        for pair in effects.windows(2) {
-            assert!(pair[0].token <= pair[1].token, "{pair:?}: an earlier term is still active");
-        }
+        self.assert_no_overlap_in("journal");
+    }
+
+    #[track_caller]
+    pub fn assert_no_overlap_in(&self, journal: &str) {
+        assert_exclusive(&terms(
+            self.effects_in(journal).iter().map(|effect| Hold::at(journal, effect.token, effect.at)),
+        ));
     }
 }

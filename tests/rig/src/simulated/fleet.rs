@@ -11,12 +11,15 @@ use dynamo_elector::testing::{ScriptedGroup, ScriptedMember};
 use tokio::time::Instant;
 
 use super::support::{sleep, slow, within};
+use crate::exclusion::{Hold, assert_exclusive};
 
 #[derive(Default)]
 pub struct Journal {
-    /// The latest fencing token of each shard, and when its work stopped.
-    latest: BTreeMap<String, (u64, Option<Instant>)>,
-    violations: Vec<String>,
+    /// The terms of each shard. Simulated time stands still between many events, so the clock is their number.
+    holds: BTreeMap<String, Vec<Hold<String>>>,
+    events: u64,
+    /// When the work of each shard last stopped.
+    stopped: BTreeMap<String, Instant>,
     pub running: usize,
     pub starts: usize,
     pub last_start: Option<Instant>,
@@ -26,31 +29,39 @@ pub struct Journal {
 }
 
 /// Exists for as long as the work of a shard.
-struct Working(Shard, Arc<Mutex<Journal>>);
+struct Working {
+    shard: Shard,
+    /// Its place among the holds of the shard.
+    index: usize,
+    journal: Arc<Mutex<Journal>>,
+}
 
 impl Working {
     fn begin(shard: Shard, shared: &Arc<Mutex<Journal>>) -> Self {
-        let (mut journal, token) = (shared.lock().unwrap(), shard.fencing_token());
-        match journal.latest.insert(shard.name().to_owned(), (token, None)) {
-            Some((earlier, Some(stopped))) if earlier < token => {
-                journal.longest_gap = journal.longest_gap.max(stopped.elapsed());
-            }
-            Some(before) => journal.violations.push(format!("{shard:?} starts after {before:?}")),
-            None => {}
+        let (mut journal, name) = (shared.lock().unwrap(), shard.name());
+        journal.events += 1;
+        let hold = Hold { until: u64::MAX, ..Hold::at(name.to_owned(), shard.fencing_token(), journal.events) };
+        let holds = journal.holds.entry(name.to_owned()).or_default();
+        let index = holds.len();
+        holds.push(hold);
+        if let Some(stopped) = journal.stopped.remove(name) {
+            journal.longest_gap = journal.longest_gap.max(stopped.elapsed());
         }
         journal.running += 1;
         journal.starts += 1;
         journal.last_start = Some(Instant::now());
-        Self(shard, Arc::clone(shared))
+        Self { shard, index, journal: Arc::clone(shared) }
     }
 }
 
 impl Drop for Working {
     fn drop(&mut self) {
-        let Ok(mut journal) = self.1.lock() else { return };
-        journal.latest.get_mut(self.0.name()).unwrap().1 = Some(Instant::now());
+        let Ok(mut journal) = self.journal.lock() else { return };
+        journal.events += 1;
+        journal.holds.get_mut(self.shard.name()).unwrap()[self.index].until = journal.events;
+        journal.stopped.insert(self.shard.name().to_owned(), Instant::now());
         journal.running -= 1;
-        journal.last_reason = self.0.end_reason();
+        journal.last_reason = self.shard.end_reason();
     }
 }
 
@@ -72,7 +83,7 @@ impl Fleet {
         let work = move |shard| {
             let working = Working::begin(shard, &shared);
             async move {
-                working.0.cancelled().await;
+                working.shard.cancelled().await;
                 sleep(millis).await;
                 Ok(())
             }
@@ -129,7 +140,7 @@ impl Deref for Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            assert_eq!(self.journal().violations.first(), None);
+            self.journal().holds.values().for_each(|holds| assert_exclusive(holds));
         }
     }
 }
