@@ -1,22 +1,13 @@
 //! DynamoDB, IAM, STS and SSO on a loopback port, and a home directory with AWS settings.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use axum::body::{Body, to_bytes};
-use axum::http::{Request, Response};
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::cli::{Done, Place, finish, program};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use dynamo_elector_rig::server::{Request, Response, Server, certificate};
 use serde_json::{Value, json};
-use tokio::runtime::Runtime;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
-use tokio_util::either::Either;
 
 /// A request to DynamoDB.
 #[derive(Debug, Clone)]
@@ -44,7 +35,7 @@ struct Service {
 }
 
 pub(crate) struct Aws {
-    _runtime: Runtime,
+    _server: Server,
     service: Arc<Service>,
     pub(crate) table: Place,
     /// It serves HTTP, and HTTPS with the certificate in `~/ca.pem`.
@@ -53,29 +44,17 @@ pub(crate) struct Aws {
 
 impl Aws {
     pub(crate) fn start() -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (table, listener) =
-            (Place::with_table(), runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap());
-        let (engine, port) = (Embedded::open(table.file()).unwrap(), listener.local_addr().unwrap().port());
+        let table = Place::with_table();
         let service = Arc::new(Service {
-            engine,
+            engine: Embedded::open(table.file()).unwrap(),
             rule: Mutex::new(Box::new(|_| true)),
             calls: Mutex::default(),
             edit: Mutex::new(|body| body),
         });
-        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der()).into();
-        let tls =
-            ServerConfig::builder().with_no_client_auth().with_single_cert(vec![identity.cert.der().clone()], key);
-        let (tls, shared) = (TlsAcceptor::from(Arc::new(tls.unwrap())), Arc::clone(&service));
-        runtime.spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(Arc::clone(&shared).serve(stream, tls.clone()));
-            }
-        });
-        let aws = Self { _runtime: runtime, service, table, port };
-        aws.write("ca.pem", &identity.cert.pem());
-        aws
+        let shared = Arc::clone(&service);
+        let server = Server::with_handler(move |request| Arc::clone(&shared).respond(request));
+        table.write("ca.pem", certificate());
+        Self { port: server.address.port(), _server: server, service, table }
     }
 
     pub(crate) fn home(&self) -> PathBuf {
@@ -131,47 +110,34 @@ impl Aws {
 }
 
 impl Service {
-    async fn serve(self: Arc<Self>, stream: tokio::net::TcpStream, tls: TlsAcceptor) -> anyhow::Result<()> {
-        const HANDSHAKE: [u8; 1] = [22];
-        let mut first = [0];
-        stream.peek(&mut first).await?;
-        let stream = if first == HANDSHAKE { Either::Left(tls.accept(stream).await?) } else { Either::Right(stream) };
-        let service = hyper::service::service_fn(|request| async {
-            let (status, body) = self.respond(request).await;
-            Ok::<_, Infallible>(Response::builder().status(status).body(Body::from(body)).unwrap())
-        });
-        Ok(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?)
-    }
-
-    async fn respond(&self, request: Request<Incoming>) -> (u16, Vec<u8>) {
-        let (head, body) = request.into_parts();
-        let body = to_bytes(Body::new(body), usize::MAX).await.unwrap_or_default();
-        let header = |name| head.headers.get(name).map(|value| value.to_str().unwrap());
-        let signer = header("authorization").and_then(|text| text.split(['=', '/']).nth(1)).unwrap_or("WEB").to_owned();
-        if let Some(token) = header("x-amz-sso_bearer_token") {
+    async fn respond(self: Arc<Self>, mut request: Request) -> Response {
+        let signer =
+            request.header("authorization").and_then(|text| text.split(['=', '/']).nth(1)).unwrap_or("WEB").to_owned();
+        if let Some(token) = request.header("x-amz-sso_bearer_token") {
             let keys = json!({
                 "accessKeyId": token, "secretAccessKey": "s", "sessionToken": "t", "expiration": 4_000_000_000_000_u64,
             });
-            return (200, json!({ "roleCredentials": keys }).to_string().into());
+            return Response::new(200, json!({ "roleCredentials": keys }).to_string());
         }
-        let Some((_, action)) = header("x-amz-target").and_then(|target| target.split_once('.')) else {
-            let (_, action) = form_urlencoded::parse(&body).find(|(name, _)| name == "Action").unwrap();
+        let Some(action) = request.operation() else {
+            let (_, action) = form_urlencoded::parse(&request.body).find(|(name, _)| name == "Action").unwrap();
             let assumed = format!(
                 "<{action}Response><{action}Result><Credentials><AccessKeyId>ROLE-OF-{signer}</AccessKeyId>\
                  <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\
                  <Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></{action}Result></{action}Response>"
             );
-            return (200, assumed.into());
+            return Response::new(200, assumed);
         };
-        let mut call =
-            Call { signer, action: action.to_owned(), body: serde_json::from_slice(&body).unwrap_or_default() };
+        let mut call = Call { signer, action: action.to_owned(), body: request.json.clone() };
         self.calls.lock().unwrap().push(call.clone());
         if !self.rule.lock().unwrap()(&mut call) {
             let denied =
                 json!({ "__type": "com.amazon.coral.service#AccessDeniedException", "Message": "not authorized" });
-            return (400, denied.to_string().into());
+            return Response::new(400, denied.to_string());
         }
-        let (status, body) = self.engine.dispatch(action, call.body.to_string().into()).await;
-        (status, self.edit.lock().unwrap()(String::from_utf8(body).unwrap()).into())
+        request.body = call.body.to_string().into();
+        let mut response = request.dispatch(self.engine.clone()).await;
+        response.body = self.edit.lock().unwrap()(String::from_utf8(response.body).unwrap()).into();
+        response
     }
 }
