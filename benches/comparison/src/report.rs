@@ -77,8 +77,8 @@ mod tests {
 
     #[test]
     fn page_shows_the_stored_results() {
-        let results = serde_json::from_str(include_str!("../../docs/benchmarks/results.json")).unwrap();
-        let page = include_str!("../../docs/benchmarks.md");
+        let results = serde_json::from_str(include_str!("../../../docs/benchmarks/results.json")).unwrap();
+        let page = include_str!("../../../docs/benchmarks.md");
         assert_eq!(with_summary(page, &results), page);
     }
 
