@@ -42,7 +42,7 @@ async fn write(stream: &mut TcpStream) -> Result<(), ErrorKind> {
     Ok(())
 }
 
-async fn wait_for_call(server: &Server, from: u64, is_reached: impl Fn(&Call) -> bool) {
+async fn wait_for_call(server: &Server, from: u64, is_reached: impl Fn(&Call) -> bool + Send + Sync) {
     let reached = async {
         while !server.calls_since(from).iter().any(&is_reached) {
             sleep(ROUND_TRIP / 4).await;
