@@ -108,6 +108,19 @@ fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
 
+/// A reader who moves between README, guide and API reference meets one first program.
+#[test]
+fn front_pages_open_with_the_same_program() {
+    let first_program = |page: &str| {
+        let (_, block) = page.split_once("```rust").unwrap();
+        block.split_once("\n```").unwrap().0.to_owned()
+    };
+    let reference = include_str!("../../src/lib.rs").replace("\n//! ", "\n").replace("\n//!", "\n");
+    let readme = first_program(include_str!("../../README.md"));
+    assert_eq!(first_program(include_str!("../../docs/guide.md")), readme, "docs/guide.md");
+    assert_eq!(first_program(&reference), readme, "src/lib.rs");
+}
+
 /// The migration guide mentions every name that the other clients export. The lists come from the sources of these
 /// versions.
 #[test]
