@@ -4,6 +4,8 @@ mod acquire;
 mod admin;
 mod builder;
 mod client;
+#[cfg(any(feature = "schedule", feature = "shards"))]
+mod document;
 mod handle;
 mod lock_events;
 mod operator;
@@ -18,6 +20,8 @@ mod table;
 pub use acquire::Acquire;
 pub use builder::LockClientBuilder;
 pub use client::{LockClient, ShutdownReport};
+#[cfg(any(feature = "schedule", feature = "shards"))]
+pub(crate) use document::{Document, json_format};
 pub use handle::{Heartbeat, Lock, Release};
 pub use operator::{Handoff, Operator};
 pub(crate) use owner::host_name;

@@ -72,10 +72,8 @@ pub(crate) use instruct::Instruct;
 pub(crate) use side_records::checkpoint::{CheckpointWrite, StoredCheckpoint};
 pub(crate) use side_records::fence_record::Seal;
 pub use side_records::history::PastTerm;
-#[cfg(feature = "schedule")]
-pub(crate) use side_records::text_record::unusable_text;
 #[cfg(any(feature = "schedule", feature = "shards"))]
-pub(crate) use side_records::text_record::{TextKind, TextRecord, TextWrite, newer_text};
+pub(crate) use side_records::text_record::{Content, TextKind, TextRecord, TextWrite, Versioned};
 pub(crate) use table::NotEnsured;
 pub use table::TableOptions;
 pub use table::TableReport;

@@ -7,10 +7,10 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::job_clock::JobClock;
 use super::job_status::{JobStatus, ScheduleSummary};
-use super::ledger::Record;
 use super::plan::{Backfill, Control, JobState, Occurrence, RequestKind};
 use crate::error::{Error, ErrorKind};
-use crate::lock::LockClient;
+use crate::lock::{Document, LockClient};
+use crate::protocol::Consistency;
 use crate::store::{Key, shortened, truncated};
 
 /// How often a change is tried while others change the same record.
@@ -173,17 +173,17 @@ impl ScheduleAdmin {
         self.clock.now()
     }
 
-    fn control(&self) -> Record {
-        Record { locks: self.locks.clone(), key: self.key.schedule() }
+    fn control(&self) -> Document<Control> {
+        Document::new(&self.locks, self.key.schedule())
     }
 
     async fn read_control(&self) -> Result<Control, Error> {
-        Ok(self.control().read().await?.map(|stored| stored.content).unwrap_or_default())
+        Ok(self.control().read(Consistency::Strong).await?.map(|stored| stored.content).unwrap_or_default())
     }
 
     async fn state(&self, job: &str) -> Result<Option<JobState>, Error> {
-        let record = Record { locks: self.locks.clone(), key: self.key.job(job) };
-        Ok(record.read().await?.map(|stored| stored.content))
+        let record = Document::new(&self.locks, self.key.job(job));
+        Ok(record.read(Consistency::Strong).await?.map(|stored| stored.content))
     }
 
     async fn has_record(&self, job: &str) -> Result<bool, Error> {
@@ -194,7 +194,7 @@ impl ScheduleAdmin {
     /// Changes the control record, whatever others change in it meanwhile.
     async fn change<T>(&self, job: &str, among: Among, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
         let record = self.control();
-        let mut stored = record.read::<Control>().await?;
+        let mut stored = record.read(Consistency::Strong).await?;
         // The times of a pause decide what is dropped, so they follow the same clock as the leader.
         if let Some(time) = self.locks.context().store.time() {
             self.clock.correct(time);

@@ -8,12 +8,12 @@ use super::admin::ScheduleAdmin;
 use super::definitions::{Definitions, JobSet, Work};
 use super::job::Job;
 use super::job_clock::JobClock;
-use super::ledger::Record;
 use super::reporter::Reporter;
 use super::run::Run;
 use super::term::Jobs;
 use crate::elector::{Elector, LeadershipView, ServiceHandle, WorkResult};
 use crate::error::{Error, ErrorKind};
+use crate::lock::Document;
 
 /// How soon a leader sees what operators ask for.
 const CONTROL_POLL: Duration = Duration::from_secs(10);
@@ -260,7 +260,7 @@ impl ScheduleBuilder {
         let reporter = Reporter::new(&locks, elector.name(), ALL_JOBS);
         let jobs = Jobs {
             elector: elector.clone(),
-            control: Record { locks, key: key.schedule() },
+            control: Document::new(&locks, key.schedule()),
             clock,
             reporter,
             definitions,

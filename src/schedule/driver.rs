@@ -14,16 +14,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::definitions::{Definition, Work};
 use super::job_clock::JobClock;
-use super::ledger::{Record, Stored};
 use super::overtime::Overtime;
 use super::plan::{JobControl, JobState, JobTerm, Occurrence, OpenRun, Planner, Step};
 use super::reporter::Reporter;
 use super::run::Run;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
+use crate::lock::Document;
 use crate::panics::describe_panic;
-use crate::protocol::Version;
-use crate::store::{error_chain, truncated};
+use crate::protocol::{Consistency, Version};
+use crate::store::{Versioned, error_chain, truncated};
 use crate::telemetry::RunSpan;
 
 /// How many characters of a run's error the log gets, and how many the record.
@@ -71,7 +71,7 @@ struct Leading<'a> {
     driver: &'a JobDriver,
     overtime: &'a Overtime,
     leadership: &'a LeadershipView,
-    record: Record,
+    record: Document<JobState>,
     reporter: Reporter,
     orders: watch::Receiver<Orders>,
     /// The latest one, also after the job was removed.
@@ -97,7 +97,7 @@ impl JobDriver {
             driver: self,
             overtime: &self.overtime,
             leadership: &self.leadership,
-            record: Record { locks: self.elector.locks().clone(), key: self.elector.key().job(&definition.job.name) },
+            record: Document::new(self.elector.locks(), self.elector.key().job(&definition.job.name)),
             reporter: definition.reporter.clone(),
             orders,
             definition,
@@ -131,7 +131,7 @@ impl Leading<'_> {
             self.job.remove();
         }
         match self.job.next(&control, now) {
-            Step::Read => match self.record.read().await {
+            Step::Read => match self.record.read(Consistency::Strong).await {
                 Ok(stored) => self.known(stored),
                 Err(error) => return self.failed(&error).await,
             },
@@ -166,7 +166,7 @@ impl Leading<'_> {
         }
     }
 
-    fn known(&mut self, stored: Option<Stored<JobState>>) {
+    fn known(&mut self, stored: Option<Versioned<JobState>>) {
         let (version, state) = stored.map(|stored| (stored.version, stored.content)).unzip();
         self.version = version;
         // What the next leader has written is its own news.

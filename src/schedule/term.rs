@@ -14,18 +14,19 @@ use tokio::sync::watch;
 use super::definitions::{Current, Definitions};
 use super::driver::{JobDriver, Orders};
 use super::job_clock::JobClock;
-use super::ledger::Record;
 use super::overtime::Overtime;
 use super::plan::Control;
 use super::reporter::Reporter;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
+use crate::lock::Document;
+use crate::protocol::Consistency;
 
 /// The jobs of a schedule.
 #[derive(Debug)]
 pub(super) struct Jobs {
     pub(super) elector: Elector,
-    pub(super) control: Record,
+    pub(super) control: Document<Control>,
     pub(super) clock: JobClock,
     /// For failures of the control record.
     pub(super) reporter: Reporter,
@@ -150,7 +151,7 @@ impl Jobs {
         current: &mut watch::Receiver<Current>,
     ) -> Result<Control, Error> {
         loop {
-            let (version, before) = match self.control.read::<Control>().await? {
+            let (version, before) = match self.control.read(Consistency::Strong).await? {
                 Some(stored) => (Some(stored.version), stored.content),
                 None => (None, Control::default()),
             };

@@ -211,13 +211,14 @@ impl ShardAdmin {
     ///
     /// [`ErrorKind::Held`] if the map is damaged and a member still runs, since its shards are unknown.
     pub async fn repair(&self) -> Result<u64, Error> {
-        let record = self.group.read_record(Consistency::Strong).await?.ok_or_else(|| self.no_group())?;
+        let document = self.group.map();
+        let record = document.read_text(Consistency::Strong).await?.ok_or_else(|| self.no_group())?;
         let version = record.version.clone();
-        let (map, _slots) = match self.group.decode(Some(record)) {
+        let (map, _slots) = match record.decode::<Map>(&document.key) {
             Err(error) if error.kind() == ErrorKind::MalformedRecord => {
                 (Map::new(BLANK), try_join_all((0..SLOTS).map(|slot| self.hold_slot(slot))).await?)
             }
-            stored => (Arc::unwrap_or_clone(stored?.map), Vec::new()),
+            stored => (stored?.content, Vec::new()),
         };
         let revision = self.group.revision_after_loss(map.revision);
         if self.group.replace(Some(version), Map { revision, ..map }).await?.is_err() {

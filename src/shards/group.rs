@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use super::plan::{Map, Set, Slot};
-use super::text::{self, MAX_MAP_BYTES, MAX_SHARDS, Unusable};
+use super::text::{self, MAX_MAP_BYTES, MAX_SHARDS};
 use crate::error::{Error, ErrorKind};
-use crate::lease::{Context, no_randomness};
-use crate::lock::LockClient;
+use crate::lock::{Document, LockClient};
 use crate::protocol::{Consistency, Version};
-use crate::store::{Key, TextKind, TextRecord, TextWrite, Urgency, breaks_a_line, newer_text};
+use crate::store::{Key, Versioned, breaks_a_line};
 
 const MAX_NAME_BYTES: usize = 256;
 /// With the longest name of a shard, all keys stay below DynamoDB's 2,048 bytes.
@@ -32,6 +31,11 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    fn of(record: Option<Versioned<Map>>) -> Self {
+        let (version, map) = record.map(|record| (record.version, record.content)).unzip();
+        Self { version, map: Arc::new(map.unwrap_or_else(|| Map::new(BLANK))) }
+    }
+
     /// The map, or one of `set` in place of a blank one.
     pub(super) fn or_new(self, set: &Set) -> Arc<Map> {
         if self.map.set != BLANK {
@@ -55,8 +59,8 @@ impl Group {
         self.key.with_suffix(&format!("#{suffix}"))
     }
 
-    fn map_key(&self) -> Key {
-        self.beside(format_args!("shards"))
+    pub(super) fn map(&self) -> Document<Map> {
+        Document::new(&self.locks, self.beside(format_args!("shards")))
     }
 
     pub(super) fn slot_key(&self, slot: Slot) -> Key {
@@ -78,53 +82,13 @@ impl Group {
         (known + 1_000_000).max(millis)
     }
 
-    pub(super) async fn read_record(&self, consistency: Consistency) -> Result<Option<TextRecord>, Error> {
-        let key = self.map_key();
-        let read =
-            |context: Arc<Context>| async move { context.store.read_text(&key, TextKind::Shards, consistency).await };
-        self.locks.call(read).await.map_err(|error| match error.kind() {
-            ErrorKind::MalformedRecord => Error::new(
-                ErrorKind::MalformedRecord,
-                format!(
-                    "the record {} is no map of shards, perhaps a lock: name the group differently",
-                    self.map_key()
-                ),
-            ),
-            _ => error,
-        })
-    }
-
     pub(super) async fn read(&self, consistency: Consistency) -> Result<Stored, Error> {
-        self.decode(self.read_record(consistency).await?)
+        self.map().read(consistency).await.map(Stored::of)
     }
 
     /// G1: replaces the version that was read. `Err` inside has what another write has left.
     pub(super) async fn replace(&self, known: Option<Version>, map: Map) -> Result<Result<Stored, Stored>, Error> {
-        let (key, content) = (self.map_key(), text::encode(&map));
-        let map = Arc::new(Map { bytes: content.len(), ..map });
-        let write = |context: Arc<Context>| async move {
-            let version = context.background_random.version().ok_or_else(no_randomness)?;
-            let owner = &context.settings.owner;
-            let write = TextWrite { version: &version, replaces: known.as_ref(), owner, content: &content };
-            let written = context.store.write_text(&key, TextKind::Shards, &write, Urgency::Normal).await?;
-            Ok(written.map(|()| version))
-        };
-        match self.locks.call(write).await? {
-            Ok(version) => Ok(Ok(Stored { version: Some(version), map })),
-            Err(other) => Ok(Err(self.decode(other)?)),
-        }
-    }
-
-    pub(super) fn decode(&self, record: Option<TextRecord>) -> Result<Stored, Error> {
-        let Some(record) = record else { return Ok(Stored { version: None, map: Arc::new(Map::new(BLANK)) }) };
-        match text::decode(&record.content) {
-            Ok(map) => Ok(Stored { version: Some(record.version), map: Arc::new(map) }),
-            Err(Unusable::Newer(format)) => Err(newer_text(&self.map_key(), format)),
-            Err(Unusable::Damaged(why)) => Err(Error::new(
-                ErrorKind::MalformedRecord,
-                format!("the map {} is damaged: {why}. Stop the members, then repair the group", self.map_key()),
-            )),
-        }
+        Ok(self.map().replace(known, map).await?.map(Some).map(Stored::of).map_err(Stored::of))
     }
 }
 

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::plan::{Cell, Entry, Map, Mark, MemberState, SLOTS, Set, Slot, SlotTerm};
+use crate::lock::json_format;
 use crate::protocol::MAX_TOKEN;
+use crate::store::{Content, Key, TextKind};
 
 /// The most shards in a group.
 pub const MAX_SHARDS: usize = 10_000;
@@ -16,19 +18,12 @@ pub const MAX_MEMBERS: usize = SLOTS as usize;
 pub const MAX_MAP_BYTES: usize = 65_536;
 pub(super) const MAX_WEIGHT: u32 = 1_000;
 
-const FORMAT: u64 = 1;
 /// `[127,TOKEN,JOINED,1000,10000,"leaving"],` with two numbers of 19 digits.
 const MAX_ENTRY_BYTES: usize = 67;
 /// Field names, brackets and the revision.
 const MAX_FRAME_BYTES: usize = 100;
 /// The two letters of an owner are a number to the base 26. This one is `zz`.
 const NO_OWNER: u16 = 26 * 26 - 1;
-
-/// What is common to all formats.
-#[derive(Deserialize)]
-struct Header {
-    format: u64,
-}
 
 /// Slot, token, joining revision, weight, maximum and state.
 type EntryText = (Slot, u64, u64, u32, Option<u32>, String);
@@ -45,14 +40,26 @@ struct Text {
     owners: String,
 }
 
-#[derive(Debug)]
-pub(super) enum Unusable {
-    Newer(u64),
-    Damaged(String),
-}
+impl Content for Map {
+    const KIND: TextKind = TextKind::Shards;
+    const FORMAT: u64 = 1;
+    const ADVICE: &str = "Stop the members, then repair the group";
 
-fn damaged(why: impl ToString) -> Unusable {
-    Unusable::Damaged(why.to_string())
+    fn format_of(text: &str) -> Result<u64, String> {
+        json_format(text)
+    }
+
+    fn decode(text: &str) -> Result<Self, String> {
+        decode(text)
+    }
+
+    fn encode(&self, _: &Key) -> Result<String, String> {
+        Ok(encode(self))
+    }
+
+    fn set_size(&mut self, bytes: usize) {
+        self.bytes = bytes;
+    }
 }
 
 /// The size of a map with these names and all members, if no two neighbours have the same owner.
@@ -62,12 +69,12 @@ pub(super) fn largest_size(names: &[Arc<str>]) -> usize {
     MAX_FRAME_BYTES + MAX_MEMBERS * MAX_ENTRY_BYTES + names.iter().map(size).sum::<usize>()
 }
 
-pub(super) fn encode(map: &Map) -> String {
+fn encode(map: &Map) -> String {
     let entry = |&Entry { term, joined, weight, max, state }: &Entry| {
         (term.slot, term.token, joined, weight, max, state.as_str().to_owned())
     };
     let text = Text {
-        format: FORMAT,
+        format: Map::FORMAT,
         revision: map.revision,
         count: map.set.count(),
         names: if let Set::Named(names) = &map.set { Some(names.clone()) } else { None },
@@ -93,29 +100,25 @@ fn encode_cells(cells: &[Cell]) -> String {
 }
 
 /// Checks everything that the plan relies on.
-pub(super) fn decode(content: &str) -> Result<Map, Unusable> {
-    // The format first: a newer one may have other content.
-    let Header { format } = serde_json::from_str(content).map_err(damaged)?;
-    if format > FORMAT {
-        return Err(Unusable::Newer(format));
-    }
-    let Text { revision, count, names, members, owners, .. } = serde_json::from_str(content).map_err(damaged)?;
+fn decode(content: &str) -> Result<Map, String> {
+    let Text { revision, count, names, members, owners, .. } =
+        serde_json::from_str(content).map_err(|error| error.to_string())?;
     let (shards, set) = match (count, names) {
         (Some(count), None) => (count, Set::Numbered(count)),
         (None, Some(names)) if names.is_sorted_by(|one, next| one < next) => (names.len(), Set::Named(names)),
-        _ => return Err(damaged("it has neither just a count, nor just names in ascending order")),
+        _ => return Err("it has neither just a count, nor just names in ascending order".into()),
     };
     let entries = members.into_iter().map(decode_entry).collect::<Option<Vec<Entry>>>();
     let entries = entries.filter(|entries| entries.is_sorted_by(|one, next| one.term.slot < next.term.slot));
-    let entries = entries.ok_or_else(|| damaged("a member is invalid, or out of order"))?;
+    let entries = entries.ok_or("a member is invalid, or out of order")?;
     let cells = decode_cells(&owners).filter(|cells| cells.len() == shards);
-    let cells = cells.ok_or_else(|| damaged("its owners do not match its shards"))?;
+    let cells = cells.ok_or("its owners do not match its shards")?;
     let map = Map { revision, set, cells, entries, bytes: content.len() };
     if map.cells.chunk_by(PartialEq::eq).filter_map(|equal| equal[0].owner).any(|slot| map.rank(slot).is_none()) {
-        return Err(damaged("an owner is no member"));
+        return Err("an owner is no member".into());
     }
     if !(1..=MAX_TOKEN).contains(&revision) {
-        return Err(damaged("its revision is out of range"));
+        return Err("its revision is out of range".into());
     }
     Ok(map)
 }

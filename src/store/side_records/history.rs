@@ -1,6 +1,6 @@
 //! The history of an election: its ended terms, as text in a record beside its own.
 
-use super::text_record::{TextKind, TextRecord, TextWrite, newer_text, unusable_text};
+use super::text_record::{Content, TextKind, TextRecord, TextWrite, Versioned};
 use crate::error::Error;
 use crate::protocol::{Consistency, EndReason, Version};
 use crate::store::client::Store;
@@ -121,8 +121,6 @@ fn in_millis(time: &str) -> Option<String> {
     Some(format!("{second}.{fraction:0<3.3}Z"))
 }
 
-/// The format of the text. A newer one may mean what this version does not know.
-const FORMAT: u64 = 1;
 /// How many terms are kept.
 const MAX_TERMS: usize = 50;
 /// The size of the text and the key together. With its other attributes, the item then stays below 4 KB: more would
@@ -137,17 +135,43 @@ pub(crate) struct History {
     terms: Vec<PastTerm>,
 }
 
+impl Content for History {
+    const KIND: TextKind = TextKind::History;
+    const FORMAT: u64 = 1;
+
+    fn format_of(text: &str) -> Result<u64, String> {
+        let first = text.split('\n').next().unwrap_or_default();
+        first.parse().map_err(|_| format!("the line {:?} is no number", truncated(first, 100)))
+    }
+
+    fn decode(text: &str) -> Result<Self, String> {
+        let term =
+            |line| PastTerm::parse(line).ok_or_else(|| format!("the line {:?} is no term", truncated(line, 100)));
+        Ok(Self { version: None, terms: text.split('\n').skip(1).map(term).collect::<Result<_, _>>()? })
+    }
+
+    /// With as many of the latest terms as the record may have.
+    fn encode(&self, key: &Key) -> Result<String, String> {
+        let mut left = MAX_BYTES.saturating_sub(key.partition().len() + key.sort_value().map_or(0, str::len));
+        let fits = |line: &String| {
+            let fits = line.len() <= left;
+            left = left.saturating_sub(line.len());
+            fits
+        };
+        let mut kept: Vec<String> =
+            self.terms.iter().rev().take(MAX_TERMS).map(PastTerm::line).take_while(fits).collect();
+        kept.push(Self::FORMAT.to_string());
+        kept.reverse();
+        Ok(kept.concat())
+    }
+}
+
 impl History {
-    fn parse(record: TextRecord, key: &Key) -> Result<Self, Error> {
-        let mut lines = record.content.split('\n');
-        let damaged = |line: &str| unusable_text(key, &format!("the line {:?} is damaged", truncated(line, 100)));
-        let first = lines.next().unwrap_or_default();
-        let format: u64 = first.parse().map_err(|_| damaged(first))?;
-        if format > FORMAT {
-            return Err(newer_text(key, format));
-        }
-        let terms = lines.map(|line| PastTerm::parse(line).ok_or_else(|| damaged(line))).collect::<Result<_, _>>()?;
-        Ok(Self { version: Some(record.version), terms })
+    /// The history in the record under `key`, which is empty if there is no record.
+    fn of(record: Option<TextRecord>, key: &Key) -> Result<Self, Error> {
+        let Some(record) = record else { return Ok(Self::default()) };
+        let Versioned { version, content } = record.decode::<Self>(key)?;
+        Ok(Self { version: Some(version), ..content })
     }
 
     /// Adds a term where it belongs, since that of an earlier leader may come later. `false` if it is known.
@@ -161,21 +185,6 @@ impl History {
         true
     }
 
-    /// The text for the record under `key`, with as many of the latest terms as it may have.
-    fn text(&self, key: &Key) -> String {
-        let mut left = MAX_BYTES.saturating_sub(key.partition().len() + key.sort_value().map_or(0, str::len));
-        let fits = |line: &String| {
-            let fits = line.len() <= left;
-            left = left.saturating_sub(line.len());
-            fits
-        };
-        let mut kept: Vec<String> =
-            self.terms.iter().rev().take(MAX_TERMS).map(PastTerm::line).take_while(fits).collect();
-        kept.push(FORMAT.to_string());
-        kept.reverse();
-        kept.concat()
-    }
-
     /// The newest one last.
     pub(crate) fn into_terms(self) -> Vec<PastTerm> {
         self.terms
@@ -186,8 +195,7 @@ impl Store {
     /// Reads the history of the election under `key`.
     pub(crate) async fn read_history(&self, key: &Key, consistency: Consistency) -> Result<History, Error> {
         let key = key.terms();
-        let found = self.read_text(&key, TextKind::History, consistency).await?;
-        found.map_or_else(|| Ok(History::default()), |found| History::parse(found, &key))
+        History::of(self.read_text(&key, History::KIND, consistency).await?, &key)
     }
 
     /// Replaces the history that was read. `Err` inside has the one that another write has left.
@@ -199,11 +207,11 @@ impl Store {
         owner: &str,
     ) -> Result<Result<(), History>, Error> {
         let key = key.terms();
-        let content = history.text(&key);
+        let content = history.text(&key)?;
         let write = TextWrite { version, replaces: history.version.as_ref(), owner, content: &content };
-        match self.write_text(&key, TextKind::History, &write, Urgency::Low).await? {
+        match self.write_text(&key, History::KIND, &write, Urgency::Low).await? {
             Ok(()) => Ok(Ok(())),
-            Err(other) => other.map_or_else(|| Ok(History::default()), |other| History::parse(other, &key)).map(Err),
+            Err(other) => History::of(other, &key).map(Err),
         }
     }
 }
@@ -252,7 +260,7 @@ mod tests {
     }
 
     fn parse(text: &str) -> Result<History, Error> {
-        History::parse(TextRecord { version: Version::new("v"), content: text.to_owned() }, &key())
+        History::of(Some(TextRecord { version: Version::new("v"), content: text.to_owned() }), &key())
     }
 
     #[test]
@@ -263,11 +271,11 @@ mod tests {
 
     #[test]
     fn text_has_latest_terms_that_fit() {
-        let terms = |history: &History, key: &Key| parse(&history.text(key)).unwrap().into_terms();
+        let terms = |history: &History, key: &Key| parse(&history.text(key).unwrap()).unwrap().into_terms();
         let all = history(0..60);
         let kept = terms(&all, &key());
         assert!(kept.len() >= 40 && kept.last() == Some(&term(59)), "{} terms", kept.len());
-        assert!(all.text(&key()).len() + key().partition().len() <= MAX_BYTES);
+        assert!(all.text(&key()).unwrap().len() + key().partition().len() <= MAX_BYTES);
         let long = Key::new("x".repeat(2_000));
         assert!((10..30).contains(&terms(&all, &long).len()));
         assert!(terms(&all, &Key::new("x".repeat(2_048)).sort("y".repeat(1_024))).len() < 10);
@@ -288,7 +296,7 @@ mod tests {
         #[test]
         fn any_text_is_read_or_refused(text in "(1|2|\\PC{0,3})(\n[0-9-]{0,3} - \\PC{0,9} [a-z_]{0,9} \\PC{0,20}){0,3}") {
             if let Ok(history) = parse(&text) {
-                let again = parse(&history.text(&key())).unwrap();
+                let again = parse(&history.text(&key()).unwrap()).unwrap();
                 prop_assert_eq!(again.into_terms(), history.into_terms());
             }
         }

@@ -5,12 +5,48 @@ use aws_sdk_dynamodb::Client;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Version};
 use crate::store::client::Store;
+use crate::store::error_text::one_line;
 use crate::store::format::attribute::{self, Item};
 use crate::store::format::expression::{Expression, string};
 use crate::store::format::key::Key;
 use crate::store::format::lease_format::LeaseFormat;
 use crate::store::transport::attempts::Urgency;
 use crate::store::transport::operation::Op;
+
+const CORRECT_IT: &str = "It is left as it is: correct it, or use a new name";
+
+/// What a record has as its text. The text names its format, so that a version leaves alone what it does not know.
+pub(crate) trait Content: Sized {
+    const KIND: TextKind;
+    /// The format that this version writes, and the newest one that it reads.
+    const FORMAT: u64;
+    /// What an operator can do about a damaged text.
+    const ADVICE: &str = CORRECT_IT;
+
+    /// The format of a text, whatever else is in it. Here and below, `Err` says what is wrong with the text.
+    fn format_of(text: &str) -> Result<u64, String>;
+
+    fn decode(text: &str) -> Result<Self, String>;
+
+    /// The text for the record under `key`.
+    fn encode(&self, key: &Key) -> Result<String, String>;
+
+    /// Notes the size of the text that is written, for content whose requests are paced by it.
+    #[cfg(any(feature = "schedule", feature = "shards"))]
+    fn set_size(&mut self, _bytes: usize) {}
+
+    /// As [`encode`](Self::encode), with an error for users.
+    fn text(&self, key: &Key) -> Result<String, Error> {
+        self.encode(key).map_err(|why| unusable(key, &format!("its content can't be written: {why}"), CORRECT_IT))
+    }
+}
+
+/// What a record had when it was read or written last, and the version that a write must name to replace it.
+#[derive(Debug, Clone)]
+pub(crate) struct Versioned<T> {
+    pub(crate) version: Version,
+    pub(crate) content: T,
+}
 
 /// What a text is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,10 +59,21 @@ pub(crate) enum TextKind {
 }
 
 /// A record, as it was read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TextRecord {
-    pub(crate) version: Version,
-    pub(crate) content: String,
+pub(crate) type TextRecord = Versioned<String>;
+
+impl TextRecord {
+    /// Decodes the text of the record under `key`.
+    pub(crate) fn decode<T: Content>(self, key: &Key) -> Result<Versioned<T>, Error> {
+        // The reason may quote the text, which anybody may have written.
+        let damaged = |why: String| unusable(key, &format!("it is damaged: {}", one_line(&why)), T::ADVICE);
+        // The format first: a newer one may have other content.
+        let format = T::format_of(&self.content).map_err(damaged)?;
+        if format > T::FORMAT {
+            let why = format!("{key} has the newer format {format}: finish the rollout of this process");
+            return Err(Error::new(ErrorKind::NewerFormat, why));
+        }
+        Ok(Versioned { content: T::decode(&self.content).map_err(damaged)?, version: self.version })
+    }
 }
 
 /// A conditional write.
@@ -137,18 +184,11 @@ fn decode(item: &Item, key: &Key, kind: TextKind) -> Result<TextRecord, Error> {
         (Some(version), Some(content)) => {
             Ok(TextRecord { version: Version::new(version.as_str()), content: content.clone() })
         }
-        _ => Err(unusable_text(key, "it is another record, perhaps of a lock with this key")),
+        _ => Err(unusable(key, "it is another record, perhaps of a lock with this key", CORRECT_IT)),
     }
 }
 
-/// The error for a text in a newer format, which may mean what this version does not know.
-pub(crate) fn newer_text(key: &Key, format: u64) -> Error {
-    let why = format!("{key} has the newer format {format}: finish the rollout of this process");
-    Error::new(ErrorKind::NewerFormat, why)
-}
-
-/// The error for a record whose text can't be read.
-pub(crate) fn unusable_text(key: &Key, why: &str) -> Error {
-    let message = format!("the record {key} can't be used: {why}. It is left as it is: correct it, or use a new name");
-    Error::new(ErrorKind::MalformedRecord, message)
+/// The error for a record whose text can't be used.
+fn unusable(key: &Key, why: &str, advice: &str) -> Error {
+    Error::new(ErrorKind::MalformedRecord, format!("the record {key} can't be used: {why}. {advice}"))
 }

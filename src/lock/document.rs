@@ -1,0 +1,74 @@
+//! A record that is read and replaced as a whole, such as the state of a job or the map of a group of shards.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use serde::Deserialize;
+
+use super::client::LockClient;
+use crate::error::Error;
+use crate::lease::{Context, no_randomness};
+use crate::protocol::{Consistency, Version};
+use crate::store::{Content, Key, TextRecord, TextWrite, Urgency, Versioned};
+
+/// The record under a key, with a `T` as its text.
+///
+/// The keeper only sends the requests. The caller encodes and decodes, so that a large text delays no heartbeat (R10).
+#[derive(Debug, Clone)]
+pub(crate) struct Document<T> {
+    pub(crate) locks: LockClient,
+    pub(crate) key: Key,
+    content: PhantomData<fn() -> T>,
+}
+
+impl<T: Content + Send> Document<T> {
+    pub(crate) fn new(locks: &LockClient, key: Key) -> Self {
+        Self { locks: locks.clone(), key, content: PhantomData }
+    }
+
+    /// `None` if there is no record.
+    pub(crate) async fn read(&self, consistency: Consistency) -> Result<Option<Versioned<T>>, Error> {
+        self.decode(self.read_text(consistency).await?)
+    }
+
+    /// Reads the record without decoding it, so that a damaged one can be replaced.
+    pub(crate) async fn read_text(&self, consistency: Consistency) -> Result<Option<TextRecord>, Error> {
+        let key = self.key.clone();
+        let read = |context: Arc<Context>| async move { context.store.read_text(&key, T::KIND, consistency).await };
+        self.locks.call(read).await
+    }
+
+    /// Replaces the version that was read, and no other. `Err` inside has what another write has left.
+    pub(crate) async fn replace(
+        &self,
+        known: Option<Version>,
+        mut content: T,
+    ) -> Result<Result<Versioned<T>, Option<Versioned<T>>>, Error> {
+        let (key, text) = (self.key.clone(), content.text(&self.key)?);
+        content.set_size(text.len());
+        let write = |context: Arc<Context>| async move {
+            let version = context.background_random.version().ok_or_else(no_randomness)?;
+            let owner = &context.settings.owner;
+            let write = TextWrite { version: &version, replaces: known.as_ref(), owner, content: &text };
+            let written = context.store.write_text(&key, T::KIND, &write, Urgency::Normal).await?;
+            Ok(written.map(|()| version))
+        };
+        match self.locks.call(write).await? {
+            Ok(version) => Ok(Ok(Versioned { version, content })),
+            Err(other) => self.decode(other).map(Err),
+        }
+    }
+
+    fn decode(&self, record: Option<TextRecord>) -> Result<Option<Versioned<T>>, Error> {
+        record.map(|record| record.decode(&self.key)).transpose()
+    }
+}
+
+/// The format of a text in JSON: its field `format`, which all formats have.
+pub(crate) fn json_format(text: &str) -> Result<u64, String> {
+    #[derive(Deserialize)]
+    struct Header {
+        format: u64,
+    }
+    serde_json::from_str(text).map(|Header { format }| format).map_err(|error| error.to_string())
+}
