@@ -16,6 +16,7 @@ mod repair;
 mod session_monitor;
 mod start;
 mod table;
+mod tries;
 
 pub use acquire::Acquire;
 pub use builder::LockClientBuilder;
@@ -27,3 +28,5 @@ pub use operator::{Handoff, Operator};
 pub(crate) use owner::host_name;
 pub use repair::Repair;
 pub use table::LockTable;
+#[cfg(any(feature = "schedule", feature = "shards"))]
+pub(crate) use tries::{OPERATOR_PATIENCE, Tries};

@@ -51,7 +51,6 @@ mod instructions;
 mod pending_writes;
 mod poll_schedule;
 mod renewal_phase;
-#[allow(dead_code, reason = "its callers follow")]
 mod retry;
 mod seal;
 mod term;
@@ -67,7 +66,6 @@ pub(crate) use holder::*;
 pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
 pub(crate) use poll_schedule::MOST_PAUSE;
-#[allow(unused_imports, reason = "its callers follow")]
 pub(crate) use retry::{Backoff, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
 pub(crate) use term::{Act, OnDrainTimeout, Term, TermPolicy, Work};

@@ -51,6 +51,12 @@ impl Retry {
         Self { backoff, ..self }
     }
 
+    /// The result has turned out to be of use only until `deadline`. A later one changes nothing.
+    #[allow(dead_code, reason = "only the feature `shards` needs it")]
+    pub(crate) fn end_by(&mut self, deadline: Moment) {
+        self.deadline = self.deadline.min(deadline);
+    }
+
     /// When to try again after a try that has failed at `now`. `None`: give up at once, with the error of that try.
     ///
     /// The last pause is not shortened to fit: all processes with the same deadline would then return together.

@@ -1,7 +1,6 @@
 //! Reads and changes a group from outside.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::try_join_all;
 
@@ -11,18 +10,14 @@ use super::plan::{Entry, Map, Mark, MemberState, SLOTS, Set, Slot};
 use super::status::{GroupStatus, MemberStatus, ShardMap};
 use crate::error::{Error, ErrorKind};
 use crate::lease::Context;
-use crate::lock::{Lock, LockClient};
+use crate::lock::{Lock, LockClient, OPERATOR_PATIENCE, Tries};
 use crate::protocol::Consistency;
 use crate::store::Key;
-
-/// How often a change is tried while other writes come first.
-const MAX_WRITES: u32 = 30;
-/// The longest pause between two of them grows by this.
-const BACKOFF: Duration = Duration::from_millis(50);
 
 /// Reads and changes a group of shards, from any process. Cheap to clone.
 ///
 /// A change is one write, which has all of it or nothing, and may be repeated. Members follow it within a poll.
+/// While DynamoDB throttles it, or other writes come first, it is repeated for up to 15 s.
 ///
 /// # Errors
 ///
@@ -183,7 +178,7 @@ impl ShardAdmin {
     }
 
     async fn change_state(&self, member: &str, next: fn(MemberState) -> MemberState) -> Result<(), Error> {
-        let GroupStatus { map, members } = self.status().await?;
+        let GroupStatus { map, members } = self.tries().send(|| self.status()).await?;
         let is_called =
             |status: &MemberStatus| [&status.name, &status.owner].into_iter().flatten().any(|it| it == member);
         let called = map.map.entries.iter().zip(&members).filter(|(_, status)| is_called(status));
@@ -212,7 +207,8 @@ impl ShardAdmin {
     /// [`ErrorKind::Held`] if the map is damaged and a member still runs, since its shards are unknown.
     pub async fn repair(&self) -> Result<u64, Error> {
         let document = self.group.map();
-        let record = document.read_text(Consistency::Strong).await?.ok_or_else(|| self.no_group())?;
+        let record =
+            self.tries().send(|| document.read_text(Consistency::Strong)).await?.ok_or_else(|| self.no_group())?;
         let version = record.version.clone();
         let (map, _slots) = match record.decode::<Map>(&document.key) {
             Err(error) if error.kind() == ErrorKind::MalformedRecord => {
@@ -221,7 +217,8 @@ impl ShardAdmin {
             stored => (stored?.content, Vec::new()),
         };
         let revision = self.group.revision_after_loss(map.revision);
-        if self.group.replace(Some(version), Map { revision, ..map }).await?.is_err() {
+        let raised = Map { revision, ..map };
+        if self.tries().send(|| self.group.replace(Some(version.clone()), raised.clone())).await?.is_err() {
             self.change(|map| {
                 map.revision = map.revision.max(revision);
                 Ok(())
@@ -247,19 +244,23 @@ impl ShardAdmin {
     }
 
     async fn change(&self, change: impl Fn(&mut Map) -> Result<(), Error> + Send + Sync) -> Result<(), Error> {
-        for attempt in 1..=MAX_WRITES {
+        let mut tries = self.tries();
+        // From the read on, since members change the map all the time.
+        let try_change = || async {
             let Stored { version, map: known } = self.read().await?;
             let mut map = Map::clone(&known);
             change(&mut map)?;
-            if map == *known || self.group.replace(version, map.successor()).await?.is_ok() {
-                return Ok(());
-            }
-            self.group.locks.pause((BACKOFF * attempt).mul_f64(self.group.jitter())).await;
+            Ok(map == *known || self.group.replace(version, map.successor()).await?.is_ok())
+        };
+        while !tries.send(try_change).await? {
+            let message = format!("the map of {} changed before each write: retry", self.group.key);
+            tries.back_off(Error::new(ErrorKind::Unavailable, message)).await?;
         }
-        Err(Error::new(
-            ErrorKind::Unavailable,
-            format!("the map of {} changed before each write: retry", self.group.key),
-        ))
+        Ok(())
+    }
+
+    fn tries(&self) -> Tries<'_> {
+        Tries::within(&self.group.locks, OPERATOR_PATIENCE)
     }
 
     fn check_named(&self, map: &Map) -> Result<(), Error> {

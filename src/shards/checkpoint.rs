@@ -2,16 +2,22 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::group::invalid;
 use super::shard::Shard;
 use crate::elector::Fence;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, no_randomness};
+use crate::lock::Tries;
 use crate::store::{CheckpointWrite, StoredCheckpoint};
 
 /// The largest value of a checkpoint.
 pub const MAX_CHECKPOINT_BYTES: usize = 4_096;
+
+/// How long a load or a save is repeated while its shard stays valid. Work that waited for longer would look healthy
+/// while it does nothing; its error shows in the status, and it starts again with a longer backoff.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How far the work of a shard has come: see [`Shard::checkpoint`]. It holds a clone of its [`Shard`].
 ///
@@ -27,11 +33,14 @@ pub struct Checkpoint {
 impl Shard {
     /// Loads the checkpoint of this shard. That is a write, which shuts earlier owners out.
     ///
+    /// After a [transient](ErrorKind::is_transient) error, such as throttling, the write is repeated while the shard is
+    /// valid, for a minute at most. During a drain it is given up shortly before the drain timeout.
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::NotHeld`] if the shard is no longer valid, or a later owner has loaded the checkpoint.
     /// - [`ErrorKind::MalformedRecord`] if the record is no checkpoint.
-    /// - Otherwise the error of the store.
+    /// - Otherwise the last error of the store.
     ///
     /// # Cancel safety
     ///
@@ -43,8 +52,11 @@ impl Shard {
     /// Returns the value after the write.
     async fn write_checkpoint(&self, value: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
         let (membership, token) = (&self.0.membership, self.fencing_token());
+        let tries = Tries::within(&membership.group.locks, PATIENCE);
         // One request of a shard at a time, so that none refuses another.
         let _turn = self.0.checkpoint_turn.lock().await;
+        // Kept during the pauses too. So a member with thousands of shards has few that retry, and leaves capacity to
+        // its heartbeats.
         let _permit = membership.checkpoint_permits.acquire().await;
         // The number first: a handle that is paused here gets none above those of the work that replaces it.
         let number = membership.checkpoint_number.fetch_add(1, Ordering::SeqCst);
@@ -52,7 +64,7 @@ impl Shard {
             return Err(self.not_held());
         }
         // Boxed: the task of each shard would otherwise reserve the memory of a request.
-        let written = Box::pin(self.send_checkpoint(number, value)).await?;
+        let written = Box::pin(self.repeat_checkpoint(tries, number, value)).await?;
         written.map(|new| new.value).map_err(|found| {
             let message = format!(
                 "a later owner has the checkpoint of shard {} (fencing token {}, here {token}): stop its work. If the \
@@ -62,6 +74,28 @@ impl Shard {
             );
             Error::new(ErrorKind::NotHeld, message)
         })
+    }
+
+    /// G12: all tries have the same number, so each is accepted after an earlier one, and none after a later request.
+    async fn repeat_checkpoint(
+        &self,
+        mut tries: Tries<'_>,
+        number: u64,
+        value: Option<Vec<u8>>,
+    ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
+        let timing = self.0.membership.group.locks.timing();
+        loop {
+            let error = match self.send_checkpoint(number, value.clone()).await {
+                Err(error) if error.kind().is_transient() => error,
+                result => return result,
+            };
+            // The last try must end before the drain does: work that outlasts it delays the move by a lease.
+            tries.end_within(self.drain_left(Duration::ZERO).saturating_sub(timing.attempt_timeout()));
+            tries.back_off(error.clone()).await?;
+            if !self.is_valid() {
+                return Err(self.not_held().with_source(error));
+            }
+        }
     }
 
     async fn send_checkpoint(
@@ -88,6 +122,7 @@ impl Checkpoint {
     }
 
     /// Stores a value for the next owner. It also works while the shard drains, so make it the last step of your work.
+    /// It is repeated as a [load](Shard::checkpoint) is.
     ///
     /// # Errors
     ///

@@ -134,7 +134,7 @@ impl Shard {
     }
 
     /// G10: read from the clock, since the runtime that would drop the work may be blocked.
-    fn drain_left(&self, margin: Duration) -> Duration {
+    pub(super) fn drain_left(&self, margin: Duration) -> Duration {
         let left = |(_, until): &(_, Moment)| until.after(margin).since(self.0.membership.lease.clock().now());
         self.0.run.stopped.get().map_or(Duration::MAX, left)
     }
