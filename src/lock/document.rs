@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 
 use super::client::LockClient;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, no_randomness};
 use crate::protocol::{Consistency, Version};
 use crate::store::{Content, Key, TextRecord, TextWrite, Urgency, Versioned};
@@ -57,6 +57,11 @@ impl<T: Content + Send> Document<T> {
             Ok(version) => Ok(Ok(Versioned { version, content })),
             Err(other) => self.decode(other).map(Err),
         }
+    }
+
+    /// The error of a caller whose writes were refused until it had no time left.
+    pub(crate) fn lost_race(&self) -> Error {
+        Error::new(ErrorKind::Unavailable, format!("the record {} changed before each write: retry", self.key))
     }
 
     fn decode(&self, record: Option<TextRecord>) -> Result<Option<Versioned<T>>, Error> {

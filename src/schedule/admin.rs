@@ -9,12 +9,10 @@ use super::job_clock::JobClock;
 use super::job_status::{JobStatus, ScheduleSummary};
 use super::plan::{Backfill, Control, JobState, Occurrence, RequestKind};
 use crate::error::{Error, ErrorKind};
-use crate::lock::{Document, LockClient};
+use crate::lock::{Document, LockClient, OPERATOR_PATIENCE, Tries};
 use crate::protocol::Consistency;
-use crate::store::{Key, shortened, truncated};
+use crate::store::{Key, Versioned, shortened, truncated};
 
-/// How often a change is tried while others change the same record.
-const MAX_TRIES: usize = 10;
 /// How many records are read at once.
 const READS: usize = 16;
 /// How many characters of its author and reason a pause keeps. All jobs share one item.
@@ -24,6 +22,8 @@ const REMOVED_LISTED: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Operates the jobs of a schedule from any process. The leader notices a change within its
 /// [control poll](super::ScheduleBuilder::control_poll).
+///
+/// While DynamoDB throttles a change, or other writes come first, the change is repeated for up to 15 s.
 #[derive(Debug, Clone)]
 pub struct ScheduleAdmin {
     locks: LockClient,
@@ -145,7 +145,8 @@ impl ScheduleAdmin {
         if until > now {
             return Err(invalid("ends in the future: those occurrences run anyway"));
         }
-        let state = self.state(job).await?.ok_or_else(|| invalid("can't begin: the job has not run yet"))?;
+        let state = Tries::within(&self.locks, OPERATOR_PATIENCE).send(|| self.state(job)).await?;
+        let state = state.ok_or_else(|| invalid("can't begin: the job has not run yet"))?;
         let number = Backfill::new(from, until, None).left(&state.timetable);
         let number = number.ok_or_else(|| invalid("needs a newer version of this crate"))?;
         if number > Backfill::MAX {
@@ -193,28 +194,34 @@ impl ScheduleAdmin {
 
     /// Changes the control record, whatever others change in it meanwhile.
     async fn change<T>(&self, job: &str, among: Among, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
-        let record = self.control();
-        let mut stored = record.read(Consistency::Strong).await?;
-        // The times of a pause decide what is dropped, so they follow the same clock as the leader.
-        if let Some(time) = self.locks.context().store.time() {
-            self.clock.correct(time);
-        }
-        for _ in 0..MAX_TRIES {
-            let Some((version, mut control)) = stored.map(|stored| (stored.version, stored.content)) else { break };
+        let (record, mut tries) = (self.control(), Tries::within(&self.locks, OPERATOR_PATIENCE));
+        loop {
+            let stored = tries.send(|| record.read(Consistency::Strong)).await?;
+            // The times of a pause decide what is dropped, so they follow the same clock as the leader.
+            if let Some(time) = self.locks.context().store.time() {
+                self.clock.correct(time);
+            }
+            let Some(Versioned { version, content: mut control }) = stored else {
+                let why = format!("{} has no schedule that could be changed: has it ever had a leader?", self.key);
+                return Err(Error::new(ErrorKind::InvalidInput, why));
+            };
             let is_known = control.jobs.contains(job)
-                || (among == Among::All && (control.paused.contains_key(job) || self.has_record(job).await?));
+                || (among == Among::All
+                    && (control.paused.contains_key(job) || tries.send(|| self.has_record(job)).await?));
             if !is_known {
                 let jobs = truncated(&control.jobs.into_iter().collect::<Vec<_>>().join(", "), MAX_TEXT);
                 let why = format!("the schedule of {} has no job {job:?}, but these: {jobs}", self.key);
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             }
             let result = change(&mut control);
-            match record.replace(Some(version), control).await? {
-                Ok(_) => return Ok(result),
-                Err(other) => stored = other,
-            }
+            let error = match record.replace(Some(version), control).await {
+                Ok(Ok(_)) => return Ok(result),
+                Ok(Err(_)) => record.lost_race(),
+                // A trigger that was applied would run its job twice if it was repeated.
+                Err(error) if error.kind() == ErrorKind::Throttled && error.was_never_applied() => error,
+                Err(error) => return Err(error),
+            };
+            tries.back_off(error).await?;
         }
-        let why = format!("{} has no schedule that could be changed: has it ever had a leader?", self.key);
-        Err(Error::new(ErrorKind::InvalidInput, why))
     }
 }

@@ -19,7 +19,7 @@ use super::plan::Control;
 use super::reporter::Reporter;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
-use crate::lock::Document;
+use crate::lock::{Document, Tries};
 use crate::protocol::Consistency;
 
 /// The jobs of a schedule.
@@ -150,6 +150,8 @@ impl Jobs {
         driver: &JobDriver,
         current: &mut watch::Receiver<Current>,
     ) -> Result<Control, Error> {
+        // The next refresh tries again.
+        let mut tries = Tries::within(&self.control.locks, self.control.locks.timing().poll());
         loop {
             let (version, before) = match self.control.read(Consistency::Strong).await? {
                 Some(stored) => (Some(stored.version), stored.content),
@@ -165,7 +167,10 @@ impl Jobs {
             progress.iter().for_each(|(job, progress)| control.remove_followed(job, progress.resumed));
             control.remove_served(&progress.iter().map(|(job, progress)| (job.clone(), progress.served)).collect());
             if control != before || version.is_none() {
-                let Ok(stored) = self.control.replace(version, control).await? else { continue };
+                let Ok(stored) = self.control.replace(version, control).await? else {
+                    tries.back_off(self.control.lost_race()).await?;
+                    continue;
+                };
                 control = stored.content;
             }
             driver.progress.lock().retain(|job, latest| progress.get(job) != Some(latest));

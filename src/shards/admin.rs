@@ -253,8 +253,7 @@ impl ShardAdmin {
             Ok(map == *known || self.group.replace(version, map.successor()).await?.is_ok())
         };
         while !tries.send(try_change).await? {
-            let message = format!("the map of {} changed before each write: retry", self.group.key);
-            tries.back_off(Error::new(ErrorKind::Unavailable, message)).await?;
+            tries.back_off(self.group.map().lost_race()).await?;
         }
         Ok(())
     }
