@@ -7,13 +7,11 @@ use futures::Stream;
 use super::client::LockClient;
 use super::records::{no_record, refuse_newer};
 use super::repair::Repair;
+use super::tries::{OPERATOR_PATIENCE, Tries};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, HeldLock};
 use crate::protocol::{Consistency, EndReason, ReleaseOutcome};
 use crate::store::{Key, LockRecord, PastTerm, StoredItem, Written, check_partition};
-
-/// How often a forced release is tried while the holder renews in between.
-const MAX_TRIES: usize = 5;
 
 /// # Reading
 impl LockClient {
@@ -152,7 +150,8 @@ impl LockClient {
 
 /// # Operators
 ///
-/// For people, not for services: each of these changes a record that another client may hold.
+/// For people, not for services: each of these changes a record that another client may hold. While DynamoDB
+/// throttles one of them, it is repeated for up to 15 s.
 impl LockClient {
     /// Marks a lock released, whoever holds it. Returns the record as it is then; `None` if there is none.
     ///
@@ -171,23 +170,31 @@ impl LockClient {
     /// Dropping the future drops the request in flight, which may have been applied.
     pub async fn force_release(&self, key: impl Into<Key>) -> Result<Option<LockRecord>, Error> {
         let key = self.key(key.into())?;
-        let release = |context: Arc<Context>| async move {
-            let mut first = None;
-            for _ in 0..MAX_TRIES {
-                let Some(record) = context.read_record(&key).await? else { return Ok(None) };
-                refuse_newer(&record)?;
-                // An unanswered attempt may have released the lock, and the next holder must keep it.
-                let is_next = *first.get_or_insert_with(|| term_of(&record)) != term_of(&record);
-                if record.is_released() || is_next {
-                    return Ok(Some(record));
-                }
-                let (sent, version) = context.new_version()?;
-                if let Written::Applied(now) = context.store.force_release(&record, &version).await? {
-                    return context.written(&key, sent, now).map(Some);
-                }
+        let (mut tries, mut first) = (Tries::within(self, OPERATOR_PATIENCE), None);
+        loop {
+            let Some(record) = tries.send(|| self.get(key.clone())).await? else { return Ok(None) };
+            refuse_newer(&record)?;
+            // An unanswered attempt may have released the lock, and the next holder must keep it.
+            let is_next = *first.get_or_insert_with(|| term_of(&record)) != term_of(&record);
+            if record.is_released() || is_next {
+                return Ok(Some(record));
+            }
+            if let Some(released) = tries.send(|| self.release_seen(record.clone())).await? {
+                return Ok(Some(released));
             }
             let message = format!("{key} was renewed each time before it could be released: try again");
-            Err(Error::new(ErrorKind::Held, message))
+            tries.back_off(Error::new(ErrorKind::Held, message)).await?;
+        }
+    }
+
+    /// Marks a record released. `None` if it has changed since it was read.
+    async fn release_seen(&self, seen: LockRecord) -> Result<Option<LockRecord>, Error> {
+        let release = |context: Arc<Context>| async move {
+            let (sent, version) = context.new_version()?;
+            match context.store.force_release(&seen, &version).await? {
+                Written::Applied(now) => context.written(seen.key(), sent, now).map(Some),
+                Written::Refused(_) => Ok(None),
+            }
         };
         self.keeper.call(release).await
     }
@@ -232,7 +239,7 @@ impl LockClient {
     /// As [`force_release`](Self::force_release).
     pub async fn retire(&self, key: impl Into<Key>) -> Result<LockRecord, Error> {
         let key = self.key(key.into())?;
-        let retire = |context: Arc<Context>| async move {
+        let retire = |context: Arc<Context>, key: Key| async move {
             let record = context.read_record(&key).await?.ok_or_else(|| no_record(&key))?;
             refuse_newer(&record)?;
             let held =
@@ -246,7 +253,7 @@ impl LockClient {
                 Written::Refused(_) => Err(held()),
             }
         };
-        self.keeper.call(retire).await
+        Tries::within(self, OPERATOR_PATIENCE).send(|| self.keeper.call(|context| retire(context, key.clone()))).await
     }
 }
 

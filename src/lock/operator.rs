@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::client::LockClient;
 use super::records::{no_record, refuse_newer};
+use super::tries::{OPERATOR_PATIENCE, Tries};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, no_randomness};
 use crate::protocol::{Instruction, MOST_PAUSE, SentAt};
@@ -12,8 +13,6 @@ use crate::store::{Instruct, Key, LockRecord, Written, check_instruction};
 
 /// How often the record is read while an operator waits.
 const READ_EVERY: Duration = Duration::from_millis(250);
-/// How often an instruction is written if the record changes each time between its read and the write.
-const MAX_TRIES: usize = 5;
 /// A term usually ends within this time after a request: three heartbeats and the drain of five seconds.
 const WAIT: Duration = Duration::from_secs(30);
 
@@ -21,6 +20,8 @@ const WAIT: Duration = Duration::from_secs(30);
 ///
 /// The instructions are written into the record of the election. They need the permissions that candidates have, and no
 /// connection to the leader. Plain locks hear no requests: see [`LockClient::force_release`].
+///
+/// While DynamoDB throttles an instruction, or the record changes before it is written, it is repeated for up to 15 s.
 ///
 /// ```
 /// # use dynamo_elector::{Error, Handoff, LockClient};
@@ -130,11 +131,12 @@ impl Operator {
     pub async fn transfer(&self, name: impl Into<Key>, to: impl Into<String>) -> Result<Handoff, Error> {
         let (key, to) = (self.locks.key(name.into())?, to.into());
         let nomination = self.identified(Instruction { candidate: Some(to.clone()), ..self.instruction.clone() })?;
-        let (record, token) = self.leader(&key).await?;
+        let tries = &mut self.tries();
+        let (record, token) = self.leader(tries, &key).await?;
         if record.owner() == to || record.candidate_name() == Some(&*to) {
             return Ok(Handoff::Done(record));
         }
-        let record = self.nominate(&key, record, token, &nomination).await?;
+        let record = self.nominate(tries, &key, record, token, &nomination).await?;
         match self.accepted(&key, record, &nomination).await? {
             Some(owner) => Ok(match self.next_term(&key, token, None).await? {
                 Handoff::Done(record) if record.owner() != owner => Handoff::Overtaken(record),
@@ -195,14 +197,19 @@ impl Operator {
     /// As [`pause`](Self::pause).
     pub async fn resume(&self, name: impl Into<Key>) -> Result<LockRecord, Error> {
         let key = self.locks.key(name.into())?;
-        for _ in 0..MAX_TRIES {
-            let record = self.read(&key).await?;
+        let tries = &mut self.tries();
+        loop {
+            let record = self.read(tries, &key).await?;
             let Some(pause) = record.pause().map(|pause| pause.id.clone()) else { return Ok(record) };
-            if let Ok(record) = self.write(&key, Instruct::Resume { pause }).await? {
+            if let Ok(record) = self.write(tries, &key, &Instruct::Resume { pause }).await? {
                 return Ok(record);
             }
+            tries.back_off(busy(&key)).await?;
         }
-        Err(busy(&key))
+    }
+
+    fn tries(&self) -> Tries<'_> {
+        Tries::within(&self.locks, OPERATOR_PATIENCE)
     }
 
     /// The instruction with an id and the present time.
@@ -213,15 +220,15 @@ impl Operator {
         Ok(Instruction { id: id.as_str().to_owned(), at: context.clock.wall_text(), ..instruction })
     }
 
-    async fn read(&self, key: &Key) -> Result<LockRecord, Error> {
-        let record = self.locks.get(key.clone()).await?.ok_or_else(|| no_record(key))?;
+    async fn read(&self, tries: &mut Tries<'_>, key: &Key) -> Result<LockRecord, Error> {
+        let record = tries.send(|| self.locks.get(key.clone())).await?.ok_or_else(|| no_record(key))?;
         refuse_newer(&record)?;
         Ok(record)
     }
 
     /// The record while somebody leads who can be asked, and the token of that term.
-    async fn leader(&self, key: &Key) -> Result<(LockRecord, u64), Error> {
-        let record = self.read(key).await?;
+    async fn leader(&self, tries: &mut Tries<'_>, key: &Key) -> Result<(LockRecord, u64), Error> {
+        let record = self.read(tries, key).await?;
         if record.is_released() {
             let why = record.pause().map_or_else(
                 || "its last term has ended".to_owned(),
@@ -240,7 +247,18 @@ impl Operator {
     }
 
     /// Writes an instruction. Returns the record with it, or the one that did not satisfy its condition.
-    async fn write(&self, key: &Key, instruct: Instruct) -> Result<Result<LockRecord, LockRecord>, Error> {
+    ///
+    /// It may be repeated, because its condition lets a second copy change nothing (R15).
+    async fn write(
+        &self,
+        tries: &mut Tries<'_>,
+        key: &Key,
+        instruct: &Instruct,
+    ) -> Result<Result<LockRecord, LockRecord>, Error> {
+        tries.send(|| self.write_once(key, instruct.clone())).await
+    }
+
+    async fn write_once(&self, key: &Key, instruct: Instruct) -> Result<Result<LockRecord, LockRecord>, Error> {
         let key = key.clone();
         let write = |context: Arc<Context>| async move {
             let sent = SentAt(context.clock.now());
@@ -255,17 +273,18 @@ impl Operator {
     async fn step_down(&self, key: Key, at_once: bool) -> Result<Handoff, Error> {
         let key = self.locks.key(key)?;
         let request = self.identified(Instruction { at_once, ..self.instruction.clone() })?;
-        let (record, token) = self.leader(&key).await?;
+        let tries = &mut self.tries();
+        let (record, token) = self.leader(tries, &key).await?;
         let ask = Instruct::StepDown { token, request };
-        self.ask(&key, &record, &ask).await?;
+        self.ask(tries, &key, &record, &ask).await?;
         self.next_term(&key, token, Some(ask)).await
     }
 
     /// Asks the leader to step down. One that was asked before is about to do so.
-    async fn ask(&self, key: &Key, record: &LockRecord, ask: &Instruct) -> Result<(), Error> {
+    async fn ask(&self, tries: &mut Tries<'_>, key: &Key, record: &LockRecord, ask: &Instruct) -> Result<(), Error> {
         if !record.is_released() && record.step_down_request().is_none() {
             // If this is refused, the term has ended meanwhile, or another operator was faster.
-            let _ = self.write(key, ask.clone()).await?;
+            let _ = self.write(tries, key, ask).await?;
         }
         Ok(())
     }
@@ -275,7 +294,8 @@ impl Operator {
         let clock = self.locks.context().clock;
         let until = clock.now().after(self.wait);
         loop {
-            let record = self.read(key).await?;
+            let tries = &mut Tries::within(&self.locks, until.since(clock.now()));
+            let record = self.read(tries, key).await?;
             if !record.is_released() && record.fencing_token() != Some(token) {
                 return Ok(Handoff::Done(record));
             }
@@ -285,7 +305,7 @@ impl Operator {
             }
             if let Some(ask) = &ask {
                 // The leader's claim may have arrived once more, and have removed the request.
-                self.ask(key, &record, ask).await?;
+                self.ask(tries, key, &record, ask).await?;
             }
             self.locks.pause(READ_EVERY).await;
         }
@@ -295,6 +315,7 @@ impl Operator {
     /// already, or the leader is about to change.
     async fn nominate(
         &self,
+        tries: &mut Tries<'_>,
         key: &Key,
         mut record: LockRecord,
         token: u64,
@@ -305,16 +326,16 @@ impl Operator {
             let is_nominated = found.nomination().is_some_and(|found| found.id == nomination.id);
             is_same_term && !is_nominated && found.step_down_request().is_none()
         };
-        for _ in 0..MAX_TRIES {
+        loop {
             let nominate =
                 Instruct::Nominate { token, seen: record.observed().version, nomination: nomination.clone() };
-            record = match self.write(key, nominate).await? {
+            match self.write(tries, key, &nominate).await? {
                 // The leader has renewed its lease since the record was read.
-                Err(found) if is_open(&found) => found,
+                Err(found) if is_open(&found) => tries.back_off(busy(key)).await?,
                 Ok(found) | Err(found) => return Ok(found),
-            };
+            }
+            record = self.read(tries, key).await?;
         }
-        Err(busy(key))
     }
 
     /// Waits until the nominee has accepted. Returns its owner name. `None`: the nomination was withdrawn, because nobody
@@ -339,10 +360,10 @@ impl Operator {
             }
             if clock.now() < until {
                 self.locks.pause(READ_EVERY).await;
-                record = self.read(key).await?;
+                record = self.read(&mut self.tries(), key).await?;
                 continue;
             }
-            match self.write(key, Instruct::Withdraw { nomination: mine.id.clone() }).await? {
+            match self.write(&mut self.tries(), key, &Instruct::Withdraw { nomination: mine.id.clone() }).await? {
                 Ok(_) => return Ok(None),
                 // It was accepted at the last moment, or the term has ended.
                 Err(found) => record = found,
@@ -353,8 +374,9 @@ impl Operator {
     async fn pause_record(&self, key: Key, asks: bool) -> Result<LockRecord, Error> {
         let key = self.locks.key(key)?;
         let pause = self.identified(self.instruction.clone())?;
-        for _ in 0..MAX_TRIES {
-            let record = self.read(&key).await?;
+        let (tries, mut is_first) = (&mut self.tries(), true);
+        loop {
+            let record = self.read(tries, &key).await?;
             let is_asked = record.is_released() || record.step_down_request().is_some();
             let step_down = record.fencing_token().filter(|_| asks && !is_asked);
             let instruct = match (record.pause(), step_down) {
@@ -365,10 +387,13 @@ impl Operator {
                     Instruct::Pause { pauses: record.observed().pauses(), pause: pause.clone(), step_down }
                 }
             };
-            // The next read shows whether a leader is left that was not asked.
-            let _ = self.write(&key, instruct).await?;
+            // The next read shows whether a leader is left that was not asked. One write is enough unless others write
+            // too, for example an operator who resumes the election each time.
+            if self.write(tries, &key, &instruct).await?.is_err() || !is_first {
+                tries.back_off(busy(&key)).await?;
+            }
+            is_first = false;
         }
-        Err(busy(&key))
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::client::LockClient;
 use super::records::{no_record, refuse_newer};
+use super::tries::{OPERATOR_PATIENCE, Tries};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, FencingTokens};
 use crate::protocol::{Consistency, MAX_TOKEN};
@@ -72,13 +73,15 @@ impl IntoFuture for Repair {
                     format!("no fencing token can follow that one: they end at {MAX_TOKEN}, give a smaller one");
                 return Err(Error::new(ErrorKind::InvalidInput, message));
             }
-            let repair = |context: Arc<Context>| async move {
+            let repair = |context: Arc<Context>, key: Key| async move {
                 if context.settings.fencing == FencingTokens::FenceRecord {
                     repair_fence(&context, &key, options).await?;
                 }
                 repair_record(&context, &key, options).await
             };
-            locks.keeper.call(repair).await
+            // Each try reads anew, and leaves alone what an earlier one has repaired.
+            let mut tries = Tries::within(&locks, OPERATOR_PATIENCE);
+            tries.send(|| locks.keeper.call(|context| repair(context, key.clone()))).await
         })
     }
 }
