@@ -6,13 +6,11 @@ use super::context::Context;
 use super::event::{LeaseEvent, LeaseObserver};
 use super::random::no_randomness;
 use crate::error::{Error, ErrorKind};
-use crate::protocol::Consistency;
+use crate::protocol::{Backoff, Consistency, Retry};
 use crate::store::{Key, PastTerm};
 
-/// How often a leader tries to record a term, a lease apart. An outage that lasts longer costs an entry.
-const MAX_TRIES: u32 = 3;
-/// How often one try repeats its write while other leaders record their terms.
-const MAX_WRITES: u32 = 5;
+/// For how many leases after its first failure a leader tries to record a term. A longer outage costs an entry.
+const PATIENCE_IN_LEASES: u32 = 3;
 
 /// Records a term that has ended, in the background and as the least urgent request. Only the last of its failures is
 /// reported, and nothing depends on it.
@@ -33,20 +31,26 @@ pub(super) fn record_in_background(
 }
 
 async fn record(context: &Context, key: &Key, term: &PastTerm, observer: &Weak<dyn LeaseObserver>) {
-    for attempt in 1.. {
+    let (lease, mut retry) = (context.settings.timing.lease(), None);
+    loop {
         let recorded = {
             // Thousands of elections may have changed hands together. Their reads and claims go first.
             let _permit = context.term_histories.acquire().await;
             add(context, key, term).await
         };
         let Err(error) = recorded else { return };
-        if attempt == MAX_TRIES || !error.kind().is_transient() {
+        let now = context.clock.now();
+        // Nobody waits for the entry, so the pauses are long from the start.
+        let retry = retry.get_or_insert_with(|| {
+            Retry::until(now.after(lease.saturating_mul(PATIENCE_IN_LEASES)))
+                .with_backoff(Backoff { first: lease, longest: lease })
+        });
+        if !(error.kind().is_transient() && back_off(context, retry).await) {
             if let Some(observer) = observer.upgrade() {
                 observer.on_event(LeaseEvent::TermNotRecorded { error: &error });
             }
             return;
         }
-        context.clock.sleep_until(context.clock.now().after(context.settings.timing.lease())).await;
     }
 }
 
@@ -54,7 +58,8 @@ async fn add(context: &Context, key: &Key, term: &PastTerm) -> Result<(), Error>
     let version = context.background_random.version().ok_or_else(no_randomness)?;
     // An old answer is corrected by the write that it leads to.
     let mut history = context.store.read_history(key, Consistency::Eventual).await?;
-    for _ in 0..MAX_WRITES {
+    let mut retry = Retry::until(context.clock.now().after(context.settings.timing.operation_timeout()));
+    loop {
         if !history.add(term.clone()) {
             return Ok(());
         }
@@ -63,6 +68,16 @@ async fn add(context: &Context, key: &Key, term: &PastTerm) -> Result<(), Error>
             Ok(()) => return Ok(()),
             Err(other) => history = other,
         }
+        // Terms end rarely, so the history that the refusal has shown is still the latest one after a pause.
+        if !back_off(context, &mut retry).await {
+            return Err(Error::new(ErrorKind::Unavailable, format!("the history of {key} changed before each write")));
+        }
     }
-    Err(Error::new(ErrorKind::Unavailable, format!("the history of {key} changed before each write")))
+}
+
+/// Waits until the next try is due. `false` if there is no time for one.
+async fn back_off(context: &Context, retry: &mut Retry) -> bool {
+    let Some(next) = retry.after_failure(context.clock.now(), context.background_random.jitter()) else { return false };
+    context.clock.sleep_until(next).await;
+    true
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::Config;
 use futures::FutureExt;
-use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{ClientSettings, Context, Random, Ready, TableState, watch_table};
 use crate::panics::describe_panic;
+use crate::protocol::Retry;
 use crate::store::{
     Connect, CredentialsCache, Host, NotEnsured, RequestTimeouts, Schema, Store, TableOptions, Times, own_client,
     sdk_config,
@@ -79,7 +79,7 @@ pub(super) async fn prepare(
     });
     let store = Store::new(client, reconnect, host, schema, meter, timeouts);
     if let Some(options) = &start.create_table {
-        create_table(&store, options, &own).await?;
+        create_table(&store, options, &own, clock, &random.split()).await?;
     }
     let checked = check_table(&store, &own, &table_state, &telemetry).await?;
     let check = table_state.note(&checked);
@@ -115,20 +115,26 @@ async fn check_table(
 
 /// How long the start tries to find out whether the table exists, before it continues without creating it.
 const CREATE_TABLE_TIMEOUT: Duration = Duration::from_secs(10);
-const CREATE_TABLE_RETRY: Duration = Duration::from_millis(500);
 
 /// Creates the table if it is missing. If that remains unknown, the client starts as without this setting. Waits for
 /// credentials that are still being loaded.
-async fn create_table(store: &Store, options: &TableOptions, credentials: &CredentialsCache) -> Result<(), Error> {
-    let since = Instant::now();
+async fn create_table(
+    store: &Store,
+    options: &TableOptions,
+    credentials: &CredentialsCache,
+    clock: Clock,
+    random: &Random,
+) -> Result<(), Error> {
+    let mut retry = Retry::until(clock.now().after(CREATE_TABLE_TIMEOUT));
     loop {
         match store.ensure_table(options).await {
             Err(NotEnsured::Unknown(error)) => match error.kind() {
                 ErrorKind::Credentials if credentials.load_ended().await => {}
                 ErrorKind::InvalidInput => return Err(error),
-                kind if kind.is_transient() && since.elapsed() < CREATE_TABLE_TIMEOUT => {
-                    tokio::time::sleep(CREATE_TABLE_RETRY).await
-                }
+                kind if kind.is_transient() => match retry.after_failure(clock.now(), random.jitter()) {
+                    Some(next) => clock.sleep_until(next).await,
+                    None => return Ok(()),
+                },
                 _ => return Ok(()),
             },
             done => return Ok(done?),
