@@ -42,6 +42,7 @@ mod panics;
 mod privileges;
 mod queue;
 mod reading;
+mod refusals;
 mod release_file;
 mod released;
 mod requests;

@@ -44,6 +44,14 @@ fn no_try_is_planned_for_the_deadline_or_later() {
 }
 
 #[test]
+fn deadline_only_moves_closer() {
+    let mut retry = Retry::until(at(4_000));
+    retry.end_by(at(400));
+    retry.end_by(at(9_000));
+    assert_eq!(tries(retry, at(0), || 1.0), [50, 150, 350].map(at));
+}
+
+#[test]
 fn processes_that_fail_together_for_an_hour_spread_their_retries() {
     const PROCESSES: u32 = 200;
     let mut random = fastrand::Rng::with_seed(1);

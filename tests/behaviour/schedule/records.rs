@@ -157,3 +157,14 @@ async fn each_of_the_last_runs_keeps_its_reason() {
         assert_eq!(stored.contains("reasons"), (3..15).contains(&ended), "{stored}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn error_about_a_damaged_record_is_one_short_line() {
+    let locks = scheduler().await;
+    let state = serde_json::json!({ "format": 1, "requests": [{ "kind": "two\nlines".repeat(100) }] }).to_string();
+    let item = [("key", text("e#schedule")), ("recordVersionNumber", text("v")), ("scheduleState", text(&state))];
+    put(&locks.engine, &item).await;
+    let error = dynamo_elector::schedule::ScheduleAdmin::new(&locks, "e").unwrap().summary().await.unwrap_err();
+    let message = error.to_string();
+    assert!(message.contains("two") && !message.contains('\n') && message.len() < 400, "{message}");
+}
