@@ -2,4 +2,5 @@
 
 mod data;
 mod names;
+mod shards;
 mod write;

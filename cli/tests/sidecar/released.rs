@@ -1,14 +1,19 @@
 //! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
 //!
 //! Each test uses the program and lists what it finds. The lists in `cli/tests/fixtures` are what these tests found in
-//! 1c65297. A new release copies its lists from `target/tmp`, without the lines that depend on timing.
+//! 1c65297 and 894a76c. A new release adds its lists from `target/tmp`, without the lines that depend on timing.
 
-use std::collections::BTreeSet;
+mod cron;
+mod shards;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use dynamo_elector_rig::cli::{Place, Running, Server, program, wait_for, wait_until};
+use rustix::process::Signal;
 use serde_json::Value;
 
 #[derive(Default)]
@@ -45,6 +50,22 @@ impl Found {
         if let Ok(value) = serde_json::from_str(&response.body) {
             self.json(&format!("{request}: "), &value);
         }
+    }
+
+    /// Adds each metric with its type.
+    fn metrics(&mut self, server: &Server) {
+        let metrics = server.get("/metrics").body;
+        self.0.extend(metrics.lines().filter_map(|line| Some(format!("metric {}", line.strip_prefix("# TYPE ")?))));
+    }
+
+    /// Waits for `sh variables NAME`, and adds the variables that it has got from the program.
+    fn variables(&mut self, folder: &Path, name: &str) -> BTreeMap<String, String> {
+        let text = wait_for(name, || std::fs::read_to_string(folder.join(format!("{name}.env"))).ok());
+        let ours = text.lines().filter(|line| line.starts_with("ELECTION_") || line.starts_with("JOB_"));
+        let ours = ours.filter_map(|line| line.split_once('=')).map(|(name, value)| (name.into(), value.into()));
+        let ours: BTreeMap<String, String> = ours.collect();
+        self.0.extend(ours.keys().map(|variable| format!("variable of {name}: {variable}")));
+        ours
     }
 
     /// Adds the flags of a command and of those below it, with their variables, defaults and values.
@@ -105,6 +126,28 @@ fn command(folder: &Path, line: &str) -> Command {
     command
 }
 
+/// A folder with the table of 894a76c, and with the script `variables`.
+fn stored_table() -> Place {
+    let place = Place::new();
+    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/894a76c.db");
+    std::fs::copy(table, place.file()).unwrap();
+    place.write("variables", "env > $1.$$ && mv $1.$$ $1.env");
+    place
+}
+
+fn answer(folder: &Path, line: &str) -> Value {
+    let output = command(folder, line).output().unwrap();
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}, {output:?}"))
+}
+
+/// Starts a process that serves on a Unix socket, and waits until it is ready. Its output goes to the file `stdout`.
+fn start(folder: &Path, mut command: Command) -> (Running, Server) {
+    command.stdout(File::create(folder.join("stdout")).unwrap()).stderr(Stdio::null());
+    let (process, server) = (Running::start(command), Server::Unix(folder.join("socket")));
+    wait_until("the server", || server.send("GET /readyz", "").is_ok_and(|response| response.status == 200));
+    (process, server)
+}
+
 #[test]
 fn released_flags_exist() {
     let mut found = Found::default();
@@ -148,6 +191,34 @@ fn released_commands_work_on_released_data() {
 }
 
 #[test]
+fn hooks_get_released_variables() {
+    let mut found = Found::default();
+    for (verb, options, hooks) in [
+        ("run", "--http unix:socket --check-every 100ms", &["on-elected", "check", "on-lost"][..]),
+        ("serve", "--listen unix:socket --drain 100ms", &["on-elected", "on-lost"]),
+        ("cron", "--http unix:socket crontab", &["on-elected", "on-lost"]),
+    ] {
+        let place = stored_table();
+        let folder = place.path();
+        place.write("crontab", "@yearly true");
+        let mut line = command(folder, &format!("{verb} --name e --timing aggressive --token-file token {options}"));
+        line.args(hooks.iter().map(|hook| format!("--{hook}=sh variables {verb}-{hook}")));
+        if verb == "run" {
+            line.args(["--", "sleep", "1000"]);
+        }
+        let (mut process, _) = start(folder, line);
+        for hook in hooks {
+            if *hook == "on-lost" {
+                process.signal(Signal::TERM);
+                process.code();
+            }
+            found.variables(folder, &format!("{verb}-{hook}"));
+        }
+    }
+    found.assert_has_released("hooks.txt");
+}
+
+#[test]
 fn released_routes_work() {
     let (place, mut found) = (Place::new(), Found::default());
     let folder = place.path();
@@ -177,8 +248,7 @@ fn released_routes_work() {
         /v1/elections/e /v1/elections/absent /v1/history/e /v1/token /v1/leader/address /ui /ui/ /ui/election?name=e \
         /ui/live.js /ui/style.css /ui/icon.svg";
     paths.split(' ').for_each(|path| found.request(&two.server, &format!("GET {path}")));
-    let metrics = two.server.get("/metrics").body;
-    found.0.extend(metrics.lines().filter_map(|line| Some(format!("metric {}", line.strip_prefix("# TYPE ")?))));
+    found.metrics(&two.server);
 
     for action in ["transfer?to=one&", "hand-off?", "pause?", "resume?"] {
         let accepted = two.server.post(&format!("/v1/operator/{action}name=e&by=operator&reason=test"));

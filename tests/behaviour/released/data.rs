@@ -13,7 +13,7 @@ use super::write;
 use crate::schedule::Log;
 use crate::support::{delete, drop_after, sleep, text, within};
 
-const RELEASES: [&str; 2] = ["9c778bd", "1c65297"];
+const RELEASES: [&str; 3] = ["9c778bd", "1c65297", "894a76c"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
@@ -28,7 +28,7 @@ fn open(release: &str) -> (Embedded, tempfile::TempDir) {
 }
 
 /// An engine in memory with these items, a client, and one with fence records.
-async fn clients(items: Vec<Value>) -> (Embedded, LockClient, LockClient) {
+pub(super) async fn clients(items: Vec<Value>) -> (Embedded, LockClient, LockClient) {
     let engine = Embedded::in_memory().unwrap();
     let builder = |seed| LockClient::embedded(&engine, "locks").simulated(seed);
     let locks = builder(11).build().await.unwrap();
@@ -37,14 +37,14 @@ async fn clients(items: Vec<Value>) -> (Embedded, LockClient, LockClient) {
     (engine, locks, fenced)
 }
 
-async fn items_of(release: &str) -> Vec<Value> {
+pub(super) async fn items_of(release: &str) -> Vec<Value> {
     let (engine, _folder) = open(release);
     write::items(&engine).await
 }
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    for (release, records) in RELEASES.into_iter().zip([4, 7]) {
+    for (release, records) in RELEASES.into_iter().zip([4, 7, 33]) {
         let (engine, _folder) = open(release);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
         let listed: Vec<_> = locks.list().try_collect().await.unwrap();
@@ -133,6 +133,12 @@ async fn jobs_go_on_where_they_stood() {
     assert_eq!(runs, expected);
 }
 
+/// The key of an item, without the number of a slot, which is no part of the format.
+pub(super) fn kind_of(item: &Value) -> String {
+    let key = item["key"]["S"].as_str().unwrap();
+    key.split_inclusive("#member#").next().unwrap().to_owned()
+}
+
 /// Adds the path and type of each value, also within texts of JSON. Numbers keep their value: some name a format.
 fn describe(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     match value {
@@ -154,13 +160,22 @@ fn describe(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 async fn records_are_written_with_all_released_fields() {
     let fields = |items: Vec<Value>| {
         let mut found = BTreeSet::new();
-        items.iter().for_each(|item| describe(item["key"]["S"].as_str().unwrap(), item, &mut found));
+        // `shards.rs` compares the maps, and the tests of the command line the jobs of the crontab.
+        for mut item in items.into_iter().filter(|item| !kind_of(item).starts_with("crontab")) {
+            item.pointer_mut("/shardMap/S").map(Value::take);
+            describe(&kind_of(&item), &item, &mut found);
+        }
         found
     };
-    let (engine, locks, fenced) = clients(Vec::new()).await;
+    let engine = Embedded::in_memory().unwrap();
+    let locks = write::client(&engine, 11).build().await.unwrap();
+    let fenced = write::client(&engine, 12).fencing_tokens(FencingTokens::FenceRecord).build().await.unwrap();
     write::locks_and_elections(&locks, &fenced).await;
     write::jobs_and_instructions(&locks, tempfile::tempfile().unwrap()).await;
-    let today = fields(write::items(&engine).await);
+    let mut items = write::items(&engine).await;
+    items.extend(write::shards().await);
+    write::save(items.clone());
+    let today = fields(items);
     for release in RELEASES {
         let missing = &fields(items_of(release).await) - &today;
         assert!(missing.is_empty(), "{release} wrote {missing:#?}");

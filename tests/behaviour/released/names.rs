@@ -2,6 +2,8 @@
 
 #![allow(deprecated, reason = "that is what is tested")]
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use dynamo_elector::{
@@ -142,7 +144,14 @@ async fn every_released_metric_is_scraped() {
     let _scenario = Scenario::start().await;
     sleep(1).await;
     let scrape = Scrape::of(&recorder);
+    // Metrics with their types, and series with their labels. A new release copies the list from `target/tmp`.
+    let types = scrape.types.iter().map(|(name, kind)| format!("{name} {kind}"));
+    let series = scrape.values.keys().filter(|series| !series.contains("_bucket{") && !series.contains("_sum{"));
+    let series = series.map(|series| series.replace(r#"name="scheduled""#, r#"name="e""#));
+    let today: BTreeSet<String> = types.chain(series).collect();
+    let list: String = today.iter().map(|line| format!("{line}\n")).collect();
+    std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join("metrics.txt"), list).unwrap();
     let released = include_str!("../../fixtures/metrics.txt").lines();
-    let missing: Vec<_> = released.filter(|name| !scrape.types.contains_key(*name)).collect();
+    let missing: Vec<_> = released.filter(|line| !today.contains(*line)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }

@@ -1,15 +1,24 @@
 //! Writes one record of each kind. The files in `tests/fixtures` come from this code, built against the release that
 //! names them, in simulated time. What is forgotten here stands for a crash.
+//!
+//! `records_are_written_with_all_released_fields` leaves the table for a new release in `target/tmp/released`.
+//! `cli/tests/fixtures/add-crontab` completes it.
 
 use std::fs::File;
 use std::mem::forget;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::schedule::{Job, Run, Schedule};
-use dynamo_elector::{Elector, Embedded, LockClient};
+use dynamo_elector::shards::{Shard, ShardAdmin, Shards, ShardsBuilder};
+use dynamo_elector::{Elector, Embedded, LockClient, LockClientBuilder, WorkResult};
 
 const MINUTE: Duration = Duration::from_secs(60);
+
+pub(super) fn client(engine: &Embedded, seed: u64) -> LockClientBuilder {
+    LockClient::embedded(engine, "locks").simulated(seed).owner("writer")
+}
 
 /// The items of the table, as DynamoDB's JSON.
 pub(super) async fn items(engine: &Embedded) -> Vec<serde_json::Value> {
@@ -23,6 +32,20 @@ pub(super) async fn put(engine: &Embedded, items: Vec<serde_json::Value>) {
         let body = serde_json::json!({ "TableName": "locks", "Item": item }).to_string();
         assert_eq!(engine.dispatch("DynamoDB_20120810.PutItem", body.into()).await.0, 200);
     }
+}
+
+/// Writes the items to a new file in a folder of its own, where the engine keeps further files.
+pub(super) fn save(items: Vec<serde_json::Value>) {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
+    _ = std::fs::remove_dir_all(&folder);
+    std::fs::create_dir_all(&folder).unwrap();
+    let save = async move {
+        let engine = Embedded::open(folder.join("locks.db")).unwrap();
+        LockClient::embedded(&engine, "locks").build().await.unwrap().shutdown().await;
+        put(&engine, items).await;
+    };
+    // In real time.
+    std::thread::spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(save)).join().unwrap();
 }
 
 /// What 9c778bd has. `fenced` keeps its tokens in fence records.
@@ -79,4 +102,54 @@ pub(super) async fn jobs_and_instructions(locks: &LockClient, release_file: File
     let asked = Elector::builder(locks, "asked").release_file(release_file).build().unwrap();
     forget((asked.campaign().await.unwrap(), asked));
     operator.hand_off("asked").await.unwrap();
+}
+
+/// What 894a76c has added: groups with members in each state, and shards with each mark. They have an engine of their
+/// own, since the jobs must not go on meanwhile.
+pub(super) async fn shards() -> Vec<serde_json::Value> {
+    let engine = Embedded::in_memory().unwrap();
+    let connect = async |seed| client(&engine, seed).build().await.unwrap();
+    let join = async |seed, group: &str, name: &str, settings: fn(ShardsBuilder) -> ShardsBuilder| {
+        let member = settings(Shards::builder(&connect(seed).await, group).member_name(name)).build().unwrap();
+        let running = member.clone();
+        tokio::spawn(async move { running.run(shard_work).await });
+        tokio::time::sleep(MINUTE / 2).await;
+        member
+    };
+    let operator = connect(20).await;
+
+    join(21, "numbered", "large", |member| member.count(6).weight(2).advertise("10.0.0.1:80\n\0")).await;
+    join(22, "numbered", "small", |member| member.count(6).max_shards(1)).await;
+    ShardAdmin::new(&operator, "numbered").unwrap().pause(["2"]).await.unwrap();
+
+    join(23, "failing", "unlucky", |member| member.initial_names(["fails", "works"])).await;
+
+    let names = |member: ShardsBuilder| {
+        member.initial_names(["stuck/São Paulo", "stuck/paused", "stuck/removed"]).drain_timeout(MINUTE * 60)
+    };
+    let named = ShardAdmin::new(&operator, "named").unwrap();
+    let leaving = join(24, "named", "leaving", names).await;
+    join(25, "named", "drained", |member| member.initial_names(["unused"])).await;
+    named.drain("drained").await.unwrap();
+    join(26, "named", "new", |member| member.initial_names(["unused"]).rebalance_delay(MINUTE * 60)).await;
+    named.pause(["stuck/paused"]).await.unwrap();
+    named.remove(["stuck/removed"]).await.unwrap();
+    tokio::spawn(async move { leaving.shutdown().await });
+    tokio::time::sleep(MINUTE / 2).await;
+    items(&engine).await
+}
+
+/// The value that a shard saves.
+pub(super) fn checkpoint_of(shard: &str) -> Vec<u8> {
+    [shard.as_bytes(), &[0, 255]].concat()
+}
+
+async fn shard_work(shard: Shard) -> WorkResult {
+    shard.checkpoint().await?.save(checkpoint_of(shard.name())).await?;
+    match shard.name() {
+        "fails" => return Err("it fails".into()),
+        name if name.starts_with("stuck/") => std::future::pending().await,
+        _ => shard.cancelled().await,
+    }
+    Ok(())
 }

@@ -1,0 +1,93 @@
+//! How a crontab is read, and its jobs in the stored table.
+
+use std::path::Path;
+
+use dynamo_elector::Embedded;
+use dynamo_elector_rig::cli::wait_until;
+use serde_json::{Value, json};
+
+use super::{Found, answer, command, start, stored_table};
+
+/// Names identify records, and followers compare digests. So the values count here, not only the fields.
+#[test]
+fn crontab_has_released_names_options_and_times() {
+    let (folder, mut found) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures"), Found::default());
+    let line = "cron syntax.crontab --dry-run --from 2027-03-27";
+    found.command(&folder, line);
+    let report = answer(&folder, line);
+    found.0.insert(format!("digest: {}", report["digest"]));
+    for job in report["jobs"].as_array().unwrap() {
+        let (line, options) = (job["line"].as_u64().unwrap(), job["options"].as_object().unwrap());
+        let times: Vec<_> = job["next"].as_array().unwrap().iter().map(|time| &time["utc"]).collect();
+        let facts = [format!("name {}", job["name"]), format!("runs {} at {}", job["command"], json!(times))];
+        let options = options.iter().map(|(key, value)| format!("{key} {value}"));
+        found.0.extend(options.chain(facts).map(|fact| format!("line {line:02}: {fact}")));
+    }
+    found.command(&folder, "cron /dev/null --dry-run");
+    found.assert_has_released("crontab.txt");
+}
+
+/// Each job as its name, its number of runs, the states of its past runs, and whether it is paused.
+fn jobs(folder: &Path) -> Value {
+    let row = |job: &Value| {
+        let states: Vec<_> = job["ended"].as_array().unwrap().iter().map(|run| &run["state"]).collect();
+        json!([job["name"], job["runs"], states, job["paused"].is_object()])
+    };
+    answer(folder, "jobs crontab list")["jobs"].as_array().unwrap().iter().map(row).collect()
+}
+
+/// Adds the fields of the crontab's records, and the values that another release compares with its own.
+fn add_records(found: &mut Found, folder: &Path) {
+    let engine = Embedded::open(folder.join("locks.db")).unwrap();
+    let scan = engine.dispatch("DynamoDB_20120810.Scan", br#"{"TableName":"locks"}"#.to_vec());
+    let table: Value = serde_json::from_slice(&tokio::runtime::Runtime::new().unwrap().block_on(scan).1).unwrap();
+    for item in table["Items"].as_array().unwrap() {
+        let key = item["key"]["S"].as_str().unwrap();
+        if let Some(state) = item["scheduleState"]["S"].as_str().filter(|_| key.starts_with("crontab#")) {
+            let state: Value = serde_json::from_str(state).unwrap();
+            found.json(&format!("{key}: "), item);
+            found.json(&format!("{key}: .scheduleState"), &state);
+            let values =
+                ["format", "timetable", "digest"].into_iter().filter_map(|name| Some((name, state.get(name)?)));
+            found.0.extend(values.map(|(name, value)| format!("{key}: {name} is {value}")));
+        }
+    }
+}
+
+#[test]
+fn stored_crontab_goes_on_where_it_stood() {
+    let (place, mut found) = (stored_table(), Found::default());
+    let folder = place.path();
+    place.write("crontab", include_str!("../../fixtures/stored.crontab"));
+    found.command(folder, "jobs crontab list");
+    let stored = json!([
+        ["bill", 1, ["succeeded"], false],
+        ["echo-d56052f4", 0, [], true],
+        ["exit-f83f8905", 1, ["failed"], false],
+        ["test-fba680b5", 0, [], false],
+    ]);
+    assert_eq!(jobs(folder), stored);
+
+    place.write("go", "");
+    let (_cron, server) =
+        start(folder, command(folder, "cron crontab --name crontab --http unix:socket --log-format json"));
+    let repeated = found.variables(folder, "job");
+    let values = ["JOB_NAME", "JOB_ATTEMPT", "ELECTION_FENCING_TOKEN"].map(|name| &repeated[name]);
+    assert_eq!(values, ["test-fba680b5", "2", "2"]);
+    let expected = json!([
+        ["bill", 2, ["succeeded", "succeeded"], false], // a trigger that no leader had read
+        ["echo-d56052f4", 0, [], true],
+        ["exit-f83f8905", 1, ["failed"], false],
+        ["test-fba680b5", 1, ["succeeded"], false], // was interrupted
+    ]);
+    wait_until("the results", || jobs(folder) == expected);
+    found.json("output of a job: ", &serde_json::from_str(&place.wait_for_line("stdout", "billing for blue")).unwrap());
+    add_records(&mut found, folder);
+
+    let paths = "/leader /v1/status /metrics /ui/jobs?name=crontab /ui/job?name=crontab&job=bill /ui/operate?name=crontab&do=pause \
+        /ui/operate-job?name=crontab&job=bill&do=pause";
+    paths.split(' ').for_each(|path| found.request(&server, &format!("GET {path}")));
+    found.metrics(&server);
+    found.command(folder, "jobs crontab cancel-backfill bill");
+    found.assert_has_released("cron.txt");
+}

@@ -1,0 +1,64 @@
+//! The verb `shards`, and what `run --shards` gives to commands and serves.
+
+use dynamo_elector_rig::cli::wait_until;
+
+use super::{Found, answer, command, start, stored_table};
+
+#[test]
+fn released_verbs_work_on_stored_groups() {
+    let (place, mut found) = (stored_table(), Found::default());
+    for line in [
+        "list",
+        "list --all",
+        "doctor numbered",
+        "shards numbered",
+        "shards numbered status",
+        "shards numbered list",
+        "shards failing status",
+        "shards absent status",
+        "shards numbered owner order-8",
+        "shards named owner absent",
+        "shards numbered checkpoint 0",
+        "shards numbered resume 2",
+        "shards numbered pause 3",
+        "shards numbered drain small",
+        "shards named undrain drained",
+        "shards named add new",
+        "shards named checkpoint new",
+        "shards named remove new",
+        "shards named repair --yes",
+    ] {
+        found.command(place.path(), line);
+    }
+    // Routers calculate this on their own.
+    let shard = &answer(place.path(), "shards numbered owner order-8")["shard"];
+    found.0.insert(format!("the shard of order-8: {shard}"));
+    found.assert_has_released("shards.txt");
+}
+
+#[test]
+fn member_has_released_variables_and_routes() {
+    let (place, mut found) = (stored_table(), Found::default());
+    let folder = place.path();
+    let options = "--shards 1 --rebalance-delay 0 --max-shards 1 --advertise here --check-every 100ms";
+    let mut member = command(folder, &format!("run --name g --http unix:socket {options}"));
+    member.args(["--check", "sh variables check", "--", "sh", "-c", "sh variables command; sleep 1000"]);
+    let (_member, server) = start(folder, member);
+    let url = &found.variables(folder, "command")["ELECTION_CHECKPOINT_URL"];
+    found.variables(folder, "check");
+
+    let path = &url[url.find("/v1/checkpoints/").unwrap()..];
+    for (step, method, body) in [(1, "GET", ""), (2, "PUT", "17"), (3, "GET", ""), (4, "POST", "18"), (5, "GET", "")] {
+        let rest = format!("Content-Length: {}\r\n\r\n{body}", body.len());
+        let response = server.send(&format!("{method} {path}"), &rest).unwrap();
+        found.0.insert(format!("checkpoint, step {step}, {method} {body:?}: {} {:?}", response.status, response.body));
+    }
+    found.command(folder, "shards g checkpoint 0");
+    wait_until("the status", || server.get("/v1/shards").json()["running"][0] == "0");
+    wait_until("the map", || server.get("/v1/shards/map").json()["shards"][0]["state"] == "owned");
+    let paths = "/v1/shards /v1/shards/map /v1/shards/owner?key=k /v1/shards/owner /v1/checkpoints/ended /livez /healthz \
+        /readyz /startupz /metrics /ui/ /ui/shards?name=g";
+    paths.split(' ').for_each(|path| found.request(&server, &format!("GET {path}")));
+    found.metrics(&server);
+    found.assert_has_released("member.txt");
+}

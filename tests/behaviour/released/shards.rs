@@ -1,0 +1,133 @@
+//! The groups of shards that 894a76c has written: see `write::shards`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dynamo_elector::shards::{Shard, ShardAdmin, Shards};
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use super::data::{clients, items_of, kind_of};
+use super::write;
+use crate::support::{drop_after, within};
+
+const RELEASE: &str = "894a76c";
+
+#[tokio::test(start_paused = true)]
+async fn groups_are_read_whole() {
+    let (_, locks, _) = clients(items_of(RELEASE).await).await;
+    let mut lines = Vec::new();
+    for group in ["numbered", "named", "failing"] {
+        let admin = ShardAdmin::new(&locks, group).unwrap();
+        let status = admin.status().await.unwrap();
+        lines.push(format!("{group}: revision {}, count {:?}", status.map.revision(), status.map.count()));
+        for member in status.members {
+            let (name, state, weight, max) = (member.name.unwrap(), member.state, member.weight, member.max_shards);
+            let (advertised, failing) = (member.advertised.escape_ascii(), (member.failing_count, member.failing));
+            lines.push(format!("slot {}: {name} {state:?} {weight} {max:?} '{advertised}' {failing:?}", member.slot));
+        }
+        for shard in status.map.shards() {
+            assert_eq!(admin.checkpoint(&shard.name).await.unwrap(), Some(write::checkpoint_of(&shard.name)));
+            lines.push(format!("shard {}: {:?} {:?}", shard.name, shard.state, shard.owner));
+        }
+    }
+    let expected = [
+        "numbered: revision 8, count Some(6)",
+        r"slot 1: large Active 2 None '10.0.0.1:80\n\x00' (0, [])",
+        "slot 2: small Active 1 Some(1) '' (0, [])",
+        "shard 0: Owned Some(2)",
+        "shard 1: Owned Some(1)",
+        "shard 2: Paused None",
+        "shard 3: Owned Some(1)",
+        "shard 4: Owned Some(1)",
+        "shard 5: Owned Some(1)",
+        "named: revision 10, count None",
+        "slot 0: new New 1 None '' (0, [])",
+        "slot 1: leaving Leaving 1 None '' (0, [])",
+        "slot 2: drained Drained 1 None '' (0, [])",
+        "shard stuck/São Paulo: Moving Some(1)",
+        "shard stuck/paused: Paused Some(1)",
+        "shard stuck/removed: Removing Some(1)",
+        "failing: revision 3, count None",
+        r#"slot 0: unlucky Active 1 None '' (1, ["fails"])"#,
+        "shard fails: Owned Some(0)",
+        "shard works: Owned Some(0)",
+    ];
+    assert_eq!(lines, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shards_go_on_from_their_checkpoints() {
+    for (group, running) in [("numbered", &["0", "1", "3", "4", "5"][..]), ("named", &["stuck/São Paulo"])] {
+        let (_, locks, _) = clients(items_of(RELEASE).await).await;
+        let admin = ShardAdmin::new(&locks, group).unwrap();
+        let stored = admin.map().await.unwrap();
+        let member = Shards::builder(&locks, group);
+        let member = if group == "numbered" { member.count(6) } else { member.initial_names(["unused"]) };
+        let member = member.build().unwrap();
+        let (sender, mut starts) = mpsc::unbounded_channel();
+        let work = move |shard: Shard| {
+            let sender = sender.clone();
+            async move {
+                let mut checkpoint = shard.checkpoint().await?;
+                let start = (shard.name().to_owned(), shard.fencing_token(), checkpoint.value().map(<[u8]>::to_vec));
+                checkpoint.save("next").await?;
+                sender.send(start)?;
+                shard.cancelled().await;
+                Ok(())
+            }
+        };
+        tokio::spawn(async move { member.run(work).await });
+
+        assert!(drop_after(9_900, starts.recv()).await.is_none(), "{group}: the stored slots still have their leases");
+        let mut started = Vec::new();
+        for _ in running {
+            let (shard, token, checkpoint) = within(45_000, starts.recv()).await.unwrap();
+            assert!(token > stored.revision(), "{shard} has the fencing token {token}");
+            assert_eq!(checkpoint, Some(write::checkpoint_of(&shard)));
+            assert_eq!(admin.checkpoint(&shard).await.unwrap().unwrap(), b"next");
+            started.push(shard);
+        }
+        started.sort();
+        assert_eq!(started, running);
+        assert!(drop_after(60_000, starts.recv()).await.is_none(), "{group}: a paused or removed shard has started");
+        let status = admin.status().await.unwrap();
+        assert!(status.members.len() == 1 && status.map.shard("stuck/removed").is_none(), "{status:?}");
+    }
+}
+
+/// The JSON of each map, without its revision.
+fn maps(items: &[Value]) -> BTreeMap<String, Value> {
+    let map = |item: &Value| {
+        let mut map: Value = serde_json::from_str(item["shardMap"]["S"].as_str()?).unwrap();
+        assert!(map["revision"].take().is_u64());
+        Some((kind_of(item), map))
+    };
+    items.iter().filter_map(map).collect()
+}
+
+/// In a rolling deploy, earlier releases read what this one writes.
+#[tokio::test(start_paused = true)]
+async fn maps_are_written_as_released() {
+    let stored = items_of(RELEASE).await;
+    let (engine, locks, _) = clients(stored.clone()).await;
+    for (group, shard) in [("numbered", "0"), ("named", "stuck/São Paulo"), ("failing", "works")] {
+        let admin = ShardAdmin::new(&locks, group).unwrap();
+        let revision = admin.map().await.unwrap().revision();
+        admin.pause([shard]).await.unwrap();
+        admin.resume([shard]).await.unwrap();
+        assert_eq!(admin.map().await.unwrap().revision(), revision + 2);
+    }
+    assert_eq!(maps(&stored).len(), 3);
+    assert_eq!(maps(&write::items(&engine).await), maps(&stored));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slots_and_checkpoints_have_released_data() {
+    let data = |items: Vec<Value>| -> BTreeSet<_> {
+        let items = items.iter().map(|item| (kind_of(item), item["data"].to_string()));
+        items.filter(|(kind, _)| kind.contains("#member#") || kind.contains("#shard#")).collect()
+    };
+    let stored = data(items_of(RELEASE).await);
+    assert_eq!(stored.len(), 6 + 11);
+    assert_eq!(data(write::shards().await), stored);
+}
