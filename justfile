@@ -23,6 +23,11 @@ pictures:
 interop:
     .ci/interop
 
+# Lets processes of a release and of this tree replace each other. COMMIT is the last release by default.
+rollout $COMMIT="":
+    cargo test --no-run --test rollout
+    RELEASED_PROGRAM="$(.ci/released-program "$COMMIT")" cargo test --test rollout
+
 # Runs the tests that wait in real time or need the machine for themselves; `cargo test` leaves them out.
 real-time *FLAGS:
     cargo test --test slow -- --skip latency:: --skip starved {{FLAGS}}
@@ -59,7 +64,7 @@ msrv:
 # Compares the public API with the last release by cargo-semver-checks. It also knows which additions break programs.
 semver:
     "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector --all-features \
-      --baseline-rev 1c65297 --release-type minor
+      --baseline-rev 894a76c --release-type minor
 
 # Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.
 release-check $VERSION:
