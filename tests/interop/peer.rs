@@ -51,7 +51,8 @@ impl Kind {
     fn command(&self) -> Command {
         let own = |kind: &str| {
             let mut command = Command::new(std::env::current_exe().unwrap());
-            command.args(["--exact", "peer_process", "--ignored", "--nocapture", "-q"]);
+            // With several threads, the test runner writes a warning to the output after a minute.
+            command.args(["--exact", "peer_process", "--ignored", "--nocapture", "-q", "--test-threads=1"]);
             command.env("PEER_KIND", kind);
             command
         };
