@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use self::invariants::Excuse;
 pub(crate) use self::invariants::{Acts, Invariants};
 use crate::roles::Role;
-use crate::support::{key_of, simulated, sleep};
+use crate::support::{Idle, key_of, simulated, sleep};
 
 /// A keeper compares its clocks every 250 ms. Only then does work learn that its term is over.
 const CLOCK_CHECK: Duration = Duration::from_millis(300);
@@ -222,4 +222,23 @@ impl Replica {
         self.invariants.excuse(&self.name, Excuse::WrongClock, Instant::now() + CLOCK_CHECK);
         self.locks.set_clock_back(time);
     }
+}
+
+/// The leader's clock stops, and the world is not told. So the leader goes on beside its successor.
+#[test]
+#[should_panic(expected = "act in e at the same time")]
+fn two_leaders_are_found() {
+    World::run(1, async |world| {
+        let mut replicas = Vec::new();
+        for index in 0..2 {
+            let mut replica = world.start(index, |settings| settings).await;
+            replica.join(&Elector::builder(&replica.locks, "e").build().unwrap());
+            drop(replica.elector().start(Idle).unwrap());
+            replicas.push(replica);
+            world.step(1_000).await;
+        }
+        replicas[0].set_network(|| Fault::LoseRequest);
+        replicas[0].locks.stand_still(Duration::from_secs(60));
+        world.step(20_000).await;
+    });
 }
