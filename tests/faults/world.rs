@@ -3,7 +3,7 @@
 //! The world starts replicas, carries out faults, keeps a journal and checks the [invariants](Invariants). A workload
 //! decides what the leaders do and which faults happen: `random`, `random_ends` and `soak`.
 //!
-//! `L2_SEEDS=n` runs this many seeds of a random workload. `L2_SEED=n` runs one of them and prints its journal.
+//! `FAULT_SEEDS=n` runs this many seeds of a random workload. `FAULT_SEED=n` runs one of them and prints its journal.
 
 mod invariants;
 mod journal;
@@ -70,10 +70,10 @@ impl World {
         seeds: u64,
         workload: impl AsyncFn(&mut Self) -> T,
     ) -> impl Iterator<Item = Outcome<T>> {
-        let seeds = replayed_seed().map_or(1..=number("L2_SEEDS").unwrap_or(seeds), |seed| seed..=seed);
+        let seeds = replayed_seed().map_or(1..=number("FAULT_SEEDS").unwrap_or(seeds), |seed| seed..=seed);
         seeds.map(move |seed| {
             std::panic::catch_unwind(AssertUnwindSafe(|| Self::run(seed, &workload))).unwrap_or_else(|_| {
-                panic!("see above, and repeat it: L2_SEED={seed} cargo test --test faults {test} -- --nocapture")
+                panic!("see above, and repeat it: FAULT_SEED={seed} cargo test --test faults {test} -- --nocapture")
             })
         })
     }
@@ -125,7 +125,7 @@ fn number(variable: &str) -> Option<u64> {
 
 /// The one seed that the environment asks for.
 pub(crate) fn replayed_seed() -> Option<u64> {
-    number("L2_SEED")
+    number("FAULT_SEED")
 }
 
 /// One process.
