@@ -1,14 +1,12 @@
 //! The lease engine below locks and elections: one keeper thread acquires, renews and releases all leases of a client.
 //!
-//! `keeper` is the thread, and `tasks` is what runs on it. `acquire` is the task of one acquisition: it waits (`wait`),
-//! claims (`claim`) and holds (`hold`). All decisions are made by [`protocol`](crate::protocol).
+//! `keeper` is the thread, and `tasks` is what runs on it. `acquire` is the task of one acquisition: it drives a
+//! [`Campaign`](crate::protocol::Campaign) until the lease is won, and `hold` then drives its
+//! [`Term`](crate::protocol::Term). `driver` sends the writes of both.
 
 mod acquire;
-mod acquisition;
-mod claim;
 mod context;
 mod control;
-mod dead_holder;
 mod deadline;
 mod driver;
 mod end_guard;
@@ -20,7 +18,6 @@ mod hold;
 mod in_flight;
 mod keeper;
 mod late_release;
-mod queue;
 mod random;
 mod record_cache;
 mod record_content;
@@ -36,9 +33,7 @@ mod table_monitor;
 mod table_state;
 mod tasks;
 mod term_history;
-mod turns;
 mod unconfirmed_release;
-mod wait;
 mod watchdog;
 
 /// The atomics of the deadline.
@@ -58,10 +53,7 @@ pub(crate) use record_cache::DEFAULT_CACHED_RECORDS;
 pub(crate) use record_content::RecordContent;
 pub use registry::HeldLock;
 pub(crate) use release_file::ReleaseFile;
-pub(crate) use request::{
-    AcquireRequest, Candidacy, Creation, ElectionRequest, LockRequest, Pending, Purpose, Reentry, WaitPolicy,
-    WorkLimits,
-};
+pub(crate) use request::{AcquireRequest, Candidacy, ElectionRequest, LockRequest, Pending, Purpose, WorkLimits};
 pub(crate) use runtime::{current_runtime, spawn_holding};
 pub(crate) use state::{LeaseState, WorkGuard};
 pub(crate) use table_monitor::watch as watch_table;

@@ -1,15 +1,15 @@
 //! What all tasks of one client share on the keeper.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::event::{LeaseEvent, LeaseObserver};
 use super::fencing::FencingTokens;
-use super::queue::Place;
 use super::random::Random;
 use super::record_cache::{CachedRecord, RecordCache};
 use super::registry::Registry;
@@ -18,8 +18,8 @@ use super::table_state::TableState;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::protocol::{
-    Absence, Consistency, EarlyReads, HeartbeatGroups, HolderTiming, Moment, NewKeys, ObserveOutcome, ReadResult,
-    ReceivedAt, ReleaseOutcome, Renewal, SentAt, lease_to_wait,
+    AllKeys, Client, Consistency, HeartbeatGroups, HolderTiming, Jitter, Moment, ObserveOutcome, ReadResult,
+    ReceivedAt, ReleaseOutcome, Renewal, SentAt, Ticket, lease_to_wait,
 };
 use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem};
 use crate::telemetry::Telemetry;
@@ -43,15 +43,6 @@ impl ClientSettings {
     pub(crate) fn holder_timing(&self, timing: Timing) -> HolderTiming {
         timing.holder_timing(self.renewal)
     }
-
-    /// What an absent record means (R6). Without tokens it was released; with tokens it was lost, and its lease may
-    /// last.
-    pub(crate) fn absence(&self) -> Absence {
-        match self.fencing {
-            FencingTokens::Disabled => Absence::Free,
-            FencingTokens::LockRecord | FencingTokens::FenceRecord => Absence::WaitsOutLease,
-        }
-    }
 }
 
 /// Shared by all tasks of the keeper. No lock in it is held across an await.
@@ -74,11 +65,27 @@ pub(crate) struct Context {
     pub(crate) jumped: watch::Sender<()>,
     pub(crate) closing: CancellationToken,
     pub(crate) held: Registry,
-    pub(super) early_reads: parking_lot::Mutex<EarlyReads>,
-    pub(super) new_keys: parking_lot::Mutex<NewKeys>,
+    campaigns: parking_lot::Mutex<Campaigns>,
     pub(super) heartbeat_groups: parking_lot::Mutex<HeartbeatGroups>,
     records: RecordCache,
     report: Mutex<Vec<(Key, ReleaseOutcome)>>,
+}
+
+/// What the campaigns of a client share over all keys, and how those in a queue are woken.
+#[derive(Default)]
+struct Campaigns {
+    all_keys: AllKeys,
+    wakers: BTreeMap<Ticket, Arc<Notify>>,
+}
+
+impl Jitter for Context {
+    fn backoff(&self) -> f64 {
+        self.random.jitter()
+    }
+
+    fn turn(&self) -> f64 {
+        self.background_random.jitter()
+    }
 }
 
 /// Keeps a record in the cache while an acquisition follows it.
@@ -117,9 +124,8 @@ impl Context {
             jumped: watch::Sender::new(()),
             closing: CancellationToken::new(),
             held: Registry::default(),
-            new_keys: parking_lot::Mutex::default(),
+            campaigns: parking_lot::Mutex::default(),
             heartbeat_groups: parking_lot::Mutex::default(),
-            early_reads: parking_lot::Mutex::default(),
             report: Mutex::default(),
         }
     }
@@ -151,31 +157,42 @@ impl Context {
         Following { context: Arc::clone(self), key: key.clone() }
     }
 
-    pub(super) fn join_queue(&self, key: &Key) -> Place {
+    /// Runs `input` on this client as the campaigns for `key` see it now, and wakes those for which that has news.
+    pub(super) fn as_client<T>(&self, key: &Key, input: impl FnOnce(&mut Client<'_, Error>) -> T) -> T {
+        let (now, held_since, is_closing) = (self.clock.now(), self.held.since(key), self.closing.is_cancelled());
         self.with_cached(key, |cached| {
-            let queue = cached.queue.upgrade().unwrap_or_default();
-            cached.queue = Arc::downgrade(&queue);
-            queue.join()
+            let Campaigns { all_keys, wakers } = &mut *self.campaigns.lock();
+            let key = &mut cached.known;
+            let result = input(&mut Client { now, key, all_keys, held_since, is_closing, random: self });
+            all_keys.tickets.woken().filter_map(|ticket| wakers.get(&ticket)).for_each(|waker| waker.notify_one());
+            result
         })
+    }
+
+    /// What is notified when the campaign with this ticket is woken.
+    pub(super) fn watch_ticket(&self, ticket: Ticket) -> Arc<Notify> {
+        Arc::clone(self.campaigns.lock().wakers.entry(ticket).or_default())
+    }
+
+    pub(super) fn forget_ticket(&self, ticket: Ticket) {
+        self.campaigns.lock().wakers.remove(&ticket);
     }
 
     /// Call it after a change of [`held`](Self::held).
     pub(super) fn wake_queue(&self, key: &Key) {
-        if let Some(queue) = self.records.peek(key, |cached| cached.queue.upgrade()).flatten() {
-            queue.wake();
-        }
+        self.as_client(key, |client| client.key.holder_changed(client.all_keys));
     }
 
     /// The error of a caller that has not got the lock in its time, by what was read last.
     pub(crate) fn not_free(&self, key: &Key) -> Error {
-        Error::not_free(key, self.records.peek(key, |cached| cached.observation.is_paused()) == Some(true))
+        Error::not_free(key, self.records.peek(key, |cached| cached.known.observation.is_paused()) == Some(true))
     }
 
     /// Adds to a record how long it has been unchanged, without caching it.
     pub(crate) fn annotate(&self, record: &mut LockRecord) {
         let observed = record.observed();
         let since =
-            self.records.peek(record.key(), |cached| cached.observation.known_since(&observed.version)).flatten();
+            self.records.peek(record.key(), |cached| cached.known.observation.known_since(&observed.version)).flatten();
         let unchanged = since.map_or(Duration::ZERO, |since| self.clock.now().since(since));
         record.set_known(unchanged, lease_to_wait(&observed));
     }
@@ -199,11 +216,11 @@ impl Context {
                 cached.format = Some(record.lease_format());
             }
             cached.is_side_record = matches!(found, StoredItem::Record(record) if record.is_side_record());
-            let outcome = cached.observation.observe(found.seen(), sent, ReceivedAt(now), by);
+            let outcome = cached.known.observation.observe(found.seen(), sent, ReceivedAt(now), by);
             if let (StoredItem::Record(record), true) = (found, outcome != ObserveOutcome::Stale) {
                 SeenTerm::update(&mut cached.seen, record, || self.clock.wall_text());
             }
-            (outcome, cached.observation.held_until())
+            (outcome, cached.known.observation.held_until())
         });
         observer.on_event(LeaseEvent::StoreAnswered);
         if outcome != ObserveOutcome::Stale {
@@ -214,7 +231,7 @@ impl Context {
 
     /// Caches the record as a write of this client has left it.
     pub(super) fn observe_write(&self, key: &Key, result: ReadResult, sent: SentAt, received: ReceivedAt) {
-        self.with_cached(key, |cached| cached.observation.observe(result, sent, received, Consistency::Strong));
+        self.with_cached(key, |cached| cached.known.observation.observe(result, sent, received, Consistency::Strong));
     }
 
     /// Adds a lock to the report of the shutdown. Returns its index there; `None` if the client is not shut down.

@@ -37,8 +37,6 @@ pub(crate) struct LeaseDriver {
     record: RecordChanges,
     observer: Arc<dyn LeaseObserver>,
     in_flight: RequestsInFlight,
-    /// A write failed, but may have been applied.
-    uncertain: bool,
     /// By how much the clock had gone back in total at the last check.
     clock_set_back: u64,
     /// Set while the fencing token is being sealed. Boxed: most locks seal nothing.
@@ -70,7 +68,6 @@ impl LeaseDriver {
             record: RecordChanges::new(fields),
             observer,
             in_flight: RequestsInFlight::default(),
-            uncertain: false,
             sealing: None,
             release_file: None,
             last_error: None,
@@ -125,11 +122,6 @@ impl LeaseDriver {
         self.holder.has_room()
     }
 
-    /// Whether a claim has certainly left nothing in the record: the store refused each write, and none is in flight.
-    pub(super) fn wrote_nothing(&self) -> bool {
-        self.phase() == Phase::Claiming && self.in_flight.is_empty() && !self.uncertain
-    }
-
     /// What the record contains besides the lease. Handles share it.
     pub(super) fn content(&self) -> &Arc<ArcSwap<RecordContent>> {
         self.record.content()
@@ -178,9 +170,10 @@ impl LeaseDriver {
         PastTerm::of_holder(self.record.fields(), self.holder.token())
     }
 
-    /// A claim that failed stores no data: the caller never had the lock.
-    pub(super) fn keep_data(&mut self) {
+    /// The claim is taken back. Its release stores no data, because the caller never had the lock.
+    pub(super) fn never_handed_out(&mut self) {
         self.record.set_data(DataChange::Keep);
+        self.record_end(None);
     }
 
     pub(super) fn sealing(&mut self) -> &mut Option<Box<Sealing>> {

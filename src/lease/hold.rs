@@ -65,13 +65,13 @@ pub(super) async fn hold(
     if outcome == ReleaseOutcome::Released && request.is_election() {
         context.with_cached(&request.key, |cached| {
             // Nothing was awaited since the response, so this is the version of the release.
-            let version = cached.observation.version().cloned();
+            let version = cached.known.observation.version().cloned();
             cached.seen = version.map(|version| SeenTerm::released(version, hold.driver.ended_term()));
         });
     } else if outcome == ReleaseOutcome::Released {
         let (now, timing, jitter) = (context.clock.now(), context.settings.timing, context.background_random.jitter());
         context.with_cached(&request.key, |cached| {
-            cached.contention.released(&cached.observation, now, timing.poll(), timing.heartbeat(), jitter);
+            cached.known.released(timing.poll(), timing.heartbeat(), now, jitter);
         });
     }
     guard.disarm();

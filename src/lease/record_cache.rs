@@ -1,13 +1,13 @@
 //! What a client knows about the records that it has read, across acquisitions (R12).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::queue::Queue;
 use super::seen_term::SeenTerm;
 use crate::clock::Clock;
-use crate::protocol::{Contention, Moment, Observation};
+use crate::error::Error;
+use crate::protocol::{KnownKey, Moment};
 use crate::store::{Key, LeaseFormat};
 
 /// How many records a client caches by default that no acquisition follows. An evicted record costs a read. If its
@@ -28,17 +28,13 @@ type Records = BTreeMap<Key, Box<CachedRecord>>;
 /// What this client knows about one key, across acquisitions (R12).
 #[derive(Debug, Default)]
 pub(crate) struct CachedRecord {
-    pub(crate) observation: Observation,
+    pub(crate) known: KnownKey<Error>,
     /// How the record writes durations; this client writes them back in the same format.
     pub(crate) format: Option<LeaseFormat>,
-    /// The store has accepted a claim of this client, or has shown that it would.
-    pub(crate) may_claim: bool,
     /// An election of another name keeps its schedule or history under this key.
     pub(super) is_side_record: bool,
     /// The last term in the record, for the history of its election.
     pub(super) seen: Option<Box<SeenTerm>>,
-    pub(super) contention: Contention,
-    pub(super) queue: Weak<Queue>,
     /// The acquisitions that follow the record.
     pub(super) followers: usize,
     last_used: Moment,
@@ -71,7 +67,7 @@ impl RecordCache {
         cached.last_used = self.clock.now();
         let set_back = self.clock.total_set_back();
         if set_back != std::mem::replace(&mut cached.clock_set_back, set_back) {
-            cached.observation.restart_wait(cached.last_used);
+            cached.known.observation.restart_wait(cached.last_used);
         }
         read(cached)
     }
@@ -110,8 +106,8 @@ enum EvictionOrder {
 
 impl CachedRecord {
     fn eviction_order(&self, now: Moment) -> EvictionOrder {
-        let lease = self.observation.wait().unwrap_or_default();
-        match self.observation.held_until() {
+        let lease = self.known.observation.wait().unwrap_or_default();
+        match self.known.observation.held_until() {
             Some(until) if now.since(self.last_used) < RETRY_WINDOW.max(lease.saturating_mul(10)) => {
                 EvictionOrder::Expected(std::cmp::Reverse(until))
             }
@@ -147,13 +143,13 @@ mod tests {
     fn observation_of_expired_lock_is_not_evicted_early() {
         let second = |n: u64| Moment::from_nanos(n * 1_000_000_000);
         let held = |at: Moment, released| {
-            let mut observation = Observation::default();
+            let mut known = KnownKey::default();
             let version = Version::new("v");
             let (lease, writer) = (Duration::from_secs(10), Writer::Ours);
             let (plan, instructions) = (Plan::default(), None);
             let observed = ObservedRecord { version, lease, released, writer, token: Some(1), plan, instructions };
-            observation.observe(ReadResult::Record(observed), SentAt(at), ReceivedAt(at), Consistency::Strong);
-            Box::new(CachedRecord { observation, last_used: at, ..CachedRecord::default() })
+            known.observation.observe(ReadResult::Record(observed), SentAt(at), ReceivedAt(at), Consistency::Strong);
+            Box::new(CachedRecord { known, last_used: at, ..CachedRecord::default() })
         };
         for released in [false, true] {
             let dead = Key::new("dead");

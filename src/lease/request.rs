@@ -9,38 +9,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::ClientSettings;
 use super::event::{LeaseObserver, NoopObserver};
+use super::fencing::FencingTokens;
 use super::held_lease::HeldLease;
 use super::release_file::ReleaseFile;
 use super::watchdog::Watchdog;
 use crate::error::Error;
-use crate::protocol::{CandidateNames, ClaimBackoff, Moment, OnDrainTimeout, TermPolicy};
+use crate::protocol::{
+    CampaignPolicy, CandidateNames, ClaimBackoff, Creation, Goal, LockGoal, Moment, OnDrainTimeout, Reentry,
+    TermPolicy, Tokens, WaitPolicy,
+};
 use crate::store::{DataChange, Key};
 use crate::wake::CompletionGuard;
-
-/// How long an acquisition waits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WaitPolicy {
-    /// One read, no waiting.
-    Try,
-    /// Until this moment.
-    Until(Moment),
-    /// For ever. An error that needs an operator ends the wait for a lock, but an elector survives every error.
-    Unlimited,
-}
-
-/// Whether the caller gets another handle of a lock that this client already holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reentry {
-    Refused,
-    Allowed,
-}
-
-/// Whether a record that does not exist is created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Creation {
-    Allowed,
-    Refused,
-}
 
 /// Whether a free record is claimed.
 #[derive(Debug, Clone)]
@@ -211,6 +190,37 @@ impl AcquireRequest {
         match &mut self.purpose {
             Purpose::Election(election) => election.candidacy.changed().await,
             Purpose::Lock(_) => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn campaign_policy(&self, settings: &ClientSettings) -> CampaignPolicy {
+        let goal = match &self.purpose {
+            Purpose::Lock(LockRequest { takes_over_if_dead, reentry, creation, .. }) => Goal::Lock(LockGoal {
+                takes_turns: self.limits.is_none(),
+                takes_over_if_dead: *takes_over_if_dead,
+                reentry: *reentry,
+                creation: *creation,
+            }),
+            Purpose::Election(election) => Goal::Election {
+                names: election.names.clone(),
+                claim_backoff: election.claim_backoff,
+                polled_every: election.polled_every,
+                may_lead: !matches!(election.candidacy, Candidacy::Never),
+            },
+        };
+        CampaignPolicy {
+            timing: settings.holder_timing(settings.timing),
+            poll: settings.timing.poll(),
+            attempt_timeout: settings.timing.attempt_timeout(),
+            refresh: self.refresh,
+            wait: self.wait_policy,
+            tokens: match settings.fencing {
+                FencingTokens::Disabled => Tokens::Disabled,
+                FencingTokens::LockRecord => Tokens::LockRecord,
+                FencingTokens::FenceRecord => Tokens::FenceRecord,
+            },
+            deletes: settings.delete_on_release,
+            goal,
         }
     }
 

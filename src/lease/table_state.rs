@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::Notify;
 
 use crate::error::{Error, ErrorKind};
-use crate::protocol::Moment;
+use crate::protocol::{Moment, Table};
 use crate::telemetry::Telemetry;
 
 /// What this client knows about the table.
@@ -60,6 +60,11 @@ impl TableState {
     /// Why nothing may be claimed in this table, if so.
     pub(crate) fn obstacle(&self) -> Option<Error> {
         self.incompatible.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// What a claim has to know.
+    pub(super) fn verdict(&self) -> Table<Error> {
+        if self.is_pending() { Table::Unchecked } else { self.obstacle().map_or(Table::Usable, Table::Unusable) }
     }
 
     /// Stores and reports the attribute by which the table expires items.

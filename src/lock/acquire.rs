@@ -12,9 +12,8 @@ use super::handle::Lock;
 use super::lock_events::LockEvents;
 use super::session_monitor::{Callback, Monitor};
 use crate::error::{Error, ErrorKind};
-use crate::lease::{
-    AcquireRequest, Creation, FencingTokens, LockRequest, Purpose, Reentry, WaitPolicy, WorkLimits, deletes_tokens,
-};
+use crate::lease::{AcquireRequest, FencingTokens, LockRequest, Purpose, WorkLimits, deletes_tokens};
+use crate::protocol::{Creation, Reentry, WaitPolicy};
 use crate::store::{DataChange, Key};
 
 /// A pending [`LockClient::acquire`]; await it.

@@ -104,7 +104,7 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
         refuse_newer(&record)?;
         return Ok(*record);
     }
-    let floor = context.with_cached(key, |cached| cached.observation.next_token() - 1);
+    let floor = context.with_cached(key, |cached| cached.known.observation.next_token() - 1);
     // The operator guarantees this token. Without one, the lock would never have fencing tokens again.
     let token = match (Store::sound_token(&item), options.above) {
         (Some(kept), above) => kept.max(above.unwrap_or(floor)),

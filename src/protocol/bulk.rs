@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_millis(40);
 const RATE: std::ops::RangeInclusive<f64> = 50.0..=1_000.0;
 
 /// Whether the keys that a client has not seen before tend to have no record, as with a lock for each order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct NewKeys {
     in_a_row: u32,
 }

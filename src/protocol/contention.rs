@@ -31,7 +31,7 @@ const MEMORY: Duration = Duration::from_secs(60);
 const EARLY_READ_SPACING: Duration = Duration::from_millis(2);
 
 /// What one client knows about the demand for one lock, across acquisitions.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Contention {
     /// The next token and whether the lock is held: one of them changes with the holder.
     hands: Option<(u64, bool)>,
@@ -49,14 +49,14 @@ pub(crate) struct Contention {
 }
 
 /// Turns of this client between which no other one had a chance.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Streak {
     since: Moment,
     turns: u32,
 }
 
 /// The time after a release in which other clients can notice it.
-#[derive(Debug)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Opening {
     version: Option<Version>,
     from: Moment,
@@ -132,7 +132,7 @@ impl Contention {
 }
 
 /// Limits the early reads of one client to 500 a second, however many keys it waits for.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct EarlyReads {
     booked_until: Moment,
 }

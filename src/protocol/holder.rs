@@ -89,6 +89,8 @@ pub(crate) struct Holder {
     misses: u32,
     /// Writes that were refused since the last one that was applied.
     refusals: u8,
+    /// A write of the claim has failed, and may have been applied.
+    is_uncertain: bool,
     release_tried: bool,
     /// A release has found no record, which the claim may still create.
     release_creates: bool,
@@ -122,6 +124,7 @@ impl Holder {
             scheduled: now,
             misses: 0,
             refusals: 0,
+            is_uncertain: false,
             release_tried: false,
             release_creates: false,
             ends: None,

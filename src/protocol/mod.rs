@@ -2,7 +2,7 @@
 //! randomness. Start reading at this page.
 //!
 //! ```text
-//! A candidate:   answers ──▶ Observation ──verdict──▶ Candidate::next ──▶ Read, Wait or Claim
+//! A Campaign:   answers ──▶ Observation ──verdict──▶ Candidate::next ──▶ Campaign::step ──▶ Read, Wait or Claim
 //!
 //! A claim is a Holder:
 //!
@@ -15,8 +15,9 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
+//! | What does an acquisition do next, until it is won or given up? | [`Campaign`] |
 //! | When is a record read, when claimed? | [`Candidate`], with what [`Observation`] knows |
-//! | How do the clients of a lock take turns? | [`Contention`] |
+//! | How do the clients of a lock take turns? | [`Contention`](contention::Contention); the callers of one client: `queue.rs` |
 //! | When is a lease held, until when, and when is it lost? | [`Holder`]; what an answer proves: `holder/responses.rs` |
 //! | When is a failed request repeated? | [`Retry`], with the pauses of a [`Backoff`] |
 //! | What can operators ask for? | [`Instructions`], which change no lease |
@@ -41,6 +42,7 @@
 //! response time.
 
 mod bulk;
+mod campaign;
 mod candidate;
 mod contention;
 mod cut;
@@ -48,24 +50,30 @@ mod end_reason;
 mod follower;
 mod holder;
 mod instructions;
+mod patience;
 mod pending_writes;
 mod poll_schedule;
+mod queue;
 mod renewal_phase;
 mod retry;
 mod seal;
 mod term;
 mod types;
 
-pub(crate) use bulk::{HeartbeatGroups, NewKeys};
+pub(crate) use bulk::HeartbeatGroups;
+pub(crate) use campaign::*;
 pub(crate) use candidate::*;
-pub(crate) use contention::*;
+#[allow(unused_imports, reason = "the simulator bounds early reads by it")]
+pub(crate) use contention::SETTLED;
 pub(crate) use cut::Cut;
 pub use end_reason::{EndReason, ReleaseOutcome};
 pub(crate) use follower::*;
 pub(crate) use holder::*;
 pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
+pub(crate) use patience::WaitPolicy;
 pub(crate) use poll_schedule::MOST_PAUSE;
+pub(crate) use queue::Ticket;
 pub(crate) use retry::{Backoff, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
 pub(crate) use term::{Act, OnDrainTimeout, Term, TermPolicy, Work};

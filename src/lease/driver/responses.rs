@@ -104,9 +104,12 @@ impl LeaseDriver {
             // further write too.
             self.record.stop_sending(data);
         }
-        self.uncertain |= !error.was_never_applied();
         let misses = self.holder.misses();
-        self.holder.on_response(&write.version, &Response::Unknown, now, jitter);
+        if error.was_never_applied() {
+            self.holder.on_rejection(&write.version, now, jitter);
+        } else {
+            self.holder.on_response(&write.version, &Response::Unknown, now, jitter);
+        }
         // A write that was late has been reported already.
         if self.holder.misses() > misses || error.kind() != ErrorKind::Unavailable {
             self.report_failure(error, (write.kind == WriteKind::Renew).then_some(sent));

@@ -54,6 +54,16 @@ impl Holder {
         }
     }
 
+    /// Gives up a claim that was not handed out. A store that rejects writes gets no release of a claim that it has
+    /// rejected.
+    pub(crate) fn take_back(&mut self, now: Moment) {
+        let is_waiting = !self.in_flight.is_empty() || self.reading;
+        if self.phase == Phase::Claiming && !is_waiting && !self.is_uncertain {
+            return self.abandon();
+        }
+        self.work_ended(now);
+    }
+
     /// The work of an [abandoned](Self::abandon) lease has ended after all. The release spares the next new client a
     /// whole lease of waiting. It changes nothing after a takeover, since it names only versions of this acquisition.
     pub(crate) fn release_late(&mut self, now: Moment) {

@@ -40,11 +40,22 @@ impl Holder {
                     self.on_miss(true, now, jitter);
                 }
             }
-            Response::Unknown => self.on_miss(flight.late_at.is_some(), now, jitter),
+            Response::Unknown => {
+                self.is_uncertain = true;
+                self.on_miss(flight.late_at.is_some(), now, jitter);
+            }
         }
+        self.is_uncertain &= self.phase == Phase::Claiming;
         if self.in_flight.is_empty() {
             self.pending.forget_overwritten();
         }
+    }
+
+    /// The store has rejected every attempt at the write of this version. That is a miss, which has left nothing behind.
+    pub(crate) fn on_rejection(&mut self, version: &Version, now: Moment, jitter: f64) {
+        let was_uncertain = self.is_uncertain;
+        self.on_response(version, &Response::Unknown, now, jitter);
+        self.is_uncertain &= was_uncertain;
     }
 
     /// [`Step::Read`](super::Step::Read) is on its way.

@@ -1,0 +1,941 @@
+//! One acquisition until its lease is won: waiting, claiming, and taking back a claim that failed.
+//!
+//! ```text
+//!                      free                  all checks passed          applied              sealed
+//!   ┌──▶ Following ───────────▶ Preparing ──────────────────▶ Claiming ────────▶ Sealing ────────▶ handed out
+//!   │     │  ▲                   │ table check,                │   │              │ only with a fence record
+//!   │     │  └───── held again ──┘ read of the fence record    │   │ failed,      │
+//!   │     ▼                                           refused  │   ▼ out of time  │
+//!   │   answered without the lock                              │  TakingBack ◀────┘
+//!   └──────────────────────────────────────────────────────────┴───┴──▶ Leaving, if the caller waits no longer
+//! ```
+//!
+//! Without a claim, the driver asks [`Campaign::step`] what to do, and reports how each request has ended. A claim is a
+//! [`Holder`], which the driver owns and drives. It then asks [`Campaign::step_claim`] after each turn of that holder.
+//!
+//! A campaign only chooses when to read and when to claim. Whether a claim is safe is decided by [`Observation`], and
+//! whether it is won by [`Holder`].
+
+use std::time::Duration;
+
+use super::bulk::NewKeys;
+use super::candidate::{CLAIM_TRIES, Candidate, ClaimBackoff, ClaimFailure, Next, SLOWDOWN};
+use super::contention::{Contention, EarlyReads};
+use super::follower::{Absence, MAX_TOKEN, Observation, ObserveOutcome};
+use super::holder::{Holder, Phase};
+use super::instructions::CandidateNames;
+use super::patience::{Patience, WaitPolicy};
+use super::poll_schedule::MOST_PAUSE;
+use super::queue::{Progress, Queue, Ticket, Tickets};
+use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
+
+/// The driver's error type. A campaign keeps errors for its caller, and needs to know only this about them.
+pub(crate) trait RequestError: Clone {
+    /// What the error means for the next claim.
+    fn class(&self) -> ClaimFailure;
+    /// Whether the store has refused the request, so that it was certainly not applied.
+    fn is_rejection(&self) -> bool;
+}
+
+/// Why a caller does not get the lock.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Failure<E> {
+    /// A request has failed, or has shown something that needs an operator.
+    Request(E),
+    /// The time to wait is over, and another client holds the lock.
+    NotFree,
+    /// The time to wait went into requests.
+    TooSlow,
+    /// There is no record, and the caller wants none to be created.
+    NoRecord,
+    /// R6: the token in the record, or in its fence record, is so large that none can follow it.
+    Exhausted { in_fence_record: bool },
+    /// The client was shut down.
+    ShutDown,
+}
+
+impl<E: RequestError> Failure<E> {
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Request(error) => error.class() != ClaimFailure::NeedsOperator,
+            Self::NotFree | Self::TooSlow => true,
+            Self::NoRecord | Self::Exhausted { .. } | Self::ShutDown => false,
+        }
+    }
+}
+
+/// Where fencing tokens come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Tokens {
+    Disabled,
+    LockRecord,
+    FenceRecord,
+}
+
+/// Whether a record that does not exist is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Creation {
+    Allowed,
+    Refused,
+}
+
+/// Whether the caller gets another handle of a lock that this client already holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Reentry {
+    Refused,
+    Allowed,
+}
+
+/// The settings of one campaign.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct CampaignPolicy {
+    pub(crate) timing: HolderTiming,
+    pub(crate) poll: Duration,
+    /// A request without a response for this long is overdue.
+    pub(crate) attempt_timeout: Duration,
+    /// The caller's own period between reads. Without one, reads follow the heartbeats of the holder.
+    pub(crate) refresh: Option<Duration>,
+    pub(crate) wait: WaitPolicy,
+    pub(crate) tokens: Tokens,
+    /// The client deletes records on release, so a free lock has none.
+    pub(crate) deletes: bool,
+    pub(crate) goal: Goal,
+}
+
+/// What a campaign is for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Goal {
+    Lock(LockGoal),
+    /// An election outlasts every error, and its holder steps down for an operator (R15).
+    Election {
+        /// The names under which operators can nominate it. An observer has none.
+        names: Option<CandidateNames>,
+        claim_backoff: ClaimBackoff,
+        /// How often followers are to read the record during its term, at least.
+        polled_every: Option<Duration>,
+        /// `false` for an observer.
+        may_lead: bool,
+    },
+}
+
+/// The settings of a campaign for a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct LockGoal {
+    /// The lock may change hands often. The slots of shards do not, so a queue and early reads would only cost.
+    pub(crate) takes_turns: bool,
+    /// The wait is extended for as long as the holder is silent.
+    pub(crate) takes_over_if_dead: bool,
+    pub(crate) reentry: Reentry,
+    pub(crate) creation: Creation,
+}
+
+impl CampaignPolicy {
+    /// An election treats its record as a slot does.
+    fn lock(&self) -> LockGoal {
+        match self.goal {
+            Goal::Lock(lock) => lock,
+            Goal::Election { .. } => LockGoal {
+                takes_turns: false,
+                takes_over_if_dead: false,
+                reentry: Reentry::Refused,
+                creation: Creation::Allowed,
+            },
+        }
+    }
+
+    fn is_election(&self) -> bool {
+        matches!(self.goal, Goal::Election { .. })
+    }
+
+    /// R6: without tokens an absent record was released. With tokens it was lost, and its lease may last.
+    fn absence(&self) -> Absence {
+        match self.tokens {
+            Tokens::Disabled => Absence::Free,
+            Tokens::LockRecord | Tokens::FenceRecord => Absence::WaitsOutLease,
+        }
+    }
+
+    fn period(&self) -> Duration {
+        self.refresh.unwrap_or(self.poll)
+    }
+}
+
+/// What one client knows about one key. All its campaigns for the key share it (R12).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct KnownKey<E> {
+    pub(crate) observation: Observation,
+    /// The store has accepted a claim of this client, or has shown that it would.
+    pub(crate) may_claim: bool,
+    contention: Contention,
+    queue: Queue<Failure<E>>,
+}
+
+impl<E> Default for KnownKey<E> {
+    fn default() -> Self {
+        let (observation, contention) = Default::default();
+        Self { observation, may_claim: false, contention, queue: Queue::EMPTY }
+    }
+}
+
+impl<E> KnownKey<E> {
+    /// The client has acquired the lock, or holds it no longer.
+    pub(crate) fn holder_changed(&mut self, all_keys: &mut AllKeys) {
+        self.queue.wake(&mut all_keys.tickets);
+    }
+
+    /// The client has released the lock, and has observed its release. Other clients may now get a turn.
+    pub(crate) fn released(&mut self, poll: Duration, heartbeat: Duration, now: Moment, jitter: f64) {
+        self.contention.released(&self.observation, now, poll, heartbeat, jitter);
+    }
+}
+
+/// What the campaigns of one client share over all keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct AllKeys {
+    pub(crate) tickets: Tickets,
+    pub(crate) new_keys: NewKeys,
+    early_reads: EarlyReads,
+}
+
+/// Random numbers in `0.0..1.0`. They are asked for only where one is needed.
+pub(crate) trait Jitter {
+    /// For the pause after a failure.
+    fn backoff(&self) -> f64;
+    /// For the early reads of a waiter for a lock.
+    fn turn(&self) -> f64 {
+        self.backoff()
+    }
+}
+
+/// The same number for all, where one input needs no more.
+impl Jitter for f64 {
+    fn backoff(&self) -> f64 {
+        *self
+    }
+}
+
+/// The client of a campaign, at the moment of one input.
+pub(crate) struct Client<'a, E> {
+    pub(crate) now: Moment,
+    pub(crate) key: &'a mut KnownKey<E>,
+    pub(crate) all_keys: &'a mut AllKeys,
+    /// When this client's latest acquisition of the key began whose release is not over.
+    pub(crate) held_since: Option<Moment>,
+    /// The client is being shut down.
+    pub(crate) is_closing: bool,
+    pub(crate) random: &'a dyn Jitter,
+}
+
+/// What the driver knows besides the record, for [`Campaign::step`].
+#[derive(Debug, Clone)]
+pub(crate) struct Conditions<E> {
+    /// The candidate is paused in this process: it reads, and claims nothing.
+    pub(crate) is_paused: bool,
+    /// The client holds the lock, and the caller could get another handle of it.
+    pub(crate) can_reenter: bool,
+    /// The claim must name the attributes that it removes, and this campaign has not read those of the latest version.
+    pub(crate) lacks_attributes: bool,
+    pub(crate) table: Table<E>,
+    /// The item under this key is a side record of another election.
+    pub(crate) collision: Option<E>,
+    /// A claim on the latest version would get no fencing token.
+    pub(crate) no_token: Option<E>,
+}
+
+impl<E> Conditions<E> {
+    /// Nothing stands in the way of a claim.
+    #[allow(dead_code, reason = "the simulator starts from it")]
+    pub(crate) const CLEAR: Self = Self {
+        is_paused: false,
+        can_reenter: false,
+        lacks_attributes: false,
+        table: Table::Usable,
+        collision: None,
+        no_token: None,
+    };
+}
+
+/// R14: whether the table guarantees mutual exclusion.
+#[derive(Debug, Clone)]
+pub(crate) enum Table<E> {
+    Unchecked,
+    Usable,
+    Unusable(E),
+}
+
+/// What the driver does next while there is no claim.
+///
+/// Waits and requests are given up at [`Campaign::deadline`], and when the client is shut down. The driver then steps
+/// again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CampaignStep<E> {
+    /// Step again at this moment, or earlier when the [ticket](Campaign::ticket) is woken or a condition changes.
+    Wait(Option<Moment>),
+    /// Read the record, observe it, and call [`Campaign::read_answered`] or [`Campaign::read_failed`]. The read has
+    /// failed if it takes longer than `within`.
+    Read { consistency: Consistency, within: Option<Duration> },
+    /// Check the table. Call [`Campaign::preparation_failed`] if the claim must wait for another check.
+    CheckTable { is_try: bool },
+    /// Read the fence record, and call [`Campaign::fence_answered`] or [`Campaign::preparation_failed`].
+    ReadFence,
+    /// Wait until this moment. Meanwhile send a claim that cannot succeed, and call [`Campaign::probe_answered`].
+    Probe(Moment),
+    /// Report that only an operator can make a claim possible, and step again.
+    Obstructed(Failure<E>),
+    /// Drive this holder, and continue with [`Campaign::step_claim`].
+    Claim { expected: Option<Version>, holder: Box<Holder> },
+    /// Give the caller another handle of the lock that the client holds. The campaign is over.
+    Reenter,
+    /// Tell the caller that another client holds the lock. The campaign is over.
+    Held,
+    /// Give the caller this error. The campaign is over.
+    Fail(Failure<E>),
+}
+
+/// What the driver does next with a claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ClaimStep<E> {
+    /// Drive the holder for one turn, or until [`Campaign::deadline`], a shutdown or [`Campaign::withdraw`]. Give its
+    /// errors to [`Campaign::claim_failed`].
+    Drive,
+    /// Drive the holder until it is over. Nothing interrupts that.
+    Finish,
+    /// Seal the token above `seen`, and call [`Campaign::sealed`]. It is interrupted as `Drive` is.
+    Seal { seen: Option<u64> },
+    /// The holder has begun to take its claim back. Step again.
+    TakeBack(Setback),
+    /// Give the caller this error, and step again: the claim is still being taken back.
+    Fail(Failure<E>),
+    /// Give the caller the lease. The campaign is over.
+    HandOut,
+    /// Another client was faster. Drop the holder, and continue with [`Campaign::step`].
+    Refused,
+    /// The claim was taken back. Drop the holder, and continue with [`Campaign::step`].
+    TryAgain,
+    /// The claim was taken back, and nobody waits. The campaign is over.
+    Over,
+}
+
+/// Why a claim is taken back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Setback {
+    /// Its writes have failed.
+    Failed,
+    /// It was applied, but its token could not be sealed.
+    NotSealed,
+    /// Its answer came when its validity was over, or the clock went back.
+    Outdated,
+    /// There is no time left for it: the caller has gone or is out of time, or the client is shut down.
+    CutShort,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Stage {
+    /// The lock is not free, as far as the campaign knows.
+    Following,
+    /// The lock is free, and its claim waits for another request.
+    Preparing,
+    /// The claim waits for the fence record.
+    ReadingFence {
+        expected: Option<Version>,
+        token: u64,
+    },
+    /// The claim follows at once. `seen`: the token in the fence record.
+    Prepared {
+        expected: Option<Version>,
+        token: u64,
+        seen: Option<u64>,
+    },
+    Claiming {
+        began: Moment,
+        seen: Option<u64>,
+    },
+    /// R6: the claim was applied, but the caller gets the lease only with a sealed token.
+    Sealing {
+        began: Moment,
+    },
+    Sealed {
+        began: Moment,
+    },
+    /// The next step takes the claim back.
+    GivenUp(Setback),
+    /// The same, when the caller has gone.
+    Withdrawn,
+    /// The claim may have been applied, and would then block the key for a lease. So it is released.
+    TakingBack(Setback),
+    /// The same, when the caller has gone or has its answer.
+    Leaving,
+}
+
+/// A place in the queue of the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Place {
+    ticket: Ticket,
+    /// The lock was not to be had at once.
+    has_waited: bool,
+}
+
+/// One acquisition until its lease is won. `E` is the driver's error type.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Campaign<E> {
+    policy: CampaignPolicy,
+    stage: Stage,
+    candidate: Candidate,
+    patience: Patience,
+    /// Only callers that wait for their turn at a lock have one.
+    place: Option<Place>,
+    /// A read or a claim has ended, with or without an answer. Until then the client's knowledge may be outdated.
+    has_read: bool,
+    /// The client knows nothing of this lock, so the first response counts for [`NewKeys`].
+    is_new_key: bool,
+    /// Of the latest request.
+    last_failure: Option<Failure<E>>,
+    /// Of the latest claim, until the record shows a lease that is not over. Other reads do not explain it.
+    claim_failure: Option<Failure<E>>,
+    /// When to check next whether this client may claim at all.
+    probe_at: Moment,
+}
+
+/// Waiting for a free lock.
+impl<E: RequestError> Campaign<E> {
+    /// Joins the queue of the key. The driver must call [`leave`](Self::leave), however the campaign ends.
+    pub(crate) fn new(policy: CampaignPolicy, client: &mut Client<'_, E>) -> Self {
+        let lock = policy.lock();
+        let may_create = lock.creation == Creation::Allowed;
+        let is_new_key = lock.takes_turns && may_create && !policy.deletes && client.key.observation.is_unknown();
+        let create_first =
+            if is_new_key { client.all_keys.new_keys.are_likely() } else { may_create && policy.deletes };
+        let candidate = Candidate::new(policy.period(), policy.absence(), create_first);
+        // A caller that sets a period gets exactly that.
+        let candidate = if policy.refresh.is_none() { candidate.phase_locked() } else { candidate };
+        let (candidate, probes) = match &policy.goal {
+            Goal::Election { names, claim_backoff, may_lead, .. } => (
+                candidate.with_claim_backoff(*claim_backoff).with_names(names.clone()),
+                *may_lead && !client.key.may_claim,
+            ),
+            Goal::Lock(_) => (candidate, false),
+        };
+        let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
+        let ticket = queues.then(|| client.key.queue.join(&mut client.all_keys.tickets));
+        Self {
+            stage: Stage::Following,
+            candidate,
+            patience: Patience::new(policy.wait, lock.takes_over_if_dead),
+            place: ticket.map(|ticket| Place { ticket, has_waited: false }),
+            has_read: false,
+            is_new_key,
+            last_failure: None,
+            claim_failure: None,
+            probe_at: if probes { Moment::default() } else { Moment::NEVER },
+            policy,
+        }
+    }
+
+    /// The campaign is over, or its driver is dropped. The next caller of the queue goes on.
+    pub(crate) fn leave(&mut self, client: &mut Client<'_, E>) {
+        if let Some(place) = self.place.take() {
+            client.key.queue.leave(place.ticket, &mut client.all_keys.tickets);
+        }
+    }
+
+    /// By which [`Tickets::woken`] names this campaign.
+    pub(crate) fn ticket(&self) -> Option<Ticket> {
+        self.place.map(|place| place.ticket)
+    }
+
+    /// When the caller's time is over. Each step may move it.
+    pub(crate) fn deadline(&self) -> Option<Moment> {
+        self.patience.end()
+    }
+
+    pub(crate) fn step(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
+        if let Stage::Prepared { expected, token, seen } = &self.stage {
+            return self.claim(expected.clone(), *token, *seen, client);
+        }
+        if let Some(answer) = self.answer(client, &conditions) {
+            return answer;
+        }
+        if let Some(until) = self.waits_behind_others(client) {
+            if !self.note_wait() {
+                // From now on the reads of others count for this caller, which looks at the latest one first.
+                return self.step(client, conditions);
+            }
+            return CampaignStep::Wait(until);
+        }
+        self.candidate.set_paused(conditions.is_paused);
+        if self.place.is_some() {
+            self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
+        }
+        let next = self.candidate.next(&client.key.observation, client.now);
+        self.stage = if matches!(next, Next::Claim { .. }) { Stage::Preparing } else { Stage::Following };
+        let is_try = self.patience.is_try();
+        match next {
+            Next::Claim { expected, token } => self.prepare(expected, token, client, conditions),
+            Next::Read(_) | Next::Wait(_) if is_try && self.has_read => {
+                self.last_failure.take().map_or(CampaignStep::Held, CampaignStep::Fail)
+            }
+            Next::Read(consistency) => self.read(consistency),
+            Next::Wait(_) if is_try => self.read(Consistency::Eventual),
+            // Otherwise a missing permission would show only when this candidate has to take over. A denial is checked
+            // again as rarely as everything else that needs an operator (R13).
+            Next::Wait(until) if self.last_failure.is_none() && client.now >= self.probe_at => {
+                self.probe_at = client.now.after(self.policy.poll.saturating_mul(SLOWDOWN));
+                CampaignStep::Probe(until)
+            }
+            Next::Wait(until) => {
+                self.note_wait();
+                CampaignStep::Wait(Some(until))
+            }
+        }
+    }
+
+    /// The end of the wait, if the caller is to be answered without a claim.
+    fn answer(&mut self, client: &Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
+        let is_current = self.patience.watches() && self.knows_record(client);
+        if self.patience.watch(&client.key.observation, is_current, self.policy.timing.validity, client.now) {
+            // The change may be the release of a claim of this campaign that failed.
+            return Some(self.claim_failure.take().map_or(CampaignStep::Held, CampaignStep::Fail));
+        }
+        if client.is_closing {
+            return Some(CampaignStep::Fail(Failure::ShutDown));
+        }
+        if self.policy.is_election() {
+            return None;
+        }
+        if let Some(failure) = self.last_failure.take_if(|failure| !failure.is_transient()) {
+            return Some(CampaignStep::Fail(failure));
+        }
+        if self.patience.is_over(client.now) {
+            let failure = self.last_failure.take().or_else(|| self.claim_failure.take());
+            return Some(CampaignStep::Fail(failure.unwrap_or_else(|| self.timed_out(client))));
+        }
+        (conditions.can_reenter && self.policy.lock().reentry == Reentry::Allowed).then_some(CampaignStep::Reenter)
+    }
+
+    /// Why the time to wait was not enough, although no request has failed.
+    fn timed_out(&self, client: &Client<'_, E>) -> Failure<E> {
+        match self.stage {
+            Stage::Preparing | Stage::ReadingFence { .. } => Failure::TooSlow,
+            _ if self.has_read => Failure::NotFree,
+            _ => self.failure_ahead(client).unwrap_or(Failure::NotFree),
+        }
+    }
+
+    /// Whether the store has shown the record during this campaign: to it, or to a waiter ahead of it.
+    fn knows_record(&self, client: &Client<'_, E>) -> bool {
+        if self.has_read {
+            self.last_failure.is_none()
+        } else {
+            self.place.is_some_and(|place| place.has_waited) && self.failure_ahead(client).is_none()
+        }
+    }
+
+    /// A try waits for one operation at most.
+    fn read(&self, consistency: Consistency) -> CampaignStep<E> {
+        // A caller that must not create the record needs to know whether it exists now.
+        let is_strong = self.policy.lock().creation == Creation::Refused;
+        CampaignStep::Read {
+            consistency: if is_strong { Consistency::Strong } else { consistency },
+            within: self.patience.is_try().then_some(self.policy.timing.late),
+        }
+    }
+
+    /// A read was answered, and the driver has observed its result. `obstacle`: why the item is not taken over (R14).
+    pub(crate) fn read_answered(
+        &mut self,
+        sent: SentAt,
+        is_absent: bool,
+        obstacle: Option<E>,
+        client: &mut Client<'_, E>,
+    ) {
+        self.note_response(is_absent, client);
+        self.last_failure = obstacle.map(Failure::Request);
+        if client.key.observation.held_until() > Some(client.now) {
+            self.claim_failure = None;
+        }
+        self.candidate.answered(&client.key.observation, sent, client.now);
+        self.note_demand(client);
+    }
+
+    pub(crate) fn read_failed(&mut self, error: E, client: &mut Client<'_, E>) {
+        self.note_response(false, client);
+        self.failed(Failure::Request(error), client);
+    }
+
+    /// R15: the names under which this candidate accepts a nomination, after a read. Accepting asks the leader to step
+    /// down, and shows that the candidate may write the record. If that fails, the next read shows the nomination again.
+    pub(crate) fn nomination(
+        &self,
+        client: &Client<'_, E>,
+        table: impl FnOnce() -> Table<E>,
+    ) -> Option<&CandidateNames> {
+        let names = self.candidate.nomination(&client.key.observation, client.now)?;
+        (self.last_failure.is_none() && !matches!(table(), Table::Unusable(_))).then_some(names)
+    }
+
+    /// The store has shown that it would accept a claim.
+    pub(crate) fn probe_answered(&mut self, client: &mut Client<'_, E>) {
+        self.probe_at = Moment::NEVER;
+        client.key.may_claim = true;
+    }
+
+    /// A read or a claim has ended.
+    fn note_response(&mut self, is_absent: bool, client: &mut Client<'_, E>) {
+        self.has_read = true;
+        if std::mem::take(&mut self.is_new_key) {
+            client.all_keys.new_keys.found(is_absent);
+            self.candidate.read_first();
+        }
+    }
+
+    fn failed(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
+        self.has_read = true;
+        self.candidate.failed(failure.is_transient(), client.now, client.random.backoff());
+        self.last_failure = Some(failure);
+        self.report_progress(client);
+    }
+}
+
+/// Taking turns: with callers of this client by its queue, and with other clients as [`Contention`] decides.
+impl<E: RequestError> Campaign<E> {
+    /// Whether another caller of this client goes first, and until when at most.
+    fn waits_behind_others(&self, client: &mut Client<'_, E>) -> Option<Option<Moment>> {
+        let (ticket, queue) = (self.ticket()?, &mut client.key.queue);
+        if !queue.is_first(ticket) {
+            if self.policy.lock().reentry == Reentry::Allowed || self.patience.watches() {
+                queue.listen(ticket);
+            }
+            return Some(None);
+        }
+        // A local release wakes the first waiter. It reads during longer holds, since that lease may expire too.
+        let since = client.held_since?;
+        let until = Some(since.after(self.policy.period())).filter(|until| client.now < *until)?;
+        if !matches!(queue.progress(), Some(Progress::Answered(at)) if *at >= since) {
+            queue.report(Progress::Answered(since), &mut client.all_keys.tickets);
+        }
+        Some(Some(until))
+    }
+
+    /// Returns whether this caller has waited in the queue before.
+    fn note_wait(&mut self) -> bool {
+        self.place.as_mut().is_some_and(|place| std::mem::replace(&mut place.has_waited, true))
+    }
+
+    /// A read or a refused claim has shown the record.
+    fn note_demand(&mut self, client: &mut Client<'_, E>) {
+        self.report_progress(client);
+        if self.place.is_none() || client.held_since.is_some() {
+            return;
+        }
+        let KnownKey { observation, contention, .. } = client.key;
+        let wanted = contention.observed(observation, client.now, self.policy.poll, client.random.turn());
+        // A caller that sets a period gets exactly that.
+        if let Some(wanted) = wanted.filter(|_| self.policy.refresh.is_none()) {
+            self.candidate.read_early(observation, wanted, &mut client.all_keys.early_reads, client.now);
+        }
+    }
+
+    /// Tells the waiters behind this one how its latest request has ended.
+    fn report_progress(&self, client: &mut Client<'_, E>) {
+        match self.last_failure.as_ref().or(self.claim_failure.as_ref()) {
+            Some(failure) => self.report_failure(failure, client),
+            None if self.place.is_some() => {
+                client.key.queue.report(Progress::Answered(client.now), &mut client.all_keys.tickets);
+            }
+            None => {}
+        }
+    }
+
+    fn report_failure(&self, failure: &Failure<E>, client: &mut Client<'_, E>) {
+        // Other failures may be about the settings of this caller. The next one finds out for itself.
+        if self.place.is_some() && failure.is_transient() && !matches!(failure, Failure::NotFree) {
+            client.key.queue.report(Progress::Failed(failure.clone()), &mut client.all_keys.tickets);
+        }
+    }
+
+    /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.
+    fn failure_ahead(&self, client: &Client<'_, E>) -> Option<Failure<E>> {
+        // No waiter pauses for longer between two reads.
+        let lately = MOST_PAUSE.max(self.policy.timing.lease).saturating_add(self.policy.timing.late);
+        match client.key.queue.progress().filter(|_| self.place.is_some()) {
+            Some(Progress::Answered(at)) if client.now.since(*at) <= lately => None,
+            Some(Progress::Failed(failure)) => Some(failure.clone()),
+            Some(Progress::Answered(_)) | None => Some(Failure::TooSlow),
+        }
+    }
+}
+
+/// Preparing the claim of a free lock.
+impl<E: RequestError> Campaign<E> {
+    fn prepare(
+        &mut self,
+        expected: Option<Version>,
+        token: u64,
+        client: &Client<'_, E>,
+        conditions: Conditions<E>,
+    ) -> CampaignStep<E> {
+        let is_confirmed = self.has_read && self.last_failure.is_none();
+        if expected.is_none() && self.policy.lock().creation == Creation::Refused {
+            // Neither the cache nor a failed read shows that the record is absent now.
+            return if is_confirmed { CampaignStep::Fail(Failure::NoRecord) } else { self.read(Consistency::Strong) };
+        }
+        if conditions.lacks_attributes {
+            return self.read(Consistency::Strong);
+        }
+        let unusable = match conditions.table {
+            // R14: the table is checked before the first claim, as soon as the store answers.
+            Table::Unchecked if is_confirmed => return CampaignStep::CheckTable { is_try: self.patience.is_try() },
+            Table::Unchecked => return self.read(Consistency::Eventual),
+            Table::Usable => None,
+            Table::Unusable(error) => Some(error),
+        };
+        if conditions.collision.is_some() && !self.has_read {
+            return self.read(Consistency::Strong);
+        }
+        // Nothing new is claimed in a table that no longer guarantees mutual exclusion, nor over other state. And a
+        // leadership always has a token.
+        let no_token = conditions.no_token.filter(|_| self.policy.is_election());
+        if let Some(error) = unusable.or(conditions.collision).or(no_token) {
+            return self.obstructed(Failure::Request(error), client.now);
+        }
+        if self.policy.tokens == Tokens::FenceRecord {
+            self.stage = Stage::ReadingFence { expected, token };
+            return CampaignStep::ReadFence;
+        }
+        self.claim(expected, token, None, client)
+    }
+
+    /// The caller of a lock gets the error at the next step. A candidate keeps polling, but rarely.
+    fn obstructed(&mut self, failure: Failure<E>, now: Moment) -> CampaignStep<E> {
+        self.stage = Stage::Preparing;
+        self.candidate.blocked(now);
+        if !self.policy.is_election() || matches!(failure, Failure::Exhausted { .. }) {
+            self.last_failure = Some(failure.clone());
+        }
+        CampaignStep::Obstructed(failure)
+    }
+
+    /// The fence record has this token, or none.
+    pub(crate) fn fence_answered(&mut self, seen: Option<u64>) {
+        if let Stage::ReadingFence { expected, token } = &mut self.stage {
+            let token = seen.map_or(0, |seen| seen.saturating_add(1)).max(*token);
+            self.stage = Stage::Prepared { expected: expected.take(), token, seen };
+        }
+    }
+
+    /// The check of the table or the read of the fence record has failed.
+    pub(crate) fn preparation_failed(&mut self, error: E, client: &mut Client<'_, E>) {
+        // An outage of the table check says nothing about writes.
+        let class =
+            if matches!(self.stage, Stage::ReadingFence { .. }) { error.class() } else { ClaimFailure::NoAnswer };
+        self.stage = Stage::Preparing;
+        self.claim_failure = Some(Failure::Request(error.clone()));
+        self.failed(Failure::Request(error), client);
+        self.candidate.claim_failed(class, client.now, client.random.backoff());
+    }
+
+    fn claim(
+        &mut self,
+        expected: Option<Version>,
+        token: u64,
+        seen: Option<u64>,
+        client: &Client<'_, E>,
+    ) -> CampaignStep<E> {
+        // R6: no token above the largest one is written. It could not be read again, and no later term could follow it.
+        if token > MAX_TOKEN && self.policy.tokens != Tokens::Disabled {
+            self.has_read = true;
+            return self.obstructed(Failure::Exhausted { in_fence_record: seen >= Some(MAX_TOKEN) }, client.now);
+        }
+        let holder = Holder::claim(expected.clone(), token, self.policy.timing, client.now)
+            .after_pauses(client.key.observation.ended_pauses());
+        let holder = match self.policy.goal {
+            Goal::Election { polled_every, .. } => holder.polled_every(polled_every).listening(),
+            // R15: nobody can ask a lock to step down, since its user may be in the middle of something.
+            Goal::Lock(_) => holder,
+        };
+        self.stage = Stage::Claiming { began: client.now, seen };
+        CampaignStep::Claim { expected, holder: Box::new(holder) }
+    }
+}
+
+/// Claiming, and taking a claim back.
+impl<E: RequestError> Campaign<E> {
+    /// `observed`: what the latest refusal or read of this holder has changed in the client's knowledge.
+    pub(crate) fn step_claim(
+        &mut self,
+        holder: &mut Holder,
+        observed: ObserveOutcome,
+        client: &mut Client<'_, E>,
+    ) -> ClaimStep<E> {
+        let is_over = matches!(holder.phase(), Phase::Refused | Phase::Ended(_));
+        match self.stage {
+            Stage::Claiming { began, seen } => match holder.phase() {
+                Phase::Claiming => self.go_on(holder, client, |this, client| this.cut_short(began, client)),
+                Phase::Holding if self.policy.tokens == Tokens::FenceRecord => {
+                    self.patience.limit_try(client.now.after(self.policy.timing.late));
+                    self.stage = Stage::Sealing { began };
+                    ClaimStep::Seal { seen }
+                }
+                Phase::Holding => self.hand_out(began, client),
+                Phase::Refused | Phase::Draining | Phase::Lost(_) | Phase::Releasing | Phase::Ended(_) => {
+                    self.lost_race(holder, observed, client)
+                }
+            },
+            Stage::Sealing { .. } => self.go_on(holder, client, |_, _| Failure::TooSlow),
+            Stage::Sealed { began } => {
+                holder.expire(client.now);
+                if holder.phase() == Phase::Holding {
+                    return self.hand_out(began, client);
+                }
+                self.note_setback(Failure::TooSlow, client);
+                self.take_back(Setback::CutShort, holder, client.now)
+            }
+            Stage::GivenUp(setback) => self.take_back(setback, holder, client.now),
+            Stage::Withdrawn => {
+                holder.take_back(client.now);
+                self.stage = Stage::Leaving;
+                ClaimStep::TakeBack(Setback::CutShort)
+            }
+            Stage::TakingBack(setback) => self.await_release(setback, is_over, client),
+            Stage::Leaving if is_over => ClaimStep::Over,
+            Stage::Leaving => ClaimStep::Finish,
+            Stage::Following | Stage::Preparing | Stage::ReadingFence { .. } | Stage::Prepared { .. } => {
+                ClaimStep::TryAgain
+            }
+        }
+    }
+
+    /// The claim or its seal goes on, unless there is no time left for it.
+    fn go_on(
+        &mut self,
+        holder: &mut Holder,
+        client: &mut Client<'_, E>,
+        out_of_time: impl FnOnce(&mut Self, &Client<'_, E>) -> Failure<E>,
+    ) -> ClaimStep<E> {
+        let failure = match (client.is_closing, self.patience.is_over(client.now)) {
+            (true, _) => Failure::ShutDown,
+            (false, true) => out_of_time(self, client),
+            (false, false) => return ClaimStep::Drive,
+        };
+        self.note_setback(failure, client);
+        self.take_back(Setback::CutShort, holder, client.now)
+    }
+
+    /// The caller's time is over during a claim. The store is not to blame if the time went into waiting for the lock.
+    fn cut_short(&mut self, began: Moment, client: &Client<'_, E>) -> Failure<E> {
+        let is_overdue = client.now.since(began) >= self.policy.attempt_timeout;
+        match self.claim_failure.take() {
+            Some(failure) => failure,
+            None if self.place.is_some_and(|place| place.has_waited) && !is_overdue => {
+                self.failure_ahead(client).unwrap_or(Failure::NotFree)
+            }
+            None => Failure::TooSlow,
+        }
+    }
+
+    /// A request of the holder has failed, or is late. `holder` knows that already.
+    pub(crate) fn claim_failed(&mut self, error: E, holder: &Holder, client: &mut Client<'_, E>) {
+        if !matches!(self.stage, Stage::Claiming { .. }) {
+            return;
+        }
+        self.note_response(false, client);
+        self.candidate.claim_failed(error.class(), client.now, client.random.backoff());
+        let tries = if self.patience.is_try() { 1 } else { CLAIM_TRIES };
+        // A claim that the store has rejected is not repeated by its holder: the next one follows after the backoff.
+        let is_spent = error.is_rejection() || holder.misses() >= tries;
+        let failure = Failure::Request(error);
+        self.report_failure(&failure, client);
+        if is_spent || !failure.is_transient() {
+            self.note_setback(failure, client);
+            self.stage = Stage::GivenUp(Setback::Failed);
+        }
+    }
+
+    /// The holder has its sealed token, or will get none.
+    pub(crate) fn sealed(&mut self, result: Result<(), E>, client: &mut Client<'_, E>) {
+        let Stage::Sealing { began } = self.stage else { return };
+        self.stage = match result {
+            Ok(()) => Stage::Sealed { began },
+            Err(error) => {
+                self.failed(Failure::Request(error.clone()), client);
+                self.note_setback(Failure::Request(error), client);
+                Stage::GivenUp(Setback::NotSealed)
+            }
+        };
+    }
+
+    /// The caller has gone during a claim, which is taken back.
+    pub(crate) fn withdraw(&mut self) {
+        let is_taken_back = matches!(self.stage, Stage::TakingBack(_) | Stage::Leaving);
+        self.stage = if is_taken_back { Stage::Leaving } else { Stage::Withdrawn };
+    }
+
+    fn hand_out(&self, began: Moment, client: &mut Client<'_, E>) -> ClaimStep<E> {
+        client.key.may_claim = true;
+        if !self.policy.is_election() {
+            client.key.contention.won(began, client.now);
+        }
+        ClaimStep::HandOut
+    }
+
+    /// The claim was refused, or was answered too late to be handed out.
+    fn lost_race(&mut self, holder: &mut Holder, observed: ObserveOutcome, client: &mut Client<'_, E>) -> ClaimStep<E> {
+        let (is_refused, has_guessed) = (holder.phase() == Phase::Refused, self.is_new_key);
+        self.stage = Stage::Following;
+        self.note_response(false, client);
+        if is_refused && has_guessed {
+            // A wrong guess is no lost race: the campaign begins as for any record that the client has seen.
+            self.has_read = false;
+            return ClaimStep::Refused;
+        }
+        (self.last_failure, self.claim_failure) = (None, None);
+        self.candidate.refused(if is_refused { observed } else { ObserveOutcome::Same }, client.now);
+        if !self.policy.is_election() {
+            client.key.contention.lost();
+        }
+        self.note_demand(client);
+        if is_refused {
+            return ClaimStep::Refused;
+        }
+        self.note_setback(Failure::TooSlow, client);
+        self.take_back(Setback::Outdated, holder, client.now)
+    }
+
+    fn note_setback(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
+        // An election never gives a failure to its caller.
+        self.claim_failure = (!self.policy.is_election()).then(|| failure.clone());
+        self.last_failure = Some(failure);
+        self.report_progress(client);
+    }
+
+    fn take_back(&mut self, setback: Setback, holder: &mut Holder, now: Moment) -> ClaimStep<E> {
+        holder.take_back(now);
+        self.stage = Stage::TakingBack(setback);
+        ClaimStep::TakeBack(setback)
+    }
+
+    /// In an outage a release takes as long as a lease. So the caller of a lock gets its answer as soon as no time is
+    /// left for another claim.
+    fn await_release(&mut self, setback: Setback, is_released: bool, client: &Client<'_, E>) -> ClaimStep<E> {
+        let is_election = self.policy.is_election();
+        let needs_operator = self.last_failure.as_ref().is_some_and(|failure| !failure.is_transient());
+        let was_last_claim = !is_election && (self.patience.is_try() || needs_operator);
+        if is_released && !was_last_claim {
+            if setback == Setback::NotSealed {
+                // The lock is free only now, so the backoff that lets others claim it begins now.
+                self.candidate.claim_failed(ClaimFailure::NotSealed, client.now, client.random.backoff());
+            }
+            self.stage = Stage::Following;
+            return ClaimStep::TryAgain;
+        }
+        if is_election {
+            return ClaimStep::Finish;
+        }
+        if !was_last_claim && !client.is_closing && !self.patience.is_over(client.now) {
+            return ClaimStep::Drive;
+        }
+        self.stage = Stage::Leaving;
+        let failure = self.last_failure.take().unwrap_or(Failure::TooSlow);
+        ClaimStep::Fail(if client.is_closing { Failure::ShutDown } else { failure })
+    }
+}
