@@ -65,7 +65,7 @@ enum Event {
 
 /// A candidate, what it knows, and what has happened.
 #[derive(Debug, Clone)]
-struct Campaign {
+struct Sequence {
     candidate: Candidate,
     known: Observation,
     claim_backoff: ClaimBackoff,
@@ -74,7 +74,7 @@ struct Campaign {
     events: Vec<(Moment, Event)>,
 }
 
-impl Campaign {
+impl Sequence {
     fn new(claim_backoff: ClaimBackoff, creates: bool) -> Self {
         let absence = if creates { Absence::Free } else { Absence::WaitsOutLease };
         let candidate = Candidate::new(ms(POLL), absence, creates).with_claim_backoff(claim_backoff);
@@ -242,15 +242,15 @@ fn candidate_matches_oracle_for_all_input_sequences() {
         (ClaimBackoff { delay: ms(1_500), ..usual }, false),
         (ClaimBackoff { not_before: later(2_500), yield_until: later(L), yield_token: 3, ..usual }, false),
     ] {
-        let mut campaigns = vec![Campaign::new(claim_backoff, creates)];
+        let mut campaigns = vec![Sequence::new(claim_backoff, creates)];
         for _ in 0..3 {
             let mut next = Vec::new();
-            for campaign in &campaigns {
+            for sequence in &campaigns {
                 for input in INPUTS {
-                    let mut campaign = campaign.clone();
-                    campaign.feed(input);
-                    campaign.check();
-                    next.push(campaign);
+                    let mut sequence = sequence.clone();
+                    sequence.feed(input);
+                    sequence.check();
+                    next.push(sequence);
                     count += 1;
                 }
             }
@@ -264,13 +264,13 @@ fn candidate_matches_oracle_for_all_input_sequences() {
 /// R13: each refusal shows a record that is free again.
 #[test]
 fn third_refused_claim_is_followed_by_a_poll() {
-    let mut campaign = Campaign::new(ClaimBackoff::default(), false);
+    let mut sequence = Sequence::new(ClaimBackoff::default(), false);
     for _ in 0..2 {
-        campaign.feed(Input::Free);
+        sequence.feed(Input::Free);
         for _ in 0..3 {
-            assert!(matches!(campaign.candidate.next(&campaign.known, campaign.now), Next::Claim { .. }));
-            campaign.feed(Input::Refused(ObserveOutcome::Changed));
+            assert!(matches!(sequence.candidate.next(&sequence.known, sequence.now), Next::Claim { .. }));
+            sequence.feed(Input::Refused(ObserveOutcome::Changed));
         }
-        assert_eq!(campaign.candidate.next(&campaign.known, campaign.now), Next::Wait(campaign.now.after(ms(POLL))));
+        assert_eq!(sequence.candidate.next(&sequence.known, sequence.now), Next::Wait(sequence.now.after(ms(POLL))));
     }
 }
