@@ -34,6 +34,7 @@ mod timing;
 mod capacity;
 mod capacity_tables;
 pub mod cli;
+mod client;
 mod clock;
 #[cfg(feature = "mutants")]
 mod comparison;

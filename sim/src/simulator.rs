@@ -5,6 +5,7 @@
 //! The state machines are the real ones. The simulator keeps the time, the network and the view of the users, and
 //! checks I1 to I7.
 
+mod fence;
 mod liveness;
 mod node;
 mod outage_load;

@@ -16,6 +16,15 @@ pub(crate) enum Start {
     HeldLong,
 }
 
+/// What the nodes want.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Callers {
+    /// To lead. They wait without a limit.
+    Electors,
+    /// A lock. Each tries again and again, and waits only while the holder may be dead.
+    Tries,
+}
+
 /// How long a holder believes in its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Validity {
@@ -51,6 +60,7 @@ pub(crate) struct Faults {
 pub(crate) struct Bounds {
     /// Candidates. The first has a slow clock, the others have fast ones.
     pub(crate) nodes: usize,
+    pub(crate) callers: Callers,
     pub(crate) start: Start,
     pub(crate) validity: Validity,
     pub(crate) lease: Duration,
@@ -79,6 +89,7 @@ impl Default for Bounds {
     fn default() -> Self {
         Self {
             nodes: 3,
+            callers: Callers::Electors,
             start: Start::Held,
             validity: Validity::Longest,
             lease: LEASE,
@@ -108,7 +119,7 @@ impl Bounds {
     }
 
     /// Bounds for a check of some minutes, with some millions of states each.
-    pub(crate) fn thorough() -> [Self; 7] {
+    pub(crate) fn thorough() -> [Self; 8] {
         let (none, base) = (Faults::default(), Self::default());
         let pair = Self { nodes: 2, claims: 2, faults: none, ..base };
         let leases = |halves: u32| LEASE_ON_A_FAST_CLOCK * halves / 2;
@@ -120,6 +131,7 @@ impl Bounds {
             Self { validity: Validity::Usual, faults: Faults { losses: 2, duplicates: 1, ..none }, ..pair },
             Self { claims: 3, faults: Faults { losses: 1, duplicates: 1, stale: 1, crashes: 1, ..none }, ..pair },
             Self { faults: Faults { losses: 1, instructions: 2, ..none }, ..pair },
+            Self { callers: Callers::Tries, faults: Faults { losses: 1, duplicates: 1, crashes: 1, ..none }, ..pair },
         ]
     }
 
@@ -159,9 +171,13 @@ impl fmt::Display for Bounds {
             Start::Held => "one holds",
             Start::HeldLong => "one holds, for twice the usual lease",
         };
+        let callers = match self.callers {
+            Callers::Electors => "electors",
+            Callers::Tries => "clients that try for a lock",
+        };
         write!(
             f,
-            "{} nodes, {start}, lease {:?}, believed in {validity}, clocks off by ±{} ppm ({} assumed), {:?} of true time; at most {} claims",
+            "{} {callers}, {start}, lease {:?}, believed in {validity}, clocks off by ±{} ppm ({} assumed), {:?} of true time; at most {} claims",
             self.nodes, self.lease, self.drift, self.assumed_drift, self.horizon, self.claims
         )?;
         let faults = [

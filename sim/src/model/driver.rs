@@ -1,24 +1,28 @@
-//! Drives the state machines of a node as the crate does; as in the simulator.
+//! Executes what the real state machines of a node decide: its campaign, its holder and its term.
 
 use std::time::Duration;
 
 use super::bounds::Start;
-use super::election::Step;
-use super::state::{Activity, Answer, Event, Held, InFlight, Leasing, Request, Rule, author, version};
-use super::store::NAME;
+use super::election::{JITTER, Step};
+use super::state::{Activity, Answer, Event, Held, InFlight, Leasing, Node, Request, Rule, author, version};
+use crate::client::{Failed, Memory};
 use crate::protocol::{
-    Absence, Act, CLAIM_TRIES, Candidate, CandidateNames, ClaimBackoff, Consistency, EndReason, EndedTerm, Holder,
-    HolderTiming, Loss, Moment, Next, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReceivedAt, ReleaseOutcome,
-    Renewal, Response, SentAt, Step as Do, Term, TermPolicy, Version, Write, WriteKind,
+    Act, Campaign, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, EndReason, EndedTerm, Holder,
+    HolderTiming, Loss, Moment, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReleaseOutcome, Renewal, Response,
+    SentAt, Step as Do, Term, TermPolicy, Write, WriteKind,
 };
 use crate::record::{Instruct, holds, is_instructed, own_write};
 use crate::timing::Timing;
 
-/// There are no random delays. The order of steps covers what they could change.
-const JITTER: f64 = 0.0;
-
 fn holder_timing(timing: Timing) -> HolderTiming {
     timing.holder_timing(Renewal::Scheduled)
+}
+
+/// A request of the holder has failed or is late, which concerns the campaign while it claims.
+fn claim_failed(leasing: &mut Leasing, memory: &mut Memory, now: Moment) {
+    if let Some(campaign) = &mut leasing.campaign {
+        campaign.claim_failed(Failed::NO_ANSWER, &leasing.holder, &mut memory.client(now, &JITTER));
+    }
 }
 
 impl Step<'_> {
@@ -27,46 +31,42 @@ impl Step<'_> {
         let now = self.local(index);
         let node = self.node(index);
         let InFlight { sent, request, answer } = node.in_flight.remove(place);
+        let (memory, mut observed) = (&mut node.memory, ObserveOutcome::Same);
         match (&mut node.activity, request, answer) {
-            (Activity::Following(candidate), Request::Read(consistency), Some(Answer::Read(seen))) => {
-                node.observation.observe(seen, sent, ReceivedAt(now), consistency);
-                candidate.answered(&node.observation, sent, now);
+            (Activity::Following(campaign), Request::Read(consistency), Some(Answer::Read(seen))) => {
+                memory.read_answered(campaign, seen, (sent, consistency), now, JITTER);
             }
-            (Activity::Following(candidate), ..) => candidate.failed(true, now, JITTER),
+            (Activity::Following(campaign), ..) => {
+                campaign.read_failed(Failed::NO_ANSWER, &mut memory.client(now, &JITTER));
+            }
             (Activity::Leasing(leasing), Request::Write(write), Some(Answer::Write(Response::Applied))) => {
                 if let Some(own) = own_write(&write, leasing.holder.token()) {
-                    node.observation.observe(own, sent, ReceivedAt(now), Consistency::Strong);
+                    memory.observe(own, sent, now, Consistency::Strong);
                 }
                 leasing.holder.on_response(&write.version, &Response::Applied, now, JITTER);
             }
-            (
-                Activity::Leasing(leasing),
-                Request::Write(write),
-                Some(Answer::Write(response @ Response::Refused(_))),
-            ) => {
-                let Response::Refused(seen) = &response else { return };
-                let outcome = node.observation.observe(seen.clone(), sent, ReceivedAt(now), Consistency::Strong);
-                leasing.holder.on_response(&write.version, &response, now, JITTER);
-                let seen = seen.clone();
-                self.judge(index, &seen, outcome, Some(&write));
-            }
-            (Activity::Leasing(leasing), Request::Write(write), _) => {
-                leasing.holder.on_response(&write.version, &Response::Unknown, now, JITTER);
-                if leasing.holder.phase() == Phase::Claiming {
-                    leasing.candidate.failed(true, now, JITTER);
-                    if leasing.holder.misses() >= CLAIM_TRIES {
-                        leasing.holder.work_ended(now);
-                    }
-                }
+            (Activity::Leasing(leasing), Request::Write(write), Some(Answer::Write(Response::Refused(seen)))) => {
+                observed = memory.observe(seen.clone(), sent, now, Consistency::Strong);
+                leasing.holder.on_response(&write.version, &Response::Refused(seen.clone()), now, JITTER);
+                self.judge(index, &seen, Some(&write));
             }
             (Activity::Leasing(leasing), Request::Read(_), Some(Answer::Read(seen))) => {
-                let outcome = node.observation.observe(seen.clone(), sent, ReceivedAt(now), Consistency::Strong);
+                observed = memory.observe(seen.clone(), sent, now, Consistency::Strong);
                 leasing.holder.on_read(Some(&seen), now, JITTER);
-                self.judge(index, &seen, outcome, None);
+                self.judge(index, &seen, None);
             }
-            (Activity::Leasing(leasing), Request::Read(_), _) => leasing.holder.on_read(None, now, JITTER),
+            (Activity::Leasing(leasing), request, _) => {
+                match request {
+                    Request::Write(write) => {
+                        leasing.holder.on_response(&write.version, &Response::Unknown, now, JITTER)
+                    }
+                    Request::Read(_) => leasing.holder.on_read(None, now, JITTER),
+                }
+                claim_failed(leasing, memory, now);
+            }
         }
         self.forget_settled(index);
+        self.step_claim(index, observed);
         self.step_term(index);
     }
 
@@ -85,13 +85,9 @@ impl Step<'_> {
     }
 
     /// R3 and R4, from outside: compares what an answer showed with what the holder concluded.
-    fn judge(&mut self, index: usize, seen: &ReadResult, outcome: ObserveOutcome, refused: Option<&Write>) {
-        let now = self.local(index);
-        let Some(leasing) = self.node(index).leasing_mut() else { return };
+    fn judge(&mut self, index: usize, seen: &ReadResult, refused: Option<&Write>) {
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
         let phase = leasing.holder.phase();
-        if phase == Phase::Refused {
-            leasing.candidate.refused(outcome, now);
-        }
         let ReadResult::Record(found) = seen else { return };
         let (by, write) = author(&found.version);
         if by != leasing.acquisition || found.released {
@@ -112,34 +108,84 @@ impl Step<'_> {
     /// A node does what its clock asks for.
     pub(super) fn wake(&mut self, index: usize) {
         loop {
+            self.step_claim(index, ObserveOutcome::Same);
             self.step_term(index);
             let now = self.local(index);
-            let claims_left = self.claims_left();
-            let node = self.node(index);
-            match &mut node.activity {
-                Activity::Following(_) if !node.in_flight.is_empty() => return,
-                Activity::Following(candidate) => match candidate.next(&node.observation, now) {
-                    Next::Wait(_) => return,
-                    Next::Read(consistency) => return self.send(index, now, Request::Read(consistency)),
-                    Next::Claim { .. } if !claims_left => return,
-                    Next::Claim { expected, token } => self.claim(index, expected, token, now),
-                },
-                Activity::Leasing(leasing) => {
-                    let phase = leasing.holder.phase();
-                    if let Phase::Ended(_) | Phase::Refused = phase {
-                        self.term_over(index);
-                        continue;
-                    }
-                    match leasing.holder.poll(now) {
-                        Do::Send => self.write(index, now),
-                        Do::Read => {
-                            leasing.holder.begin_read();
-                            self.send(index, now, Request::Read(Consistency::Strong));
-                        }
-                        Do::Wait(_) | Do::Idle if leasing.holder.phase() != phase => {}
-                        Do::Wait(_) | Do::Idle => return,
-                    }
+            let Node { activity: Activity::Leasing(leasing), memory, .. } = self.node(index) else {
+                if self.step_campaign(index, now) {
+                    continue;
                 }
+                return;
+            };
+            let (phase, misses) = (leasing.holder.phase(), leasing.holder.misses());
+            match leasing.holder.poll(now) {
+                _ if matches!(phase, Phase::Ended(_) | Phase::Refused) => self.acquisition_over(index, None),
+                _ if leasing.holder.misses() > misses => claim_failed(leasing, memory, now),
+                Do::Send => self.write(index, now),
+                Do::Read => {
+                    leasing.holder.begin_read();
+                    self.send(index, now, Request::Read(Consistency::Strong));
+                }
+                Do::Wait(_) | Do::Idle if leasing.holder.phase() != phase => {}
+                Do::Wait(_) | Do::Idle => return,
+            }
+        }
+    }
+
+    /// One step of a campaign without a claim. Returns whether it has claimed.
+    fn step_campaign(&mut self, index: usize, now: Moment) -> bool {
+        let claims_left = self.claims_left();
+        let node = self.node(index);
+        let Activity::Following(campaign) = &node.activity else { return false };
+        if !node.in_flight.is_empty() && campaign.deadline().is_none_or(|end| now < end) {
+            return false;
+        }
+        node.in_flight.clear();
+        let mut campaign = campaign.clone();
+        match campaign.step(&mut node.memory.client(now, &JITTER), Conditions::CLEAR) {
+            CampaignStep::Claim { .. } if !claims_left => {}
+            CampaignStep::Claim { holder, .. } => {
+                self.claim(index, campaign, *holder);
+                return true;
+            }
+            CampaignStep::Read { consistency, .. } => {
+                node.activity = Activity::Following(campaign);
+                self.send(index, now, Request::Read(consistency));
+            }
+            CampaignStep::Wait(_) => node.activity = Activity::Following(campaign),
+            CampaignStep::Held | CampaignStep::Fail(_) => {
+                self.note(Event::TurnedAway);
+                self.begin_campaign(index, ClaimBackoff::default());
+            }
+            step @ (CampaignStep::CheckTable { .. }
+            | CampaignStep::ReadFence
+            | CampaignStep::Probe(_)
+            | CampaignStep::Obstructed(_)
+            | CampaignStep::Reenter) => unreachable!("no input of the model leads to {step:?}"),
+        }
+        false
+    }
+
+    /// Does what the campaign asks for with its claim, until it only waits for the holder.
+    fn step_claim(&mut self, index: usize, observed: ObserveOutcome) {
+        let now = self.local(index);
+        while self.state.nodes[index].leasing().is_some_and(|leasing| leasing.campaign.is_some()) {
+            let Node { activity: Activity::Leasing(leasing), memory, .. } = self.node(index) else { return };
+            let Some(campaign) = &mut leasing.campaign else { return };
+            match campaign.step_claim(&mut leasing.holder, observed, &mut memory.client(now, &JITTER)) {
+                ClaimStep::Drive | ClaimStep::Finish => return,
+                ClaimStep::TakeBack(_) => self.forget_settled(index),
+                ClaimStep::Fail(_) => self.note(Event::TurnedAway),
+                ClaimStep::HandOut => {
+                    leasing.campaign = None;
+                    self.hand_out(index);
+                }
+                ClaimStep::Refused | ClaimStep::TryAgain => {
+                    let campaign = leasing.campaign.take();
+                    self.acquisition_over(index, campaign);
+                }
+                ClaimStep::Over => self.acquisition_over(index, None),
+                ClaimStep::Seal { .. } => unreachable!("the model has no fence record"),
             }
         }
     }
@@ -148,17 +194,14 @@ impl Step<'_> {
         self.node(index).in_flight.push(InFlight { sent: SentAt(now), request, answer: None });
     }
 
-    fn claim(&mut self, index: usize, expected: Option<Version>, token: u64, now: Moment) {
+    fn claim(&mut self, index: usize, campaign: Campaign<Failed>, mut holder: Holder) {
         self.state.claims += 1;
         let acquisition = self.state.claims;
-        let long = acquisition == 1 && self.model.bounds.start == Start::HeldLong;
-        let timing = holder_timing(if long { self.model.long } else { self.model.timing });
-        let node = self.node(index);
-        let holder =
-            Holder::claim(expected, token, timing, now).after_pauses(node.observation.ended_pauses()).listening();
-        let Activity::Following(candidate) = &node.activity else { return };
-        let candidate = candidate.clone();
-        node.activity = Activity::Leasing(Box::new(Leasing { holder, acquisition, candidate, held: None, writes: 0 }));
+        if acquisition == 1 && self.model.bounds.start == Start::HeldLong {
+            holder.set_timing(holder_timing(self.model.long));
+        }
+        let leasing = Leasing { holder, acquisition, campaign: Some(campaign), held: None, writes: 0 };
+        self.node(index).activity = Activity::Leasing(Box::new(leasing));
     }
 
     fn write(&mut self, index: usize, now: Moment) {
@@ -181,33 +224,29 @@ impl Step<'_> {
         self.send(index, now, Request::Write(Box::new(write)));
     }
 
-    /// An acquisition is over. One that was never handed out continues its campaign; after a term a new campaign
-    /// begins.
-    fn term_over(&mut self, index: usize) {
+    /// The holder has nothing left to do. Its campaign goes on, if there is one, or a new one begins.
+    fn acquisition_over(&mut self, index: usize, campaign: Option<Campaign<Failed>>) {
         let (now, timing) = (self.local(index), self.model.timing);
         self.leave_node_requests(index);
         self.after_end(index, now);
-        let fresh = self.candidate();
-        let node = self.node(index);
-        let Activity::Leasing(leasing) = &node.activity else { return };
-        let next = match &leasing.held {
-            None => leasing.candidate.clone(),
-            Some(held) => {
-                let backoff = held.cancelled.map_or_else(ClaimBackoff::default, |reason| {
-                    let last =
-                        EndedTerm { at: now, reason, token: leasing.holder.token(), handed_off: false, failures: 0 };
-                    ClaimBackoff::after_term(last, holder_timing(timing), timing.poll(), JITTER)
-                });
-                fresh.with_claim_backoff(backoff)
-            }
-        };
-        node.activity = Activity::Following(next);
+        if let Some(campaign) = campaign {
+            self.node(index).activity = Activity::Following(campaign);
+            return;
+        }
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
+        let reason = leasing.held.as_ref().and_then(|held| held.cancelled);
+        let backoff = reason.map_or_else(ClaimBackoff::default, |reason| {
+            let last = EndedTerm { at: now, reason, token: leasing.holder.token(), handed_off: false, failures: 0 };
+            ClaimBackoff::after_term(last, holder_timing(timing), timing.poll(), JITTER)
+        });
+        self.begin_campaign(index, backoff);
     }
 
     /// R7: a refusal or a confirmed release leaves no claim that could be applied. An abandoned lease may be released at
     /// any time.
     fn after_end(&mut self, index: usize, now: Moment) {
-        let Some(Leasing { mut holder, acquisition, writes, .. }) = self.state.nodes[index].leasing().cloned() else {
+        let Some(Leasing { mut holder, acquisition, writes, held, .. }) = self.state.nodes[index].leasing().cloned()
+        else {
             return;
         };
         let mut resumed = self.state.record.clone();
@@ -225,7 +264,7 @@ impl Step<'_> {
             {
                 self.fail(Rule::Orphan);
             }
-            Phase::Ended(ReleaseOutcome::Expired) if self.model.bounds.faults.resigns > 0 => {
+            Phase::Ended(ReleaseOutcome::Expired) if held.is_some() && self.model.bounds.faults.resigns > 0 => {
                 holder.release_late(now);
                 self.state.late.push(holder.begin(SentAt(now), version(acquisition, writes + 1)));
             }
@@ -246,9 +285,10 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn candidate(&self) -> Candidate {
-        let names = CandidateNames { owner: NAME.into(), id: NAME.into() };
-        Candidate::new(self.model.timing.poll(), Absence::WaitsOutLease, false).with_names(Some(names))
+    fn begin_campaign(&mut self, index: usize, backoff: ClaimBackoff) {
+        let model = self.model;
+        let node = self.node(index);
+        node.activity = Activity::Following(model.campaign(&mut node.memory, backoff));
     }
 
     /// Does what the term asks for, until it asks for nothing more.
@@ -257,9 +297,6 @@ impl Step<'_> {
         let drain = self.model.drain();
         let Some(leasing) = self.node(index).leasing_mut() else { return };
         leasing.holder.expire(now);
-        if leasing.holder.phase() == Phase::Holding && leasing.held.is_none() {
-            self.hand_out(index);
-        }
         loop {
             let Some(leasing) = self.node(index).leasing_mut() else { return };
             let Some(held) = &mut leasing.held else { return };
@@ -335,11 +372,12 @@ impl Step<'_> {
     pub(super) fn resign(&mut self, index: usize) {
         let now = self.local(index);
         let Some(leasing) = self.node(index).leasing_mut() else { return };
-        let Some(held) = &mut leasing.held else {
-            leasing.holder.work_ended(now);
-            return self.forget_settled(index);
-        };
-        held.term.leave(EndReason::Resigned, &mut leasing.holder, now);
+        if let Some(campaign) = &mut leasing.campaign {
+            campaign.withdraw();
+        } else if let Some(held) = &mut leasing.held {
+            held.term.leave(EndReason::Resigned, &mut leasing.holder, now);
+        }
+        self.step_claim(index, ObserveOutcome::Same);
         self.step_term(index);
     }
 

@@ -5,14 +5,23 @@ use std::time::Duration;
 
 use stateright::{Model, Property};
 
-use super::bounds::{Bounds, Start};
+use super::bounds::{Bounds, Callers, Start};
 use super::properties;
 use super::state::{Acquisition, Activity, Effect, Event, Leasing, Node, Request, Rule, State};
+use crate::client::{Failed, LOCK, Memory, policy};
 use crate::clock::LocalClock;
 use crate::mutant::Mutant;
-use crate::protocol::{Act, Consistency, Moment, Next, Phase, Step as Do};
+use crate::protocol::{
+    Act, Campaign, CampaignPolicy, CampaignStep, CandidateNames, ClaimBackoff, Conditions, Consistency, Goal, LockGoal,
+    Moment, Phase, Renewal, Step as Do, WaitPolicy,
+};
 use crate::timing::Timing;
 
+/// There are no random delays. The order of steps covers what they could change.
+pub(super) const JITTER: f64 = 0.0;
+
+/// The name of every node.
+pub(super) const NAME: &str = "node";
 /// An election within its bounds, in which one rule may be broken.
 pub(super) struct Election {
     pub(super) bounds: Bounds,
@@ -72,6 +81,12 @@ enum Wants {
     Nothing,
 }
 
+impl Wants {
+    fn at(moment: Option<Moment>, now: Moment) -> Self {
+        moment.map_or(Self::Nothing, |moment| if now < moment { Self::At(moment) } else { Self::Now })
+    }
+}
+
 impl Election {
     pub(super) fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
         let timing = bounds.timing().expect("bounds have a timing that is valid");
@@ -86,6 +101,31 @@ impl Election {
 
     pub(super) fn local(&self, index: usize, time: u64) -> Moment {
         self.clock(index).local(time)
+    }
+
+    /// A process that has just started.
+    fn new_node(&self) -> Node {
+        let mut memory = Memory::default();
+        // Every node may write, so none has to probe for it.
+        memory.key.may_claim = true;
+        let activity = Activity::Following(self.campaign(&mut memory, ClaimBackoff::default()));
+        Node { memory, activity, in_flight: Vec::new() }
+    }
+
+    /// It polls at a fixed period, and has no place in a queue. Both keep the number of states small.
+    pub(super) fn campaign(&self, memory: &mut Memory, claim_backoff: ClaimBackoff) -> Campaign<Failed> {
+        let (goal, wait) = match self.bounds.callers {
+            Callers::Electors => {
+                let names = Some(CandidateNames { owner: NAME.into(), id: NAME.into() });
+                (Goal::Election { names, claim_backoff, polled_every: None, may_lead: true }, WaitPolicy::Unlimited)
+            }
+            Callers::Tries => {
+                (Goal::Lock(LockGoal { takes_turns: false, takes_over_if_dead: true, ..LOCK }), WaitPolicy::Try)
+            }
+        };
+        let usual = policy(self.timing, self.timing.holder_timing(Renewal::Scheduled), goal);
+        let policy = CampaignPolicy { refresh: Some(usual.poll), wait, ..usual };
+        Campaign::new(policy, &mut memory.client(Moment::default(), &JITTER))
     }
 
     /// How long work may drain after a voluntary end.
@@ -105,12 +145,15 @@ impl Election {
     fn wants(&self, state: &State, index: usize) -> Wants {
         let (node, now) = (&state.nodes[index], self.local(index, state.now));
         match &node.activity {
-            Activity::Following(_) if !node.in_flight.is_empty() => Wants::Nothing,
-            Activity::Following(candidate) => match candidate.clone().next(&node.observation, now) {
-                Next::Wait(until) => Wants::At(until),
-                Next::Claim { .. } if state.claims >= self.bounds.claims => Wants::Nothing,
-                Next::Claim { .. } | Next::Read(_) => Wants::Now,
-            },
+            Activity::Following(campaign) if !node.in_flight.is_empty() => Wants::at(campaign.deadline(), now),
+            Activity::Following(campaign) => {
+                let (mut campaign, mut memory) = (campaign.clone(), node.memory.clone());
+                match campaign.step(&mut memory.client(now, &JITTER), Conditions::CLEAR) {
+                    CampaignStep::Wait(until) => Wants::at(until.into_iter().chain(campaign.deadline()).min(), now),
+                    CampaignStep::Claim { .. } if state.claims >= self.bounds.claims => Wants::Nothing,
+                    _ => Wants::Now,
+                }
+            }
             Activity::Leasing(leasing) => wants_of_holder(leasing, now),
         }
     }
@@ -193,12 +236,17 @@ fn wants_of_holder(leasing: &Leasing, now: Moment) -> Wants {
         }
         term = next.wake_at(&holder, None, now);
     }
+    let misses = holder.misses();
     let until = match holder.poll(now) {
+        // A claim that is late may be given up.
+        _ if holder.phase() == Phase::Claiming && holder.misses() > misses => return Wants::Now,
         Do::Send | Do::Read => return Wants::Now,
         Do::Wait(until) => Some(until),
         Do::Idle => None,
     };
-    until.into_iter().chain(term).min().map_or(Wants::Nothing, Wants::At)
+    let is_claiming = holder.phase() == Phase::Claiming;
+    let deadline = leasing.campaign.as_ref().and_then(Campaign::deadline).filter(|_| is_claiming);
+    Wants::at(until.into_iter().chain(term).chain(deadline).min(), now)
 }
 
 impl Model for Election {
@@ -281,7 +329,7 @@ impl<'a> Step<'a> {
             broken: None,
         };
         let mut step = Self { model, state };
-        let node = Arc::new(Node::following(step.candidate()));
+        let node = Arc::new(model.new_node());
         step.state.nodes = vec![node; model.bounds.nodes];
         if model.bounds.start != Start::Cold {
             for action in [Action::Wake(0), Action::Deliver(0, 0), Action::Receive(0, 0)].repeat(2) {
@@ -348,8 +396,7 @@ impl<'a> Step<'a> {
                 self.state.leader_crashed |= self.state.nodes[index].is_valid(self.local(index));
                 self.leave_node_requests(index);
                 // It starts again whenever it wakes.
-                let fresh = self.candidate();
-                *self.node(index) = Node::following(fresh);
+                *self.node(index) = self.model.new_node();
             }
             Action::Resign(index) => {
                 self.state.left.resigns -= 1;

@@ -4,9 +4,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use super::bounds::Faults;
+use crate::client::{Failed, Memory};
 use crate::protocol::{
-    Candidate, Consistency, EndReason, Holder, Moment, Observation, ObservedRecord, ReadResult, Response, SentAt, Term,
-    Version, Work, Write,
+    Campaign, Consistency, EndReason, Holder, Moment, ObservedRecord, ReadResult, Response, SentAt, Term, Version,
+    Work, Write,
 };
 
 /// One acquisition of one node, numbered in the order in which they began. Part of every version that it writes.
@@ -55,6 +56,7 @@ pub(super) enum Event {
     LostByDeadline = 256,
     SteppedDown = 512,
     Resumed = 1024,
+    TurnedAway = 2048,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -103,7 +105,8 @@ impl Held {
 pub(super) struct Leasing {
     pub(super) holder: Holder,
     pub(super) acquisition: Acquisition,
-    pub(super) candidate: Candidate,
+    /// Until the lease is handed out.
+    pub(super) campaign: Option<Campaign<Failed>>,
     /// Once the lease was handed out.
     pub(super) held: Option<Held>,
     /// How many writes it has made.
@@ -113,23 +116,19 @@ pub(super) struct Leasing {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[allow(clippy::large_enum_variant, reason = "one per node")]
 pub(super) enum Activity {
-    Following(Candidate),
+    Following(Campaign<Failed>),
     Leasing(Box<Leasing>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Node {
-    pub(super) observation: Observation,
+    pub(super) memory: Memory,
     pub(super) activity: Activity,
     /// In the order in which they were sent.
     pub(super) in_flight: Vec<InFlight>,
 }
 
 impl Node {
-    pub(super) fn following(candidate: Candidate) -> Self {
-        Self { observation: Observation::default(), activity: Activity::Following(candidate), in_flight: Vec::new() }
-    }
-
     pub(super) fn leasing(&self) -> Option<&Leasing> {
         match &self.activity {
             Activity::Leasing(leasing) => Some(leasing),

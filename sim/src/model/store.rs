@@ -1,13 +1,11 @@
 //! The store, and the network at its end: one record, linearizable conditional writes, reads that may show the past.
 
-use super::election::{Instructing, Step};
+use super::election::{Instructing, NAME, Step};
 use super::state::{Answer, Effect, Event, Request, Rule, State, author};
 use crate::mutant::{Mutant, on};
 use crate::protocol::{ObservedRecord, Response, Version, Write, WriteKind};
 use crate::record::{self, Instruct};
 
-/// The name of every node.
-pub(super) const NAME: &str = "node";
 /// How far an eventually consistent read may go back.
 const PAST: usize = 2;
 

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use stateright::Model;
 
-use super::bounds::{Bounds, Faults, Start, Validity};
+use super::bounds::{Bounds, Callers, Faults, Start, Validity};
 use super::election::{Action, Election};
 use super::report::{check, run};
 use super::state::State;
@@ -70,6 +70,12 @@ holds! {
         sees "an expired lease is taken over";
     invariants_hold_under_instructions: Bounds { faults: Faults { instructions: 2, ..Faults::default() }, ..pair() },
         sees "a holder steps down for an operator" | "a paused record is resumed" | "a released record is claimed";
+    invariants_hold_for_tries_that_take_over_if_dead: Bounds {
+            callers: Callers::Tries,
+            faults: Faults { losses: 1, ..Faults::default() },
+            ..pair()
+        },
+        sees "an expired lease is taken over" | "a try ends without the lock";
     invariants_hold_when_creation_is_withdrawn: Bounds::withdrawals(),
         sees "a late or repeated write is refused" | "a released record is claimed";
     invariants_hold_without_existing_record: Bounds { start: Start::Cold, ..pair() },

@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::store::Acquisition;
+use crate::client::{Failed, Memory};
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Candidate, Consistency, Contention, EarlyReads, EndReason, Holder, Moment, Observation, SentAt, Term, Version,
-    Work, Write,
+    Campaign, Consistency, EndReason, Holder, Moment, ObserveOutcome, Sealing, SentAt, Term, Version, Work, Write,
 };
 use crate::timing::Timing;
 
@@ -21,6 +21,8 @@ pub(crate) const RETRY_TOKENS: u32 = 500;
 #[derive(Debug, Clone)]
 pub(crate) struct InFlight {
     pub(crate) id: u64,
+    /// Whose read or probe it is; `None` if it is a request of the holder.
+    pub(crate) caller: Option<u64>,
     pub(crate) sent: SentAt,
     pub(crate) request: Request,
     /// Attempts without an answer, including lost ones.
@@ -54,6 +56,46 @@ pub(crate) enum Request {
     Read(Consistency),
     /// Shared by the request, its further attempts and its duplicates.
     Write(Rc<Write>),
+    /// A claim that cannot succeed, and shows whether the node may write.
+    Probe,
+}
+
+/// Whoever wants the lease, with the real [`Campaign`].
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) id: u64,
+    pub(crate) campaign: Campaign<Failed>,
+    pub(crate) awaits: Awaits,
+    /// It waits without a limit, and another one takes its place when it ends.
+    pub(crate) is_standing: bool,
+    pub(crate) is_try: bool,
+    pub(crate) began: Moment,
+}
+
+/// When a campaign steps next, unless its deadline comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Awaits {
+    /// At this moment, or when it is woken.
+    Time(Option<Moment>),
+    Answer,
+    /// After this read of the fence record.
+    Fence(u64),
+}
+
+impl Caller {
+    pub(crate) fn due(&self) -> Option<Moment> {
+        let until = if let Awaits::Time(until) = self.awaits { until } else { None };
+        until.into_iter().chain(self.campaign.deadline()).min()
+    }
+}
+
+/// The seal of a claim that was applied.
+#[derive(Debug)]
+pub(crate) struct Seal {
+    pub(crate) sealing: Sealing,
+    pub(crate) flight: Option<u64>,
+    /// The token that the seal in flight names, and that seal. A repeated seal stays the same.
+    pub(crate) written: Option<(Option<u64>, u64)>,
 }
 
 /// A lease that was handed out: the real [`Term`], and the view of its user, which the simulator keeps itself.
@@ -109,8 +151,11 @@ impl Held {
 pub(crate) struct Leasing {
     pub(crate) holder: Holder,
     pub(crate) acquisition: Acquisition,
-    pub(crate) candidate: Candidate,
-    pub(crate) claimed: Moment,
+    /// Until the lease is handed out.
+    pub(crate) caller: Option<Caller>,
+    /// What the latest refusal or read has shown.
+    pub(crate) observed: ObserveOutcome,
+    pub(crate) seal: Option<Seal>,
     /// Once the lease was handed out.
     pub(crate) held: Option<Held>,
     /// What releases the lease if the process dies.
@@ -122,12 +167,20 @@ pub(crate) struct Leasing {
     pub(crate) stopped: Option<Moment>,
 }
 
-#[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "one per node")]
-pub(crate) enum Activity {
-    Down,
-    Following(Candidate),
-    Leasing(Box<Leasing>),
+impl Leasing {
+    pub(crate) fn new(holder: Holder, acquisition: Acquisition, caller: Caller) -> Self {
+        Self {
+            holder,
+            acquisition,
+            caller: Some(caller),
+            observed: ObserveOutcome::Changed,
+            seal: None,
+            held: None,
+            will: None,
+            attempted: Vec::new(),
+            stopped: None,
+        }
+    }
 }
 
 /// When each of a node's timers fires, in true time.
@@ -160,10 +213,10 @@ pub(crate) struct Node {
     pub(crate) clock: LocalClock,
     pub(crate) timing: Timing,
     pub(crate) at_tolerance: bool,
-    pub(crate) observation: Observation,
-    pub(crate) contention: Contention,
-    pub(crate) early_reads: EarlyReads,
-    pub(crate) activity: Activity,
+    pub(crate) memory: Memory,
+    /// Those that wait. The one that claims is in `leasing`.
+    pub(crate) callers: Vec<Caller>,
+    pub(crate) leasing: Option<Box<Leasing>>,
     pub(crate) in_flight: Vec<InFlight>,
     pub(crate) timers: Timers,
     /// How long an attempt stays alone without an answer, in true time.
@@ -184,6 +237,8 @@ pub(crate) struct Node {
     /// By how much the clock of its operating system has gone back, until the keeper notices.
     pub(crate) set_back: Option<Duration>,
     pub(crate) requests: u64,
+    /// How many callers it has had besides the standing one.
+    pub(crate) calls: u64,
     /// How many requests it had sent when the effects of the last faults were over.
     pub(crate) unsettled_requests: u64,
     /// What the SDK may still spend on retries.
@@ -204,10 +259,9 @@ impl Node {
             resend: 0,
             useful: 0,
             at_tolerance,
-            observation: Observation::default(),
-            contention: Contention::default(),
-            early_reads: EarlyReads::default(),
-            activity: Activity::Down,
+            memory: Memory::default(),
+            callers: Vec::new(),
+            leasing: None,
             in_flight: Vec::new(),
             timers: Timers::NONE,
             life: 0,
@@ -219,6 +273,7 @@ impl Node {
             set_back: None,
             responses_cut_until: 0,
             requests: 0,
+            calls: 0,
             unsettled_requests: 0,
             retry_tokens: RETRY_TOKENS,
             terms: 0,
@@ -257,25 +312,29 @@ impl Node {
 
     /// Drops the requests whose answers the holder does not need any more.
     pub(crate) fn forget_settled(&mut self) {
-        let Activity::Leasing(leasing) = &self.activity else { return };
+        let Some(leasing) = &self.leasing else { return };
         self.in_flight.retain(|flight| match &flight.request {
             Request::Write(write) => leasing.holder.awaits(&write.version),
-            Request::Read(_) => leasing.holder.awaits_read(),
+            Request::Read(_) | Request::Probe => flight.caller.is_some() || leasing.holder.awaits_read(),
         });
     }
 
+    /// The callers that have a place in the queue of the client.
+    pub(crate) fn queued(&self) -> impl Iterator<Item = &Caller> {
+        let claiming = self.leasing().and_then(|leasing| leasing.caller.as_ref());
+        self.callers.iter().chain(claiming).filter(|caller| caller.campaign.ticket().is_some())
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        self.callers.is_empty() && self.leasing.is_none()
+    }
+
     pub(crate) fn leasing_mut(&mut self) -> Option<&mut Leasing> {
-        match &mut self.activity {
-            Activity::Leasing(leasing) => Some(leasing),
-            Activity::Down | Activity::Following(_) => None,
-        }
+        self.leasing.as_deref_mut()
     }
 
     pub(crate) fn leasing(&self) -> Option<&Leasing> {
-        match &self.activity {
-            Activity::Leasing(leasing) => Some(leasing),
-            Activity::Down | Activity::Following(_) => None,
-        }
+        self.leasing.as_deref()
     }
 
     pub(crate) fn held(&self) -> Option<&Held> {

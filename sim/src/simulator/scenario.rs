@@ -42,6 +42,8 @@ pub(crate) enum Fault {
     Resign,
     /// The lease becomes longer or shorter while it is held.
     Extend,
+    /// Another caller of the same client wants the lock for a while, or one of its callers goes away.
+    Caller,
     DeleteRecord,
     RestoreRecord,
     ForgeRecord,
@@ -54,7 +56,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 20] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::Pause,
         Self::Suspend,
         Self::StopClock,
@@ -69,6 +71,7 @@ impl Fault {
         Self::SetBack,
         Self::Resign,
         Self::Extend,
+        Self::Caller,
         Self::DeleteRecord,
         Self::RestoreRecord,
         Self::ForgeRecord,
@@ -332,6 +335,7 @@ impl Scenario {
                 Fault::Crash | Fault::Outage => (true, 10, 120),
                 Fault::Resign => (true, 3, 60),
                 Fault::Extend => (extends, 2, 20),
+                Fault::Caller => (true, 1, 10),
                 Fault::StopClock | Fault::SetBack => (stops_clocks, 5, 60),
                 Fault::RefuseWrites | Fault::Deny | Fault::Damage => (rng.u8(0..3) == 0, 10, 120),
                 Fault::DeleteRecord | Fault::RestoreRecord | Fault::ForgeRecord => (has_operator, 10, 120),

@@ -1,5 +1,6 @@
 //! The world: true time, what happens in it, and the log.
 
+mod campaign;
 mod checks;
 mod driver;
 mod faults;
@@ -8,7 +9,6 @@ mod network;
 mod operator;
 mod outside;
 mod term;
-mod turns;
 mod will;
 
 use std::ops::Range;
@@ -16,11 +16,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use fence::{Fence, FenceEvent};
 use rustc_hash::FxHashSet;
-use will::Survivor;
 
-use super::node::{Activity, Held, InFlight, LastTerm, Leasing, NEVER, Node, RETRY_TOKENS, Request, Timers};
+use super::fence::{Fence, FenceEvent};
+use super::node::{Held, InFlight, LastTerm, Leasing, NEVER, Node, RETRY_TOKENS, Request, Timers};
 use super::queue::Queue;
 use super::scenario::{DRAIN, EXTENSION, Fault, Judged, SOON, Scenario};
 use super::stats::Stats;
@@ -29,9 +28,8 @@ use super::third_party::{ThirdParty, ThirdPartyRequest};
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Absence, Act, CLAIM_TRIES, Candidate, ClaimBackoff, ClaimFailure, Consistency, EndReason, Holder, Loss, MOST_PAUSE,
-    Moment, Next, Observation, ObserveOutcome, ObservedRecord, OnDrainTimeout, Phase, Plan, ReadResult, ReceivedAt,
-    ReleaseOutcome, Renewal, Response, SentAt, Step, Term, TermPolicy, Version, Write, WriteKind, Writer,
+    Act, ClaimBackoff, Consistency, EndReason, Loss, MOST_PAUSE, Moment, ObservedRecord, OnDrainTimeout, Phase, Plan,
+    ReadResult, ReleaseOutcome, Renewal, Response, SentAt, Step, Term, TermPolicy, Version, Write, WriteKind, Writer,
 };
 use crate::record::{Instruct, own_write};
 use crate::timing::Timing;
@@ -98,6 +96,16 @@ enum Answer {
     Read(ReadResult),
     /// A permission is missing. The SDK does not retry it.
     Denied,
+    /// A probe was refused by its condition.
+    Permitted,
+}
+
+/// The work of a process that has died.
+#[derive(Debug, Clone, Copy)]
+struct Survivor {
+    acquisition: Acquisition,
+    /// When the guard has killed it.
+    until: u64,
 }
 
 /// Which invariant broke, and the log up to there.
@@ -131,6 +139,7 @@ pub(crate) struct World {
     acquisitions: Acquisition,
     /// Those whose release was confirmed, or found needless.
     given_up: Vec<Acquisition>,
+    callers: u64,
     flights: u64,
     versions: u64,
     /// The token of the acquisition that the store applied last (I2).
@@ -201,6 +210,7 @@ impl World {
             last_third_party: 0,
             acquisitions: 0,
             given_up: Vec::new(),
+            callers: 0,
             flights: 0,
             versions: 0,
             last_token: 0,
@@ -406,23 +416,13 @@ impl World {
     }
 
     fn restart(&mut self, index: usize) {
-        let backoff = ClaimBackoff { delay: self.delay(index), ..ClaimBackoff::default() };
-        let candidate = self.candidate(index, backoff);
-        self.forget_fence_read(index);
-        self.nodes[index].activity = Activity::Following(candidate);
-        self.trace(index, || "starts".into());
-    }
-
-    fn candidate(&self, index: usize, backoff: ClaimBackoff) -> Candidate {
-        let timing = self.nodes[index].timing;
-        let absence = if self.scenario.deletes { Absence::Free } else { Absence::WaitsOutLease };
-        let poll = if on(Mutant::PollsTwice) { timing.poll() / 2 } else { timing.poll() };
-        let names = (!self.scenario.locks).then(|| operator::names(index));
         // The first client of a lock has found so many keys new that it claims this one without a read.
-        let create_first = self.scenario.deletes || (self.scenario.locks && index == 0);
-        let candidate = Candidate::new(poll, absence, create_first).with_claim_backoff(backoff).with_names(names);
-        // A candidate that follows heartbeats would not poll twice as often.
-        if self.scenario.phase_locked && !on(Mutant::PollsTwice) { candidate.phase_locked() } else { candidate }
+        let new_keys = &mut self.nodes[index].memory.all_keys.new_keys;
+        while index == 0 && !new_keys.are_likely() {
+            new_keys.found(true);
+        }
+        self.add_standing_caller(index, ClaimBackoff::default(), Duration::ZERO);
+        self.trace(index, || "starts".into());
     }
 
     /// How long it lets other candidates go first.

@@ -3,6 +3,7 @@
 use super::*;
 use crate::protocol::SETTLED;
 use crate::record::is_instructed;
+use crate::simulator::node::Awaits;
 
 /// I7: how many requests a node may send besides polls and heartbeats, for each of its terms.
 const PER_TERM: u64 = 12;
@@ -58,19 +59,9 @@ impl World {
     }
 
     /// R3 and R4, from outside: compares what a refusal showed with what the holder concluded.
-    pub(super) fn after_refusal(
-        &mut self,
-        index: usize,
-        write: &Write,
-        seen: &ReadResult,
-        outcome: ObserveOutcome,
-        now: Moment,
-    ) {
-        let Some(leasing) = self.nodes[index].leasing_mut() else { return };
+    pub(super) fn check_refusal(&mut self, index: usize, write: &Write, seen: &ReadResult) {
+        let Some(leasing) = self.nodes[index].leasing() else { return };
         let phase = leasing.holder.phase();
-        if phase == Phase::Refused {
-            leasing.candidate.refused(outcome, now);
-        }
         let (acquisition, stopped) = (leasing.acquisition, leasing.stopped);
         let ReadResult::Record(found) = seen else { return };
         // A write can only name versions that were sent before it.
@@ -93,6 +84,23 @@ impl World {
         }
         if back.is_some_and(|back| (1..=2).contains(&back)) && !is_instructed(write, found) {
             self.fail(format!("R3: node {index} was refused because of its own latest writes: {write:?}"));
+        }
+    }
+
+    /// I12: of the callers that one client has queued for a lock, only the earliest one reads and claims.
+    pub(super) fn check_turn(&mut self, index: usize, place: usize) {
+        let node = &self.nodes[index];
+        let Some(ticket) = node.callers[place].campaign.ticket() else { return };
+        if node.queued().any(|caller| caller.campaign.ticket() < Some(ticket)) {
+            self.fail(format!("I12: a caller of node {index} goes before an earlier one"));
+        }
+    }
+
+    /// I12: and the earliest one does not sleep until somebody wakes it.
+    pub(super) fn check_queue(&mut self, index: usize) {
+        let first = self.nodes[index].queued().min_by_key(|caller| caller.campaign.ticket());
+        if first.is_some_and(|first| first.awaits == Awaits::Time(None)) {
+            self.fail(format!("I12: the first caller of node {index} was not woken"));
         }
     }
 
@@ -177,12 +185,13 @@ impl World {
         }
         for index in 0..self.nodes.len() {
             let node = &self.nodes[index];
-            let leads = node.leasing().is_some();
-            let period = if leads { node.timing.heartbeat() } else { self.scenario.period(node.timing.poll()) };
-            let settled = node.requests - node.unsettled_requests;
+            let calm = |period: Duration| self.end.saturating_sub(self.led_from) / node.clock.span(period).max(1);
+            let heartbeats = calm(node.timing.heartbeat()) + 2;
             // A follower may read earlier than it would poll, for a while.
-            let burst = if leads { 2 } else { 10 + self.early_reads(node) };
-            let due = self.end.saturating_sub(self.led_from) / node.clock.span(period).max(1) + burst;
+            let reads = calm(self.scenario.period(node.timing.poll())) + 10 + self.early_reads(node);
+            // The holder of a lock has both if another of its callers waits.
+            let due = heartbeats * u64::from(node.leasing.is_some()) + reads * u64::from(!node.callers.is_empty());
+            let settled = node.requests - node.unsettled_requests;
             if settled > due {
                 self.fail(format!("I7: node {index} sent {settled} requests in a calm time, {due} were due"));
             }
@@ -199,7 +208,8 @@ impl World {
             let fastest = timings.into_iter().flatten().map(fastest).min().unwrap_or_default();
             let counts = &self.stats.counts;
             // Whoever is asked to step down may announce it.
-            let often = PER_TERM * node.terms + PER_END * (counts.announced + counts.asked + counts.accepted);
+            let often =
+                PER_TERM * (node.terms + node.calls) + PER_END * (counts.announced + counts.asked + counts.accepted);
             let allowed = self.end / nanos(fastest).max(1) + often + 50;
             let allowed = allowed + self.early_reads(node) * (counts.terms + u64::from(node.life) + 1);
             let requests = node.requests;

@@ -1,8 +1,10 @@
-//! Drives the state machines of a node as the crate does: in the order in which `lease/{wait,claim,driver}.rs` call
-//! them.
+//! The holder of a node: sends its requests and gives it their answers, as `lease/driver.rs` does.
+
+use std::ops::ControlFlow;
 
 use super::*;
-use crate::protocol::{EndedTerm, HolderTiming, Obstacle, Verdict};
+use crate::client::Failed;
+use crate::protocol::{ClaimFailure, EndedTerm, HolderTiming};
 
 /// What a holder needs of a timing, with the margins that are broken on purpose.
 pub(super) fn holder_timing(timing: Timing) -> HolderTiming {
@@ -27,224 +29,102 @@ impl World {
     pub(super) fn answer(&mut self, index: usize, flight: u64, answer: Option<Answer>) {
         let Some(at) = self.nodes[index].in_flight.iter().position(|open| open.id == flight) else { return };
         let open = self.nodes[index].in_flight.remove(at);
-        let (now, jitter) = (self.local(index), self.rng.f64());
         self.trace(index, || format!("receives {answer:?}"));
+        if open.caller.is_some() {
+            return self.caller_answered(index, &open, answer);
+        }
+        let (now, jitter) = (self.local(index), self.rng.f64());
         self.seal_answered(index, &open.request, answer.as_ref());
         let node = &mut self.nodes[index];
-        match &mut node.activity {
-            Activity::Down => {}
-            Activity::Following(candidate) => match answer {
-                Some(Answer::Read(seen)) => {
-                    let Request::Read(consistency) = open.request else { return };
-                    self.read_answered(index, seen, open.sent, now, consistency);
+        let Some(leasing) = &mut node.leasing else { return };
+        match (open.request, answer) {
+            (Request::Write(write), Some(Answer::Write(Response::Applied))) => {
+                let own = match write.kind {
+                    WriteKind::Release if self.scenario.deletes && !write.or_absent => Some(ReadResult::Absent),
+                    _ => own_write(&write, leasing.holder.token()),
+                };
+                if let Some(own) = own {
+                    node.memory.observe(own, open.sent, now, Consistency::Strong);
                 }
-                Some(Answer::Write(_)) => {}
-                Some(Answer::Denied) => candidate.failed(false, now, jitter),
-                None => candidate.failed(true, now, jitter),
-            },
-            Activity::Leasing(leasing) => match (open.request, answer) {
-                (Request::Write(write), Some(Answer::Write(Response::Applied))) => {
-                    let own = match write.kind {
-                        WriteKind::Release if self.scenario.deletes && !write.or_absent => Some(ReadResult::Absent),
-                        _ => own_write(&write, leasing.holder.token()),
-                    };
-                    if let Some(own) = own {
-                        node.observation.observe(own, open.sent, ReceivedAt(now), Consistency::Strong);
+                leasing.holder.on_response(&write.version, &Response::Applied, now, jitter);
+                leasing.stopped.take_if(|stopped| open.sent.0 > *stopped);
+            }
+            (Request::Write(write), Some(Answer::Write(Response::Refused(seen)))) => {
+                leasing.observed = node.memory.observe(seen.clone(), open.sent, now, Consistency::Strong);
+                leasing.holder.on_response(&write.version, &Response::Refused(seen.clone()), now, jitter);
+                self.check_refusal(index, &write, &seen);
+            }
+            (Request::Read(_), Some(Answer::Read(seen))) => {
+                leasing.observed = node.memory.observe(seen.clone(), open.sent, now, Consistency::Strong);
+                leasing.holder.on_read(Some(&seen), now, jitter);
+                self.stats.counts.settled_by_read += 1;
+            }
+            (request, answer) => {
+                let class = match answer {
+                    Some(_) => ClaimFailure::NeedsOperator,
+                    None if self.writes_refused.contains(&self.now) => ClaimFailure::Throttled,
+                    None => ClaimFailure::NoAnswer,
+                };
+                // An attempt without an answer may still be applied.
+                let is_rejection = class != ClaimFailure::NoAnswer && open.open == 0;
+                match request {
+                    Request::Write(write) if is_rejection => leasing.holder.on_rejection(&write.version, now, jitter),
+                    Request::Write(write) => {
+                        leasing.holder.on_response(&write.version, &Response::Unknown, now, jitter)
                     }
-                    leasing.holder.on_response(&write.version, &Response::Applied, now, jitter);
-                    leasing.stopped.take_if(|stopped| open.sent.0 > *stopped);
+                    Request::Read(_) | Request::Probe => leasing.holder.on_read(None, now, jitter),
                 }
-                (Request::Write(write), Some(Answer::Write(response @ Response::Refused(_)))) => {
-                    let Response::Refused(seen) = &response else { return };
-                    let outcome =
-                        node.observation.observe(seen.clone(), open.sent, ReceivedAt(now), Consistency::Strong);
-                    leasing.holder.on_response(&write.version, &response, now, jitter);
-                    let seen = seen.clone();
-                    self.after_refusal(index, &write, &seen, outcome, now);
-                }
-                (Request::Write(write), Some(Answer::Denied)) => {
-                    self.denied(index, &write, open.open > 0, now, jitter);
-                }
-                (Request::Write(write), _) => {
-                    let misses = leasing.holder.misses();
-                    leasing.holder.on_response(&write.version, &Response::Unknown, now, jitter);
-                    self.missed(index, misses, now, jitter);
-                }
-                (Request::Read(_), Some(Answer::Read(seen))) => {
-                    let outcome =
-                        node.observation.observe(seen.clone(), open.sent, ReceivedAt(now), Consistency::Strong);
-                    leasing.holder.on_read(Some(&seen), now, jitter);
-                    if leasing.holder.phase() == Phase::Refused {
-                        leasing.candidate.refused(outcome, now);
-                    }
-                    self.stats.counts.settled_by_read += 1;
-                }
-                (Request::Read(_), _) => leasing.holder.on_read(None, now, jitter),
-            },
+                self.claim_failed(index, Failed { class, is_rejection });
+            }
         }
         self.nodes[index].forget_settled();
     }
 
-    /// A write was refused for want of a permission. `open`: another attempt at it may still be answered.
-    fn denied(&mut self, index: usize, write: &Write, open: bool, now: Moment, jitter: f64) {
-        let Some(leasing) = self.nodes[index].leasing_mut() else { return };
-        let misses = leasing.holder.misses();
-        leasing.holder.on_response(&write.version, &Response::Unknown, now, jitter);
-        if leasing.holder.phase() != Phase::Claiming {
-            return self.missed(index, misses, now, jitter);
-        }
-        leasing.candidate.claim_failed(ClaimFailure::NeedsOperator, now, jitter);
-        // The claim was certainly not applied if no other attempt at it was made. Then there is nothing to release.
-        if !open && leasing.attempted.len() == 1 {
-            leasing.holder.abandon();
-        } else {
-            leasing.holder.work_ended(now);
-            self.stats.counts.claims_given_up += 1;
-        }
-    }
-
-    /// A follower's read was answered.
-    fn read_answered(&mut self, index: usize, seen: ReadResult, sent: SentAt, now: Moment, by: Consistency) {
-        let node = &mut self.nodes[index];
-        let Activity::Following(candidate) = &mut node.activity else { return };
-        let known = node.observation.verdict(now, Absence::WaitsOutLease);
-        let was_malformed = known == Verdict::Blocked(Obstacle::Malformed);
-        let outcome = node.observation.observe(seen, sent, ReceivedAt(now), by);
-        let counts = &mut self.stats.counts;
-        counts.stale_reads += u64::from(outcome == ObserveOutcome::Stale);
-        counts.held_again += u64::from(was_malformed && node.observation.held_until().is_some());
-        let current = self.store.record.as_ref();
-        let is_new = outcome == ObserveOutcome::Changed
-            && current.is_some_and(|record| node.observation.known_since(&record.version).is_some());
-        self.stats.lag.note_all(is_new.then(|| self.now - self.written_at));
-        candidate.answered(&node.observation, sent, now);
-        self.note_demand(index, now);
-        self.accept(index);
-    }
-
-    /// A write has failed, or was not answered in time.
-    fn missed(&mut self, index: usize, before: u32, now: Moment, jitter: f64) {
-        let Some(leasing) = self.nodes[index].leasing_mut() else { return };
-        if leasing.holder.misses() <= before || leasing.holder.phase() != Phase::Claiming {
-            return;
-        }
-        let throttled = self.writes_refused.contains(&self.now);
-        let failure = if throttled { ClaimFailure::Throttled } else { ClaimFailure::NoAnswer };
-        leasing.candidate.claim_failed(failure, now, jitter);
-        if leasing.holder.misses() >= CLAIM_TRIES {
-            leasing.holder.work_ended(now);
-            self.stats.counts.claims_given_up += 1;
-        }
-    }
-
     /// Lets a node do what it wants to do now, and sets its timer for what comes next.
     pub(super) fn drive(&mut self, index: usize) {
-        loop {
+        let now = self.local(index);
+        let until = loop {
+            self.step_claim(index, now);
             self.step_term(index);
             self.nodes[index].forget_settled();
-            let now = self.local(index);
-            if let Some(Next::Claim { expected, token }) = self.by_wall_clock(index, now) {
-                self.claim(index, expected, token, now);
+            if let ControlFlow::Break(until) = self.drive_lease(index, now)
+                && !self.step_caller(index, now)
+            {
+                break until;
             }
-            let node = &mut self.nodes[index];
-            node.timers.wake = NEVER;
-            if matches!(node.activity, Activity::Following(_)) && !node.in_flight.is_empty() {
-                return;
-            }
-            match &mut node.activity {
-                Activity::Down => return,
-                Activity::Following(candidate) => match candidate.next(&node.observation, now) {
-                    Next::Wait(until) => return self.wake_at(index, until),
-                    Next::Read(consistency) => {
-                        return self.send(index, SentAt(now), Request::Read(consistency));
-                    }
-                    Next::Claim { expected, token } => match self.fence_read(index, token) {
-                        Some(token) => self.claim(index, expected, token, now),
-                        None => return,
-                    },
-                },
-                Activity::Leasing(_) => {
-                    if !self.drive_lease(index, now) {
-                        return;
-                    }
-                }
-            }
-        }
-    }
-
-    /// One step of a holder. Returns whether there may be more to do now.
-    fn drive_lease(&mut self, index: usize, now: Moment) -> bool {
-        let Some(leasing) = self.nodes[index].leasing_mut() else { return true };
-        let phase = leasing.holder.phase();
-        if let Phase::Ended(_) | Phase::Refused = phase {
-            self.term_over(index, phase);
-            return true;
-        }
-        let misses = leasing.holder.misses();
-        let step = leasing.holder.poll(now);
-        if leasing.holder.misses() > misses {
-            let jitter = self.rng.f64();
-            self.missed(index, misses, now, jitter);
-            return true;
-        }
-        let until = match step {
-            Step::Send => {
-                self.write(index, now);
-                return true;
-            }
-            Step::Read => {
-                leasing.holder.begin_read();
-                self.send(index, SentAt(now), Request::Read(Consistency::Strong));
-                return true;
-            }
-            Step::Wait(until) => Some(until),
-            Step::Idle => None,
         };
-        if leasing.holder.phase() != phase {
-            return true;
-        }
-        let (term, work) = match &leasing.held {
-            Some(held) => (held.term.wake_at(&leasing.holder, None, now), held.work_ends.filter(|_| held.working)),
-            None => (None, None),
-        };
-        if let Some(until) = [until, term, work].into_iter().flatten().min() {
+        self.check_queue(index);
+        let node = &mut self.nodes[index];
+        node.timers.wake = NEVER;
+        if let Some(until) = node.callers.iter().filter_map(|caller| caller.due()).chain(until).min() {
             self.wake_at(index, until);
         }
-        false
     }
 
-    fn claim(&mut self, index: usize, expected: Option<Version>, token: u64, now: Moment) {
-        self.acquisitions += 1;
-        let node = &mut self.nodes[index];
-        let holder = Holder::claim(expected, token, holder_timing(node.timing), now)
-            .after_pauses(node.observation.ended_pauses())
-            .polled_every(self.scenario.polled_every);
-        let holder = if self.scenario.locks { holder } else { holder.listening() };
-        let following = std::mem::replace(&mut node.activity, Activity::Down);
-        let Activity::Following(candidate) = following else { return };
-        node.activity = Activity::Leasing(Box::new(Leasing {
-            holder,
-            acquisition: self.acquisitions,
-            candidate,
-            claimed: now,
-            held: None,
-            will: None,
-            attempted: Vec::new(),
-            stopped: None,
-        }));
-    }
-
-    /// R9, broken: the claim of a follower that trusts the time written by the holder.
-    fn by_wall_clock(&self, index: usize, now: Moment) -> Option<Next> {
-        let node = &self.nodes[index];
-        if !on(Mutant::WallClockExpiry) || !matches!(node.activity, Activity::Following(_)) {
-            return None;
+    /// One step of a holder. If there is no more to do now, returns until when.
+    fn drive_lease(&mut self, index: usize, now: Moment) -> ControlFlow<Option<Moment>> {
+        let Some(leasing) = self.nodes[index].leasing_mut() else { return ControlFlow::Break(None) };
+        let (phase, misses) = (leasing.holder.phase(), leasing.holder.misses());
+        match leasing.holder.poll(now) {
+            _ if matches!(phase, Phase::Ended(_) | Phase::Refused) => self.acquisition_over(index),
+            _ if leasing.holder.misses() > misses => self.claim_failed(index, Failed::NO_ANSWER),
+            Step::Send => self.write(index, now),
+            Step::Read => {
+                leasing.holder.begin_read();
+                self.send(index, None, SentAt(now), Request::Read(Consistency::Strong));
+            }
+            _ if leasing.holder.phase() != phase => {}
+            step @ (Step::Wait(_) | Step::Idle) => {
+                let holder = if let Step::Wait(until) = step { Some(until) } else { None };
+                let caller = leasing.caller.as_ref().and_then(|caller| caller.campaign.deadline());
+                let held = leasing.held.as_ref();
+                let term = held.and_then(|held| held.term.wake_at(&leasing.holder, None, now));
+                let work = held.and_then(|held| held.work_ends.filter(|_| held.working));
+                let timers = [holder, caller.filter(|end| *end > now), term, work];
+                return ControlFlow::Break(timers.into_iter().flatten().min());
+            }
         }
-        let record = self.store.record.as_ref()?;
-        let known = node.observation.known_since(&record.version).is_some();
-        let expired = now.since(self.store.stamp) > record.lease;
-        let expected = Some(record.version.clone());
-        (known && expired).then(|| Next::Claim { expected, token: node.observation.next_token() })
+        ControlFlow::Continue(())
     }
 
     fn wake_at(&mut self, index: usize, moment: Moment) {
@@ -275,10 +155,10 @@ impl World {
             self.fail(format!("I5: node {index} releases while its work runs"));
         }
         let is_withdrawn = write.or_absent && self.happens(self.scenario.slow);
-        self.send(index, SentAt(now), Request::Write(Rc::new(write)));
-        if let Some(leasing) = self.nodes[index].leasing_mut().filter(|_| is_withdrawn) {
+        self.send(index, None, SentAt(now), Request::Write(Rc::new(write)));
+        if let Some(Leasing { caller: Some(caller), .. }) = self.nodes[index].leasing_mut().filter(|_| is_withdrawn) {
             // The caller goes away while its claim is on the way.
-            leasing.holder.work_ended(now);
+            caller.campaign.withdraw();
         }
     }
 
@@ -293,15 +173,29 @@ impl World {
         self.queue.push(at, Event::Arrive { node: index, life, flight: 0, answered: false, request });
     }
 
-    /// An acquisition is over. One that was never handed out continues its campaign; after a term a new campaign
-    /// begins.
-    fn term_over(&mut self, index: usize, phase: Phase) {
-        let (now, jitter, delay) = (self.local(index), self.rng.f64(), self.delay(index));
+    /// The holder has nothing left to do. After a term, or a claim whose caller has gone, a new campaign begins.
+    pub(super) fn acquisition_over(&mut self, index: usize) {
+        let (now, jitter) = (self.local(index), self.rng.f64());
         let node = &mut self.nodes[index];
-        node.in_flight.clear();
-        node.timers = Timers { compare: node.timers.compare, ..Timers::NONE };
-        let Activity::Leasing(leasing) = std::mem::replace(&mut node.activity, Activity::Down) else { return };
-        let timing = node.timing;
+        let Some(leasing) = node.leasing.take() else { return };
+        node.in_flight.retain(|flight| flight.caller.is_some());
+        let (phase, timing) = (leasing.holder.phase(), node.timing);
+        let mut backoff = ClaimBackoff::default();
+        if let Some(held) = &leasing.held {
+            let is_released = phase == Phase::Ended(ReleaseOutcome::Released);
+            if held.is_lock && is_released {
+                node.memory.key.released(timing.poll(), timing.heartbeat(), now, jitter);
+            }
+            node.memory.set_held(None);
+            if let Some(reason) = held.cancelled {
+                let (token, handed_off) = (leasing.holder.token(), held.handed_off);
+                let last = EndedTerm { at: now, reason, token, handed_off, failures: 0 };
+                backoff =
+                    ClaimBackoff::after_term(last, timing.holder_timing(Renewal::Scheduled), timing.poll(), jitter);
+            }
+            self.stats.counts.released += u64::from(is_released);
+            self.stats.counts.release_unknown += u64::from(phase == Phase::Ended(ReleaseOutcome::Unknown));
+        }
         match phase {
             Phase::Refused | Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone) => {
                 self.given_up.push(leasing.acquisition)
@@ -311,31 +205,9 @@ impl World {
             }
             _ => {}
         }
-        let candidate = match &leasing.held {
-            None => leasing.candidate,
-            Some(held) => {
-                let holder = timing.holder_timing(Renewal::Scheduled);
-                let backoff = held.cancelled.filter(|_| !held.is_lock).map_or_else(ClaimBackoff::default, |reason| {
-                    let last = EndedTerm {
-                        at: now,
-                        reason,
-                        token: leasing.holder.token(),
-                        handed_off: held.handed_off,
-                        failures: 0,
-                    };
-                    ClaimBackoff::after_term(last, holder, timing.poll(), jitter)
-                });
-                let backoff = ClaimBackoff { delay, ..backoff };
-                self.stats.counts.released += u64::from(phase == Phase::Ended(ReleaseOutcome::Released));
-                self.stats.counts.release_unknown += u64::from(phase == Phase::Ended(ReleaseOutcome::Unknown));
-                self.candidate(index, backoff)
-            }
-        };
-        self.nodes[index].activity = Activity::Following(candidate);
-        if self.scenario.locks {
-            self.turn_over(index, phase, leasing.held.is_some(), now);
-        }
-        self.forget_fence_read(index);
+        // The user of a lock tries again a little after an error.
+        let pause = if leasing.held.is_none() && self.scenario.locks { timing.poll() } else { Duration::ZERO };
+        self.add_standing_caller(index, backoff, pause);
         self.trace(index, || format!("acquisition {} is over: {phase:?}", leasing.acquisition));
     }
 }

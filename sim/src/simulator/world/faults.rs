@@ -1,6 +1,7 @@
 //! What goes wrong.
 
 use super::*;
+use crate::client::Memory;
 
 impl World {
     pub(super) fn next_fault(&mut self, fault: Fault) {
@@ -61,19 +62,22 @@ impl World {
             }
             Fault::StopClock => self.stop_clock(index, until),
             Fault::Crash => self.crash(index, until),
-            Fault::Resign | Fault::Extend => {
-                if self.nodes[index].paused_until <= self.now {
-                    if fault == Fault::Resign {
-                        self.step_down(index)
-                    } else {
-                        self.extend(index)
-                    }
-                    self.drive(index);
-                }
-            }
+            Fault::Resign | Fault::Extend | Fault::Caller => self.user_acts(index, fault),
             Fault::DeleteRecord | Fault::RestoreRecord | Fault::ForgeRecord => self.operate(fault),
             Fault::Ask | Fault::Nominate | Fault::PauseElection => self.instruct(fault),
         }
+    }
+
+    fn user_acts(&mut self, index: usize, fault: Fault) {
+        if self.nodes[index].paused_until > self.now {
+            return;
+        }
+        match fault {
+            Fault::Resign => self.step_down(index),
+            Fault::Extend => self.extend(index),
+            _ => self.caller_comes_or_goes(index),
+        }
+        self.drive(index);
     }
 
     /// The store refuses requests: of all nodes, or of one.
@@ -137,7 +141,7 @@ impl World {
         let noticed = node.clock.local(compare);
         node.set_back = Some(by);
         // The next reading of the clock notices.
-        node.observation.restart_wait(node.clock.local(self.now));
+        node.memory.key.observation.restart_wait(node.clock.local(self.now));
         node.timers.compare = compare;
         node.last_term = None;
         if let Some(leasing) = node.leasing_mut() {
@@ -208,10 +212,10 @@ impl World {
         node.life += 1;
         node.in_flight.clear();
         node.timers = Timers::NONE;
-        node.activity = Activity::Down;
+        node.callers.clear();
+        node.leasing = None;
         node.last_term = None;
-        node.observation = Observation::default();
-        (node.contention, node.early_reads) = Default::default();
+        node.memory = Memory::default();
         node.paused_until = 0;
         node.set_back = None;
     }

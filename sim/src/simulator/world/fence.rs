@@ -2,153 +2,59 @@
 //!
 //! The rule is the real one, `protocol/seal.rs`. The network loses, delays and repeats these requests like all others.
 
-use rustc_hash::FxHashMap;
-
 use super::*;
+use crate::client::Failed;
 use crate::protocol::{SealOutcome, SealStep, Sealing};
-
-/// The fence record, and the acquisitions that seal it.
-#[derive(Debug, Default)]
-pub(super) struct Fence {
-    record: Option<Token>,
-    seals: u64,
-    flights: u64,
-    /// By node: the read before its next claim.
-    reads: Vec<FenceRead>,
-    sealing: FxHashMap<Acquisition, SealDriver>,
-    /// Acquisitions in the order in which the store applied their first claims.
-    order: FxHashMap<Acquisition, u64>,
-    /// The sealed token of each acquisition that has one.
-    sealed: FxHashMap<Acquisition, u64>,
-    /// The latest claim whose lease was handed out, by its order.
-    newest: u64,
-}
-
-/// What the fence record contains.
-#[derive(Debug, Clone, Copy)]
-struct Token {
-    token: u64,
-    /// Identifies the seal.
-    seal: u64,
-    by: Acquisition,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-enum FenceRead {
-    #[default]
-    None,
-    InFlight(u64),
-    Answered(Option<u64>),
-}
-
-#[derive(Debug)]
-struct SealDriver {
-    sealing: Sealing,
-    flight: Option<u64>,
-    /// The token that the seal in flight names, and that seal. A repeated seal stays the same.
-    written: Option<(Option<u64>, u64)>,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum FenceRequest {
-    Read,
-    Seal { token: u64, seen: Option<u64>, seal: u64, by: Acquisition },
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum FenceAnswer {
-    Read(Option<u64>),
-    Sealed(SealOutcome),
-    /// No answer in time, or an error.
-    Failed,
-}
-
-/// A request to the fence record, or its answer.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum FenceEvent {
-    Arrive { node: usize, life: u32, flight: u64, answered: bool, request: FenceRequest },
-    Answer { node: usize, life: u32, flight: u64, answer: FenceAnswer },
-}
+use crate::simulator::fence::{FenceAnswer, FenceRequest, Token};
+use crate::simulator::node::{Awaits, Seal};
 
 impl World {
-    /// The token to claim with, once the fence record was read.
-    pub(super) fn fence_read(&mut self, index: usize, token: u64) -> Option<u64> {
-        if !self.scenario.fence {
-            return Some(token);
-        }
-        self.fence.reads.resize(self.nodes.len(), FenceRead::None);
-        match self.fence.reads[index] {
-            FenceRead::Answered(seen) => Some(token.max(seen.map_or(0, |seen| seen + 1))),
-            FenceRead::InFlight(_) => None,
-            FenceRead::None => {
-                let flight = self.send_to_fence(index, FenceRequest::Read);
-                self.fence.reads[index] = FenceRead::InFlight(flight);
-                None
-            }
-        }
+    /// Returns the number of the request.
+    pub(super) fn read_fence(&mut self, index: usize) -> u64 {
+        self.send_to_fence(index, FenceRequest::Read)
     }
 
-    /// Whether the token of a successful claim is sealed, so that the lease may be handed out.
-    pub(super) fn is_sealed(&mut self, index: usize) -> bool {
-        if !self.scenario.fence {
-            return true;
-        }
-        let (now, validity) = (self.local(index), self.nodes[index].timing.validity());
-        let Some(leasing) = self.nodes[index].leasing_mut() else { return false };
-        let (acquisition, token) = (leasing.acquisition, leasing.holder.token());
-        let seen = match self.fence.reads.get(index) {
-            Some(FenceRead::Answered(seen)) => *seen,
-            _ => None,
+    pub(super) fn begin_seal(&mut self, index: usize, seen: Option<u64>, now: Moment) {
+        let validity = self.nodes[index].timing.validity();
+        let Some(leasing) = self.nodes[index].leasing_mut() else { return };
+        let sealing = Sealing::new(leasing.holder.token(), seen, now, validity);
+        leasing.seal = Some(Seal { sealing, flight: None, written: None });
+    }
+
+    /// Does what the seal of a claim asks for. Returns its result once it has one.
+    pub(super) fn step_seal(&mut self, index: usize, now: Moment) -> Option<Result<(), Failed>> {
+        let Leasing { seal: Some(seal), holder, acquisition, .. } = self.nodes[index].leasing_mut()? else {
+            return None;
         };
-        let driver = self.fence.sealing.entry(acquisition).or_insert_with(|| SealDriver {
-            sealing: Sealing::new(token, seen, now, validity),
-            flight: None,
-            written: None,
-        });
-        if driver.flight.is_some() {
-            return false;
-        }
-        match driver.sealing.step(now) {
+        holder.expire(now);
+        match seal.sealing.step(now) {
+            _ if holder.phase() != Phase::Holding => return Some(Err(Failed::NO_ANSWER)),
+            _ if seal.flight.is_some() => {}
             SealStep::Done(token) => {
-                leasing.holder.set_token(token);
-                self.fence.sealed.insert(acquisition, token);
-                return true;
+                holder.set_token(token);
+                self.fence.sealed.insert(*acquisition, token);
+                return Some(Ok(()));
             }
-            SealStep::Renew if driver.sealing.wants_renewal() => leasing.holder.beat_now(now),
+            SealStep::Renew if seal.sealing.wants_renewal() => holder.beat_now(now),
             SealStep::Renew => {}
-            SealStep::GiveUp | SealStep::Exhausted => {
-                leasing.holder.work_ended(now);
-                leasing.candidate.claim_failed(ClaimFailure::NotSealed, now, 1.0);
-                self.stats.counts.unsealed += 1;
-            }
+            SealStep::GiveUp => return Some(Err(Failed::NO_ANSWER)),
+            SealStep::Exhausted => return Some(Err(Failed::NEEDS_OPERATOR)),
             SealStep::Seal { token, seen } => {
-                if driver.written.is_none_or(|(expected, _)| expected != seen) {
+                if seal.written.is_none_or(|(expected, _)| expected != seen) {
                     self.fence.seals += 1;
-                    driver.written = Some((seen, self.fence.seals));
+                    seal.written = Some((seen, self.fence.seals));
                 }
-                let seal = driver.written.map_or(0, |(_, seal)| seal);
-                let request = FenceRequest::Seal { token, seen, seal, by: acquisition };
-                let flight = self.send_to_fence(index, request);
-                if let Some(driver) = self.fence.sealing.get_mut(&acquisition) {
-                    driver.flight = Some(flight);
-                }
+                let (seal, by) = (seal.written.map_or(0, |(_, seal)| seal), *acquisition);
+                let flight = self.send_to_fence(index, FenceRequest::Seal { token, seen, seal, by });
+                self.nodes[index].leasing_mut()?.seal.as_mut()?.flight = Some(flight);
             }
         }
-        false
-    }
-
-    /// The claim after this read is over.
-    pub(super) fn forget_fence_read(&mut self, index: usize) {
-        if let Some(read) = self.fence.reads.get_mut(index) {
-            *read = FenceRead::None;
-        }
+        None
     }
 
     /// A write of this version is being sent, or an answer has shown it in the lock's record (`found`).
     pub(super) fn seal_notes_version(&mut self, index: usize, version: &Version, found: bool) {
-        let Some(acquisition) = self.nodes[index].leasing().map(|leasing| leasing.acquisition) else { return };
-        if let Some(driver) = self.fence.sealing.get_mut(&acquisition) {
-            let sealing = &mut driver.sealing;
+        if let Some(Leasing { seal: Some(Seal { sealing, .. }), .. }) = self.nodes[index].leasing_mut() {
             if found { sealing.finds(version) } else { sealing.sends(version) }
         }
     }
@@ -244,22 +150,18 @@ impl World {
     fn fence_answered(&mut self, index: usize, flight: u64, answer: FenceAnswer) -> bool {
         let (now, jitter) = (self.local(index), self.rng.f64());
         let node = &mut self.nodes[index];
-        if let Some(read @ FenceRead::InFlight(_)) = self.fence.reads.get_mut(index)
-            && matches!(read, FenceRead::InFlight(sent) if *sent == flight)
-        {
-            *read = if let FenceAnswer::Read(seen) = answer { FenceRead::Answered(seen) } else { FenceRead::None };
-            if let (FenceRead::None, Activity::Following(candidate)) = (*read, &mut node.activity) {
-                candidate.claim_failed(ClaimFailure::NoAnswer, now, jitter);
+        if let Some(caller) = node.callers.iter_mut().find(|caller| caller.awaits == Awaits::Fence(flight)) {
+            caller.awaits = Awaits::Time(Some(now));
+            match answer {
+                FenceAnswer::Read(seen) => caller.campaign.fence_answered(seen),
+                _ => caller.campaign.preparation_failed(Failed::NO_ANSWER, &mut node.memory.client(now, &jitter)),
             }
             return true;
         }
-        let Some(acquisition) = node.leasing().map(|leasing| leasing.acquisition) else { return false };
-        let Some(driver) = self.fence.sealing.get_mut(&acquisition) else { return false };
-        if driver.flight != Some(flight) {
-            return false;
-        }
-        driver.flight = None;
-        driver.sealing.answered(if let FenceAnswer::Sealed(sealed) = answer { sealed } else { SealOutcome::Unknown });
+        let seal = node.leasing_mut().and_then(|leasing| leasing.seal.as_mut());
+        let Some(seal) = seal.filter(|seal| seal.flight == Some(flight)) else { return false };
+        seal.flight = None;
+        seal.sealing.answered(if let FenceAnswer::Sealed(sealed) = answer { sealed } else { SealOutcome::Unknown });
         true
     }
 

@@ -26,13 +26,14 @@ impl World {
         self.now + self.network_delay()
     }
 
-    pub(super) fn send(&mut self, index: usize, sent: SentAt, request: Request) {
+    pub(super) fn send(&mut self, index: usize, caller: Option<u64>, sent: SentAt, request: Request) {
         self.flights += 1;
         let flight = self.flights;
         self.trace(index, || format!("sends {request:?}"));
         let counts = &mut self.stats.counts;
         match &request {
             Request::Read(_) => counts.reads += 1,
+            Request::Probe => counts.probes += 1,
             Request::Write(write) => match write.kind {
                 WriteKind::Claim { .. } => counts.claims += 1,
                 WriteKind::Renew => counts.renewals += 1,
@@ -46,6 +47,7 @@ impl World {
         let request_sent = request.clone();
         node.in_flight.push(InFlight {
             id: flight,
+            caller,
             sent,
             request,
             open: 1,
@@ -146,7 +148,7 @@ impl World {
 
     pub(super) fn arrive(&mut self, node: usize, life: u32, flight: u64, request: &Request, answered: bool) {
         let throttle = self.scenario.throttle;
-        let is_write = matches!(request, Request::Write(_));
+        let is_write = !matches!(request, Request::Read(_));
         let throttled = is_write && self.writes_refused.contains(&self.now);
         let refuses = throttled || self.outage.contains(&self.now) || self.happens(throttle);
         let answer = if self.is_denied(node, is_write) {
@@ -163,6 +165,7 @@ impl World {
                     self.stats.counts.stale_answers += u64::from(back > 0 && *consistency == Consistency::Eventual);
                     Answer::Read(self.store.read(*consistency, back))
                 }
+                Request::Probe => Answer::Permitted,
                 Request::Write(write) => {
                     let Some(response) = self.apply(node, write) else { return };
                     if !answered && matches!(response, Response::Refused(_)) {

@@ -50,10 +50,8 @@ impl World {
     }
 
     /// A nominee that is ready accepts.
-    pub(super) fn accept(&mut self, index: usize) {
-        let (node, now) = (&self.nodes[index], self.local(index));
-        let Activity::Following(candidate) = &node.activity else { return };
-        let Some(mine) = candidate.nomination(&node.observation, now).cloned() else { return };
+    pub(super) fn accept(&mut self, index: usize, mine: &CandidateNames) {
+        let node = &self.nodes[index];
         let cut = node.requests_cut_until > self.now || self.is_denied(index, true);
         for nominee in [&mine.owner, &mine.id].into_iter().filter(|_| !cut) {
             // The condition holds for the name that the operator has used.

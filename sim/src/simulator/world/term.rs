@@ -6,7 +6,6 @@ impl World {
     /// Does what the term asks for, until it asks for nothing more.
     pub(super) fn step_term(&mut self, index: usize) {
         let (now, guard) = (self.local(index), self.nodes[index].timing.guard());
-        self.step_unheld(index, now);
         loop {
             let Some(leasing) = self.nodes[index].leasing_mut() else { return };
             let Some(held) = &mut leasing.held else { return };
@@ -42,27 +41,17 @@ impl World {
     }
 
     /// Hands out a lease that was won.
-    fn step_unheld(&mut self, index: usize, now: Moment) {
-        let Some(leasing) = self.nodes[index].leasing_mut().filter(|leasing| leasing.held.is_none()) else { return };
-        leasing.holder.expire(now);
-        match leasing.holder.phase() {
-            // It was lost before its token was sealed, and no work depends on it.
-            Phase::Lost(_) => leasing.holder.work_ended(now),
-            Phase::Holding if self.is_sealed(index) => self.hand_out(index, now),
-            _ => {}
-        }
-    }
-
-    fn hand_out(&mut self, index: usize, now: Moment) {
+    pub(super) fn hand_out(&mut self, index: usize, now: Moment) {
         let (term, is_lock) = (Term::new(self.term_policy(index), now), self.scenario.locks);
         let node = &mut self.nodes[index];
         let Some(leasing) = node.leasing_mut() else { return };
         let (token, acquisition) = (leasing.holder.token(), leasing.acquisition);
         let valid_until = leasing.holder.held_until();
-        let (claimed, work_ends) = (leasing.claimed, self.scenario.turn.map(|turn| now.after(turn)));
+        let work_ends = self.scenario.turn.map(|turn| now.after(turn));
+        leasing.seal = None;
         leasing.held = Some(Held { work_ends, ..Held::new(term, is_lock, valid_until) });
         let valid_until = valid_until.filter(|_| leasing.stopped.is_none()).map(|until| node.clock.true_time(until));
-        node.contention.won(claimed, now);
+        node.memory.set_held(Some(now));
         node.terms += 1;
         node.last_term = valid_until.map(|valid_until| LastTerm { acquisition, valid_until, cancelled_at: None });
         let life = node.life;

@@ -6,14 +6,6 @@ use super::*;
 /// How long a guard may take to kill the work of a dead process.
 const BURIAL: Range<u64> = 1_000_000..100_000_000;
 
-/// The work of a process that has died.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Survivor {
-    acquisition: Acquisition,
-    /// When the guard has killed it.
-    until: u64,
-}
-
 impl World {
     /// The process of a node is about to die.
     pub(super) fn leave_will(&mut self, index: usize) {
