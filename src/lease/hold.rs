@@ -12,7 +12,7 @@ use super::event::LeaseEvent;
 use super::grant::grant;
 use super::held_lease::not_held;
 use super::late_release::LateRelease;
-use super::request::{AcquireRequest, AcquireResult};
+use super::request::{AcquireRequest, AcquireResult, Purpose};
 use super::seen_term::SeenTerm;
 use super::sleep::sleep_until;
 use super::state::LeaseState;
@@ -59,6 +59,9 @@ pub(super) async fn hold(
         handle_exists: !request.is_election(),
         waiters: HeartbeatWaiters::default(),
     };
+    if matches!(request.purpose, Purpose::Eviction) {
+        hold.leave(EndReason::Resigned);
+    }
     hold.drive(&context, &requests).await;
     let outcome = hold.driver.outcome().unwrap_or(ReleaseOutcome::Unknown);
     hold.waiters.answer(Moment::NEVER, &Err(not_held()));

@@ -75,6 +75,10 @@ pub(crate) enum Purpose {
     Lock(LockRequest),
     /// Boxed: every lock would reserve its size.
     Election(Box<ElectionRequest>),
+    /// Proves that the holder of a shard member's slot has stopped (G5). The caller needs only the new fencing token, so
+    /// the keeper releases the lease at once: a caller whose runtime is blocked would otherwise keep all others out.
+    #[cfg_attr(not(feature = "shards"), allow(dead_code, reason = "only shards evict"))]
+    Eviction,
 }
 
 /// The settings that only locks have.
@@ -160,7 +164,7 @@ impl AcquireRequest {
         }
     }
 
-    /// An election treats its record as a lock with default settings does.
+    /// An election and an eviction treat their record as a lock with default settings does.
     pub(super) fn lock(&self) -> &LockRequest {
         static DEFAULT: LockRequest = LockRequest::DEFAULT;
         if let Purpose::Lock(lock) = &self.purpose { lock } else { &DEFAULT }
@@ -189,18 +193,16 @@ impl AcquireRequest {
     pub(super) async fn candidacy_changed(&mut self) {
         match &mut self.purpose {
             Purpose::Election(election) => election.candidacy.changed().await,
-            Purpose::Lock(_) => std::future::pending().await,
+            Purpose::Lock(_) | Purpose::Eviction => std::future::pending().await,
         }
     }
 
     pub(super) fn campaign_policy(&self, settings: &ClientSettings) -> CampaignPolicy {
+        let LockRequest { takes_over_if_dead, reentry, creation, .. } = *self.lock();
+        let lock = |takes_turns| Goal::Lock(LockGoal { takes_turns, takes_over_if_dead, reentry, creation });
         let goal = match &self.purpose {
-            Purpose::Lock(LockRequest { takes_over_if_dead, reentry, creation, .. }) => Goal::Lock(LockGoal {
-                takes_turns: self.limits.is_none(),
-                takes_over_if_dead: *takes_over_if_dead,
-                reentry: *reentry,
-                creation: *creation,
-            }),
+            Purpose::Lock(_) => lock(self.limits.is_none()),
+            Purpose::Eviction => lock(false),
             Purpose::Election(election) => Goal::Election {
                 names: election.names.clone(),
                 claim_backoff: election.claim_backoff,

@@ -1,7 +1,6 @@
 //! Waits for the slots of other members, in order to prove them gone (G5).
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
@@ -9,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 
 use super::local::Local;
 use super::plan::SlotTerm;
-use crate::lease::{AcquireRequest, LockRequest, Purpose, WorkLimits};
+use crate::lease::{AcquireRequest, Purpose};
 
 pub(super) struct Slots<'a> {
     local: &'a Local,
@@ -47,15 +46,7 @@ impl<'a> Slots<'a> {
 
 async fn take_over(local: &Local, term: SlotTerm) -> SlotTerm {
     loop {
-        let request = AcquireRequest {
-            // The keeper releases it at once. A watcher whose runtime is blocked would otherwise keep all others out.
-            limits: Some(Box::new(WorkLimits {
-                drain: Duration::ZERO,
-                max_term: Some(Duration::ZERO),
-                watchdog: None,
-            })),
-            ..AcquireRequest::new(local.group.slot_key(term.slot), Purpose::Lock(LockRequest::DEFAULT))
-        };
+        let request = AcquireRequest::new(local.group.slot_key(term.slot), Purpose::Eviction);
         let acquired = local.group.locks.request(request).await;
         match acquired.and_then(|lock| lock.map(|lock| lock.fencing_token()).transpose()) {
             Ok(Some(token)) if token > term.token => return SlotTerm { token, ..term },
