@@ -63,7 +63,8 @@ impl LockClient {
     /// [`take_over_if_dead`](Acquire::take_over_if_dead).
     ///
     /// Each request waits for its response for at most
-    /// [`Timing::operation_timeout`](crate::Timing::operation_timeout). For more settings use
+    /// [`Timing::operation_timeout`](crate::Timing::operation_timeout). If DynamoDB throttles the try or reports a
+    /// conflict, the try is repeated for that long. For more settings use
     /// [`acquire(key)`](Self::acquire) with [`try_now()`](Acquire::try_now).
     ///
     /// # Errors

@@ -158,6 +158,18 @@ impl CampaignPolicy {
     fn period(&self) -> Duration {
         self.refresh.unwrap_or(self.poll)
     }
+
+    fn candidate(&self, create_first: bool) -> Candidate {
+        let candidate = Candidate::new(self.period(), self.absence(), create_first);
+        // A caller that sets a period gets exactly that.
+        let candidate = if self.refresh.is_none() { candidate.phase_locked() } else { candidate };
+        match &self.goal {
+            Goal::Election { names, claim_backoff, .. } => {
+                candidate.with_claim_backoff(*claim_backoff).with_names(names.clone())
+            }
+            Goal::Lock(_) => candidate,
+        }
+    }
 }
 
 /// What one client knows about one key. All its campaigns for the key share it (R12).
@@ -405,22 +417,13 @@ impl<E: RequestError> Campaign<E> {
         let is_new_key = lock.takes_turns && may_create && !policy.deletes && client.key.observation.is_unknown();
         let create_first =
             if is_new_key { client.all_keys.new_keys.are_likely() } else { may_create && policy.deletes };
-        let candidate = Candidate::new(policy.period(), policy.absence(), create_first);
-        // A caller that sets a period gets exactly that.
-        let candidate = if policy.refresh.is_none() { candidate.phase_locked() } else { candidate };
-        let (candidate, probes) = match &policy.goal {
-            Goal::Election { names, claim_backoff, may_lead, .. } => (
-                candidate.with_claim_backoff(*claim_backoff).with_names(names.clone()),
-                *may_lead && !client.key.may_claim,
-            ),
-            Goal::Lock(_) => (candidate, false),
-        };
+        let probes = matches!(policy.goal, Goal::Election { may_lead: true, .. }) && !client.key.may_claim;
         let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
         let ticket = queues.then(|| client.key.queue.join(&mut client.all_keys.tickets));
         Self {
             stage: Stage::Following,
-            candidate,
-            patience: Patience::new(policy.wait, lock.takes_over_if_dead),
+            candidate: policy.candidate(create_first),
+            patience: Patience::new(policy.wait, lock.takes_over_if_dead, client.now.after(policy.timing.late)),
             place: ticket.map(|ticket| Place { ticket, has_waited: false }),
             has_read: false,
             is_new_key,
@@ -455,6 +458,9 @@ impl<E: RequestError> Campaign<E> {
         if let Some(answer) = self.answer(client, &conditions) {
             return answer;
         }
+        if let Some(until) = self.patience.pauses_until(client.now) {
+            return CampaignStep::Wait(Some(until));
+        }
         if let Some(until) = self.waits_behind_others(client) {
             if !self.note_wait() {
                 // From now on the reads of others count for this caller, which looks at the latest one first.
@@ -472,6 +478,9 @@ impl<E: RequestError> Campaign<E> {
         match next {
             Next::Claim { expected, token } => self.prepare(expected, token, client, conditions),
             Next::Read(_) | Next::Wait(_) if is_try && self.has_read => {
+                if self.tries_again(client) {
+                    return CampaignStep::Wait(self.patience.pauses_until(client.now));
+                }
                 self.last_failure.take().map_or(CampaignStep::Held, CampaignStep::Fail)
             }
             Next::Read(consistency) => self.read(consistency),
@@ -487,6 +496,20 @@ impl<E: RequestError> Campaign<E> {
                 CampaignStep::Wait(Some(until))
             }
         }
+    }
+
+    /// A try that DynamoDB has throttled, or that met a conflict, begins anew after a pause. Neither says that the lock
+    /// is held, and both are often over soon.
+    fn tries_again(&mut self, client: &Client<'_, E>) -> bool {
+        let is_throttled =
+            matches!(&self.last_failure, Some(Failure::Request(error)) if error.class() == ClaimFailure::Throttled);
+        let again = is_throttled && self.patience.plan_retry(client.now, client.random.backoff());
+        if again {
+            // The retry sets the pace, so the backoff of the last candidate must not count too.
+            self.candidate = self.policy.candidate(false);
+            (self.has_read, self.last_failure, self.claim_failure) = (false, None, None);
+        }
+        again
     }
 
     /// The end of the wait, if the caller is to be answered without a claim.
@@ -919,7 +942,8 @@ impl<E: RequestError> Campaign<E> {
     fn await_release(&mut self, setback: Setback, is_released: bool, client: &Client<'_, E>) -> ClaimStep<E> {
         let is_election = self.policy.is_election();
         let needs_operator = self.last_failure.as_ref().is_some_and(|failure| !failure.is_transient());
-        let was_last_claim = !is_election && (self.patience.is_try() || needs_operator);
+        let is_try_over = self.patience.is_try() && !(is_released && self.tries_again(client));
+        let was_last_claim = !is_election && (is_try_over || needs_operator);
         if is_released && !was_last_claim {
             if setback == Setback::NotSealed {
                 // The lock is free only now, so the backoff that lets others claim it begins now.

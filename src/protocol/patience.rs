@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 use super::follower::Observation;
+use super::retry::Retry;
 use super::types::{Moment, Version};
 
 /// How long an acquisition waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum WaitPolicy {
-    /// One read, no waiting.
+    /// One read and one claim, and no waiting for a holder.
     Try,
     /// Until this moment.
     Until(Moment),
@@ -21,7 +22,10 @@ pub(crate) enum WaitPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Patience {
-    is_try: bool,
+    /// Only a try has one.
+    retry: Option<Retry>,
+    /// A try that DynamoDB has refused begins again at this moment.
+    resumes_at: Moment,
     end: Option<Moment>,
     watch: Watch,
 }
@@ -40,18 +44,31 @@ enum Watch {
 }
 
 impl Patience {
-    pub(super) fn new(wait: WaitPolicy, takes_over_if_dead: bool) -> Self {
-        let end = if let WaitPolicy::Until(end) = wait { Some(end) } else { None };
+    /// A try is repeated until `retries_until` at most.
+    pub(super) fn new(wait: WaitPolicy, takes_over_if_dead: bool, retries_until: Moment) -> Self {
         Self {
-            is_try: wait == WaitPolicy::Try,
-            end,
+            retry: (wait == WaitPolicy::Try).then(|| Retry::until(retries_until)),
+            resumes_at: Moment::default(),
+            end: if let WaitPolicy::Until(end) = wait { Some(end) } else { None },
             watch: if takes_over_if_dead { Watch::Wanted } else { Watch::Off },
         }
     }
 
     /// Whether the caller waits for one read and one claim only.
     pub(super) fn is_try(&self) -> bool {
-        self.is_try
+        self.retry.is_some()
+    }
+
+    /// Plans the repetition of a try. Returns `false` if there is no time for one.
+    pub(super) fn plan_retry(&mut self, now: Moment, jitter: f64) -> bool {
+        let next = self.retry.as_mut().and_then(|retry| retry.after_failure(now, jitter));
+        self.resumes_at = next.unwrap_or_default();
+        next.is_some()
+    }
+
+    /// The end of the pause before the repetition of a try, while it lasts.
+    pub(super) fn pauses_until(&self, now: Moment) -> Option<Moment> {
+        Some(self.resumes_at).filter(|at| now < *at)
     }
 
     /// When the caller's time is over.
@@ -65,7 +82,7 @@ impl Patience {
 
     /// A try has no end of its own, but does not wait for a request beyond this moment.
     pub(super) fn limit_try(&mut self, end: Moment) {
-        if self.is_try {
+        if self.is_try() {
             self.end = Some(end);
         }
     }
@@ -84,11 +101,11 @@ impl Patience {
             Watch::Wanted if !is_current => {}
             Watch::Wanted => {
                 self.watch = Watch::Off;
-                let own_end = if self.is_try { Some(now) } else { self.end };
+                let own_end = if self.is_try() { Some(now) } else { self.end };
                 if let (Some((version, expires)), Some(own_end)) = (known.expiring(), own_end) {
                     // The claim gets as long as its answer is of use.
-                    let end = Some(own_end.max(expires.max(now).after(validity)));
-                    *self = Self { is_try: false, end, watch: Watch::Silent { version: version.clone(), own_end } };
+                    self.end = Some(own_end.max(expires.max(now).after(validity)));
+                    (self.retry, self.watch) = (None, Watch::Silent { version: version.clone(), own_end });
                 }
             }
             Watch::Silent { version, .. } if known.expiring().is_some_and(|(latest, _)| latest == version) => {}
