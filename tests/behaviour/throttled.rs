@@ -6,8 +6,8 @@ use dynamo_elector::testing::{Call, Fault, Faults};
 use dynamo_elector::{Elector, Embedded, ErrorKind};
 use tokio::time::Instant;
 
-use crate::fixture::{TestClient, candidate, fence_record};
-use crate::support::{Idle, attribute, key_of, kind, millis, number, raw, since, sleep, text, value, within};
+use crate::fixture::{TestClient, candidate, fence_record, lock_user};
+use crate::support::{Idle, attribute, key_of, kind, millis, number, raw, refusal, since, sleep, text, value, within};
 
 fn is_write(call: &Call) -> bool {
     call.operation == "UpdateItem"
@@ -117,5 +117,43 @@ async fn claim_with_unanswered_attempt_is_released() {
         let record = raw(&locks.engine, "job").await;
         let free = record.is_none_or(|record| record.get("isReleased") == Some(&text("1")));
         assert!(free, "{lost:?}: no other client has to wait");
+    }
+}
+
+fn transient_refusals() -> [Fault; 3] {
+    let conflict = |exception| refusal(exception, "another write is in progress");
+    [Fault::Throttle, conflict("TransactionConflictException"), conflict("ReplicatedWriteConflictException")]
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_outlasts_a_burst_of_throttling_or_conflicts() {
+    let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
+    let (locks, other) = (lock_user().on(&engine).faults(&faults).await, lock_user().on(&engine).seed(2).await);
+    let _held = other.acquire("held").await.unwrap();
+    for fault in transient_refusals() {
+        for (key, operation) in [("free", "GetItem"), ("free", "UpdateItem"), ("held", "GetItem")] {
+            let (fault, until) = (fault.clone(), Instant::now() + millis(900));
+            let key = if key == "free" { format!("free-{}", faults.calls().len()) } else { key.to_owned() };
+            let is_refused = move |call: &Call| call.operation == operation && Instant::now() < until;
+            faults.set(move |call| if is_refused(call) { fault.clone() } else { Fault::Deliver });
+            let lock = within(3_000, locks.try_acquire(&key)).await.unwrap();
+            assert_eq!(lock.is_some(), key != "held", "{operation}");
+            sleep(1_000).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_reports_lasting_throttling_soon_and_after_few_requests() {
+    for fault in transient_refusals() {
+        let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
+        let locks = lock_user().on(&engine).faults(&faults).await;
+        faults.set(move |call| if is_write(call) { fault.clone() } else { Fault::Deliver });
+        let from = faults.calls().len();
+        assert_eq!(kind(within(4_000, locks.try_acquire("job")).await), ErrorKind::Throttled);
+        sleep(60_000).await;
+        // Seven tries fit into the operation timeout, and the SDK makes up to four attempts at each.
+        let claims = since(&faults, from).iter().filter(|call| is_write(call)).count();
+        assert!((2..=7 * 4).contains(&claims), "{claims} claims");
     }
 }

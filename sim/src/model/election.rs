@@ -125,6 +125,8 @@ impl Election {
         };
         let usual = policy(self.timing, self.timing.holder_timing(Renewal::Scheduled), goal);
         let policy = CampaignPolicy { refresh: Some(usual.poll), wait, ..usual };
+        // Campaigns that begin at different times are one state. Only the repetition of a throttled try counts from the
+        // beginning, and the model's store never throttles.
         Campaign::new(policy, &mut memory.client(Moment::default(), &JITTER))
     }
 

@@ -97,6 +97,43 @@ fn try_reads_once_for_one_operation_and_does_not_wait() {
 }
 
 #[test]
+fn throttled_try_is_repeated_less_and_less_often_for_one_operation() {
+    let mut process = Process::default();
+    let mut campaign = process.begin(lock(WaitPolicy::Try, LOCK));
+    let mut reads = Vec::new();
+    let answer = loop {
+        match process.step(&mut campaign) {
+            Do::Read { .. } => {
+                reads.push(process.now);
+                campaign.read_failed(THROTTLED, &mut process.client());
+            }
+            Do::Wait(Some(until)) => process.now = until.nanos() / 1_000_000,
+            answer => break answer,
+        }
+    };
+    assert_eq!((reads, answer), (vec![0, 50, 150, 350, 750, 1_550], Do::Fail(Failure::Request(THROTTLED))));
+}
+
+#[test]
+fn try_claims_again_only_if_its_claim_was_throttled_and_left_nothing_behind() {
+    let uncertain = Failed { is_rejection: false, ..THROTTLED };
+    for (error, claims_again) in [(THROTTLED, true), (uncertain, false), (DENIED, false), (Failed::NO_ANSWER, false)] {
+        let mut process = Process::default();
+        let mut campaign = process.after_read(lock(WaitPolicy::Try, LOCK), released("a"));
+        let mut holder = process.claims(&mut campaign);
+        process.claim_fails(&mut campaign, &mut holder, error);
+        let [_, step] = [(); 2].map(|()| process.step_claim(&mut campaign, &mut holder));
+        if claims_again {
+            assert_eq!((step, process.step(&mut campaign)), (ClaimStep::TryAgain, Do::Wait(Some(at(50)))));
+            process.now = 50;
+            process.claims(&mut campaign);
+        } else {
+            assert_eq!(step, ClaimStep::Fail(Failure::Request(error)));
+        }
+    }
+}
+
+#[test]
 fn wait_that_is_over_names_its_true_cause() {
     let cause = |prepare: fn(&mut Process, &mut Campaign<Failed>)| {
         let mut process = Process::default();
