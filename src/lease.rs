@@ -1,6 +1,6 @@
 //! The lease engine below locks and elections: one keeper thread acquires, renews and releases all leases of a client.
 //!
-//! `keeper` is the thread, and `tasks` is what runs on it. `acquire` is the task of one acquisition: it drives a
+//! `keeper` is the thread. `acquire` is the task of one acquisition: it drives a
 //! [`Campaign`](crate::protocol::Campaign) until the lease is won, and `hold` then drives its
 //! [`Term`](crate::protocol::Term). `driver` sends the writes of both.
 
@@ -9,15 +9,10 @@ mod context;
 mod control;
 mod deadline;
 mod driver;
-mod end_guard;
 mod event;
 mod fencing;
-mod grant;
-mod held_lease;
 mod hold;
-mod in_flight;
 mod keeper;
-mod late_release;
 mod random;
 mod record_cache;
 mod record_content;
@@ -26,14 +21,11 @@ mod release_file;
 mod request;
 mod runtime;
 mod seal;
-mod seen_term;
 mod sleep;
 mod state;
 mod table_monitor;
 mod table_state;
-mod tasks;
 mod term_history;
-mod unconfirmed_release;
 mod watchdog;
 
 /// The atomics of the deadline.
@@ -46,17 +38,16 @@ pub(crate) use control::{ControlSender, LeaseChange};
 pub(crate) use event::{Acquired, LeaseEvent, LeaseObserver, NoopObserver};
 pub use fencing::FencingTokens;
 pub(crate) use fencing::{deletes_tokens, no_tokens, obstacle};
-pub(crate) use held_lease::{HeldLease, not_held};
-pub(crate) use keeper::{Keeper, KeeperRuntime};
+pub(crate) use keeper::{Command, Keeper, KeeperRuntime, Ready};
 pub(crate) use random::{Random, no_randomness};
 pub(crate) use record_cache::DEFAULT_CACHED_RECORDS;
 pub(crate) use record_content::RecordContent;
 pub use registry::HeldLock;
+pub(crate) use registry::{HeldLease, not_held};
 pub(crate) use release_file::ReleaseFile;
 pub(crate) use request::{AcquireRequest, Candidacy, ElectionRequest, LockRequest, Pending, Purpose, WorkLimits};
 pub(crate) use runtime::{current_runtime, spawn_holding};
 pub(crate) use state::{LeaseState, WorkGuard};
 pub(crate) use table_monitor::watch as watch_table;
 pub(crate) use table_state::TableState;
-pub(crate) use tasks::{Command, Ready};
 pub(crate) use watchdog::{WATCHDOG_PERIOD, Watchdog};

@@ -11,16 +11,15 @@ use super::context::Context;
 use super::driver::LeaseDriver;
 use super::event::LeaseEvent;
 use super::fencing;
-use super::held_lease::HeldLease;
-use super::hold::{Unreleased, hold};
+use super::hold::{UnconfirmedRelease, Unreleased, hold};
 use super::random::no_randomness;
 use super::record_cache::CachedRecord;
+use super::registry::HeldLease;
 use super::request::{AcquireRequest, AcquireResult};
 use super::seal::seal;
 use super::sleep::sleep_until;
 use super::table_monitor::check_before_claim;
 use super::term_history::record_in_background;
-use super::unconfirmed_release::UnconfirmedRelease;
 use crate::error::{Error, ErrorKind};
 use crate::panics::catch_panic;
 use crate::protocol::{

@@ -1,23 +1,24 @@
-//! Drives one held lease until its release is over: executes what [`Term`] decides, and decides nothing itself.
+//! Hands a lease to its caller and drives it until its release is over. It executes what [`Term`] decides.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
 
 use super::context::Context;
-use super::control::{ControlReceiver, ControlRequest, HeartbeatFilter, HeartbeatWaiters, answer_all, control_channel};
+use super::control::{
+    ControlReceiver, ControlRequest, ControlSender, HeartbeatFilter, HeartbeatWaiters, answer_all, control_channel,
+};
 use super::driver::LeaseDriver;
-use super::end_guard::{EndGuard, end};
-use super::event::LeaseEvent;
-use super::grant::grant;
-use super::held_lease::not_held;
-use super::late_release::LateRelease;
+use super::event::{Acquired, LeaseEvent, LeaseObserver};
+use super::fencing::FencingTokens;
+use super::record_cache::SeenTerm;
+use super::registry::{HeldLease, not_held};
 use super::request::{AcquireRequest, AcquireResult, Purpose};
-use super::seen_term::SeenTerm;
 use super::sleep::sleep_until;
 use super::state::LeaseState;
-use super::unconfirmed_release::UnconfirmedRelease;
+use crate::panics::catch_panic;
 use crate::protocol::{Act, EndReason, Moment, ReleaseOutcome, SentAt, Term, Work};
+use crate::store::{DataChange, Key};
 
 struct Hold<'a> {
     driver: Box<LeaseDriver>,
@@ -207,5 +208,154 @@ impl Hold<'_> {
             // No heartbeat follows, and the release may be waiting for work that waits for one.
             self.waiters.answer(Moment::NEVER, &Err(not_held()));
         }
+    }
+}
+
+/// Reports the acquisition and answers the caller. If the caller has gone, this drops the handle and so releases the
+/// lease.
+fn grant(
+    driver: &LeaseDriver,
+    request: &AcquireRequest,
+    state: &Arc<LeaseState>,
+    control: ControlSender,
+    answer: oneshot::Sender<AcquireResult>,
+) {
+    let (context, key, control) = (driver.context(), &request.key, Arc::new(control));
+    let fenced = context.settings.fencing == FencingTokens::FenceRecord;
+    let acquired = Acquired {
+        state,
+        control: Arc::downgrade(&control),
+        safe_time: context.settings.timing.max_safe_time(),
+        fence_check: fenced.then(|| context.store.fence_check(key, state.token())),
+        acquired_at: driver.acquired_at(),
+    };
+    driver.observer().on_event(LeaseEvent::Acquired(&acquired));
+    let lease = Arc::new(HeldLease {
+        key: key.clone(),
+        state: Arc::clone(state),
+        control,
+        content: Arc::clone(driver.content()),
+        token_trusted: driver.token_is_trusted(),
+    });
+    // A leadership is unique; the same client may acquire any other lock once more.
+    let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };
+    context.held.add(key, state, reentrant);
+    context.wake_queue(key);
+    catch_panic(|| drop(answer.send(Ok(Some(lease)))));
+}
+
+/// Ends the lease if its task is dropped before the release is over: by a panic, or with its runtime.
+struct EndGuard {
+    context: Arc<Context>,
+    key: Key,
+    state: Arc<LeaseState>,
+    observer: Arc<dyn LeaseObserver>,
+    released: bool,
+}
+
+impl EndGuard {
+    fn new(context: &Arc<Context>, key: &Key, state: &Arc<LeaseState>, observer: &Arc<dyn LeaseObserver>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            key: key.clone(),
+            state: Arc::clone(state),
+            observer: Arc::clone(observer),
+            released: false,
+        }
+    }
+
+    /// The release is over: the task may end.
+    fn disarm(&mut self) {
+        self.released = true;
+    }
+}
+
+impl Drop for EndGuard {
+    fn drop(&mut self) {
+        self.context.held.remove(&self.key, &self.state);
+        self.context.wake_queue(&self.key);
+        if !self.released {
+            // R10: nothing renews this lease any more, so its user must stop.
+            let (reason, outcome) = (EndReason::KeeperFailed, ReleaseOutcome::Unknown);
+            end(&self.state, &*self.observer, reason);
+            self.observer.on_event(LeaseEvent::Released { outcome });
+            self.state.finish(outcome);
+        }
+    }
+}
+
+/// Cancels the lease's token, and reports the end if it is the first one.
+fn end(state: &Arc<LeaseState>, observer: &dyn LeaseObserver, reason: EndReason) {
+    let mut first = false;
+    state.end(reason, || {
+        first = true;
+        observer.on_event(LeaseEvent::Ending { reason });
+    });
+    // R10: nothing else learns of the end before the token is cancelled. A drain that is cut short was reported before.
+    if first {
+        observer.on_event(LeaseEvent::Ended { state, reason });
+    }
+}
+
+/// Releases an expired lease when its user gives it up after all (R7).
+pub(super) struct LateRelease {
+    driver: Box<LeaseDriver>,
+    state: Arc<LeaseState>,
+    requests: ControlReceiver,
+    /// Whether dropping the last handle gives the lease up. A leadership is also dropped with work that did not stop.
+    on_drop: bool,
+}
+
+impl LateRelease {
+    /// Ends with the last handle, or with a shutdown.
+    pub(super) async fn when_given_up(mut self) {
+        self.driver.detach();
+        let closing = self.driver.context().closing.clone();
+        let (data, delete, late) = loop {
+            let request = tokio::select! { biased;
+                request = self.requests.next(HeartbeatFilter::All) => request,
+                () = closing.cancelled() => return,
+            };
+            match request {
+                Some(ControlRequest::Release { data, delete, late }) => break (data, delete, Some(late)),
+                Some(ControlRequest::Heartbeat(heartbeat)) => answer_all(heartbeat.waiters, &Err(not_held())),
+                Some(ControlRequest::Resign(_)) => {}
+                None if self.on_drop => break (DataChange::Keep, false, None),
+                None => return,
+            }
+            // R10: requests in a loop delay no other lease.
+            tokio::task::yield_now().await;
+        };
+        // I5: nothing is released while work runs.
+        if !self.state.has_work() {
+            self.driver.release_late(data, delete);
+        }
+        let is_released = self.driver.finish().await == ReleaseOutcome::Released;
+        // The caller may have gone, and its waker is user code.
+        catch_panic(|| _ = late.map(|late| late.send(is_released)));
+    }
+}
+
+/// A release that a shutdown could not confirm, and which the next shutdown retries.
+pub(super) struct UnconfirmedRelease {
+    /// Its index in the report of the shutdown.
+    reported_at: usize,
+    driver: Box<LeaseDriver>,
+}
+
+impl UnconfirmedRelease {
+    /// Adds a claim that could not be taken back to the report, if the client is shut down.
+    pub(super) fn of_claim(key: &Key, driver: Box<LeaseDriver>) -> Option<Self> {
+        let outcome = driver.outcome().filter(|outcome| *outcome == ReleaseOutcome::Unknown)?;
+        Some(Self { reported_at: driver.context().report(key, outcome)?, driver })
+    }
+
+    /// Tries again and corrects the report. Returns `self` if the release is still not confirmed.
+    pub(super) async fn release_again(mut self) -> Option<Self> {
+        let now = self.driver.clock().now();
+        self.driver.holder().release_again(now);
+        let outcome = self.driver.finish().await;
+        self.driver.context().amend(self.reported_at, outcome);
+        (outcome == ReleaseOutcome::Unknown).then_some(self)
     }
 }

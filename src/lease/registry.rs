@@ -1,14 +1,17 @@
-//! The locks that a client holds.
+//! The locks that a client holds, and what the handles of each share.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
-use super::held_lease::HeldLease;
+use super::control::ControlSender;
+use super::record_content::RecordContent;
 use super::state::LeaseState;
+use crate::error::{Error, ErrorKind};
 use crate::protocol::Moment;
 use crate::store::Key;
 
@@ -97,4 +100,25 @@ impl Registry {
 
 fn is_held(state: &LeaseState) -> bool {
     state.lasts(Duration::ZERO)
+}
+
+/// What all handles of one acquisition share. Dropping the last handle releases the lock.
+pub(crate) struct HeldLease {
+    pub(crate) key: Key,
+    pub(crate) state: Arc<LeaseState>,
+    pub(crate) control: Arc<ControlSender>,
+    /// Swapped, never changed in place: users that copy it in a loop do not block the keeper (R10).
+    pub(crate) content: Arc<ArcSwap<RecordContent>>,
+    /// Whether the record that was claimed guarantees that the token is new (R6).
+    pub(crate) token_trusted: bool,
+}
+
+impl std::fmt::Debug for HeldLease {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HeldLease").field("key", &self.key).field("state", &self.state).finish_non_exhaustive()
+    }
+}
+
+pub(crate) fn not_held() -> Error {
+    Error::new(ErrorKind::NotHeld, "the lock is not held any more: acquire it again")
 }

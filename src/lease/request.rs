@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::context::ClientSettings;
 use super::event::{LeaseObserver, NoopObserver};
 use super::fencing::FencingTokens;
-use super::held_lease::HeldLease;
+use super::registry::HeldLease;
 use super::release_file::ReleaseFile;
 use super::watchdog::Watchdog;
 use crate::error::Error;

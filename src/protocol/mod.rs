@@ -18,7 +18,7 @@
 //! | What does an acquisition do next, until it is won or given up? | [`Campaign`] |
 //! | When is a record read, when claimed? | [`Candidate`], with what [`Observation`] knows |
 //! | How do the clients of a lock take turns? | [`Contention`](contention::Contention); the callers of one client: `queue.rs` |
-//! | When is a lease held, until when, and when is it lost? | [`Holder`]; what an answer proves: `holder/responses.rs` |
+//! | When is a lease held, until when, and when is it lost? | [`Holder`] |
 //! | When is a failed request repeated? | [`Retry`], with the pauses of a [`Backoff`] |
 //! | What can operators ask for? | [`Instructions`], which change no lease |
 //! | When must work stop, and when is the lease released? | [`Term`] |
