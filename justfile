@@ -96,10 +96,6 @@ sim-one SEED:
 tolerance:
     cargo run --release -p dynamo-elector-sim -- tolerance
 
-# Counts needless step-downs in a network that loses requests and responses, and compares them with other clients.
-loss HOURS="1000":
-    cargo run --release -p dynamo-elector-sim --features mutants -- loss {{HOURS}}
-
 # Prints the requests per second that many followers send before, during and after an outage of an hour.
 outage FOLLOWERS="200":
     cargo run --release -p dynamo-elector-sim -- outage {{FOLLOWERS}}

@@ -6,8 +6,6 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 use crate::capacity_tables;
-#[cfg(feature = "mutants")]
-use crate::comparison;
 use crate::model::{self, Bounds};
 #[cfg(feature = "mutants")]
 use crate::mutants;
@@ -18,7 +16,7 @@ use crate::timing::Timing;
 
 /// The protocol of dynamo-elector under simulated faults.
 #[derive(Debug, Parser)]
-#[cfg_attr(not(feature = "mutants"), command(after_help = "With `--features mutants` also: loss, mutants."))]
+#[cfg_attr(not(feature = "mutants"), command(after_help = "With `--features mutants` also: mutants."))]
 struct Options {
     #[command(subcommand)]
     command: Command,
@@ -48,12 +46,6 @@ enum Command {
     Mutants,
     /// Simulates clocks that drift as far as the profiles tolerate, and further, until exclusion fails.
     Tolerance,
-    /// Counts needless step-downs in a lossy network, and compares them with other clients.
-    #[cfg(feature = "mutants")]
-    Loss {
-        #[arg(default_value_t = 1_000)]
-        hours: u64,
-    },
     /// Prints the requests per second of many followers before, during and after an outage.
     Outage {
         #[arg(default_value_t = 200)]
@@ -93,11 +85,6 @@ pub fn main() -> ExitCode {
         #[cfg(feature = "mutants")]
         Command::Mutants => print_mutants(),
         Command::Tolerance => tolerance(),
-        #[cfg(feature = "mutants")]
-        Command::Loss { hours } => {
-            print!("{}", comparison::text(&comparison::all(hours), hours));
-            ExitCode::SUCCESS
-        }
         Command::Outage { followers } => {
             outage(followers);
             ExitCode::SUCCESS

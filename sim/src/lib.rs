@@ -36,8 +36,6 @@ mod capacity_tables;
 pub mod cli;
 mod client;
 mod clock;
-#[cfg(feature = "mutants")]
-mod comparison;
 #[cfg(test)]
 mod events;
 #[cfg(test)]

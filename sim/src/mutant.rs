@@ -171,12 +171,6 @@ pub(crate) enum Mutant {
     RemovesOwnedName,
     /// G10 broken: a shard moves as soon as a surviving handle is invalid.
     StuckShardMovesAtOnce,
-
-    // No rule of this crate, but what other clients do: for comparison.
-    /// A renewal names the last acknowledged version alone, and a refused one is a loss.
-    StrictRule,
-    /// The first heartbeat that fails ends the term.
-    FirstErrorIsLoss,
 }
 
 /// Whether this rule is broken at present.
@@ -199,13 +193,7 @@ mod switch {
     }
 
     pub(crate) fn on(mutant: Mutant) -> bool {
-        match ACTIVE.get() {
-            Some(Mutant::StrictRule) => matches!(
-                mutant,
-                Mutant::StrictRule | Mutant::StrictCondition | Mutant::FailedConditionIsLoss | Mutant::OneInFlight
-            ),
-            active => active == Some(mutant),
-        }
+        ACTIVE.get() == Some(mutant)
     }
 
     /// Runs `work` on this thread with one rule broken.

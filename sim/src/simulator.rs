@@ -113,8 +113,8 @@ pub(crate) fn swarm(seed: u64, logging: bool) -> Outcome {
 }
 
 /// The same scenario for all seeds.
-#[cfg(any(all(test, feature = "slow"), feature = "mutants"))]
-pub(crate) fn fixed(scenario: &Scenario) -> impl Fn(u64, bool) -> Outcome + Sync + use<'_> {
+#[cfg(all(test, feature = "slow"))]
+fn fixed(scenario: &Scenario) -> impl Fn(u64, bool) -> Outcome + Sync + use<'_> {
     move |seed, logging| World::new(scenario.clone(), Rng::with_seed(seed), logging).run()
 }
 

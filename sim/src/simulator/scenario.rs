@@ -155,9 +155,6 @@ pub(crate) enum Judged {
     Everything,
     /// Clocks are further off than any profile tolerates, so exclusion may fail. The fence and all else must hold.
     AllButExclusion,
-    /// Other clients in a comparison break rules on purpose. Their terms are counted, not judged.
-    #[cfg_attr(not(feature = "mutants"), allow(dead_code, reason = "for the comparison"))]
-    Nothing,
 }
 
 /// All profiles, by name.
@@ -241,20 +238,6 @@ impl Scenario {
             quiet: Duration::ZERO,
             end: Duration::from_secs(600),
             judged: Judged::Everything,
-        }
-    }
-
-    /// A lossy network and no other fault, so that every loss of leadership is needless.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn lossy(loss: f64) -> Self {
-        let hour = Duration::from_secs(3_600);
-        Self {
-            lose_request: loss,
-            lose_response: loss,
-            quiet: hour,
-            end: hour,
-            judged: Judged::Nothing,
-            ..Self::calm(NODES, Timing::default())
         }
     }
 

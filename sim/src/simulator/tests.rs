@@ -43,6 +43,16 @@ fn healthy_leader_is_never_deposed() {
     }
 }
 
+#[test]
+fn steady_loss_of_messages_ends_no_term() {
+    let (hours, hour) = (200, Duration::from_secs(3_600));
+    let calm = Scenario::calm(3, Timing::default());
+    let lossy = Scenario { lose_request: 0.05, lose_response: 0.05, quiet: hour, end: hour, ..calm };
+    let counts = holds(0..hours, threads(), fixed(&lossy)).counts;
+    assert!(counts.requests_lost > 100 * hours && counts.responses_lost > 100 * hours, "{counts:?}");
+    assert_eq!((counts.terms, counts.lost_by_deadline + counts.lost_otherwise), (hours, 0));
+}
+
 /// The tolerance of a profile is exact: without it exclusion fails, so the simulator does test it.
 #[test]
 fn exclusion_fails_beyond_tolerated_clock_drift() {

@@ -333,7 +333,7 @@ impl World {
     }
 
     fn fail(&mut self, what: String) {
-        if self.broken.is_none() && self.scenario.judged != Judged::Nothing {
+        if self.broken.is_none() {
             self.trace(OUTSIDE, || format!("BROKEN {what}"));
             self.broken = Some(what);
         }

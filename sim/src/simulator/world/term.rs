@@ -68,7 +68,7 @@ impl World {
             notice: if scenario.phase_locked { MOST_PAUSE.min(timing.heartbeat() * 2) } else { Duration::ZERO },
             drain: DRAIN + timing.guard(),
             on_drain_timeout: if scenario.aborts { OnDrainTimeout::Abort } else { OnDrainTimeout::LetExpire },
-            end_at_first_miss: scenario.ends_at_first_miss || on(Mutant::FirstErrorIsLoss),
+            end_at_first_miss: scenario.ends_at_first_miss,
             max_term: None,
             watchdog_timeout: None,
         }
