@@ -31,9 +31,18 @@ fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
     read(root, &root.join(top), Vec::new(), &mut modules);
     let all = Crate(modules);
     let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for module in all.0.values() {
+    for (path, module) in &all.0 {
         let used = uses.entry(module.file.clone()).or_default();
-        used.extend(module.paths.iter().filter_map(|path| all.file_of(path, 0)).filter(|file| *file != module.file));
+        // A private `use super::*` uses the parent, though it names nothing.
+        let parents = module.globs.iter().filter(|glob| path.starts_with(glob));
+        used.extend(
+            module
+                .paths
+                .iter()
+                .chain(parents)
+                .filter_map(|path| all.file_of(path, 0))
+                .filter(|file| *file != module.file),
+        );
     }
     uses
 }
@@ -75,6 +84,10 @@ fn module(root: &Path, file: &str, items: &[syn::Item], path: ModulePath, module
     let words = words(items);
     for item in items.iter().filter(|item| !is_test(attributes(item))) {
         if let syn::Item::Mod(child) = item {
+            // The simulator includes files of the library, which are checked there.
+            if child.attrs.iter().any(|attribute| attribute.path().is_ident("path")) {
+                continue;
+            }
             let name = child.ident.to_string();
             found.children.insert(name.clone());
             let child_path: ModulePath = path.iter().cloned().chain([name]).collect();
@@ -371,11 +384,21 @@ fn no_files_of_command_line_use_each_other() {
 
 #[test]
 fn no_files_of_test_programs_use_each_other() {
-    for root in ["benches/comparison/src", "tests/rig/src", "tests/interop", "tests/slow"] {
-        let uses = uses(&Path::new(env!("CARGO_MANIFEST_DIR")).join(root));
-        assert!(uses.values().any(|used| !used.is_empty()), "{root}: does the check still find uses?");
-        assert_eq!(circles(&uses), [] as [BTreeSet<String>; 0], "{root}: files that use each other");
+    let folders = |parent: &str| {
+        let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(parent)).unwrap();
+        let folders = entries.map(|entry| entry.unwrap().path()).flat_map(|folder| [folder.join("src"), folder]);
+        folders.filter(|folder| folder.join("main.rs").exists() || folder.join("lib.rs").exists())
+    };
+    let sim = Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/src");
+    let parents = ["tests", "benches", "examples", "cli/tests", "cli/benches"];
+    let (mut seen, mut found) = (0, Vec::new());
+    for root in parents.into_iter().flat_map(folders).chain([sim]) {
+        let uses = uses(&root);
+        seen += uses.values().map(BTreeSet::len).sum::<usize>();
+        found.extend(circles(&uses).into_iter().map(|circle| (root.clone(), circle)));
     }
+    assert!(seen > 200, "{seen} uses: does the check still find them?");
+    assert_eq!(found, [], "files that use each other, directly or not");
 }
 
 /// Tests the check: two files use each other, one of them through a name that their parent re-exports.

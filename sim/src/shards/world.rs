@@ -11,8 +11,6 @@ use std::time::Duration;
 use fastrand::Rng;
 
 pub(crate) use self::checks::Counts;
-use self::faults::Fault;
-use self::leases::Lease;
 use crate::protocol::{EndReason, Moment};
 use crate::shard_plan::{Act, Exit, Map, Member, Pace, Rejoin, Response, SLOTS, Set, ShardId, SlotTerm};
 use crate::simulator::Queue;
@@ -93,6 +91,47 @@ struct Run {
     leaks_handle: bool,
     /// When it has ended, or has been invalid for as long as the rules promise.
     over_at: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Crash,
+    Shutdown,
+    Freeze,
+    Cut,
+    /// Of the map alone. Throttled heartbeats are a cut.
+    Throttle,
+    Operator,
+    FailingWork,
+    SlowDrain,
+}
+
+impl Fault {
+    const ALL: [Self; 8] = [
+        Self::Crash,
+        Self::Shutdown,
+        Self::Freeze,
+        Self::Cut,
+        Self::Throttle,
+        Self::Operator,
+        Self::FailingWork,
+        Self::SlowDrain,
+    ];
+}
+
+/// The lease of a slot.
+#[derive(Debug, Clone, Copy, Default)]
+struct Lease {
+    token: u64,
+    state: LeaseState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum LeaseState {
+    #[default]
+    Released,
+    Renewed,
+    SilentSince(u64),
 }
 
 pub(super) struct World {

@@ -2,34 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{CALM, Event, Input, MAX_SHARDS, NEVER, WORK_HEALS, World, name};
+use super::{CALM, Event, Fault, Input, MAX_SHARDS, NEVER, WORK_HEALS, World, name};
 use crate::shard_plan::{Mark, MemberState, Rejoin};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
-    Crash,
-    Shutdown,
-    Freeze,
-    Cut,
-    /// Of the map alone. Throttled heartbeats are a cut.
-    Throttle,
-    Operator,
-    FailingWork,
-    SlowDrain,
-}
-
-impl Fault {
-    pub(super) const ALL: [Self; 8] = [
-        Self::Crash,
-        Self::Shutdown,
-        Self::Freeze,
-        Self::Cut,
-        Self::Throttle,
-        Self::Operator,
-        Self::FailingWork,
-        Self::SlowDrain,
-    ];
-}
 
 impl World {
     pub(super) fn meets(&mut self, fault: Fault, one_in: u8) -> bool {

@@ -2,26 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Input, LEASE, NEVER, Term, World};
+use super::{Input, LEASE, LeaseState, NEVER, Term, World};
 use crate::shard_plan::{Entry, Member, MemberState, Slot, SlotTerm};
 
 const HEARTBEAT: u64 = 2_500;
 const VALIDITY: u64 = 8_000;
 const HARD_LIMIT: u64 = 9_600;
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Lease {
-    token: u64,
-    state: State,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum State {
-    #[default]
-    Released,
-    Renewed,
-    SilentSince(u64),
-}
 
 impl World {
     /// Handles the input of a process without a slot.
@@ -40,7 +26,7 @@ impl World {
         if self.now < self.nodes[node].cut_until || self.free_at(slot, 0) > self.now {
             return self.within(1_000, node, Input::Join);
         }
-        let (id, state) = (self.acquire(slot, State::Renewed), &mut self.nodes[node]);
+        let (id, state) = (self.acquire(slot, LeaseState::Renewed), &mut self.nodes[node]);
         let entry = Entry { term: id, joined: 0, weight: state.weight, max: state.max, state: MemberState::New };
         let (member, since) = (Member::new(entry, map, 0, self.pace), self.now);
         state.term =
@@ -51,20 +37,20 @@ impl World {
     /// R2: a client counts a lease from when it first read the record.
     fn free_at(&self, slot: Slot, watched_since: u64) -> u64 {
         match self.leases[usize::from(slot)].state {
-            State::Released => 0,
-            State::Renewed => NEVER,
-            State::SilentSince(since) => since.max(watched_since) + LEASE,
+            LeaseState::Released => 0,
+            LeaseState::Renewed => NEVER,
+            LeaseState::SilentSince(since) => since.max(watched_since) + LEASE,
         }
     }
 
-    fn acquire(&mut self, slot: Slot, state: State) -> SlotTerm {
+    fn acquire(&mut self, slot: Slot, state: LeaseState) -> SlotTerm {
         self.leases[usize::from(slot)].token += 1;
         let term = SlotTerm { slot, token: self.leases[usize::from(slot)].token };
         self.change(term, state);
         term
     }
 
-    fn change(&mut self, term: SlotTerm, state: State) {
+    fn change(&mut self, term: SlotTerm, state: LeaseState) {
         let lease = &mut self.leases[usize::from(term.slot)];
         if lease.token != term.token {
             return;
@@ -94,7 +80,7 @@ impl World {
             at if at > self.now => self.send(at, node, Input::Claim(watched)),
             _ => {
                 // The release of the watcher may be lost.
-                let state = if self.is_unlucky() { State::SilentSince(self.now) } else { State::Released };
+                let state = if self.is_unlucky() { LeaseState::SilentSince(self.now) } else { LeaseState::Released };
                 let (takeover, longest) = (self.acquire(watched.slot, state), self.longest_delay());
                 self.within(longest, node, Input::TookOver(takeover));
             }
@@ -116,14 +102,14 @@ impl World {
         }
         self.send(last + VALIDITY, node, Input::Wake);
         self.send(last + HARD_LIMIT, node, Input::Wake);
-        self.change(id, State::SilentSince(last));
+        self.change(id, LeaseState::SilentSince(last));
     }
 
     pub(super) fn release(&mut self, node: usize) {
         if self.now < self.nodes[node].cut_until || self.is_unlucky() {
             self.silence(node, NEVER);
         } else if let Some(term) = &self.nodes[node].term {
-            self.change(term.id, State::Released);
+            self.change(term.id, LeaseState::Released);
         }
     }
 }
