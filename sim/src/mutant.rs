@@ -30,6 +30,8 @@ pub(crate) enum Mutant {
     ThirdPartyTokenForgotten,
     /// R6 broken: a candidate seals above whatever it finds in the fence record, without renewing the lock first.
     SealsAboveWhatItFinds,
+    /// R6 broken: a lease is handed out before its token is sealed.
+    HandedOutUnsealed,
     /// R7 broken: the release does not wait for the work to end.
     ReleaseBeforeWorkEnds,
     /// R7 broken: the release does not wait until the user of an expired lock has noticed its end.
@@ -46,6 +48,10 @@ pub(crate) enum Mutant {
     OneInFlight,
     /// R11 broken: a late write is given up, and its answer with it.
     LateIsGivenUp,
+    /// R13 broken: a caller that leaves the queue does not wake the next one.
+    NextCallerNotWoken,
+    /// R13 broken: all callers of a client read and claim at once.
+    QueueIgnored,
     /// R14 broken: followers wait for a third-party holder as if it kept a safety margin.
     ThirdPartyWithoutMargin,
     /// R14 broken: a record of a newer format is taken over.

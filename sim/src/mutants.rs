@@ -38,6 +38,7 @@ expected! {
     "R6" "the token that a third-party client kept is forgotten": ThirdPartyTokenForgotten breaks "I2" | "I4";
     "R6" "the token is counted in a record that is deleted": TokenInDeletedRecord breaks "I2" | "I4";
     "R6" "a candidate seals above whatever it finds": SealsAboveWhatItFinds breaks "I4";
+    "R6" "a lease is handed out before its token is sealed": HandedOutUnsealed breaks "I4";
     "R7" "the release does not wait for the work to end": ReleaseBeforeWorkEnds breaks "I5";
     "R7" "the release of an expired lock does not wait for its user": ReleaseBesideHandle breaks "I5";
     "R7" "work may drain without a bound": DrainWithoutBound breaks "R7";
@@ -56,6 +57,8 @@ expected! {
     "I7" "a leader renews twice as often as its timing allows": BeatsTwice breaks "I7";
     "R11" "the next write waits until the one before is answered": OneInFlight breaks "I6";
     "R11" "a late write is given up, with its answer": LateIsGivenUp breaks "I6";
+    "R13" "a caller that leaves the queue does not wake the next one": NextCallerNotWoken breaks "I12";
+    "R13" "all callers of a client read and claim at once": QueueIgnored breaks "I12";
     "R14" "a third-party holder gets no margin": ThirdPartyWithoutMargin breaks "I1";
     "R14" "a record of a newer format is taken over": NewerTakenOver breaks "R14";
     "R15" "an instruction installs a new version": InstructionChangesVersion breaks "I1";

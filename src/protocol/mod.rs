@@ -24,19 +24,7 @@
 //! | When must work stop, and when is the lease released? | [`Term`] |
 //! | Which fencing token may a term use? | [`Sealing`], where tokens come from a fence record |
 //!
-//! Invariants. The simulator tests all but I8, which tests of the crate cover:
-//!
-//! - I1 at most one valid holder, at any takeover and at any acknowledgement
-//! - I2 fencing tokens of successful acquisitions strictly increase
-//! - I3 no version recurs in a record that is never deleted
-//! - I4 a fenced resource never accepts a lower token after a higher one
-//! - I5 the token is cancelled before its release is sent, and no release is sent while work runs
-//! - I6 after faults stop there is a holder within the liveness bound
-//! - I7 requests stay within their budget
-//! - I8 nothing of this crate runs after a shutdown
-//! - I9 nothing here panics
-//! - I10 a holder steps down for an operator only if its own term was asked to
-//! - I11 no paused record is claimed
+//! Comments name rules (R1 …) and invariants (I1 …) by their numbers in `docs/rules.md`.
 //!
 //! The two rules for clocks have two types: [`HeldUntil`] is made only from a send time, [`FirstSeen`] only from a
 //! response time.

@@ -180,6 +180,9 @@ impl World {
     /// A lease is handed out.
     pub(super) fn fence_sees_term(&mut self, acquisition: Acquisition) {
         if self.scenario.fence {
+            if self.fence.record.is_none() {
+                self.fail(format!("I4: acquisition {acquisition} was handed out, but the fence record has no token"));
+            }
             self.fence.newest = self.fence.newest.max(self.fence.order.get(&acquisition).copied().unwrap_or(0));
             self.check_fence();
         }
