@@ -29,11 +29,11 @@ pub(super) async fn seal(
     std::mem::swap(driver.sealing(), &mut sealing);
     // A repeated seal keeps its version, so that one that was applied without an answer is recognised.
     let mut written: Option<(Option<u64>, Version)> = None;
-    let (mut last_error, mut was_refused) = (None, false);
+    let mut last_error = None;
     loop {
         let now = clock.now();
         let Some(step) = driver.sealing().as_ref().map(|sealing| sealing.step(now)) else { return Ok(()) };
-        let pause = timing.attempt_timeout().mul_f64(0.1 + 0.1 * context.random.jitter());
+        let pause = Sealing::pause(timing.attempt_timeout(), context.random.jitter());
         match step {
             SealStep::Done(token) => {
                 *driver.sealing() = None;
@@ -54,12 +54,11 @@ pub(super) async fn seal(
                     // The record is part of a transaction, or the store did not answer.
                     Err(error) if error.kind().is_transient() => {
                         last_error = Some(error);
-                        renewing(driver, clock.sleep_until(clock.now().after(pause))).await?;
                         SealOutcome::Unknown
                     }
                     answered => answered?,
                 };
-                if matches!(sealed, SealOutcome::Found(_)) && std::mem::replace(&mut was_refused, true) {
+                if driver.sealing().as_ref().is_some_and(|sealing| sealing.pauses_after(sealed)) {
                     renewing(driver, clock.sleep_until(clock.now().after(pause))).await?;
                 }
                 written = Some((seen, version));

@@ -7,6 +7,7 @@ use super::end_reason::EndReason;
 use super::follower::{Absence, Observation, ObserveOutcome, Verdict};
 use super::instructions::{CandidateNames, yields_for};
 use super::poll_schedule::{PollSchedule, all_poll_within};
+use super::retry::Backoff;
 use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
 
 /// After this many failed writes, or refused claims in a row, the record is read again before the next claim.
@@ -297,8 +298,7 @@ impl Candidate {
     pub(crate) fn failed(&mut self, transient: bool, now: Moment, jitter: f64) {
         self.failures = self.failures.saturating_add(1);
         let cap = if transient { self.poll() } else { self.poll().saturating_mul(SLOWDOWN) };
-        let pause = (self.poll() / 8).saturating_mul(1 << self.failures.min(10)).min(cap);
-        self.not_before = now.after(pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0)));
+        self.not_before = now.after(Backoff { first: self.poll() / 8, longest: cap }.pause(self.failures, jitter));
     }
 
     /// A claim failed, or a request that it needs. Claims are retried less and less often, even if reads succeed
@@ -307,7 +307,7 @@ impl Candidate {
         self.failed(failure != ClaimFailure::NeedsOperator, now, jitter);
         let poll = self.poll();
         let slowest = poll.saturating_mul(SLOWDOWN);
-        let (first, most) = match failure {
+        let (first, longest) = match failure {
             ClaimFailure::NoAnswer => (poll / 4, poll),
             ClaimFailure::Throttled | ClaimFailure::NeedsOperator => (poll / 4, slowest),
             ClaimFailure::NotSealed => (poll.saturating_mul(3), slowest),
@@ -315,8 +315,7 @@ impl Candidate {
         if !self.claims_fail(now) {
             self.failed_claims = 0;
         }
-        let pause = first.saturating_mul(1 << self.failed_claims.min(10)).min(most);
+        self.claim_not_before = now.after(Backoff { first, longest }.pause(self.failed_claims, jitter));
         self.failed_claims = self.failed_claims.saturating_add(1);
-        self.claim_not_before = now.after(pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0)));
     }
 }

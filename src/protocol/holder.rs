@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use super::end_reason::ReleaseOutcome;
 use super::instructions::{Instruction, Instructions};
 use super::pending_writes::PendingWrites;
+use super::retry::Backoff;
 use super::types::{
     Deadlines, HolderTiming, Loss, Moment, ObservedRecord, Plan, ReadResult, Renewal, Response, SentAt, Version, Write,
     WriteKind, Writer,
@@ -603,8 +604,7 @@ impl Holder {
     fn on_miss(&mut self, counts: bool, now: Moment, jitter: f64) {
         self.misses = self.misses.saturating_add(u32::from(counts));
         let cap = if self.phase == Phase::Releasing { self.timing.heartbeat } else { self.timing.heartbeat / 4 };
-        let pause = FIRST_BACKOFF.saturating_mul(1 << self.misses.min(10)).min(cap);
-        self.next_send = now.after(pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0)));
+        self.next_send = now.after(Backoff { first: FIRST_BACKOFF, longest: cap }.pause(self.misses, jitter));
     }
 
     fn shows_expected(&self, seen: &ReadResult) -> bool {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::follower::MAX_TOKEN;
+use super::retry::Backoff;
 use super::types::{Moment, Version};
 
 /// The store's answer to a seal.
@@ -48,6 +49,7 @@ pub(crate) struct Sealing {
     seen: Option<u64>,
     proof: Proof,
     done: bool,
+    was_refused: bool,
     give_up: Moment,
 }
 
@@ -65,7 +67,7 @@ impl Sealing {
     /// A claim that can't be sealed within one validity is released, because it keeps all other candidates out.
     pub(crate) fn new(token: u64, seen: Option<u64>, now: Moment, validity: Duration) -> Self {
         let token = above(token, seen);
-        Self { token, seen, proof: Proof::Given, done: false, give_up: now.after(validity) }
+        Self { token, seen, proof: Proof::Given, done: false, was_refused: false, give_up: now.after(validity) }
     }
 
     pub(crate) fn step(&self, now: Moment) -> SealStep {
@@ -89,6 +91,22 @@ impl Sealing {
         matches!(&self.proof, Proof::Wanted(sent) if sent.is_empty())
     }
 
+    /// The pause before a seal or its renewal is repeated. It does not grow, because the claim keeps all other
+    /// candidates out meanwhile, and sealing is given up after one validity.
+    pub(crate) fn pause(attempt_timeout: Duration, jitter: f64) -> Duration {
+        Backoff { first: attempt_timeout / 5, longest: attempt_timeout / 5 }.pause(0, jitter)
+    }
+
+    /// Whether the driver pauses before it reports this answer. One refusal is explained by a late seal of the term
+    /// before, so only further ones are treated as failures.
+    pub(crate) fn pauses_after(&self, answer: SealOutcome) -> bool {
+        match answer {
+            SealOutcome::Done => false,
+            SealOutcome::Found(_) => self.was_refused,
+            SealOutcome::Unknown => true,
+        }
+    }
+
     /// The answer to the seal.
     pub(crate) fn answered(&mut self, answer: SealOutcome) {
         match answer {
@@ -97,6 +115,7 @@ impl Sealing {
             // deposed this one. The token may be that of the current leader, and a seal above it would depose that
             // leader.
             SealOutcome::Found(found) => {
+                self.was_refused = true;
                 (self.seen, self.token) = (found, above(self.token, found));
                 self.proof = Proof::Wanted(SmallVec::new());
             }
