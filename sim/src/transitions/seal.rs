@@ -29,6 +29,16 @@ fn seal_is_retried_until_answered_or_expired() {
 }
 
 #[test]
+fn seal_pauses_after_each_failure_and_each_refusal_but_the_first() {
+    let mut open = sealing(3, Some(2));
+    let answers = [SealOutcome::Done, SealOutcome::Unknown, SealOutcome::Found(Some(3))];
+    assert_eq!(answers.map(|answer| open.pauses_after(answer)), [false, true, false]);
+    open.answered(SealOutcome::Found(Some(3)));
+    assert_eq!(answers.map(|answer| open.pauses_after(answer)), [false, true, true]);
+    assert_eq!([0.0, 1.0].map(|jitter| Sealing::pause(ms(1_000), jitter)), [ms(100), ms(200)]);
+}
+
+#[test]
 fn sealed_token_exceeds_seen_token_within_limit() {
     assert_eq!(sealing(1, None).step(at(0)), seal(1, None));
     assert_eq!(sealing(9, Some(4)).step(at(0)), seal(9, Some(4)), "the lock's record has the larger token");
