@@ -64,6 +64,7 @@ mod watching;
 mod web;
 mod work_failures;
 mod work_limits;
+mod work_outcomes;
 
 use dynamo_elector::testing::Faults;
 use dynamo_elector_rig::simulated::{fixture, fleet, roles, support, workers};
