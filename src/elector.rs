@@ -42,7 +42,7 @@ pub use leadership::{Leadership, LeadershipView};
 pub use observer::{Observer, ObserverBuilder};
 pub use run::ServiceHandle;
 use service::LeaderCallback;
-pub use service::{Demoted, Service, TermEnded, WorkResult};
+pub use service::{Demoted, Service, TermEnded};
 #[cfg(feature = "shards")]
 pub(crate) use signals::at_signal;
 pub use signals::termination;

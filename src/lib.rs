@@ -152,6 +152,7 @@ mod timing;
 mod wake;
 #[cfg(feature = "axum")]
 pub mod web;
+mod work;
 
 /// The SDK in the version whose types this API uses.
 pub use aws_sdk_dynamodb;
@@ -161,7 +162,7 @@ pub use deprecated::*;
 pub use elector::{
     Demoted, ElectionTransition, Elector, ElectorBuilder, ElectorSet, Fence, FenceCondition, Fenced, FencedRequest,
     FencedWrite, Health, Leadership, LeadershipView, MergedTransitions, Observer, ObserverBuilder, Service,
-    ServiceHandle, StatusWatch, TermEnded, Transitions, WorkResult, termination,
+    ServiceHandle, StatusWatch, TermEnded, Transitions, termination,
 };
 #[cfg(feature = "embedded")]
 pub use embedded::Embedded;
@@ -175,3 +176,4 @@ pub use protocol::{EndReason, Instruction, ReleaseOutcome};
 pub use status::{LeaderInfo, Role, Status, StopReason, StoreError, Transition};
 pub use store::{Key, LeaseFormat, LockRecord, PastTerm, TableOptions, TableReport};
 pub use timing::{Timing, TimingBuilder, TimingError};
+pub use work::WorkResult;

@@ -52,11 +52,11 @@ mod side_records {
 }
 
 pub(crate) use client::Store;
-pub(crate) use error_text::breaks_a_line;
 #[cfg(feature = "schedule")]
 pub(crate) use error_text::shortened;
 #[cfg(any(feature = "schedule", feature = "shards"))]
-pub(crate) use error_text::{error_chain, truncated};
+pub(crate) use error_text::truncated;
+pub(crate) use error_text::{breaks_a_line, error_chain};
 pub(crate) use fenced::{Clauses, and, and_set, is_balanced};
 pub(crate) use format::fields::{DataChange, RecordFields, TokenChange, Written, check_data};
 pub(crate) use format::instructions::{check_instruction, check_text};

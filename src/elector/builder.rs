@@ -13,15 +13,14 @@ use super::leadership::check_advertised;
 use super::membership::Membership;
 use super::service::{Callbacks, LeaderCallback};
 use super::status_publisher::StatusPublisher;
-use super::{
-    Demoted, Elector, ElectorSettings, InUse, Inner, Leadership, Listener, ServiceHandle, TermEnded, WorkResult,
-};
+use super::{Demoted, Elector, ElectorSettings, InUse, Inner, Leadership, Listener, ServiceHandle, TermEnded};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{FencingTokens, ReleaseFile, WATCHDOG_PERIOD};
 use crate::lock::{LockClient, host_name};
 use crate::protocol::OnDrainTimeout;
 use crate::status::LeaderInfo;
 use crate::store::{Key, LeaseFormat, check_text};
+use crate::work::WorkResult;
 
 /// Half of Docker's grace period and a sixth of that of Kubernetes, so that the notice before it and the release still
 /// fit in.

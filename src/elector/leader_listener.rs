@@ -1,14 +1,13 @@
 //! The task that calls `on_leader_changed`.
 
-use std::panic::AssertUnwindSafe;
+use std::future::pending;
 use std::sync::{Arc, PoisonError};
 
-use futures::FutureExt;
 use tokio::runtime::Handle;
 
 use super::service::LeaderCallback;
 use super::{Elector, Listener, StatusWatch};
-use crate::panics::describe_panic;
+use crate::work::{self, Outcome};
 
 impl Elector {
     /// Starts the task, if there is a callback and it has not been started yet.
@@ -50,9 +49,12 @@ async fn listen(mut status: StatusWatch, mut callback: LeaderCallback, failed: i
         if now.leader != reported {
             reported.clone_from(&now.leader);
             let leader = now.leader.clone();
-            let called = AssertUnwindSafe(async { callback(leader).await }).catch_unwind().await;
-            if let Err(panic) = called {
-                failed(describe_panic(panic));
+            let call = async {
+                callback(leader).await;
+                Ok(())
+            };
+            if let Outcome::Failed(failure) = work::run(call, pending(), || false).await {
+                failed(failure.why().to_owned());
             }
         }
         now = match status.changed().await {

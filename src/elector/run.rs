@@ -3,7 +3,6 @@
 //! `run` and services have two short term loops and not one generic one. The compiler could not tell that the future of a
 //! generic one is `Send`, and users spawn it.
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -12,19 +11,21 @@ use tokio::task::JoinHandle;
 
 use super::campaign::CampaignGuard;
 use super::leadership::{Leadership, Scope};
-use super::term::{ENDED, TermControl};
-use super::{Demoted, Elector, Service, TermEnded, WorkResult};
-use crate::error::{BoxError, Error, ErrorKind};
+use super::term::TermControl;
+use super::{Demoted, Elector, Service, TermEnded};
+use crate::error::{Error, ErrorKind};
 use crate::lease::{WorkGuard, current_runtime};
 use crate::lock::Lock;
-use crate::panics::{catch_panic, catch_panic_message, describe_panic};
 use crate::protocol::{EndReason, Moment, OnDrainTimeout, ReleaseOutcome};
 use crate::status::StopReason;
+use crate::work::{self, Outcome, WorkResult};
 
 /// Work that returns `Ok` within this time is probably not meant to end the term, if it does so again and again.
 const QUICK_RETURN: Duration = Duration::from_secs(1);
 /// After this many terms in a row the user gets an advice.
 const MAX_QUICK_RETURNS: u32 = 5;
+/// How often the deadline of the work is checked again. It comes earlier if the lease is lost meanwhile.
+const RECHECK: Duration = Duration::from_millis(50);
 
 impl Elector {
     /// Campaigns, and runs `work` whenever this process leads, for as long as the service lives.
@@ -97,8 +98,8 @@ impl Elector {
             };
             let guard = TermGuard::new(&term);
             let leadership = Leadership::new(lock, term.clone(), &self.inner.publisher, Scope::Work);
-            let ended = self.run_work(&term, async { work(leadership).await }).await;
-            let is_quick = matches!(ended, Ended::Ok) && term.state().held_for() < QUICK_RETURN;
+            let outcome = self.run_work(&term, async { work(leadership).await }).await;
+            let is_quick = matches!(outcome, Outcome::Ended) && term.state().held_for() < QUICK_RETURN;
             quick_returns = if is_quick { quick_returns + 1 } else { 0 };
             if quick_returns == MAX_QUICK_RETURNS {
                 self.inner.publisher.advise(
@@ -106,7 +107,7 @@ impl Elector {
                      cancelled() fires, or use stop_after_success(true) for a job that is done once",
                 );
             }
-            let stop = self.end_term_after(guard, ended, "run");
+            let stop = self.end_term_after(guard, outcome, "run");
             // R7: the outcome of the release is known before anything new begins.
             term.state().outcome().await;
             if let Some((reason, result)) = stop {
@@ -200,13 +201,13 @@ impl Elector {
         let _work_guard = WorkGuard::new(term.state());
         let guard = TermGuard::new(term);
         let leadership = Leadership::new(lock, term.clone(), &self.inner.publisher, Scope::Term);
-        let mut ended = self.run_work(term, async { service.on_elected(leadership).await }).await;
-        if matches!(ended, Ended::Ok) {
+        let mut outcome = self.run_work(term, async { service.on_elected(leadership).await }).await;
+        if matches!(outcome, Outcome::Ended) {
             // The return of `on_elected` does not end the term, which lasts until it is lost or given up.
             self.wait_for_token(term).await;
-            ended = Ended::Stopped;
+            outcome = Outcome::Stopped;
         }
-        let stop = self.end_term_after(guard, ended, "on_elected");
+        let stop = self.end_term_after(guard, outcome, "on_elected");
         // If `on_elected` has failed, the term ends only now.
         self.wait_for_token(term).await;
         self.demoted(service, term).await;
@@ -250,10 +251,11 @@ impl Elector {
 
     /// Runs a callback until it returns or `timeout` is over, and reports its failure.
     async fn call(&self, name: &'static str, callback: impl Future<Output = ()>, timeout: impl Future<Output = ()>) {
-        let why = match self.run_user_code(callback, timeout).await {
-            Finished::Returned(()) => return,
-            Finished::Panicked(why) => why,
-            Finished::TimedOut => "it did not return in time and was dropped".to_owned(),
+        let timeout = self.feeding_until(timeout);
+        let why = match work::run(callback.map(Ok), timeout, || false).await {
+            Outcome::Ended | Outcome::Stopped => return,
+            Outcome::Failed(failure) => failure.why().to_owned(),
+            Outcome::TimedOut => "it did not return in time and was dropped".to_owned(),
         };
         self.inner.publisher.callback_failed(name, why);
     }
@@ -333,28 +335,6 @@ impl Drop for ServingGuard {
     }
 }
 
-/// How work ended.
-enum Ended {
-    Ok,
-    /// With the reason for people, and the error of the work unless it panicked.
-    Failed(String, Option<BoxError>),
-    /// It stopped because the term ended.
-    Stopped,
-    /// It did not stop in time and was dropped.
-    Dropped,
-}
-
-impl Ended {
-    /// Why the term ends, if nothing else has ended it before.
-    fn reason(&self) -> EndReason {
-        match self {
-            Self::Ok => EndReason::WorkEnded,
-            Self::Failed(..) => EndReason::WorkFailed,
-            Self::Stopped | Self::Dropped => EndReason::Resigned,
-        }
-    }
-}
-
 /// Why the elector stops after a term, and with which result; `None` if it goes on.
 type Stop = Option<(StopReason, Result<(), Error>)>;
 
@@ -383,36 +363,48 @@ impl Elector {
     }
 
     /// Ends a term whose work has ended, and decides whether this elector stops because of it.
-    fn end_term_after(&self, mut guard: TermGuard, ended: Ended, name: &'static str) -> Stop {
-        guard.reason = ended.reason();
-        self.settle(ended, name)
+    fn end_term_after(&self, mut guard: TermGuard, outcome: Outcome, name: &'static str) -> Stop {
+        // The reason of the term, if nothing else has ended it before.
+        guard.reason = match outcome {
+            Outcome::Ended => EndReason::WorkEnded,
+            Outcome::Failed(_) => EndReason::WorkFailed,
+            Outcome::Stopped | Outcome::TimedOut => EndReason::Resigned,
+        };
+        self.settle(outcome, name)
     }
 
     /// Polls the work to its end, or until its time is over.
-    async fn run_work(&self, term: &TermControl, work: impl Future<Output = WorkResult>) -> Ended {
+    async fn run_work(&self, term: &TermControl, work: impl Future<Output = WorkResult>) -> Outcome {
         // I5: no release while this exists. It is dropped after the work.
         let _work_guard = WorkGuard::new(term.state());
-        match self.run_user_code(work, self.work_timeout(term)).await {
-            Finished::Returned(Ok(())) => Ended::Ok,
-            Finished::Returned(Err(error)) => failure(term, error),
-            Finished::Panicked(why) => Ended::Failed(why, None),
-            Finished::TimedOut => Ended::Dropped,
+        work::run(work, self.feeding_until(self.work_timeout(term)), || term.is_over()).await
+    }
+
+    /// Feeds the watchdog from now on, until `timeout` is over. The very task that polls user code polls this, so code that
+    /// blocks its thread does not feed the watchdog.
+    fn feeding_until<T: Future<Output = ()>>(&self, timeout: T) -> impl Future<Output = ()> + use<T> {
+        let feed = self.inner.publisher.watchdog().feed();
+        async move {
+            tokio::select! { biased;
+                () = timeout => {}
+                never = feed => match never {},
+            }
         }
     }
 
     /// Records how the work ended, and decides whether this elector stops because of it.
-    fn settle(&self, ended: Ended, name: &'static str) -> Stop {
+    fn settle(&self, outcome: Outcome, name: &'static str) -> Stop {
         let settings = &self.inner.settings;
-        match ended {
-            Ended::Ok => {
+        match outcome {
+            Outcome::Ended => {
                 self.in_use().failures = 0;
                 settings.stop_after_success.then_some((StopReason::WorkEnded, Ok(())))
             }
-            Ended::Stopped => {
+            Outcome::Stopped => {
                 self.in_use().failures = 0;
                 None
             }
-            Ended::Dropped => {
+            Outcome::TimedOut => {
                 self.inner.publisher.advise(
                     "the work went on after its token had fired, and was dropped at its bound: let it return when \
                      cancelled() fires, or allow it more by drain_timeout",
@@ -420,16 +412,13 @@ impl Elector {
                 self.in_use().failures = 0;
                 None
             }
-            Ended::Failed(why, error) => {
-                self.inner.publisher.callback_failed(name, why.clone());
+            Outcome::Failed(failure) => {
+                self.inner.publisher.callback_failed(name, failure.why().to_owned());
                 self.count_failure();
-                if !settings.stop_after_failure {
-                    // The destructor of an error is user code, too.
-                    catch_panic(|| drop(error));
-                    return None;
-                }
-                let failed = Error::new(ErrorKind::WorkFailed, format!("the work failed: {why}"));
-                Some((StopReason::WorkFailed, Err(failed.with_source(error.unwrap_or_else(|| why.into())))))
+                settings.stop_after_failure.then(|| {
+                    let failed = Error::new(ErrorKind::WorkFailed, format!("the work failed: {}", failure.why()));
+                    (StopReason::WorkFailed, Err(failed.with_source(failure.into_error())))
+                })
             }
         }
     }
@@ -446,59 +435,6 @@ impl Elector {
         }
         self.inner.publisher.stopped(StopReason::ShutDown);
         Ok(())
-    }
-}
-
-/// What an error of the work means. It is user code, which may panic when it is formatted or dropped.
-fn failure(term: &TermControl, error: BoxError) -> Ended {
-    match catch_panic_message(|| (term.is_over() && is_end_of_term(&*error), error.to_string())) {
-        Ok((true, _)) => {
-            catch_panic(|| drop(error));
-            Ended::Stopped
-        }
-        Ok((false, why)) => Ended::Failed(why, Some(error)),
-        Err(panic) => Ended::Failed(format!("its error panicked: {panic}"), Some(error)),
-    }
-}
-
-/// Whether work only reports that the term has ended, by handing on what `guard` or `ensure` returned.
-fn is_end_of_term(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut causes = std::iter::successors(Some(error), |error| error.source());
-    causes.any(|cause| cause.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::NotHeld))
-        // `anyhow` and `eyre` hide the types of the errors that they wrap, but their debug text shows them.
-        || format!("{error:?}").contains(ENDED)
-}
-
-/// How often the deadline of the work is checked again. It comes earlier if the lease is lost meanwhile.
-const RECHECK: Duration = Duration::from_millis(50);
-
-/// How user code ended.
-enum Finished<T> {
-    Returned(T),
-    /// With the message of the panic.
-    Panicked(String),
-    /// It was dropped, since its time was over.
-    TimedOut,
-}
-
-impl Elector {
-    /// Polls user code inline until it returns, or drops it when `timeout` is over. Polls it at least once.
-    async fn run_user_code<T>(&self, code: impl Future<Output = T>, timeout: impl Future<Output = ()>) -> Finished<T> {
-        let mut code = Box::pin(AssertUnwindSafe(code).catch_unwind());
-        let finished = tokio::select! { biased;
-            result = &mut code => match result {
-                Ok(output) => Finished::Returned(output),
-                Err(panic) => Finished::Panicked(describe_panic(panic)),
-            },
-            () = timeout => Finished::TimedOut,
-            // Fed by the very task that polls user code: code that blocks its thread does not feed the watchdog.
-            never = self.inner.publisher.watchdog().feed() => match never {},
-        };
-        // Destructors are user code, too.
-        match catch_panic_message(|| drop(code)) {
-            Ok(()) => finished,
-            Err(message) => Finished::Panicked(format!("it panicked while it was dropped: {message}")),
-        }
     }
 
     /// Waits until the work of a term must be dropped (R7). Where the keeper aborts the process instead, this returns only

@@ -8,12 +8,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::leadership::Leadership;
-use crate::error::BoxError;
 use crate::protocol::{EndReason, ReleaseOutcome};
 use crate::status::LeaderInfo;
-
-/// The result of work. Any error will do.
-pub type WorkResult = Result<(), BoxError>;
+use crate::work::WorkResult;
 
 /// Callbacks for the terms of an elector. They are called in order, on one task, each once a term.
 ///

@@ -11,9 +11,7 @@ use crate::error::{Error, ErrorKind};
 use crate::lease::{Acquired, ControlSender, LeaseState};
 use crate::lock::Lock;
 use crate::protocol::{EndReason, EndedTerm};
-
-/// How the error of [`TermControl::ended`] begins.
-pub(super) const ENDED: &str = "leadership has ended or is ending";
+use crate::work::TERM_ENDED;
 
 /// One term, from the moment at which the keeper has won it.
 #[derive(Clone)]
@@ -169,7 +167,7 @@ impl TermControl {
         // There is no reason yet if this process dropped the leadership a moment ago.
         let no_reason = if state.is_cancelled() { "given up" } else { "its time is over" };
         let reason = state.reason().map_or(no_reason, EndReason::as_str);
-        Error::new(ErrorKind::NotHeld, format!("{ENDED} ({reason}): stop acting on it"))
+        Error::new(ErrorKind::NotHeld, format!("{TERM_ENDED} ({reason}): stop acting on it"))
     }
 }
 

@@ -11,9 +11,10 @@ use super::job_clock::JobClock;
 use super::reporter::Reporter;
 use super::run::Run;
 use super::term::Jobs;
-use crate::elector::{Elector, LeadershipView, ServiceHandle, WorkResult};
+use crate::elector::{Elector, LeadershipView, ServiceHandle};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
+use crate::work::WorkResult;
 
 /// How soon a leader sees what operators ask for.
 const CONTROL_POLL: Duration = Duration::from_secs(10);

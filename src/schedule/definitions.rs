@@ -13,8 +13,9 @@ use tokio::sync::watch;
 use super::job::{CheckedJob, Job};
 use super::reporter::Reporter;
 use super::run::Run;
-use crate::elector::{Elector, WorkResult};
+use crate::elector::Elector;
 use crate::error::{Error, ErrorKind};
+use crate::work::WorkResult;
 
 /// What a job does in each run.
 #[derive(Clone)]

@@ -1,11 +1,10 @@
 //! Runs one job while this process leads. It does what [`JobTerm`] returns, and decides nothing itself.
 
 use std::collections::{BTreeMap, HashMap};
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::future::Either;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -21,10 +20,10 @@ use super::run::Run;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
-use crate::panics::describe_panic;
 use crate::protocol::{Consistency, Version};
-use crate::store::{Versioned, error_chain, truncated};
+use crate::store::{Versioned, truncated};
 use crate::telemetry::RunSpan;
+use crate::work::{self, Outcome};
 
 /// How many characters of a run's error the log gets, and how many the record.
 const MAX_LOGGED: usize = 2_000;
@@ -66,6 +65,15 @@ pub(super) struct JobDriver {
     pub(super) progress: Mutex<BTreeMap<String, Progress>>,
 }
 
+/// What the task of a run returns.
+enum RunEnd {
+    Succeeded,
+    /// Its leadership has told it to stop.
+    Stopped,
+    /// With the reason for the record.
+    Failed(String),
+}
+
 /// The job during one term.
 struct Leading<'a> {
     driver: &'a JobDriver,
@@ -82,8 +90,8 @@ struct Leading<'a> {
     version: Option<Version>,
     /// The last state that was reported.
     reported: Option<JobState>,
-    /// Returns why the run has failed. Dropping it aborts all runs.
-    tasks: JoinSet<Result<(), String>>,
+    /// Dropping it aborts all runs.
+    tasks: JoinSet<RunEnd>,
     runs: HashMap<Id, (Occurrence, CancellationToken)>,
 }
 
@@ -230,10 +238,16 @@ impl Leading<'_> {
         let (work, timeout) = (self.definition.work.clone(), self.definition.job.timeout);
         let run = async move {
             let _earlier = earlier;
-            run_work(work, run, timeout).await.map_err(|why| {
-                reporter.failed(occurrence, &truncated(&why, MAX_LOGGED));
-                truncated(&why, MAX_STORED)
-            })
+            let failed = |why: &str| {
+                reporter.failed(occurrence, &truncated(why, MAX_LOGGED));
+                RunEnd::Failed(truncated(why, MAX_STORED))
+            };
+            match run_work(work, run, timeout).await {
+                Outcome::Ended => RunEnd::Succeeded,
+                Outcome::Stopped => RunEnd::Stopped,
+                Outcome::Failed(failure) => failed(failure.why()),
+                Outcome::TimedOut => failed("it exceeded its timeout and was dropped"),
+            }
         };
         let task = self.tasks.spawn(span.around(run));
         self.runs.insert(task.id(), (occurrence, token));
@@ -246,13 +260,14 @@ impl Leading<'_> {
         tokio::select! { biased;
             Some(ended) = self.tasks.join_next_with_id() => {
                 // A subscriber or a destructor has panicked: the run has failed.
-                let (task, result) = ended.unwrap_or_else(|error| (error.id(), Err("it panicked".to_owned())));
+                let (task, end) = ended.unwrap_or_else(|error| (error.id(), RunEnd::Failed("it panicked".to_owned())));
                 if let Some((occurrence, _)) = self.runs.remove(&task) {
                     // A run that has stopped because the term ends has not failed.
                     self.notice_end();
-                    match result {
-                        Ok(()) => self.job.on_run_end(occurrence, true),
-                        Err(why) => self.job.on_run_failure(occurrence, why),
+                    match end {
+                        RunEnd::Succeeded => self.job.on_run_end(occurrence, true),
+                        RunEnd::Stopped => self.job.on_run_end(occurrence, false),
+                        RunEnd::Failed(why) => self.job.on_run_failure(occurrence, why),
                     }
                 }
             }
@@ -265,17 +280,13 @@ impl Leading<'_> {
     }
 }
 
-/// Runs user code to its end. `Err` has the reason for people.
-async fn run_work(Work(work): Work, run: Run, timeout: Option<Duration>) -> Result<(), String> {
-    // Also what runs before the future of the work exists, and its destructors.
-    let work = AssertUnwindSafe(async move { work(run).await.map_err(|error| error_chain(&*error)) }).catch_unwind();
-    let result = match timeout {
-        Some(timeout) => tokio::time::timeout(timeout, work).await,
-        None => Ok(work.await),
+/// Runs user code to its end, or until its timeout is over.
+async fn run_work(Work(work): Work, run: Run, timeout: Option<Duration>) -> Outcome {
+    let leadership = run.leadership().clone();
+    let timeout = match timeout {
+        Some(timeout) => Either::Left(tokio::time::sleep(timeout)),
+        None => Either::Right(std::future::pending()),
     };
-    match result {
-        Ok(Ok(result)) => result,
-        Ok(Err(panic)) => Err(format!("it panicked: {}", describe_panic(panic))),
-        Err(_) => Err("it exceeded its timeout and was dropped".to_owned()),
-    }
+    // In a block, because what runs before the future of the work exists may panic, too.
+    work::run(async move { work(run).await }, timeout, || leadership.ensure(Duration::ZERO).is_err()).await
 }

@@ -114,7 +114,7 @@ impl Reporter {
         self.send(JobEvent::Started { run: run.occurrence.to_string(), late: is_first.then_some(late) });
     }
 
-    /// One attempt has failed, or was told to stop. The record will show which.
+    /// One attempt has failed, perhaps because it was told to stop. The record will show what that means for its run.
     pub(super) fn failed(&self, occurrence: Occurrence, why: &str) {
         self.log.lock().causes.insert(occurrence, why.to_owned());
         self.send(JobEvent::AttemptFailed { run: occurrence.to_string(), why: why.to_owned() });

@@ -18,12 +18,13 @@ use super::shard::Shard;
 use super::status::{LocalStatus, ShardMap};
 use super::tasks::Work;
 use super::text::{MAX_SHARDS, MAX_WEIGHT};
-use crate::elector::{WorkResult, at_signal};
+use crate::elector::at_signal;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{WATCHDOG_PERIOD, Watchdog, current_runtime, obstacle};
 use crate::lock::{LockClient, host_name};
 use crate::store::{Key, check_text};
 use crate::telemetry::{ShardEvent, ShardGauges};
+use crate::work::WorkResult;
 
 /// A member of a group of shards. Cheap to clone; all clones are the same member.
 ///

@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorKind};
 use crate::lease::{LeaseState, WorkGuard, spawn_holding};
 use crate::panics::catch_panic;
 use crate::protocol::{EndReason, Moment};
+use crate::work::SHARD_ENDED;
 
 /// What all shards of one membership share.
 pub(super) struct Membership {
@@ -157,10 +158,7 @@ impl Shard {
 
     pub(super) fn not_held(&self) -> Error {
         let reason = self.end_reason().map_or("too little of the lease is left", EndReason::as_str);
-        Error::new(
-            ErrorKind::NotHeld,
-            format!("shard {} is not held for certain ({reason}): stop its work", self.name()),
-        )
+        Error::new(ErrorKind::NotHeld, format!("shard {} {SHARD_ENDED} ({reason}): stop its work", self.name()))
     }
 
     /// See [`Leadership::cancelled`](crate::Leadership::cancelled).

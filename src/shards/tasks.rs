@@ -1,12 +1,11 @@
 //! The tasks that run the work of a member's shards.
 
 use std::collections::BTreeMap;
-use std::panic::AssertUnwindSafe;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
@@ -14,13 +13,11 @@ use tokio::task::AbortHandle;
 use super::local::Local;
 use super::plan::{Member, ShardId};
 use super::shard::{Membership, Run, RunEvent, Shard};
-use crate::elector::WorkResult;
-use crate::error::{Error, ErrorKind};
 use crate::lease::LeaseState;
-use crate::panics::describe_panic;
 use crate::protocol::{EndReason, Moment};
-use crate::store::{error_chain, truncated};
+use crate::store::truncated;
 use crate::telemetry::{ShardEvent, WarningLimit};
+use crate::work::{self, Outcome, WorkResult};
 
 /// Half of the client's requests. Thousands of shards load their checkpoints at once, and the map must not wait for them.
 const MAX_CHECKPOINT_REQUESTS: usize = 128;
@@ -116,13 +113,13 @@ impl Drop for Tasks<'_> {
 
 /// G3: this task keeps a handle until the future of the work is gone, whatever the work does with its own.
 async fn run_work(work: Work, shard: Shard) {
-    let attempt = async {
-        // The task may begin late, for example after a pause of the process.
-        shard.ensure(Duration::ZERO).ok()?;
-        let error = work(shard.clone()).await.err()?;
-        let is_not_held = error.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::NotHeld);
-        (!is_not_held || shard.ensure(Duration::ZERO).is_ok()).then(|| error_chain(&*error))
+    let must_stop = || shard.ensure(Duration::ZERO).is_err();
+    // The task may begin late, for example after a pause of the process.
+    let attempt = async { if must_stop() { Ok(()) } else { work(shard.clone()).await } };
+    // The member decides when the time of the work is over, and aborts this task.
+    let failure = match work::run(attempt, pending(), must_stop).await {
+        Outcome::Failed(failure) => Some(truncated(failure.why(), MAX_REASON_CHARS)),
+        Outcome::Ended | Outcome::Stopped | Outcome::TimedOut => None,
     };
-    let failure = AssertUnwindSafe(attempt).catch_unwind().await.unwrap_or_else(|panic| Some(describe_panic(panic)));
-    shard.0.send(RunEvent::Returned(failure.map(|why| truncated(&why, MAX_REASON_CHARS))));
+    shard.0.send(RunEvent::Returned(failure));
 }

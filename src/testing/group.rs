@@ -9,12 +9,12 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle};
 
-use crate::elector::WorkResult;
 use crate::embedded::{Embedded, Fault, Faults};
 use crate::error::{Error, ErrorKind};
 use crate::lock::LockClient;
 use crate::shards::{MemberState, Shard, ShardAdmin, ShardState, Shards, ShardsBuilder};
 use crate::store::Key;
+use crate::work::WorkResult;
 
 /// How often a step checks whether it is done, in simulated time.
 const CHECK_EVERY: Duration = Duration::from_millis(250);

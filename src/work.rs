@@ -1,0 +1,116 @@
+//! Runs the work of users, and decides how it has ended. Elections, scheduled jobs and shards share this.
+
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
+use tokio::task::coop::unconstrained;
+
+use crate::error::{BoxError, Error, ErrorKind};
+use crate::panics::{catch_panic, catch_panic_message, describe_panic};
+use crate::store::error_chain;
+
+/// The result of work. Any error will do.
+pub type WorkResult = Result<(), BoxError>;
+
+/// Part of the message with which a leadership tells its work to stop. See [`is_not_held`].
+pub(crate) const TERM_ENDED: &str = "leadership has ended or is ending";
+/// The same for a shard.
+pub(crate) const SHARD_ENDED: &str = "is not held for certain";
+
+/// How work has ended.
+pub(crate) enum Outcome {
+    /// It returned `Ok`.
+    Ended,
+    /// It was told to stop, and passed that error up. It has neither succeeded nor failed.
+    Stopped,
+    /// It returned any other error, or panicked.
+    Failed(Failure),
+    /// It was dropped, since its time was over.
+    TimedOut,
+}
+
+/// An error or a panic of work.
+pub(crate) struct Failure {
+    why: String,
+    /// `None` after a panic.
+    error: Option<BoxError>,
+}
+
+impl Failure {
+    fn panic(why: String) -> Self {
+        Self { why, error: None }
+    }
+
+    /// The reason for people, with all causes. It may have any length, and line breaks.
+    pub(crate) fn why(&self) -> &str {
+        &self.why
+    }
+
+    /// The error of the work, or the message of its panic.
+    pub(crate) fn into_error(mut self) -> BoxError {
+        self.error.take().unwrap_or_else(|| self.why.as_str().into())
+    }
+}
+
+impl Drop for Failure {
+    fn drop(&mut self) {
+        // The destructor of an error is user code, too.
+        catch_panic(|| drop(self.error.take()));
+    }
+}
+
+/// Polls `work` in the calling task until it returns, or drops it when `timeout` is over. Polls it at least once. No panic
+/// of the work, of its destructors or of its error gets out.
+///
+/// `must_stop` says whether the right to work has ended or is ending. Until then a `NotHeld` is a failure like any other,
+/// since it is about something else, such as another lock.
+pub(crate) async fn run(
+    work: impl Future<Output = WorkResult>,
+    timeout: impl Future<Output = ()>,
+    must_stop: impl FnOnce() -> bool,
+) -> Outcome {
+    let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
+    let outcome = tokio::select! { biased;
+        result = &mut work => match result {
+            Ok(Ok(())) => Outcome::Ended,
+            Ok(Err(error)) => after_error(error, must_stop),
+            Err(panic) => Outcome::Failed(Failure::panic(describe_panic(panic))),
+        },
+        // Work that is always ready uses up tokio's budget for this task, and no timer fires without a budget.
+        () = unconstrained(timeout) => Outcome::TimedOut,
+    };
+    match catch_panic_message(|| drop(work)) {
+        Ok(()) => outcome,
+        Err(message) => Outcome::Failed(Failure::panic(format!("it panicked while it was dropped: {message}"))),
+    }
+}
+
+/// What an error of work means. The error is user code, which may panic when it is formatted or dropped.
+fn after_error(error: BoxError, must_stop: impl FnOnce() -> bool) -> Outcome {
+    let why = catch_panic_message(|| (!(is_not_held(&*error) && must_stop())).then(|| error_chain(&*error)));
+    match why.unwrap_or_else(|panic| Some(format!("its error panicked: {panic}"))) {
+        Some(why) => Outcome::Failed(Failure { why, error: Some(error) }),
+        None => {
+            catch_panic(|| drop(error));
+            Outcome::Stopped
+        }
+    }
+}
+
+/// Whether an error is a [`NotHeld`](ErrorKind::NotHeld) of this crate, or was made from one.
+///
+/// The type alone can't tell. `anyhow`, `io::Error` and `#[error(transparent)]` take the place of the error that they
+/// wrap, so it is not among their sources. Their alternate debug text is that of the wrapped error, which begins with its
+/// kind. An error that was turned into a string has only its message left.
+fn is_not_held(error: &(dyn std::error::Error + 'static)) -> bool {
+    /// An error may be its own source.
+    const MAX_CAUSES: usize = 64;
+    let mut causes = std::iter::successors(Some(error), |error| error.source()).take(MAX_CAUSES);
+    causes.any(|cause| match cause.downcast_ref::<Error>() {
+        Some(error) => error.kind() == ErrorKind::NotHeld,
+        None => {
+            let text = format!("{cause:#?}");
+            ["NotHeld: ", TERM_ENDED, SHARD_ENDED].iter().any(|mark| text.contains(mark))
+        }
+    })
+}
