@@ -31,17 +31,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use builder::ElectorBuilder;
 pub use elector_set::ElectorSet;
 pub use fence::{Fence, FenceCondition, Fenced, FencedRequest, FencedWrite};
 pub use health::Health;
+use leader_listener::LeaderListener;
 pub use leadership::{Leadership, LeadershipView};
 pub use observer::{Observer, ObserverBuilder};
 pub use run::ServiceHandle;
-use service::LeaderCallback;
 pub use service::{Demoted, Service, TermEnded};
 #[cfg(feature = "shards")]
 pub(crate) use signals::at_signal;
@@ -106,7 +105,7 @@ struct Inner {
     paused: watch::Sender<bool>,
     /// Whether a background task runs the terms of this elector.
     serving: watch::Sender<bool>,
-    listener: Mutex<Listener>,
+    listener: LeaderListener,
     /// Cancelled by a shutdown.
     closing: CancellationToken,
     /// Cancelled by a shutdown, and when the last handle is dropped. (A leadership may outlive its elector.)
@@ -148,13 +147,6 @@ struct InUse {
     campaign: Option<Completion>,
     /// Terms in a row whose work failed.
     failures: u32,
-}
-
-/// The callback for changes of the leader until its task is started, and then the task.
-enum Listener {
-    None,
-    Waiting(LeaderCallback),
-    Task(JoinHandle<()>),
 }
 
 impl std::fmt::Debug for Elector {

@@ -9,11 +9,12 @@ use futures::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::leader_listener::LeaderListener;
 use super::leadership::check_advertised;
 use super::membership::Membership;
 use super::service::{Callbacks, LeaderCallback};
 use super::status_publisher::StatusPublisher;
-use super::{Demoted, Elector, ElectorSettings, InUse, Inner, Leadership, Listener, ServiceHandle, TermEnded};
+use super::{Demoted, Elector, ElectorSettings, InUse, Inner, Leadership, ServiceHandle, TermEnded};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{FencingTokens, ReleaseFile, WATCHDOG_PERIOD};
 use crate::lock::{LockClient, host_name};
@@ -335,7 +336,7 @@ impl ElectorBuilder {
                 in_use: Mutex::new(InUse::default()),
                 paused: watch::Sender::new(false),
                 serving: watch::Sender::new(false),
-                listener: Mutex::new(leader_callback.map_or(Listener::None, Listener::Waiting)),
+                listener: LeaderListener::new(leader_callback),
                 gone: closing.child_token(),
                 closing,
                 locks,

@@ -86,7 +86,7 @@ impl Elector {
 
     /// Wins a term, and returns it with its lock. The caller has the campaign guard.
     pub(super) async fn win(&self) -> Result<(Lock, TermControl), Error> {
-        self.start_listener();
+        self.inner.listener.start(&self.inner.publisher);
         loop {
             // R7: no campaign while work of an earlier term still runs.
             self.last_campaign_over().await;

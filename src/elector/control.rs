@@ -93,7 +93,7 @@ impl Elector {
         // Can't fail, since the sender lives as long as `self`.
         let _ = self.inner.serving.subscribe().wait_for(|serving| !serving).await;
         self.inner.publisher.stopped(StopReason::ShutDown);
-        self.end_listener().await;
+        self.inner.listener.end(self.inner.settings.drain_timeout).await;
         self.inner.locks.recorded().await;
     }
 
