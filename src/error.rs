@@ -130,7 +130,12 @@ pub struct Error {
     /// Whether the failed write has certainly changed nothing, and never will.
     never_applied: bool,
     paused: bool,
+    /// The parts of the key of a record that can't be decoded. `Key` itself is of a higher layer.
+    record: Option<Arc<KeyParts>>,
 }
+
+/// A partition key and the value of a sort key.
+pub(crate) type KeyParts = (Arc<str>, Option<Arc<str>>);
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
@@ -143,7 +148,7 @@ impl Error {
             let middle = message.floor_char_boundary(BEGINNING)..message.ceil_char_boundary(message.len() - END);
             message.replace_range(middle, "…");
         }
-        Self { kind, message, source: None, never_applied: false, paused: false }
+        Self { kind, message, source: None, never_applied: false, paused: false, record: None }
     }
 
     /// The time to wait for this lock is over.
@@ -171,6 +176,15 @@ impl Error {
     pub(crate) fn with_source(mut self, source: impl Into<BoxError>) -> Self {
         self.source = Some(source.into().into());
         self
+    }
+
+    pub(crate) fn with_record(mut self, key: KeyParts) -> Self {
+        self.record = Some(Arc::new(key));
+        self
+    }
+
+    pub(crate) fn record(&self) -> Option<&KeyParts> {
+        self.record.as_deref()
     }
 
     /// The kind of this error.

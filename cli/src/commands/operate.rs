@@ -186,7 +186,7 @@ impl Operator<'_> {
         match self.locks.get(key).await {
             Ok(Some(record)) => Ok(Record::new(&record, self.store)),
             Ok(None) => Ok(Record::absent(key)),
-            Err(error) => Ok(Record::damaged(&error).ok_or(error)?),
+            Err(error) => Ok(Record::damaged(&error, self.store).ok_or(error)?),
         }
     }
 

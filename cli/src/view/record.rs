@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynamo_elector::{Error, ErrorKind, Instruction, LeaderInfo, LockRecord};
+use dynamo_elector::{Error, ErrorKind, Instruction, Key, LeaderInfo, LockRecord};
 use serde::Serialize;
 
 use super::failure;
@@ -129,14 +129,11 @@ impl Record {
     }
 
     /// `None` if the error concerns more than one record.
-    pub(crate) fn damaged(error: &Error) -> Option<Self> {
+    pub(crate) fn damaged(error: &Error, store: &StoreOptions) -> Option<Self> {
         if error.kind() != ErrorKind::MalformedRecord {
             return None;
         }
-        // Its error has the name in the text alone.
-        let text = error.to_string();
-        let name = text.strip_prefix("the record under ").and_then(|text| text.rsplit_once(" is not a lock record"));
-        let name = name.map(|(name, _)| name.to_owned());
+        let name = error.key().map(|key| as_given(&key, store).to_string());
         Some(Self { name, error: Some(error.into()), ..Self::blank(State::Damaged) })
     }
 
@@ -202,4 +199,9 @@ pub(crate) fn name(record: &LockRecord, store: &StoreOptions) -> String {
         Some(sort) if Some(sort) != store.sort_value.as_deref() => format!("{}/{sort}", key.partition()),
         _ => key.partition().to_owned(),
     }
+}
+
+/// As on the command line: the client adds the usual sort key by itself.
+pub(super) fn as_given(key: &Key, store: &StoreOptions) -> Key {
+    if key.sort_value() == store.sort_value.as_deref() { Key::new(key.partition()) } else { key.clone() }
 }

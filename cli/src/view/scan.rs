@@ -7,7 +7,7 @@ use futures::StreamExt;
 use globset::{Glob, GlobMatcher};
 
 use super::groups::records::{beside, group_of_map, group_of_slot};
-use super::record::Record;
+use super::record::{Record, as_given};
 use crate::connect::StoreOptions;
 
 /// The end of the scratch key of `doctor --self-test`.
@@ -49,12 +49,7 @@ pub(crate) async fn scan(
             Ok(record) if !all && record.is_released() && record.is_of_schedule() => continue,
             Ok(record) if !all && record.key().partition().ends_with(SCRATCH) => continue,
             Ok(record) => (Some(as_given(record.key(), store)), Record::new(&record, store)),
-            Err(error) => {
-                let record = Record::damaged(&error).ok_or(error)?;
-                // The name is a text for people. It is the key unless there is a sort key or a replaced character.
-                let key = record.name.as_ref().filter(|name| store.sort_key.is_none() && !name.contains('\u{fffd}'));
-                (key.map(Key::from), record)
-            }
+            Err(error) => (error.key().map(|key| as_given(&key, store)), Record::damaged(&error, store).ok_or(error)?),
         };
         // A damaged record without a name could be any of them.
         if record.name.as_deref().is_none_or(&is_wanted) {
@@ -79,9 +74,4 @@ pub(crate) async fn scan(
 fn election_of_schedule(record: &LockRecord) -> Option<Key> {
     let election = record.key().partition().strip_suffix("#schedule").filter(|_| record.is_of_schedule())?;
     Some(beside(record.key(), election))
-}
-
-/// As on the command line: the client adds the usual sort key by itself.
-fn as_given(key: &Key, store: &StoreOptions) -> Key {
-    if key.sort_value() == store.sort_value.as_deref() { Key::new(key.partition()) } else { key.clone() }
 }

@@ -74,6 +74,22 @@ impl Key {
     }
 }
 
+impl Error {
+    /// The key of the item, if this error says that it is no lock record. That tells which item of a
+    /// [listing](crate::LockClient::list) is [malformed](ErrorKind::MalformedRecord). `None` for all other errors.
+    pub fn key(&self) -> Option<Key> {
+        self.record().cloned().map(|(partition, sort)| Key { partition, sort })
+    }
+
+    /// The item under `key` is no lock record.
+    pub(crate) fn no_lock_record(key: &Key, what: impl fmt::Display) -> Self {
+        let message = format!(
+            "the record under {key} is not a lock record ({what}): it is left alone; repair it, or choose another key"
+        );
+        Self::new(ErrorKind::MalformedRecord, message).with_record((key.partition.clone(), key.sort.clone()))
+    }
+}
+
 /// Whether a partition key is that of a fence record.
 pub(in crate::store) fn is_fence(partition: &str) -> bool {
     partition.ends_with(FENCE_SUFFIX)

@@ -258,12 +258,7 @@ impl StoredItem {
     /// The error for an item that no candidate may take over (R14: only records of a known format are taken over).
     pub(crate) fn obstacle(&self, key: &Key) -> Option<Error> {
         match self {
-            Self::Malformed(what) => Some(Error::new(
-                ErrorKind::MalformedRecord,
-                format!(
-                    "the record under {key} is not a lock record ({what}): it is left alone; repair it, or choose another key"
-                ),
-            )),
+            Self::Malformed(what) => Some(Error::no_lock_record(key, what)),
             Self::Record(record) => record.obstacle(),
             Self::Absent => None,
         }

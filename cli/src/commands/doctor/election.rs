@@ -89,7 +89,7 @@ pub(super) async fn check_record(
             }
             Record::new(&record, store)
         }
-        Err(error) => match Record::damaged(&error) {
+        Err(error) => match Record::damaged(&error, store) {
             Some(record) => record,
             None => return findings.unknown("record", &error),
         },
