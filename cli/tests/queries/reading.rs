@@ -109,6 +109,19 @@ async fn list_goes_on_after_a_damaged_record() {
     assert_eq!(status.error_kind(), "malformed_record");
 }
 
+#[tokio::test]
+async fn damaged_record_is_named_without_the_usual_sort_key() {
+    let table = Place::without_table();
+    let run = |arguments| table.run(&format!("--sort-key part --sort-value lock {arguments}"));
+    run("table create").ok();
+    for part in ["lock", "other"] {
+        table.put_texts(&[("key", "orders"), ("part", part), ("ownerName", "x")]).await;
+    }
+    let listed = run("list --json").ends_with(1).json();
+    let names: Vec<_> = listed["records"].as_array().unwrap().iter().map(|record| &record["name"]).collect();
+    assert_eq!(names, ["orders", "orders/other"]);
+}
+
 #[test]
 fn list_finds_a_name_with_brackets() {
     let table = Place::with_table();
