@@ -94,9 +94,9 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) if the term is over, or if the record has the token of a
+    /// - [`ErrorKind::NotHeld`] if the term is over, or if the record has the token of a
     ///   newer term: the check was right to fail.
-    /// - [`ErrorKind::FencingUnavailable`](crate::ErrorKind::FencingUnavailable) unless the lock client has
+    /// - [`ErrorKind::FencingUnavailable`] unless the lock client has
     ///   [`FencingTokens::FenceRecord`](crate::FencingTokens::FenceRecord).
     /// - Otherwise the error of the store.
     ///
@@ -147,7 +147,7 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) if it does not, or if it is ending.
+    /// [`ErrorKind::NotHeld`] if it does not, or if it is ending.
     pub fn ensure(&self, duration: Duration) -> Result<(), Error> {
         self.control.ensure(duration)
     }
@@ -203,7 +203,7 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) when leadership ended first.
+    /// [`ErrorKind::NotHeld`] when leadership ended first.
     ///
     /// # Cancel safety
     ///
@@ -226,8 +226,8 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) when leadership ended first, or had before;
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) outside of a tokio runtime.
+    /// [`ErrorKind::NotHeld`] when leadership ended first, or had before;
+    /// [`ErrorKind::InvalidInput`] outside of a tokio runtime.
     ///
     /// # Panics
     ///
@@ -266,7 +266,7 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) for more than 4 KiB, as
+    /// [`ErrorKind::InvalidInput`] for more than 4 KiB, as
     /// [`ElectorBuilder::advertise`](crate::ElectorBuilder::advertise). Nothing is changed then.
     pub fn advertise(&self, data: impl Into<Vec<u8>>) -> Result<(), Error> {
         let data = data.into();
@@ -418,7 +418,7 @@ impl LeadershipView {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) if it does not last that long, or if it is ending.
+    /// [`ErrorKind::NotHeld`] if it does not last that long, or if it is ending.
     pub fn ensure(&self, duration: Duration) -> Result<(), Error> {
         match &self.overtime {
             Some(token) if !token.is_cancelled() && self.remaining() > duration => Ok(()),
@@ -446,7 +446,7 @@ impl LeadershipView {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) when leadership ended first.
+    /// [`ErrorKind::NotHeld`] when leadership ended first.
     ///
     /// # Cancel safety
     ///
@@ -463,8 +463,8 @@ impl LeadershipView {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) when leadership ended first, or had before;
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) outside of a tokio runtime.
+    /// [`ErrorKind::NotHeld`] when leadership ended first, or had before;
+    /// [`ErrorKind::InvalidInput`] outside of a tokio runtime.
     ///
     /// # Panics
     ///

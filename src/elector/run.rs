@@ -55,9 +55,9 @@ impl Elector {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Busy`](crate::ErrorKind::Busy) if this elector is already in use.
-    /// - [`ErrorKind::KeeperFailed`](crate::ErrorKind::KeeperFailed) if the keeper of the lock client has failed.
-    /// - [`ErrorKind::WorkFailed`](crate::ErrorKind::WorkFailed), with the work's error as its source, if the elector
+    /// - [`ErrorKind::Busy`] if this elector is already in use.
+    /// - [`ErrorKind::KeeperFailed`] if the keeper of the lock client has failed.
+    /// - [`ErrorKind::WorkFailed`], with the work's error as its source, if the elector
     ///   stops after a failure.
     ///
     /// Store errors never end it. It returns `Ok` after a [`shutdown`](Self::shutdown), or if the elector stops after
@@ -122,8 +122,8 @@ impl Elector {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Busy`](crate::ErrorKind::Busy) if this elector is already in use,
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) outside of a tokio runtime.
+    /// [`ErrorKind::Busy`] if this elector is already in use,
+    /// [`ErrorKind::InvalidInput`] outside of a tokio runtime.
     ///
     /// # Examples
     ///
@@ -168,8 +168,8 @@ impl Elector {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Busy`](crate::ErrorKind::Busy) if this elector is already in use,
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) outside of a tokio runtime.
+    /// [`ErrorKind::Busy`] if this elector is already in use,
+    /// [`ErrorKind::InvalidInput`] outside of a tokio runtime.
     pub fn start<S: Service>(&self, service: S) -> Result<ServiceHandle, Error> {
         let runtime = current_runtime("a service runs on a tokio runtime: start it inside of one")?;
         let serving = ServingGuard::begin(self)?;

@@ -210,7 +210,7 @@ impl LockClientBuilder {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) for names that a table or a key can't have.
+    /// [`ErrorKind::InvalidInput`] for names that a table or a key can't have.
     pub fn table(&self) -> Result<LockTable, Error> {
         Ok(LockTable::new(&self.config, self.schema()?, self.share_identity_cache, self.allow_mrec))
     }

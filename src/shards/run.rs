@@ -271,7 +271,7 @@ impl ShardsBuilder {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::InvalidInput`](crate::ErrorKind::InvalidInput) for a setting out of its range, for too many names,
+    /// [`ErrorKind::InvalidInput`] for a setting out of its range, for too many names,
     /// and for a lock client without fencing tokens or heartbeats.
     pub fn build(self) -> Result<Shards, Error> {
         self.check()?;
