@@ -64,7 +64,7 @@ impl LockClient {
     ///
     /// Each request waits for its response for at most
     /// [`Timing::operation_timeout`](crate::Timing::operation_timeout). If DynamoDB throttles the try or reports a
-    /// conflict, the try is repeated for that long. For more settings use
+    /// conflict, the try is repeated for half of that time. For more settings use
     /// [`acquire(key)`](Self::acquire) with [`try_now()`](Acquire::try_now).
     ///
     /// # Errors

@@ -418,12 +418,14 @@ impl<E: RequestError> Campaign<E> {
         let create_first =
             if is_new_key { client.all_keys.new_keys.are_likely() } else { may_create && policy.deletes };
         let probes = matches!(policy.goal, Goal::Election { may_lead: true, .. }) && !client.key.may_claim;
+        // The SDK repeats a throttled request too. With its pauses, a try still fails within one operation timeout.
+        let retries_until = client.now.after(policy.timing.late / 2);
         let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
         let ticket = queues.then(|| client.key.queue.join(&mut client.all_keys.tickets));
         Self {
             stage: Stage::Following,
             candidate: policy.candidate(create_first),
-            patience: Patience::new(policy.wait, lock.takes_over_if_dead, client.now.after(policy.timing.late)),
+            patience: Patience::new(policy.wait, lock.takes_over_if_dead, retries_until),
             place: ticket.map(|ticket| Place { ticket, has_waited: false }),
             has_read: false,
             is_new_key,
