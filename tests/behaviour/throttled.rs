@@ -132,11 +132,11 @@ async fn try_outlasts_a_burst_of_throttling_or_conflicts() {
     let _held = other.acquire("held").await.unwrap();
     for fault in transient_refusals() {
         for (key, operation) in [("free", "GetItem"), ("free", "UpdateItem"), ("held", "GetItem")] {
-            let (fault, until) = (fault.clone(), Instant::now() + millis(900));
+            let (fault, until) = (fault.clone(), Instant::now() + millis(350));
             let key = if key == "free" { format!("free-{}", faults.calls().len()) } else { key.to_owned() };
             let is_refused = move |call: &Call| call.operation == operation && Instant::now() < until;
             faults.set(move |call| if is_refused(call) { fault.clone() } else { Fault::Deliver });
-            let lock = within(3_000, locks.try_acquire(&key)).await.unwrap();
+            let lock = within(2_000, locks.try_acquire(&key)).await.unwrap();
             assert_eq!(lock.is_some(), key != "held", "{operation}");
             sleep(1_000).await;
         }
@@ -150,10 +150,10 @@ async fn try_reports_lasting_throttling_soon_and_after_few_requests() {
         let locks = lock_user().on(&engine).faults(&faults).await;
         faults.set(move |call| if is_write(call) { fault.clone() } else { Fault::Deliver });
         let from = faults.calls().len();
-        assert_eq!(kind(within(4_000, locks.try_acquire("job")).await), ErrorKind::Throttled);
+        assert_eq!(kind(within(2_000, locks.try_acquire("job")).await), ErrorKind::Throttled);
         sleep(60_000).await;
-        // Seven tries fit into the operation timeout, and the SDK makes up to four attempts at each.
+        // Six tries fit into half an operation timeout, and the SDK makes up to four attempts at each.
         let claims = since(&faults, from).iter().filter(|call| is_write(call)).count();
-        assert!((2..=7 * 4).contains(&claims), "{claims} claims");
+        assert!((2..=6 * 4).contains(&claims), "{claims} claims");
     }
 }

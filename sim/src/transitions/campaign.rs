@@ -97,7 +97,7 @@ fn try_reads_once_for_one_operation_and_does_not_wait() {
 }
 
 #[test]
-fn throttled_try_is_repeated_less_and_less_often_for_one_operation() {
+fn throttled_try_is_repeated_less_and_less_often_for_half_an_operation() {
     let mut process = Process::default();
     let mut campaign = process.begin(lock(WaitPolicy::Try, LOCK));
     let mut reads = Vec::new();
@@ -111,7 +111,7 @@ fn throttled_try_is_repeated_less_and_less_often_for_one_operation() {
             answer => break answer,
         }
     };
-    assert_eq!((reads, answer), (vec![0, 50, 150, 350, 750, 1_550], Do::Fail(Failure::Request(THROTTLED))));
+    assert_eq!((reads, answer), (vec![0, 50, 150, 350, 750], Do::Fail(Failure::Request(THROTTLED))));
 }
 
 #[test]
