@@ -12,50 +12,11 @@
 //! routes, stops the leader, and checks the responses. `-- --serve 127.0.0.1:8080` runs one replica until SIGTERM.
 
 mod drill;
+mod options;
 mod service;
 
-use std::path::PathBuf;
-
 use clap::Parser;
-use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Embedded, LockClient, LockClientBuilder, Timing};
-
-#[derive(Debug, Parser)]
-struct Options {
-    /// Serves on this address, like 127.0.0.1:8080; with port 0 the system chooses one. Default: the drill.
-    #[arg(long)]
-    serve: Option<String>,
-    /// Stops after this many seconds. Default: at SIGTERM or Ctrl-C.
-    #[arg(long, requires = "serve")]
-    seconds: Option<u64>,
-    /// The database file that all replicas share. Default: an engine in memory, for a single replica.
-    #[arg(long, requires = "serve")]
-    path: Option<PathBuf>,
-    /// Drops some responses of the store, so that the metrics of failures have values.
-    #[arg(long, requires = "serve")]
-    faulty: bool,
-}
-
-impl Options {
-    /// On AWS this is `LockClient::builder(&sdk_client, "locks")`.
-    fn locks(&self) -> anyhow::Result<LockClientBuilder> {
-        let engine = match &self.path {
-            Some(path) => Embedded::open(path)?,
-            None => Embedded::in_memory()?,
-        };
-        let faults = Faults::none();
-        if self.faulty {
-            // Several failures in a row, because the SDK's retry hides a single one.
-            faults.set(|call| match call.number % 60 {
-                14..=17 => Fault::LoseResponse,
-                30..=45 => Fault::ConnectError,
-                _ => Fault::Deliver,
-            });
-        }
-        let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
-        Ok(builder.create_table().timing(Timing::aggressive()))
-    }
-}
+use options::Options;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::Options;
+use super::options::Options;
 
 /// The buckets of `docs/guide.md`: fine around a second for heartbeats, up to a day for terms.
 const SECONDS: &[f64] = &[

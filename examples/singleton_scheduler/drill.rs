@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ELECTION, Options};
+use super::options::{ELECTION, Options};
 
 /// How long each leader runs the schedule before the next fault. Not a whole number of seconds, so that faults hit
 /// between two ticks.

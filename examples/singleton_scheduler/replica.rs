@@ -9,7 +9,7 @@ use dynamo_elector::schedule::{CatchUp, Job, Schedule};
 use dynamo_elector::{Elector, Fence, Fenced, LeadershipView};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{ELECTION, Options};
+use super::options::{ELECTION, Options};
 
 /// If more time passes between two reads of the clock, the process was frozen.
 const FROZEN: Duration = Duration::from_secs(1);

@@ -16,12 +16,10 @@ mod tables;
 mod world;
 
 pub(crate) use checks::Counts;
+pub(crate) use scenario::DAYS;
 use world::World;
 
 use crate::simulator::search_seeds;
-
-/// How long the jobs of one seed are simulated.
-pub(crate) const DAYS: u64 = 30;
 
 /// Runs all seeds until this one. Returns what happened in all of them, or the first seed that breaks an invariant, and
 /// how.

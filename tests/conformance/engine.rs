@@ -10,37 +10,7 @@ use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use dynamo_elector::{Embedded, LockClient, LockClientBuilder, Timing};
 use dynamo_elector_rig::server::Server;
 
-use super::quirks::Quirk;
-use super::table::Table;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// This crate's engine, in the same process.
-    Embedded,
-    /// The same engine behind a local port, reached with the SDK's own connections.
-    Http,
-    /// An emulator at `CONFORMANCE_ENDPOINT`, which shares no code with the embedded engine.
-    Ministack,
-    /// Two more emulators at `CONFORMANCE_ENDPOINT`. `quirks.rs` lists what they do not support.
-    Dynalite,
-    Moto,
-    /// DynamoDB itself. `CONFORMANCE_AWS=1` permits the costs, and the environment provides Region and credentials.
-    Aws,
-}
-
-impl Kind {
-    pub(super) fn chosen() -> Self {
-        match std::env::var("CONFORMANCE_ENGINE").as_deref().unwrap_or("embedded") {
-            "embedded" => Self::Embedded,
-            "http" => Self::Http,
-            "ministack" => Self::Ministack,
-            "dynalite" => Self::Dynalite,
-            "moto" => Self::Moto,
-            "aws" => Self::Aws,
-            other => panic!("CONFORMANCE_ENGINE is {other:?}: use embedded, http, ministack, dynalite, moto or aws"),
-        }
-    }
-}
+use super::quirks::{Kind, Quirk};
 
 /// An engine for one case. Cases do not share tables.
 pub(super) struct Engine {
@@ -88,21 +58,6 @@ impl Engine {
         let name = format!("{}-{suffix}", self.prefix);
         self.tables.lock().unwrap().push(name.clone());
         name
-    }
-
-    /// A table as this crate creates it, with the partition key `key`.
-    pub(super) async fn table(&self) -> Table<'_> {
-        let name = self.table_name("locks");
-        self.builder(&name).table().unwrap().ensure(&dynamo_elector::TableOptions::on_demand()).await.unwrap();
-        Table::new(self, name)
-    }
-
-    /// The same with the sort key `part`.
-    pub(super) async fn sorted_table(&self) -> Table<'_> {
-        let name = self.table_name("parts");
-        let builder = self.builder(&name).sort_key_name("part");
-        builder.table().unwrap().ensure(&dynamo_elector::TableOptions::on_demand()).await.unwrap();
-        Table::new(self, name)
     }
 
     /// A client of this crate, in real time.

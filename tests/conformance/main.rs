@@ -18,8 +18,9 @@ mod writes;
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
-use engine::{Engine, Kind};
+use engine::Engine;
 use futures::FutureExt;
+use quirks::Kind;
 
 /// Runs a case, and deletes its tables in any event. A case that is known to fail on this engine must fail.
 fn run(name: &str, case: impl AsyncFnOnce(&Engine)) {

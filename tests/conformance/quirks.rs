@@ -1,6 +1,33 @@
-//! Known differences between engines and DynamoDB's documentation.
+//! The engines, and their known differences from DynamoDB's documentation.
 
-use super::engine::Kind;
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// This crate's engine, in the same process.
+    Embedded,
+    /// The same engine behind a local port, reached with the SDK's own connections.
+    Http,
+    /// An emulator at `CONFORMANCE_ENDPOINT`, which shares no code with the embedded engine.
+    Ministack,
+    /// Two more emulators at `CONFORMANCE_ENDPOINT`. [`fails`] lists what they do not support.
+    Dynalite,
+    Moto,
+    /// DynamoDB itself. `CONFORMANCE_AWS=1` permits the costs, and the environment provides Region and credentials.
+    Aws,
+}
+
+impl Kind {
+    pub(super) fn chosen() -> Self {
+        match std::env::var("CONFORMANCE_ENGINE").as_deref().unwrap_or("embedded") {
+            "embedded" => Self::Embedded,
+            "http" => Self::Http,
+            "ministack" => Self::Ministack,
+            "dynalite" => Self::Dynalite,
+            "moto" => Self::Moto,
+            "aws" => Self::Aws,
+            other => panic!("CONFORMANCE_ENGINE is {other:?}: use embedded, http, ministack, dynalite, moto or aws"),
+        }
+    }
+}
 
 /// A known difference. Each is asserted where it occurs, so that its disappearance is noticed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -89,11 +89,24 @@ pub(super) struct Table<'a> {
     pub(super) name: String,
 }
 
-impl<'a> Table<'a> {
-    pub(super) fn new(engine: &'a Engine, name: String) -> Self {
-        Self { engine, name }
+impl Engine {
+    /// A table as this crate creates it, with the partition key `key`.
+    pub(super) async fn table(&self) -> Table<'_> {
+        let name = self.table_name("locks");
+        self.builder(&name).table().unwrap().ensure(&dynamo_elector::TableOptions::on_demand()).await.unwrap();
+        Table { engine: self, name }
     }
 
+    /// The same with the sort key `part`.
+    pub(super) async fn sorted_table(&self) -> Table<'_> {
+        let name = self.table_name("parts");
+        let builder = self.builder(&name).sort_key_name("part");
+        builder.table().unwrap().ensure(&dynamo_elector::TableOptions::on_demand()).await.unwrap();
+        Table { engine: self, name }
+    }
+}
+
+impl Table<'_> {
     /// Stores a whole item and replaces an existing one, as third-party clients do.
     pub(super) async fn put(&self, attributes: &[(&str, AttributeValue)]) {
         let put = self.engine.client.put_item().table_name(&self.name).set_item(Some(item(attributes)));

@@ -300,7 +300,10 @@ impl Model for Election {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        properties::all()
+        properties::all(|model: &Self, state| {
+            let nodes = state.nodes.iter().enumerate();
+            nodes.filter(|(index, node)| node.is_valid(model.local(*index, state.now))).count() <= 1
+        })
     }
 }
 

@@ -1,8 +1,7 @@
 //! What must hold in every state, and what must be seen in some.
 
-use stateright::Property;
+use stateright::{Model, Property};
 
-use super::election::Election;
 use super::state::{Event, Rule, State};
 
 pub(super) const EXCLUSION: &str = "I1: no acquisition is applied while the work of another may still run";
@@ -19,13 +18,8 @@ pub(super) const DRAIN: &str = "R7: work does not drain past its bound";
 pub(super) const ORPHAN: &str = "R7: no claim can be applied after its refusal or its confirmed release";
 pub(super) const REVIVAL: &str = "R8: a lease that is over is never revived";
 
-fn at_most_one_holder(model: &Election, state: &State) -> bool {
-    let valid =
-        |(index, node): &(usize, &std::sync::Arc<super::state::Node>)| node.is_valid(model.local(*index, state.now));
-    state.nodes.iter().enumerate().filter(valid).count() <= 1
-}
-
-pub(super) fn all() -> Vec<Property<Election>> {
+/// `at_most_one_holder` needs the clocks, which only the model has.
+pub(super) fn all<M: Model<State = State>>(at_most_one_holder: fn(&M, &State) -> bool) -> Vec<Property<M>> {
     vec![
         Property::always(EXCLUSION, |_, state: &State| state.broken != Some(Rule::Exclusion)),
         Property::always(ONE_HOLDER, at_most_one_holder),

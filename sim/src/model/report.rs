@@ -9,7 +9,6 @@ use super::bounds::Bounds;
 #[cfg(feature = "mutants")]
 use super::bounds::{Faults, Start, Validity};
 use super::election::{Action, Election};
-use super::properties;
 use super::state::{Activity, Request, State};
 use crate::mutant::Mutant;
 
@@ -79,7 +78,7 @@ pub(super) fn run(bounds: Bounds, mutant: Option<Mutant>, threads: usize) -> Rep
         seen: Vec::new(),
         unseen: Vec::new(),
     };
-    for property in properties::all() {
+    for property in checker.model().properties() {
         let found = discoveries.remove(property.name).map(|path| {
             let path = describe(checker.model(), path);
             Found { property: property.name, path }

@@ -265,7 +265,7 @@ impl Truth {
         }
         match self.broken {
             Some(broken) => Err(broken),
-            None => Ok(Counts { days: super::DAYS, ..self.counts }),
+            None => Ok(Counts { days: super::scenario::DAYS, ..self.counts }),
         }
     }
 

@@ -11,6 +11,9 @@ pub(super) const SECOND: i64 = 1_000;
 pub(super) const MINUTE: i64 = 60 * SECOND;
 pub(super) const DAY: i64 = 24 * 60 * MINUTE;
 
+/// How long the jobs of one seed are simulated.
+pub(crate) const DAYS: u64 = 30;
+
 /// Lengths of the time zones' kinds: none, an hour, half an hour, and a change at midnight.
 const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Santiago"];
 

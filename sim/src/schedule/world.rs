@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use jiff::Timestamp;
 
-use super::DAYS;
 use super::audit::Decision;
 use super::checks::{AliveRun, Counts, Truth};
 use super::oracle::Oracle;
-use super::scenario::{DAY, MINUTE, Release, SECOND, SimulatedJob, first_release, start};
+use super::scenario::{DAY, DAYS, MINUTE, Release, SECOND, SimulatedJob, first_release, start};
 use super::store::{Request, StoredJob};
 use crate::plan::{Control, JobTerm, Planner, Policy};
 use crate::simulator::Queue;

@@ -5,15 +5,15 @@ mod faults;
 mod leases;
 mod network;
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
 
-pub(crate) use self::checks::Counts;
 use crate::protocol::{EndReason, Moment};
 use crate::shard_plan::{Act, Exit, Map, Member, Pace, Rejoin, Response, SLOTS, Set, ShardId, SlotTerm};
-use crate::simulator::Queue;
+use crate::simulator::{Queue, grouped};
 
 pub(super) const SEEDS_AN_HOUR: u64 = 6;
 const END: u64 = 3_600_000 / SEEDS_AN_HOUR;
@@ -132,6 +132,47 @@ enum LeaseState {
     Released,
     Renewed,
     SilentSince(u64),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Counts {
+    seeds: u64,
+    pub(crate) starts: u64,
+    pub(crate) evictions: u64,
+    /// Applied after their senders had stopped waiting.
+    pub(crate) late_writes: u64,
+    lost_leases: u64,
+    failed_requests: u64,
+    slowest_recovery: u64,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.seeds += other.seeds;
+        self.starts += other.starts;
+        self.evictions += other.evictions;
+        self.late_writes += other.late_writes;
+        self.lost_leases += other.lost_leases;
+        self.failed_requests += other.failed_requests;
+        self.slowest_recovery = self.slowest_recovery.max(other.slowest_recovery);
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [hours, starts, lost, evictions, failed, late] = [
+            self.seeds / SEEDS_AN_HOUR,
+            self.starts,
+            self.lost_leases,
+            self.evictions,
+            self.failed_requests,
+            self.late_writes,
+        ]
+        .map(grouped);
+        write!(f, "{hours} hours: {starts} starts, {lost} lost leases, {evictions} evictions, ")?;
+        write!(f, "{failed} failed requests, {late} late writes applied; ")?;
+        write!(f, "all shards ran within {} s of the last fault", self.slowest_recovery / 1_000)
+    }
 }
 
 pub(super) struct World {

@@ -1,56 +1,12 @@
 //! The invariants, judged by what truly runs.
 
-use std::fmt;
-
-use super::{CALM, END, Event, NEVER, Run, SEEDS_AN_HOUR, World, number};
+use super::{CALM, END, Event, NEVER, Run, World, number};
 use crate::shard_plan::{Mark, ShardId};
-use crate::simulator::grouped;
 
 /// O3: all shards run this soon after the last fault.
 const RECOVERY: u64 = 45_000;
 /// O4: no shard starts after this.
 const SETTLED: u64 = END - 20_000;
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counts {
-    pub(super) seeds: u64,
-    pub(crate) starts: u64,
-    pub(crate) evictions: u64,
-    /// Applied after their senders had stopped waiting.
-    pub(crate) late_writes: u64,
-    pub(super) lost_leases: u64,
-    pub(super) failed_requests: u64,
-    pub(super) slowest_recovery: u64,
-}
-
-impl Counts {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.seeds += other.seeds;
-        self.starts += other.starts;
-        self.evictions += other.evictions;
-        self.late_writes += other.late_writes;
-        self.lost_leases += other.lost_leases;
-        self.failed_requests += other.failed_requests;
-        self.slowest_recovery = self.slowest_recovery.max(other.slowest_recovery);
-    }
-}
-
-impl fmt::Display for Counts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [hours, starts, lost, evictions, failed, late] = [
-            self.seeds / SEEDS_AN_HOUR,
-            self.starts,
-            self.lost_leases,
-            self.evictions,
-            self.failed_requests,
-            self.late_writes,
-        ]
-        .map(grouped);
-        write!(f, "{hours} hours: {starts} starts, {lost} lost leases, {evictions} evictions, ")?;
-        write!(f, "{failed} failed requests, {late} late writes applied; ")?;
-        write!(f, "all shards ran within {} s of the last fault", self.slowest_recovery / 1_000)
-    }
-}
 
 impl World {
     pub(super) fn check_start(&mut self, node: usize, shard: &ShardId, token: u64) -> Result<(), String> {
