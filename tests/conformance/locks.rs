@@ -75,7 +75,7 @@ pub(super) async fn locks_are_listed_and_deleted_on_release(engine: &Engine) {
         held.push(locks.acquire(("job", part)).wait_up_to(LONG).await.unwrap());
     }
     held.push(locks.acquire(("other", "z")).wait_up_to(LONG).await.unwrap());
-    Table::new(engine, table.clone()).put(&[("key", s("job")), ("part", s("bad"))]).await;
+    Table { engine, name: table.clone() }.put(&[("key", s("job")), ("part", s("bad"))]).await;
     let names = |listed: Vec<Result<dynamo_elector::LockRecord, dynamo_elector::Error>>| -> Vec<String> {
         let name = |one: Result<dynamo_elector::LockRecord, dynamo_elector::Error>| match one {
             Ok(record) => record.key().to_string(),
