@@ -6,9 +6,8 @@ use std::ops::Range;
 use jiff::{SignedDuration, Timestamp};
 
 use super::audit::{Busy, Decision, SLACK, most_runs, overdue, owed};
-use super::scenario::Release;
+use super::scenario::{DAYS, Release, name};
 use super::store::StoredJob;
-use super::world::name;
 use crate::plan::{Control, Delivery, JobState, Missed, Occurrence, Policy, RunOutcome};
 use crate::simulator::grouped;
 
@@ -265,7 +264,7 @@ impl Truth {
         }
         match self.broken {
             Some(broken) => Err(broken),
-            None => Ok(Counts { days: super::scenario::DAYS, ..self.counts }),
+            None => Ok(Counts { days: DAYS, ..self.counts }),
         }
     }
 

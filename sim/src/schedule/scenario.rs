@@ -14,6 +14,11 @@ pub(super) const DAY: i64 = 24 * 60 * MINUTE;
 /// How long the jobs of one seed are simulated.
 pub(crate) const DAYS: u64 = 30;
 
+/// The name of a job in the control record.
+pub(super) fn name(job: usize) -> String {
+    format!("job-{job}")
+}
+
 /// Lengths of the time zones' kinds: none, an hour, half an hour, and a change at midnight.
 const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Santiago"];
 

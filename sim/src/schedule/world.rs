@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use super::audit::Decision;
 use super::checks::{AliveRun, Counts, Truth};
 use super::oracle::Oracle;
-use super::scenario::{DAY, DAYS, MINUTE, Release, SECOND, SimulatedJob, first_release, start};
+use super::scenario::{DAY, DAYS, MINUTE, Release, SECOND, SimulatedJob, first_release, name, start};
 use super::store::{Request, StoredJob};
 use crate::plan::{Control, JobTerm, Planner, Policy};
 use crate::simulator::Queue;
@@ -146,11 +146,6 @@ pub(super) struct World {
     truth: Truth,
     oracle: Oracle,
     log: Option<Vec<String>>,
-}
-
-/// The name of a job in the control record.
-pub(super) fn name(job: usize) -> String {
-    format!("job-{job}")
 }
 
 impl World {
