@@ -1,6 +1,6 @@
 //! How most tests begin: with a client of a role, on a new engine in simulated time.
 //!
-//! ```
+//! ```text
 //! let locks = lock_user().await;
 //! let [one, two] = candidate().pair().await;
 //! let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
