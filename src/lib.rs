@@ -5,6 +5,8 @@
 //!
 //! # Example
 //!
+//! <!-- Tests only compile this program, because it runs until it gets a signal. -->
+//!
 //! ```rust,no_run
 //! use std::time::Duration;
 //! use dynamo_elector::{BoxError, Elector, Embedded, Leadership, LockClient, WorkResult};
