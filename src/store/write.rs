@@ -4,7 +4,9 @@ use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::operation::delete_item::DeleteItemError;
 use aws_sdk_dynamodb::operation::update_item::UpdateItemError;
 use aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
-use aws_sdk_dynamodb::types::{ReturnConsumedCapacity, ReturnValue, ReturnValuesOnConditionCheckFailure};
+use aws_sdk_dynamodb::types::{
+    AttributeValue, ReturnConsumedCapacity, ReturnValue, ReturnValuesOnConditionCheckFailure,
+};
 
 use super::client::Store;
 use super::format::attribute::Item;
@@ -118,8 +120,7 @@ impl Store {
             }
             Err(error) => match error.as_service_error() {
                 Some(UpdateItemError::ConditionalCheckFailedException(failed)) => {
-                    // A refused write also uses one unit, which the response does not report.
-                    (self.meter)(Op::UpdateItem, 1.0);
+                    (self.meter)(Op::UpdateItem, refusal_units(failed.item()));
                     Ok(Err(failed.item().cloned()))
                 }
                 _ => {
@@ -154,11 +155,35 @@ impl Store {
             }
             Err(error) => match error.as_service_error() {
                 Some(DeleteItemError::ConditionalCheckFailedException(failed)) => {
-                    (self.meter)(Op::DeleteItem, 1.0);
+                    (self.meter)(Op::DeleteItem, refusal_units(failed.item()));
                     Ok(Written::Refused(self.decode(failed.item(), key)))
                 }
                 _ => Err(self.request_error(Op::DeleteItem, error)),
             },
         }
+    }
+}
+
+/// A refused write uses a unit for each KB of the item that refused it, which the response does not report.
+fn refusal_units(item: Option<&Item>) -> f64 {
+    let units = item.map_or(0, item_bytes).div_ceil(1_024).max(1);
+    u32::try_from(units).map_or(f64::MAX, f64::from)
+}
+
+/// About the size by which DynamoDB charges.
+fn item_bytes(item: &Item) -> usize {
+    item.iter().map(|(name, value)| name.len() + value_bytes(value)).sum()
+}
+
+fn value_bytes(value: &AttributeValue) -> usize {
+    match value {
+        AttributeValue::S(text) => text.len(),
+        AttributeValue::N(digits) => digits.len() / 2 + 1,
+        AttributeValue::B(bytes) => bytes.as_ref().len(),
+        AttributeValue::Ss(texts) | AttributeValue::Ns(texts) => texts.iter().map(String::len).sum(),
+        AttributeValue::Bs(all) => all.iter().map(|bytes| bytes.as_ref().len()).sum(),
+        AttributeValue::L(values) => 3 + values.iter().map(|value| 1 + value_bytes(value)).sum::<usize>(),
+        AttributeValue::M(item) => 3 + item.len() + item_bytes(item),
+        _ => 1,
     }
 }
