@@ -260,6 +260,33 @@ groups:
           summary: "The work of shards of {{ $labels.name }} keeps failing."
           runbook_url: docs/runbook.md#shardsfailing
 
+      - alert: ShardsStalled
+        expr: sum by (name) (max_over_time(leader_election_shards_stalled[2m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Shards of {{ $labels.name }} get no work done."
+          runbook_url: docs/runbook.md#shardsstalled
+
+      - alert: ShardMembersCrash
+        expr: max by (name) (max_over_time(leader_election_shard_crash_loop[1m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Members of {{ $labels.name }} keep crashing."
+          runbook_url: docs/runbook.md#shardmemberscrash
+
+      - alert: ShardMemberLimited
+        expr: max by (name) (max_over_time(leader_election_shard_member_limited[2m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Work keeps failing on a member of {{ $labels.name }}."
+          runbook_url: docs/runbook.md#shardmemberlimited
+
       - alert: ShardMapUnusable
         expr: sum by (name) (increase(leader_election_shard_map_errors_total[2m])) > 0
         for: 5m

@@ -694,6 +694,48 @@ tests:
             exp_annotations:
               summary: "The work of shards of e keeps failing."
               runbook_url: docs/runbook.md#shardsfailing
+  # The trouble of `e` lasts, and that of `calm` is over after two minutes.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shards_stalled{name="e", instance="a"}', values: '1+0x80'}
+      - {series: 'leader_election_shards_stalled{name="calm", instance="a"}', values: '1+0x8 0+0x72'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ShardsStalled}
+      - eval_time: 7m
+        alertname: ShardsStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "Shards of e get no work done."
+              runbook_url: docs/runbook.md#shardsstalled
+  # The trouble of `e` lasts, and that of `calm` is over after two minutes.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shard_crash_loop{name="e", instance="a"}', values: '1+0x80'}
+      - {series: 'leader_election_shard_crash_loop{name="calm", instance="a"}', values: '1+0x8 0+0x72'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ShardMembersCrash}
+      - eval_time: 7m
+        alertname: ShardMembersCrash
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "Members of e keep crashing."
+              runbook_url: docs/runbook.md#shardmemberscrash
+  # The trouble of `e` lasts, and that of `calm` is over after two minutes.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shard_member_limited{name="e", instance="a"}', values: '1+0x80'}
+      - {series: 'leader_election_shard_member_limited{name="calm", instance="a"}', values: '1+0x8 0+0x72'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ShardMemberLimited}
+      - eval_time: 12m
+        alertname: ShardMemberLimited
+        exp_alerts:
+          - exp_labels: {severity: warning, name: e}
+            exp_annotations:
+              summary: "Work keeps failing on a member of e."
+              runbook_url: docs/runbook.md#shardmemberlimited
   # The map of `e` is damaged. One request of `calm` fails.
   - interval: 15s
     input_series:

@@ -67,6 +67,14 @@ enum Command {
     },
     /// Prints everything that happens to the shards of one seed.
     ShardsOne { seed: u64 },
+    /// Simulates groups of shards under each kind of lasting trouble, and judges the work that gets done.
+    ShardsTrouble {
+        seeds: u64,
+        #[arg(long, default_value_t = simulator::threads())]
+        threads: usize,
+    },
+    /// Prints everything that happens in one seed of one kind of lasting trouble.
+    ShardsTroubleOne { kind: usize, seed: u64 },
     /// Checks every interleaving of a small group of shards.
     ShardsModel {
         #[arg(long, default_value_t = simulator::threads())]
@@ -100,6 +108,8 @@ pub fn main() -> ExitCode {
             shards::search(hours, threads).map_err(|(seed, broken)| format!("{broken}\nreplay: shards-one {seed}")),
         ),
         Command::ShardsOne { seed } => verdict(shards::one(seed, true)),
+        Command::ShardsTrouble { seeds, threads } => verdict(shards::endure(seeds, threads)),
+        Command::ShardsTroubleOne { kind, seed } => verdict(shards::endure_one(kind, seed, true)),
         Command::ShardsModel { threads } => {
             let all = shards::model::Bounds::QUICK.into_iter().chain(shards::model::Bounds::THOROUGH);
             let check = |bounds| shards::model::check(bounds, None, threads).inspect(|n| println!("{bounds:?}: {n}"));

@@ -1,23 +1,25 @@
 //! Reads and changes a group from outside.
 
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join_all;
 
+use super::checkpoint::check_value;
 use super::group::{BLANK, Group, Stored, check_name, check_size, invalid};
 use super::note::Note;
-use super::plan::{Entry, Map, Mark, MemberState, SLOTS, Set, Slot};
+use super::plan::{Cell, Entry, History, Map, Mark, MemberState, SLOTS, Set, Slot};
 use super::status::{GroupStatus, MemberStatus, ShardMap};
 use crate::error::{Error, ErrorKind};
 use crate::lease::Context;
 use crate::lock::{Lock, LockClient, OPERATOR_PATIENCE, Tries};
 use crate::protocol::Consistency;
-use crate::store::Key;
+use crate::store::{DataChange, Key, StoredCheckpoint};
 
 /// Reads and changes a group of shards, from any process. Cheap to clone.
 ///
 /// A change is one write, which has all of it or nothing, and may be repeated. Members follow it within a poll.
-/// While DynamoDB throttles it, or other writes come first, it is repeated for up to 15 s.
+/// While DynamoDB throttles a request, or other writes come first, it is repeated for up to 15 s.
 ///
 /// # Errors
 ///
@@ -48,7 +50,7 @@ impl ShardAdmin {
     ///
     /// Those of [each method](Self#errors).
     pub async fn map(&self) -> Result<ShardMap, Error> {
-        Ok(ShardMap::new(self.read().await?.map))
+        Ok(ShardMap::new(self.tries().send(|| self.read()).await?.map))
     }
 
     /// Reads the map, and the lease of each member.
@@ -63,7 +65,7 @@ impl ShardAdmin {
     }
 
     async fn member(&self, map: &Map, entry: &Entry) -> Result<MemberStatus, Error> {
-        let record = self.group.locks.get(self.group.slot_key(entry.term.slot)).await?;
+        let record = self.tries().send(|| self.group.locks.get(self.group.slot_key(entry.term.slot))).await?;
         let record = record.filter(|record| !record.is_released() && record.fencing_token() == Some(entry.term.token));
         let (note, advertised) = record.as_ref().and_then(|record| Note::decode(record.data()?)).unwrap_or_default();
         Ok(MemberStatus {
@@ -71,6 +73,7 @@ impl ShardAdmin {
             state: entry.state,
             weight: entry.weight,
             max_shards: entry.max,
+            is_limited: note.is_limited,
             shards: map.cells.iter().filter(|cell| cell.owner == Some(entry.term.slot)).count(),
             name: record.is_some().then_some(note.name),
             owner: record.as_ref().map(|record| record.owner().to_owned()),
@@ -87,10 +90,115 @@ impl ShardAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] for an invalid name, [`ErrorKind::MalformedRecord`], or the error of the store.
     pub async fn checkpoint(&self, shard: &str) -> Result<Option<Vec<u8>>, Error> {
+        Ok(self.read_checkpoint(shard).await?.and_then(|stored| stored.value))
+    }
+
+    /// When a shard's checkpoint was last saved, by the wall clock of the machine that saved it. `None` if it has no
+    /// value. A member of 894a76c saves without noting the time.
+    ///
+    /// # Errors
+    ///
+    /// As [`checkpoint`](Self::checkpoint).
+    pub async fn checkpoint_saved_at(&self, shard: &str) -> Result<Option<SystemTime>, Error> {
+        Ok(self.read_checkpoint(shard).await?.and_then(|stored| UNIX_EPOCH.checked_add(stored.saved_at?)))
+    }
+
+    async fn read_checkpoint(&self, shard: &str) -> Result<Option<StoredCheckpoint>, Error> {
         check_name(shard)?;
-        let key = self.group.checkpoint_key(shard);
-        let read = |context: Arc<Context>| async move { context.store.read_checkpoint(&key).await };
-        Ok(self.group.locks.call(read).await?.and_then(|stored| stored.value))
+        let read = || {
+            let key = self.group.checkpoint_key(shard);
+            self.group.locks.call(|context: Arc<Context>| async move { context.store.read_checkpoint(&key).await })
+        };
+        self.tries().send(read).await
+    }
+
+    /// Sets the checkpoint of a shard that does not run, to skip an item, to replay, or to import a position.
+    ///
+    /// The shard is paused and has stopped, or it is a name that the group does not have, or there is no group yet. No
+    /// save of an earlier owner is applied afterwards.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::Held`] if the shard is not paused, or still has an owner.
+    /// - [`ErrorKind::InvalidInput`] for an invalid name, a number that the group does not have, or a value above
+    ///   [`MAX_CHECKPOINT_BYTES`](super::MAX_CHECKPOINT_BYTES).
+    pub async fn set_checkpoint(&self, shard: &str, value: impl Into<Vec<u8>>) -> Result<(), Error> {
+        let value = value.into();
+        check_value(shard, &value)?;
+        self.replace_checkpoint(shard, DataChange::Set(value)).await
+    }
+
+    /// Deletes the value of a shard's checkpoint, if it has one. The record stays, to shut earlier owners out.
+    ///
+    /// # Errors
+    ///
+    /// As [`set_checkpoint`](Self::set_checkpoint), but it takes any number.
+    pub async fn delete_checkpoint(&self, shard: &str) -> Result<(), Error> {
+        self.replace_checkpoint(shard, DataChange::Clear).await
+    }
+
+    /// G12: a revision in which the shard has no owner is above the tokens of its earlier owners, and below those of
+    /// later ones. Each call writes a new one, so that a late request of one call can't undo the next.
+    async fn replace_checkpoint(&self, shard: &str, value: DataChange) -> Result<(), Error> {
+        check_name(shard)?;
+        let is_set = matches!(value, DataChange::Set(_));
+        let check = |map: &mut Map| {
+            map.revision += 1;
+            match map.find(shard).filter(|index| map.id(*index).to_string() == shard).map(|index| map.cells[index]) {
+                Some(Cell { owner: None, mark: Mark::Paused, .. }) => Ok(()),
+                Some(Cell { mark: Mark::Run, .. }) => Err(held(format!("shard {shard} may run: pause it first"))),
+                Some(_) => {
+                    Err(held(format!("the work of shard {shard} has not stopped yet: wait until it has no owner")))
+                }
+                None if is_set && map.set.count().is_some() => Err(self.unknown(shard)),
+                None => Ok(()),
+            }
+        };
+        let token = match self.change(check).await {
+            // The first owner loads with this token at least, and with a larger number.
+            Err(error) if error.kind() == ErrorKind::NoRecord => 1,
+            revision => revision?,
+        };
+        if !is_set && self.read_checkpoint(shard).await?.is_none() {
+            return Ok(());
+        }
+        let written = self.tries().send(|| self.group.write_checkpoint(shard, token, 0, value.clone())).await?;
+        written.map(drop).map_err(|_| {
+            held(format!(
+                "a later owner has the checkpoint of shard {shard}: pause it again. If the map was deleted or restored \
+                 from a backup, repair the group"
+            ))
+        })
+    }
+
+    /// Changes the number of numbered shards. Checkpoints stay under their numbers, and fencing tokens go on rising.
+    ///
+    /// Most keys then belong to another shard, so no shard may have an owner: pause all, or stop all members. Members
+    /// with the old count end with an error. If all shards were paused, the added ones are paused too.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Held`] if a shard has an owner. [`ErrorKind::InvalidInput`] if the shards have names, or for a count
+    /// out of range.
+    pub async fn set_count(&self, count: u32) -> Result<(), Error> {
+        let set = Set::Numbered(count as usize);
+        check_size(&set)?;
+        let resize = |map: &mut Map| {
+            let owned = map.cells.iter().filter(|cell| cell.owner.is_some()).count();
+            if map.set.count().is_none() {
+                return Err(invalid(format!("the shards of {} have names: add or remove those", self.group.key)));
+            } else if map.set == set {
+                return Ok(());
+            } else if owned > 0 {
+                return Err(held(format!("{owned} shards have an owner: pause all, and wait until none has one")));
+            }
+            let mark = if map.cells.iter().all(|cell| cell.mark == Mark::Paused) { Mark::Paused } else { Mark::Run };
+            map.cells.resize(count as usize, Cell { mark, ..Cell::default() });
+            // G11: these members own nothing, and stop when they see the new count.
+            (map.set, map.entries, map.crashes) = (set.clone(), Vec::new(), None);
+            Ok(())
+        };
+        self.change(resize).await.map(drop)
     }
 
     /// Adds named shards. Those that exist stay as they are.
@@ -107,6 +215,7 @@ impl ShardAdmin {
             check_size(&map.set)
         })
         .await
+        .map(drop)
     }
 
     /// Removes named shards, if they exist. Their work drains as for a move, and their checkpoints stay.
@@ -124,6 +233,7 @@ impl ShardAdmin {
             Ok(())
         })
         .await
+        .map(drop)
     }
 
     /// Stops shards until they are resumed. A paused shard has stopped once the map shows no owner for it.
@@ -135,7 +245,7 @@ impl ShardAdmin {
         self.mark(checked(shards)?, Mark::Paused).await
     }
 
-    /// Lets paused shards run again.
+    /// Lets paused shards run again. Their earlier failures and crashes are forgotten.
     ///
     /// # Errors
     ///
@@ -148,12 +258,15 @@ impl ShardAdmin {
         self.change(|map| {
             for name in &names {
                 let index = map.find(name).filter(|index| map.cells[*index].mark != Mark::Removed);
-                let unknown = || invalid(format!("the group {} has no shard {name:?}", self.group.key));
-                map.cells[index.ok_or_else(unknown)?].mark = mark;
+                let cell = &mut map.cells[index.ok_or_else(|| self.unknown(name))?];
+                if cell.mark != mark {
+                    (cell.mark, cell.history) = (mark, History::default());
+                }
             }
             Ok(())
         })
         .await
+        .map(drop)
     }
 
     /// Makes a member give all its shards away, even if no other has room. It takes none until its process restarts.
@@ -178,7 +291,7 @@ impl ShardAdmin {
     }
 
     async fn change_state(&self, member: &str, next: fn(MemberState) -> MemberState) -> Result<(), Error> {
-        let GroupStatus { map, members } = self.tries().send(|| self.status()).await?;
+        let GroupStatus { map, members } = self.status().await?;
         let is_called =
             |status: &MemberStatus| [&status.name, &status.owner].into_iter().flatten().any(|it| it == member);
         let called = map.map.entries.iter().zip(&members).filter(|(_, status)| is_called(status));
@@ -194,6 +307,7 @@ impl ShardAdmin {
             Ok(())
         })
         .await
+        .map(drop)
     }
 
     /// Raises the revision above those of a map that was deleted or restored from a backup, and returns it. Work that
@@ -243,19 +357,25 @@ impl ShardAdmin {
         if stored.map.set == BLANK { Err(self.no_group()) } else { Ok(stored) }
     }
 
-    async fn change(&self, change: impl Fn(&mut Map) -> Result<(), Error> + Send + Sync) -> Result<(), Error> {
+    /// Returns the revision that has the change.
+    async fn change(&self, change: impl Fn(&mut Map) -> Result<(), Error> + Send + Sync) -> Result<u64, Error> {
         let mut tries = self.tries();
         // From the read on, since members change the map all the time.
         let try_change = || async {
             let Stored { version, map: known } = self.read().await?;
             let mut map = Map::clone(&known);
             change(&mut map)?;
-            Ok(map == *known || self.group.replace(version, map.successor()).await?.is_ok())
+            if map == *known {
+                return Ok(Some(map.revision));
+            }
+            Ok(self.group.replace(version, map.successor()).await?.ok().map(|stored| stored.map.revision))
         };
-        while !tries.send(try_change).await? {
+        loop {
+            if let Some(revision) = tries.send(try_change).await? {
+                return Ok(revision);
+            }
             tries.back_off(self.group.map().lost_race()).await?;
         }
-        Ok(())
     }
 
     fn tries(&self) -> Tries<'_> {
@@ -264,12 +384,20 @@ impl ShardAdmin {
 
     fn check_named(&self, map: &Map) -> Result<(), Error> {
         let Set::Numbered(count) = map.set else { return Ok(()) };
-        Err(invalid(format!("the group {} has {count} numbered shards, and that count never changes", self.group.key)))
+        Err(invalid(format!("the group {} has {count} numbered shards: change their count instead", self.group.key)))
+    }
+
+    fn unknown(&self, shard: &str) -> Error {
+        invalid(format!("the group {} has no shard {shard:?}", self.group.key))
     }
 
     fn no_group(&self) -> Error {
         Error::new(ErrorKind::NoRecord, format!("there is no group {}: its first member creates it", self.group.key))
     }
+}
+
+fn held(message: String) -> Error {
+    Error::new(ErrorKind::Held, message)
 }
 
 /// The names in ascending order, in which adding them is quick.

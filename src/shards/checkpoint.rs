@@ -1,6 +1,5 @@
 //! The checkpoint of a shard, which each owner leaves to the next (G12).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,9 +7,8 @@ use super::group::invalid;
 use super::shard::Shard;
 use crate::elector::Fence;
 use crate::error::{Error, ErrorKind};
-use crate::lease::{Context, no_randomness};
 use crate::lock::Tries;
-use crate::store::{CheckpointWrite, StoredCheckpoint};
+use crate::store::{DataChange, StoredCheckpoint};
 
 /// The largest value of a checkpoint.
 pub const MAX_CHECKPOINT_BYTES: usize = 4_096;
@@ -83,9 +81,10 @@ impl Shard {
         number: u64,
         value: Option<Vec<u8>>,
     ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
-        let timing = self.0.membership.group.locks.timing();
+        let (group, value) = (&self.0.membership.group, value.map_or(DataChange::Keep, DataChange::Set));
+        let timing = group.locks.timing();
         loop {
-            let error = match self.send_checkpoint(number, value.clone()).await {
+            let error = match group.write_checkpoint(self.name(), self.fencing_token(), number, value.clone()).await {
                 Err(error) if error.kind().is_transient() => error,
                 result => return result,
             };
@@ -96,22 +95,6 @@ impl Shard {
                 return Err(self.not_held().with_source(error));
             }
         }
-    }
-
-    async fn send_checkpoint(
-        &self,
-        number: u64,
-        value: Option<Vec<u8>>,
-    ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
-        let (group, token) = (&self.0.membership.group, self.fencing_token());
-        let key = group.checkpoint_key(self.name());
-        let write = |context: Arc<Context>| async move {
-            let version = context.background_random.version().ok_or_else(no_randomness)?;
-            let owner = &context.settings.owner;
-            let write = CheckpointWrite { token, number, value: value.as_deref(), version: &version, owner };
-            context.store.write_checkpoint(&key, &write).await
-        };
-        group.locks.call(write).await
     }
 }
 
@@ -134,15 +117,9 @@ impl Checkpoint {
     /// The value may be saved, but never after a later load or save.
     pub async fn save(&mut self, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         let value = value.into();
-        if value.len() > MAX_CHECKPOINT_BYTES {
-            return Err(invalid(format!(
-                "the checkpoint of shard {} has {} bytes, above the limit of {MAX_CHECKPOINT_BYTES}: store the data \
-                 elsewhere, and its address here",
-                self.shard.name(),
-                value.len()
-            )));
-        }
+        check_value(self.shard.name(), &value)?;
         self.value = self.shard.write_checkpoint(Some(value)).await?;
+        self.shard.0.run.progress(self.shard.0.membership.lease.clock().now());
         Ok(())
     }
 
@@ -152,6 +129,17 @@ impl Checkpoint {
         let check = group.locks.context().store.token_check(&group.checkpoint_key(self.shard.name()), token);
         Fence::new(token, Some(check))
     }
+}
+
+pub(super) fn check_value(shard: &str, value: &[u8]) -> Result<(), Error> {
+    if value.len() <= MAX_CHECKPOINT_BYTES {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "the checkpoint of shard {shard} has {} bytes, above the limit of {MAX_CHECKPOINT_BYTES}: store the data \
+         elsewhere, and its address here",
+        value.len()
+    )))
 }
 
 impl std::fmt::Debug for Checkpoint {

@@ -1,5 +1,6 @@
 //! Drives one membership: does what [`Member`] asks for, and decides nothing itself.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +42,7 @@ pub(super) struct Driver<'a> {
     version: Option<Version>,
     is_closing: bool,
     has_lease_ended: bool,
+    is_limited: bool,
     /// When the data of the lease may change next.
     note_from: Moment,
 }
@@ -57,6 +59,7 @@ impl<'a> Driver<'a> {
             version: None,
             is_closing: false,
             has_lease_ended: false,
+            is_limited: false,
             note_from: Moment::default(),
         }
     }
@@ -167,7 +170,11 @@ impl<'a> Driver<'a> {
 
     /// Updates the status, the gauges and the data of the lease. Each poll does, so a dropped event does no harm.
     fn publish(&mut self, now: Moment) {
-        let (own, settings) = (self.member.ownership(), &self.local.settings);
+        let (own, settings, hung) = (self.member.ownership(), &self.local.settings, self.tasks.hung(now));
+        let is_limited = self.member.is_limited();
+        if std::mem::replace(&mut self.is_limited, is_limited) != is_limited {
+            self.local.report(ShardEvent::Limited(is_limited));
+        }
         let (map, mut known) = (own.map(), self.local.known.lock());
         known.entry = own.rank().map(|rank| map.entries[rank]);
         if map.revision > known.map.as_ref().map_or(0, ShardMap::revision) {
@@ -176,19 +183,22 @@ impl<'a> Driver<'a> {
         if let Some(state) = own.state().filter(|state| *state != MemberState::Leaving) {
             known.is_drained = state == MemberState::Drained;
         }
-        known.failing = self.member.failing().cloned().collect();
+        known.failing = self.member.failing().chain(&hung).cloned().collect::<BTreeSet<_>>().into_iter().collect();
         self.local.report(ShardEvent::Gauges(ShardGauges {
             shards: map.cells.len(),
             owned: own.rank().map_or(0, |rank| own.shares().loads[rank]),
             unowned: own.shares().unowned,
             imbalance: own.shares().imbalance(),
             failing: known.failing.len(),
+            stalled: self.member.stalled() + hung.len(),
+            is_limited,
+            has_crash_loop: known.map.as_ref().is_some_and(ShardMap::has_crash_loop),
             members: map.entries.len(),
             map_bytes: map.bytes,
         }));
         if now >= self.note_from {
             self.note_from = now.after(self.local.group.locks.timing().heartbeat());
-            let note = Some(Note::encode(&settings.name, &known.failing, &settings.advertised));
+            let note = Some(Note::encode(&settings.name, &known.failing, is_limited, &settings.advertised));
             if note != self.lock.data() {
                 self.lock.set_data(note);
             }

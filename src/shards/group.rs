@@ -1,13 +1,14 @@
-//! The records of a group: their keys, and reads and writes of the map.
+//! The records of a group: their keys, and reads and writes of the map and the checkpoints.
 
 use std::sync::Arc;
 
 use super::plan::{Map, Set, Slot};
 use super::text::{self, MAX_MAP_BYTES, MAX_SHARDS};
 use crate::error::{Error, ErrorKind};
+use crate::lease::{Context, no_randomness};
 use crate::lock::{Document, LockClient};
 use crate::protocol::{Consistency, Version};
-use crate::store::{Key, Versioned, breaks_a_line};
+use crate::store::{CheckpointWrite, DataChange, Key, StoredCheckpoint, Versioned, breaks_a_line};
 
 const MAX_NAME_BYTES: usize = 256;
 /// With the longest name of a shard, all keys stay below DynamoDB's 2,048 bytes.
@@ -89,6 +90,24 @@ impl Group {
     /// G1: replaces the version that was read. `Err` inside has what another write has left.
     pub(super) async fn replace(&self, known: Option<Version>, map: Map) -> Result<Result<Stored, Stored>, Error> {
         Ok(self.map().replace(known, map).await?.map(Some).map(Stored::of).map_err(Stored::of))
+    }
+
+    /// G12: one try. `Err` inside has the record of a later request.
+    pub(super) async fn write_checkpoint(
+        &self,
+        shard: &str,
+        token: u64,
+        number: u64,
+        value: DataChange,
+    ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
+        let key = self.checkpoint_key(shard);
+        let write = |context: Arc<Context>| async move {
+            let version = context.background_random.version().ok_or_else(no_randomness)?;
+            let (owner, time) = (&context.settings.owner, context.clock.wall());
+            let write = CheckpointWrite { token, number, value: &value, time, version: &version, owner };
+            context.store.write_checkpoint(&key, &write).await
+        };
+        self.locks.call(write).await
     }
 }
 

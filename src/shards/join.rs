@@ -1,5 +1,6 @@
 //! The way into a group: reads the map, checks it, and acquires a slot.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -8,26 +9,32 @@ use futures::stream::FuturesUnordered;
 use super::group::invalid;
 use super::local::Local;
 use super::note::Note;
-use super::plan::{Entry, Map, Member, MemberState, SLOTS, Set, Slot, SlotTerm};
+use super::plan::{Entry, Map, Member, MemberState, Pace, SLOTS, Set, Slot, SlotTerm};
 use crate::error::{Error, ErrorKind};
 use crate::lease::Watchdog;
 use crate::lock::Lock;
-use crate::protocol::Consistency;
+use crate::protocol::{Backoff, Consistency};
+use crate::telemetry::ShardEvent;
 
 /// After this many slots that others were faster at, the free ones may be held by processes that died as they joined.
 const QUICK_ATTEMPTS: u32 = 30;
+/// How many members of a full group a process waits for, before it waits for all.
+const SAMPLE: usize = 2;
 
 /// Tries until it has a slot. Once the process has been a member, it outlasts all errors that an operator can correct.
 pub(super) async fn join(local: &Local, watchdog: &Arc<Watchdog>) -> Result<(Lock, Member), Error> {
     let is_start = local.known.lock().map.is_none();
-    let (poll, mut beaten) = (local.settings.pace.poll, 0);
+    let Pace { poll, lease, .. } = local.settings.pace;
+    let (mut beaten, mut failures) = (0, 0);
     loop {
-        let pause = match try_join(local, watchdog, beaten).await {
-            Ok(Some(joined)) => return Ok(joined),
-            Ok(None) => {
-                beaten += 1;
-                poll / 10 * beaten.min(10)
+        let (backoff, earlier) = match try_join(local, watchdog, beaten).await {
+            Ok(Some((lock, member))) => {
+                if is_start {
+                    report_missing_names(local, member.ownership().map());
+                }
+                return Ok((lock, member));
             }
+            Ok(None) => (Backoff { first: poll / 4, longest: poll * 2 }, &mut beaten),
             Err(error) => {
                 let kind = error.kind();
                 let is_final = matches!(kind, ErrorKind::InvalidInput | ErrorKind::ShutDown | ErrorKind::KeeperFailed);
@@ -35,10 +42,20 @@ pub(super) async fn join(local: &Local, watchdog: &Arc<Watchdog>) -> Result<(Loc
                     return Err(error);
                 }
                 local.store_failed(error);
-                if kind.is_transient() { poll } else { local.settings.pace.lease }
+                (Backoff { first: poll, longest: if kind.is_transient() { poll * 2 } else { lease } }, &mut failures)
             }
         };
-        tokio::time::sleep(pause.mul_f64(0.5 + local.group.jitter())).await;
+        tokio::time::sleep(backoff.pause(*earlier, local.group.jitter())).await;
+        *earlier = earlier.saturating_add(1);
+    }
+}
+
+/// G11: the map defines the shards, so a name that a deploy has added to the settings does not run.
+fn report_missing_names(local: &Local, map: &Map) {
+    let Set::Named(names) = &local.set else { return };
+    let names: Vec<String> = names.iter().filter(|name| map.find(name).is_none()).map(ToString::to_string).collect();
+    if !names.is_empty() {
+        local.report(ShardEvent::Missing { names });
     }
 }
 
@@ -51,14 +68,11 @@ async fn try_join(local: &Local, watchdog: &Arc<Watchdog>, beaten: u32) -> Resul
     check_set(local, &map)?;
     let lost = last.filter(|last| last.revision > map.revision);
     let floor = lost.map_or(0, |lost| group.revision_after_loss(lost.revision));
-    let won = match map.free_slot(beaten, group.jitter()).filter(|_| beaten < QUICK_ATTEMPTS) {
-        Some(slot) => acquire(local, watchdog, slot, Holder::Any).await?,
-        None => acquire_any(local, watchdog).await?,
+    let won = match map.free_slot(beaten, group.jitter()) {
+        Some(slot) if beaten < QUICK_ATTEMPTS => acquire(local, watchdog, slot, Holder::Any).await?,
+        Some(_) => acquire_any(local, watchdog, 0..SLOTS).await?,
+        None => replace_dead(local, watchdog, &map).await?,
     };
-    if won.is_none() && map.entries.len() == usize::from(SLOTS) {
-        let message = format!("the group {} has {SLOTS} members, which is the limit: stop one first", local.label);
-        return Err(Error::new(ErrorKind::Refused, message));
-    }
     Ok(won.map(|(term, lock)| {
         let state = if local.known.lock().is_drained { MemberState::Drained } else { MemberState::New };
         let entry = Entry { term, joined: 0, weight: settings.weight, max: settings.max, state };
@@ -73,7 +87,8 @@ fn check_set(local: &Local, map: &Map) -> Result<(), Error> {
     }
     let describe = |set: &Set| set.count().map_or_else(|| "named shards".to_owned(), |count| format!("{count} shards"));
     Err(invalid(format!(
-        "the group {} has {}, but this process is set to {}: correct the setting, or begin a group with another name",
+        "the group {} has {}, but this process is set to {}: correct the setting, or change the count of the paused \
+         group with `dynamo-elector shards NAME count`",
         local.label,
         describe(&map.set),
         describe(&local.set)
@@ -94,7 +109,7 @@ async fn acquire(
 ) -> Result<Option<(SlotTerm, Lock)>, Error> {
     let settings = &local.settings;
     let acquire = local.group.locks.acquire(local.group.slot_key(slot));
-    let acquire = acquire.data(Note::encode(&settings.name, &[], &settings.advertised));
+    let acquire = acquire.data(Note::encode(&settings.name, &[], false, &settings.advertised));
     let acquire = acquire.for_work(settings.pace.drain, Arc::clone(watchdog), settings.watchdog_timeout);
     let acquire = match yields_to {
         Holder::Any => acquire,
@@ -109,9 +124,35 @@ async fn acquire(
     }
 }
 
-/// A full map may list only dead members, and then no member is left to evict them.
-async fn acquire_any(local: &Local, watchdog: &Arc<Watchdog>) -> Result<Option<(SlotTerm, Lock)>, Error> {
-    let mut tries: FuturesUnordered<_> = (0..SLOTS).map(|slot| acquire(local, watchdog, slot, Holder::Alive)).collect();
+/// A full map may list only dead members, and then no member is left to evict them. Where many have died, many
+/// processes start. So each tries a few slots, and all of them only if no member comes or goes meanwhile.
+async fn replace_dead(local: &Local, watchdog: &Arc<Watchdog>, map: &Map) -> Result<Option<(SlotTerm, Lock)>, Error> {
+    let mut oldest = map.entries.clone();
+    oldest.sort_by_key(|entry| entry.joined);
+    #[allow(clippy::cast_possible_truncation, reason = "`jitter` is in 0.0..1.0")]
+    let pick = |_| oldest[(local.group.jitter() * f64::from(SLOTS / 2)) as usize].term.slot;
+    let terms = |map: &Map| map.entries.iter().map(|entry| entry.term).collect::<Vec<_>>();
+    let rounds: [BTreeSet<Slot>; 2] = [(0..SAMPLE).map(pick).collect(), (0..SLOTS).collect()];
+    for slots in rounds {
+        let won = acquire_any(local, watchdog, slots).await?;
+        if won.is_some() || terms(&local.group.read(Consistency::Strong).await?.map) != terms(map) {
+            return Ok(won);
+        }
+    }
+    let message = format!("the group {} has {SLOTS} members, which is the limit: stop one first", local.label);
+    Err(Error::new(ErrorKind::Refused, message))
+}
+
+/// The first of these slots that is free, or whose holder is dead.
+async fn acquire_any(
+    local: &Local,
+    watchdog: &Arc<Watchdog>,
+    slots: impl IntoIterator<Item = Slot> + Send,
+) -> Result<Option<(SlotTerm, Lock)>, Error> {
+    let mut tries = FuturesUnordered::new();
+    for slot in slots {
+        tries.push(acquire(local, watchdog, slot, Holder::Alive));
+    }
     while let Some(tried) = tries.next().await {
         if let Some(won) = tried? {
             return Ok(Some(won));

@@ -1,6 +1,7 @@
 //! What outlives each membership of this process: its settings, and what it reports to callers and to telemetry.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::group::Group;
 use super::plan::{Entry, Pace, Set, ShardId};
+use super::shard::Handle;
 use super::status::ShardMap;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
@@ -21,6 +23,7 @@ pub(super) struct Settings {
     pub(super) max: Option<u32>,
     pub(super) pace: Pace,
     pub(super) watchdog_timeout: Duration,
+    pub(super) stall_timeout: Option<Duration>,
 }
 
 pub(super) struct Local {
@@ -41,7 +44,8 @@ pub(super) struct Known {
     pub(super) map: Option<ShardMap>,
     /// An operator's drain outlasts a lost lease.
     pub(super) is_drained: bool,
-    pub(super) running: BTreeSet<ShardId>,
+    /// Weak, since a shard moves only when its last handle is gone.
+    pub(super) running: BTreeMap<ShardId, Weak<Handle>>,
     pub(super) failing: Vec<ShardId>,
     pub(super) last_error: Option<Error>,
     warnings: Warnings,

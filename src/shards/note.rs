@@ -13,15 +13,17 @@ pub(super) struct Note {
     pub(super) name: String,
     pub(super) failing_count: usize,
     pub(super) failing: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_limited: bool,
 }
 
 impl Note {
-    pub(super) fn encode(name: &str, failing: &[ShardId], advertised: &[u8]) -> Vec<u8> {
+    pub(super) fn encode(name: &str, failing: &[ShardId], is_limited: bool, advertised: &[u8]) -> Vec<u8> {
         let first = failing.iter().map(ToString::to_string).scan(0, |bytes, shard| {
             *bytes += shard.len() + 3;
             (*bytes <= MAX_FAILING_BYTES).then_some(shard)
         });
-        let note = Self { name: name.to_owned(), failing_count: failing.len(), failing: first.collect() };
+        let note = Self { name: name.to_owned(), failing_count: failing.len(), failing: first.collect(), is_limited };
         [&serde_json::to_vec(&note).unwrap_or_default(), advertised].join(&b'\n')
     }
 

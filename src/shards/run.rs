@@ -13,7 +13,7 @@ use super::driver::Driver;
 use super::group::{Group, check_name, check_size, invalid};
 use super::join::join;
 use super::local::{Local, Settings};
-use super::plan::{Exit, Pace, Rejoin, Set};
+use super::plan::{Exit, Pace, Set, ShardId};
 use super::shard::Shard;
 use super::status::{LocalStatus, ShardMap};
 use super::tasks::Work;
@@ -64,6 +64,7 @@ impl Shards {
             max: None,
             pace: Pace { lease, poll, drain: Duration::from_secs(5), rebalance_delay: Duration::from_secs(10) },
             watchdog_timeout: Duration::from_secs(30),
+            stall_timeout: None,
         };
         ShardsBuilder { locks: locks.clone(), group: group.into(), count: None, names: None, settings }
     }
@@ -74,8 +75,8 @@ impl Shards {
     /// [shutdown](Self::shutdown) of the member or its lock client. A member that loses its lease joins again.
     ///
     /// Work should go on until its shard is [cancelled](Shard::cancelled). If it returns `Ok` earlier, it starts again
-    /// after 1 s. After errors and panics that pause doubles, up to a minute. A member whose shards have all failed
-    /// three times in a row leaves them to the others, and joins again later.
+    /// after 1 s. After errors and panics that pause doubles, up to a minute. A shard that keeps failing is tried on
+    /// another member, unless work fails there too.
     ///
     /// # Errors
     ///
@@ -111,7 +112,7 @@ impl Shards {
     }
 
     async fn run_memberships(&self, work: &Work, watchdog: &Arc<Watchdog>) -> Result<(), Error> {
-        let (local, mut rejoin, mut pause) = (&*self.local, Rejoin::default(), Duration::ZERO);
+        let (local, mut pause) = (&*self.local, Duration::ZERO);
         loop {
             let (lock, member) = tokio::select! { biased;
                 () = local.closing.cancelled() => return Ok(()),
@@ -128,7 +129,7 @@ impl Shards {
                 let message = format!("the map of {} was deleted or restored: all shards start again", local.label);
                 local.store_failed(Error::new(ErrorKind::MalformedRecord, message));
             }
-            pause = rejoin.pause(exit, lock.held_for(), local.settings.pace);
+            pause = exit.pause(local.settings.pace);
             lock.release().await?;
         }
     }
@@ -167,10 +168,22 @@ impl Shards {
         LocalStatus {
             slot: known.entry.map(|entry| entry.term.slot.into()),
             state: known.entry.map(|entry| entry.state),
-            running: known.running.iter().map(ToString::to_string).collect(),
+            running: known.running.keys().map(ToString::to_string).collect(),
             failing: known.failing.iter().map(ToString::to_string).collect(),
             last_error: known.last_error.clone(),
         }
+    }
+
+    /// The shard with this name or number, if its work runs in this process and need not stop. Sends nothing.
+    ///
+    /// It is for a handler of requests. Drop it when the request is answered: the shard can't move before.
+    pub fn get(&self, name: &str) -> Option<Shard> {
+        let id = match self.local.set {
+            Set::Numbered(_) => ShardId::Number(name.parse().ok()?),
+            Set::Named(_) => ShardId::Name(name.into()),
+        };
+        let handle = self.local.known.lock().running.get(&id)?.upgrade();
+        handle.map(Shard).filter(|shard| shard.ensure(Duration::ZERO).is_ok())
     }
 
     /// The latest map that this member has read, usually within the last poll. Sends nothing.
@@ -208,14 +221,16 @@ pub struct ShardsBuilder {
 }
 
 impl ShardsBuilder {
-    /// Numbered shards, from 0 to `count - 1`. All members need the same count, and it never changes.
+    /// Numbered shards, from 0 to `count - 1`. All members need the same count, which only
+    /// [`ShardAdmin::set_count`] changes.
     pub fn count(mut self, count: u32) -> Self {
         self.count = Some(count);
         self
     }
 
     /// Named shards, which [`ShardAdmin`] adds and removes. These names count only if this process
-    /// creates the group, so an old replica never undoes a change. The list may be empty.
+    /// creates the group, so an old replica never undoes a change. It logs a warning for those that the group lacks.
+    /// The list may be empty.
     pub fn initial_names(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.names = Some(names.into_iter().map(Into::into).collect());
         self
@@ -267,6 +282,14 @@ impl ShardsBuilder {
         self
     }
 
+    /// Reports a shard as [failing](LocalStatus::failing) when its work has run for this long without saving its
+    /// checkpoint, which reveals work that hangs. It is not stopped. Work without traffic should save all the same.
+    /// Default: never.
+    pub fn stall_timeout(mut self, time: Duration) -> Self {
+        self.settings.stall_timeout = Some(time);
+        self
+    }
+
     /// Checks the settings. Sends nothing.
     ///
     /// # Errors
@@ -297,7 +320,7 @@ impl ShardsBuilder {
 
     fn check(&self) -> Result<(), Error> {
         let client = &self.locks.context().settings;
-        let Settings { name, advertised, weight, max, pace, watchdog_timeout } = &self.settings;
+        let Settings { name, advertised, weight, max, pace, watchdog_timeout, stall_timeout } = &self.settings;
         check_text("the member name", name)?;
         self.names.iter().flatten().try_for_each(|name| check_name(name))?;
         Err(invalid(if let Some(error) = obstacle(client.fencing, client.lease_format, true) {
@@ -314,6 +337,9 @@ impl ShardsBuilder {
             format!("a rebalance delay of {:?} leaves shares uneven for as long: at most a day", pace.rebalance_delay)
         } else if *watchdog_timeout < MIN_WATCHDOG_TIMEOUT {
             format!("a watchdog timeout of {watchdog_timeout:?} is too short: at least {MIN_WATCHDOG_TIMEOUT:?}")
+        } else if *stall_timeout == Some(Duration::ZERO) {
+            "with a stall timeout of 0 all shards would count as failing: choose more than the time between two saves"
+                .to_owned()
         } else {
             return Ok(());
         }))

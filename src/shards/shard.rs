@@ -1,6 +1,6 @@
 //! The right to work on one shard, while it lasts.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -42,9 +42,19 @@ pub(super) struct Run {
     cancel: CancellationToken,
     /// Why it was told to stop, and when it becomes invalid.
     stopped: OnceLock<(EndReason, Moment)>,
+    /// When it started or last saved its checkpoint, in nanoseconds.
+    progress_at: AtomicU64,
 }
 
 impl Run {
+    pub(super) fn progress(&self, now: Moment) {
+        self.progress_at.store(now.nanos(), Ordering::Relaxed);
+    }
+
+    pub(super) fn time_without_progress(&self, now: Moment) -> Duration {
+        now.since(Moment::from_nanos(self.progress_at.load(Ordering::Relaxed)))
+    }
+
     pub(super) fn stop(&self, reason: EndReason, until: Moment) {
         self.stopped.get_or_init(|| (reason, until));
         catch_panic(|| self.cancel.cancel());
@@ -89,7 +99,8 @@ impl Shard {
         // I5: in this order, either the keeper sees the guard, or the token is cancelled from the start.
         let work_guard = WorkGuard::new(&membership.lease);
         let cancel = membership.lease.user_token().child_token();
-        let run = Arc::new(Run { name: id.to_string(), id, token, cancel, stopped: OnceLock::new() });
+        let progress_at = AtomicU64::new(membership.lease.clock().now().nanos());
+        let run = Arc::new(Run { name: id.to_string(), id, token, cancel, stopped: OnceLock::new(), progress_at });
         let membership = Arc::clone(membership);
         Self(Arc::new(Handle { run, membership, checkpoint_turn: Mutex::new(()), _work_guard: work_guard }))
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use super::plan::{Cell, Map, Mark, MemberState, Shares};
+use super::plan::{Cell, Map, Mark, MemberState, Shares, is_loop};
 use crate::error::Error;
 
 /// The number of the shard that `key` belongs to, in a group of `count` numbered shards.
@@ -78,6 +78,12 @@ impl ShardMap {
         self.moving().len()
     }
 
+    /// Whether processes that joined after a crash have crashed too, or a shard [kills its owners](ShardStatus::kills_owners).
+    /// That ends two minutes after the last crash.
+    pub fn has_crash_loop(&self) -> bool {
+        is_loop(&self.map) || self.map.cells.iter().any(|cell| cell.history.kills())
+    }
+
     /// Whether it lists this many members, and each shard has an owner if one has room.
     #[cfg(feature = "test-util")]
     pub(crate) fn is_complete_with(&self, members: usize) -> bool {
@@ -88,16 +94,16 @@ impl ShardMap {
         self.moving.get_or_init(|| {
             let (map, shares) = (&self.map, Shares::of(&self.map));
             let surplus = |rank: usize| {
-                let own = Cell { owner: Some(map.entries[rank].term.slot), mark: Mark::Run };
-                let indices: Vec<usize> = (0..map.cells.len()).filter(|index| map.cells[*index] == own).collect();
-                Shares::choose(&indices, shares.targets[rank])
+                let is_own = |cell: Cell| cell.owner == Some(map.entries[rank].term.slot) && cell.mark == Mark::Run;
+                let indices: Vec<usize> = (0..map.cells.len()).filter(|index| is_own(map.cells[*index])).collect();
+                Shares::choose(map, &indices, shares.targets[rank])
             };
             (0..map.entries.len()).filter(|rank| shares.surplus(*rank) > 0).flat_map(surplus).collect()
         })
     }
 
     fn status(&self, index: usize) -> ShardStatus {
-        let Cell { owner, mark } = self.map.cells[index];
+        let Cell { owner, mark, history } = self.map.cells[index];
         let state = match mark {
             Mark::Paused => ShardState::Paused,
             Mark::Removed => ShardState::Removing,
@@ -105,7 +111,12 @@ impl ShardMap {
             Mark::Run if self.moving().contains(&index) => ShardState::Moving,
             Mark::Run => ShardState::Owned,
         };
-        ShardStatus { name: self.map.id(index).to_string(), owner: owner.map(u32::from), state }
+        ShardStatus {
+            name: self.map.id(index).to_string(),
+            owner: owner.map(u32::from),
+            state,
+            kills_owners: history.kills(),
+        }
     }
 }
 
@@ -119,6 +130,8 @@ pub struct ShardStatus {
     pub owner: Option<u32>,
     /// What happens to it.
     pub state: ShardState,
+    /// Whether its owners keep dying, and those of other shards do not. It then starts only a minute after each move.
+    pub kills_owners: bool,
 }
 
 /// What happens to a shard.
@@ -180,6 +193,8 @@ pub struct MemberStatus {
     pub weight: u32,
     /// See [`ShardsBuilder::max_shards`](super::ShardsBuilder::max_shards).
     pub max_shards: Option<u32>,
+    /// Whether it has lowered [`max_shards`](Self::max_shards) for a while, since work has kept failing on it.
+    pub is_limited: bool,
     /// How many shards it owns.
     pub shards: usize,
     /// See [`ShardsBuilder::member_name`](super::ShardsBuilder::member_name). `None` if it no longer has its slot.
@@ -206,7 +221,8 @@ pub struct LocalStatus {
     pub state: Option<MemberState>,
     /// The shards whose work runs or drains here.
     pub running: Vec<String>,
-    /// The shards whose work has failed, and has neither succeeded nor run for a minute since.
+    /// The shards whose work has failed, and has neither succeeded nor run for a minute since, and those that have
+    /// exceeded the [stall timeout](super::ShardsBuilder::stall_timeout).
     pub failing: Vec<String>,
     /// Why the map or a slot can't be used. `None` once that is over.
     pub last_error: Option<Error>,

@@ -33,6 +33,7 @@ pub(super) struct Tasks<'a> {
     events: mpsc::UnboundedReceiver<(Arc<Run>, RunEvent)>,
     received: Vec<(Arc<Run>, RunEvent)>,
     warnings: WarningLimit,
+    stall_warnings: WarningLimit,
 }
 
 impl<'a> Tasks<'a> {
@@ -45,14 +46,14 @@ impl<'a> Tasks<'a> {
             checkpoint_number: AtomicU64::new(1),
             checkpoint_permits: Semaphore::new(MAX_CHECKPOINT_REQUESTS),
         });
-        let warnings = WarningLimit::default();
-        Self { local, work, membership, runs: BTreeMap::new(), events, received: Vec::new(), warnings }
+        let (warnings, stall_warnings) = Default::default();
+        Self { local, work, membership, runs: BTreeMap::new(), events, received: Vec::new(), warnings, stall_warnings }
     }
 
     pub(super) fn start(&mut self, id: ShardId, token: u64) {
         let shard = Shard::new(id.clone(), token, &self.membership);
         let run = Arc::clone(&shard.0.run);
-        self.local.known.lock().running.insert(id.clone());
+        self.local.known.lock().running.insert(id.clone(), Arc::downgrade(&shard.0));
         self.runs.insert(id, (run, tokio::spawn(run_work(Arc::clone(self.work), shard)).abort_handle()));
     }
 
@@ -67,6 +68,17 @@ impl<'a> Tasks<'a> {
         if let Some((_, task)) = self.runs.get(id) {
             task.abort();
         }
+    }
+
+    /// The shards that have exceeded the stall timeout.
+    pub(super) fn hung(&mut self, now: Moment) -> Vec<ShardId> {
+        let Some(timeout) = self.local.settings.stall_timeout else { return Vec::new() };
+        let hung = self.runs.iter().filter(|(_, (run, _))| run.time_without_progress(now) > timeout);
+        let hung: Vec<ShardId> = hung.map(|(id, _)| id.clone()).collect();
+        if let Some(first) = hung.first().filter(|_| self.stall_warnings.allows(now)) {
+            self.local.report(ShardEvent::Hung { number: hung.len(), first: first.to_string() });
+        }
+        hung
     }
 
     /// Waits until work has returned or ended. Cancel safe.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Cell, Entry, Map, Mark, MemberState, SLOTS, Set, Slot, SlotTerm};
+use super::plan::{Cell, Crashes, Entry, History, Map, Mark, MemberState, SLOTS, Set, Slot, SlotTerm};
 use crate::lock::json_format;
 use crate::protocol::MAX_TOKEN;
 use crate::store::{Content, Key, TextKind};
@@ -14,7 +14,7 @@ use crate::store::{Content, Key, TextKind};
 pub const MAX_SHARDS: usize = 10_000;
 /// The most members in a group.
 pub const MAX_MEMBERS: usize = SLOTS as usize;
-/// The size that a map never exceeds. It limits named shards to about 2,200 names of 20 bytes.
+/// The size that a map never exceeds, apart from its notes of failures and crashes. It limits named shards to about 2,200 names of 20 bytes.
 pub const MAX_MAP_BYTES: usize = 65_536;
 pub(super) const MAX_WEIGHT: u32 = 1_000;
 
@@ -38,6 +38,11 @@ struct Text {
     names: Option<Vec<Arc<str>>>,
     members: Vec<EntryText>,
     owners: String,
+    /// 894a76c ignores these two, and drops them when it writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    crashes: Option<(u32, u64, u64, u64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<String>,
 }
 
 impl Content for Map {
@@ -73,25 +78,42 @@ fn encode(map: &Map) -> String {
     let entry = |&Entry { term, joined, weight, max, state }: &Entry| {
         (term.slot, term.token, joined, weight, max, state.as_str().to_owned())
     };
+    let has_history = map.cells.iter().any(|cell| cell.history != History::default());
     let text = Text {
         format: Map::FORMAT,
         revision: map.revision,
         count: map.set.count(),
         names: if let Set::Named(names) = &map.set { Some(names.clone()) } else { None },
         members: map.entries.iter().map(entry).collect(),
-        owners: encode_cells(&map.cells),
+        owners: encode_runs(map.cells.iter().map(owner_letters)),
+        crashes: map.crashes.map(|it| (it.generations, it.previous, it.current, it.latest)),
+        history: has_history.then(|| encode_runs(map.cells.iter().map(history_letters))),
     };
     serde_json::to_string(&text).expect("it has only numbers, texts and lists")
 }
 
-fn encode_cells(cells: &[Cell]) -> String {
+fn letter(digit: u8, is_capital: bool) -> u8 {
+    digit + if is_capital { b'A' } else { b'a' }
+}
+
+fn digit(letter: u8) -> Option<u8> {
+    letter.is_ascii_alphabetic().then(|| letter.to_ascii_lowercase() - b'a')
+}
+
+fn owner_letters(cell: &Cell) -> [u8; 2] {
+    let [first, second] = cell.owner.map_or([25, 25], |slot| [slot / 26, slot % 26]);
+    [letter(first, cell.mark == Mark::Paused), letter(second, cell.mark == Mark::Removed)]
+}
+
+fn history_letters(&Cell { history, .. }: &Cell) -> [u8; 2] {
+    [letter(history.moves, history.fails), letter(history.strikes, false)]
+}
+
+/// Two letters for each shard, or for as many as the number after them says.
+fn encode_runs(letters: impl Iterator<Item = [u8; 2]>) -> String {
     let mut text = String::new();
-    for equal in cells.chunk_by(PartialEq::eq) {
-        let Cell { owner, mark } = equal[0];
-        let digits = owner.map_or([25, 25], |slot| [slot / 26, slot % 26]);
-        for (digit, capital) in digits.into_iter().zip([Mark::Paused, Mark::Removed]) {
-            text.push(char::from(if mark == capital { b'A' } else { b'a' } + digit));
-        }
+    for equal in letters.collect::<Vec<_>>().chunk_by(PartialEq::eq) {
+        text.extend(equal[0].map(char::from));
         if equal.len() > 1 {
             let _ = write!(text, "{}", equal.len());
         }
@@ -101,7 +123,7 @@ fn encode_cells(cells: &[Cell]) -> String {
 
 /// Checks everything that the plan relies on.
 fn decode(content: &str) -> Result<Map, String> {
-    let Text { revision, count, names, members, owners, .. } =
+    let Text { revision, count, names, members, owners, crashes, history, .. } =
         serde_json::from_str(content).map_err(|error| error.to_string())?;
     let (shards, set) = match (count, names) {
         (Some(count), None) => (count, Set::Numbered(count)),
@@ -111,9 +133,14 @@ fn decode(content: &str) -> Result<Map, String> {
     let entries = members.into_iter().map(decode_entry).collect::<Option<Vec<Entry>>>();
     let entries = entries.filter(|entries| entries.is_sorted_by(|one, next| one.term.slot < next.term.slot));
     let entries = entries.ok_or("a member is invalid, or out of order")?;
-    let cells = decode_cells(&owners).filter(|cells| cells.len() == shards);
-    let cells = cells.ok_or("its owners do not match its shards")?;
-    let map = Map { revision, set, cells, entries, bytes: content.len() };
+    let cells = decode_runs(&owners, decode_owner).filter(|cells| cells.len() == shards);
+    let mut cells = cells.ok_or("its owners do not match its shards")?;
+    // The group can do without a history that does not fit.
+    let history = history.and_then(|text| decode_runs(&text, decode_history)).filter(|all| all.len() == shards);
+    cells.iter_mut().zip(history.unwrap_or_default()).for_each(|(cell, history)| cell.history = history);
+    let crashes =
+        crashes.map(|(generations, previous, current, latest)| Crashes { generations, previous, current, latest });
+    let map = Map { revision, set, cells, entries, crashes, bytes: content.len() };
     if map.cells.chunk_by(PartialEq::eq).filter_map(|equal| equal[0].owner).any(|slot| map.rank(slot).is_none()) {
         return Err("an owner is no member".into());
     }
@@ -130,27 +157,37 @@ fn decode_entry((slot, token, joined, weight, max, state): EntryText) -> Option<
     is_valid.then_some(Entry { term: SlotTerm { slot, token }, joined, weight, max, state })
 }
 
-fn decode_cells(mut text: &str) -> Option<Vec<Cell>> {
-    let mut cells = Vec::new();
+fn decode_owner(first: u8, second: u8) -> Option<Cell> {
+    let owner = match u16::from(digit(first)?) * 26 + u16::from(digit(second)?) {
+        NO_OWNER => None,
+        slot => Some(Slot::try_from(slot).ok()?),
+    };
+    let mark = match (first.is_ascii_uppercase(), second.is_ascii_uppercase()) {
+        (false, false) => Mark::Run,
+        (true, false) => Mark::Paused,
+        (false, true) => Mark::Removed,
+        (true, true) => return None,
+    };
+    Some(Cell { owner, mark, history: History::default() })
+}
+
+fn decode_history(first: u8, second: u8) -> Option<History> {
+    let moves = digit(first)?.min(History::MAX_MOVES);
+    Some(History { fails: first.is_ascii_uppercase(), moves, strikes: digit(second)? })
+}
+
+/// `decode` accepts only letters of ASCII.
+fn decode_runs<T: Clone>(mut text: &str, decode: fn(u8, u8) -> Option<T>) -> Option<Vec<T>> {
+    let mut values = Vec::new();
     while let [first, second, ..] = *text.as_bytes() {
-        let digit = |letter: u8| letter.is_ascii_alphabetic().then(|| u16::from(letter.to_ascii_lowercase() - b'a'));
-        let owner = match digit(first)? * 26 + digit(second)? {
-            NO_OWNER => None,
-            slot => Some(Slot::try_from(slot).ok()?),
-        };
-        let mark = match (first.is_ascii_uppercase(), second.is_ascii_uppercase()) {
-            (false, false) => Mark::Run,
-            (true, false) => Mark::Paused,
-            (false, true) => Mark::Removed,
-            (true, true) => return None,
-        };
+        let value = decode(first, second)?;
         let rest = text[2..].trim_start_matches(|c: char| c.is_ascii_digit());
         let digits = &text[2..text.len() - rest.len()];
         let length: usize = if digits.is_empty() { 1 } else { digits.parse().ok()? };
-        cells.resize(length.checked_add(cells.len()).filter(|total| *total <= MAX_SHARDS)?, Cell { owner, mark });
+        values.resize(length.checked_add(values.len()).filter(|total| *total <= MAX_SHARDS)?, value);
         text = rest;
     }
-    text.is_empty().then_some(cells)
+    text.is_empty().then_some(values)
 }
 
 #[cfg(test)]
@@ -180,18 +217,26 @@ mod tests {
         assert!((size..size + 200).contains(&largest_size(&names)), "{size}, {}", largest_size(&names));
     }
 
+    fn history() -> impl Strategy<Value = History> {
+        (any::<bool>(), 0..=History::MAX_MOVES, 0..=History::KILLS).prop_map(|(fails, moves, strikes)| History {
+            fails,
+            moves,
+            strikes,
+        })
+    }
+
     proptest! {
         #[test]
-        fn map_is_read_as_it_was_written(cells in prop::collection::vec((prop::option::of(0..SLOTS), 0..3_usize, 1..12_usize), 0..30)) {
+        fn map_is_read_as_it_was_written(cells in prop::collection::vec((prop::option::of(0..SLOTS), 0..3_usize, history(), 1..12_usize), 0..30)) {
             let marks = [Mark::Run, Mark::Paused, Mark::Removed];
-            let cells: Vec<Cell> = cells.into_iter().flat_map(|(owner, mark, n)| vec![Cell { owner, mark: marks[mark] }; n]).collect();
-            let map = Map { cells: cells.clone(), ..crowded(Set::Numbered(cells.len())) };
+            let cells: Vec<Cell> = cells.into_iter().flat_map(|(owner, mark, history, n)| vec![Cell { owner, mark: marks[mark], history }; n]).collect();
+            let map = Map { cells: cells.clone(), crashes: Some(Crashes { generations: 1, previous: 2, current: 3, latest: 4 }), ..crowded(Set::Numbered(cells.len())) };
             prop_assert_eq!(Map { bytes: 0, ..decode(&encode(&map)).unwrap() }, map);
         }
 
         #[test]
         fn arbitrary_owners_are_refused_or_bounded(text in "([abzAZé-]{1,2}[0-9]{0,21}){0,4}") {
-            prop_assert!(decode_cells(&text).is_none_or(|cells| cells.len() <= MAX_SHARDS));
+            prop_assert!(decode_runs(&text, decode_owner).is_none_or(|cells| cells.len() <= MAX_SHARDS));
         }
     }
 }

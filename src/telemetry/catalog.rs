@@ -133,6 +133,9 @@ catalog! {
     SHARDS_UNOWNED: Gauge "leader_election_shards_unowned" [name] Count, "Shards of the group that have no owner and are not paused";
     SHARDS_IMBALANCE: Gauge "leader_election_shards_imbalance" [name] Count, "Shards of the group that their owners still have to give away";
     SHARDS_FAILING: Gauge "leader_election_shards_failing" [name] Count, "Shards of this process whose work has failed, and has neither succeeded nor run for a minute since";
+    SHARDS_STALLED: Gauge "leader_election_shards_stalled" [name] Count, "Shards of this process that fail soon after each start, or have exceeded the stall timeout";
+    SHARD_MEMBER_LIMITED: Gauge "leader_election_shard_member_limited" [name] Count, "1 while this process takes fewer shards, because work has kept failing on it";
+    SHARD_CRASH_LOOP: Gauge "leader_election_shard_crash_loop" [name] Count, "1 while members of the group keep crashing";
     SHARD_MEMBERS: Gauge "leader_election_shard_members" [name] Count, "Members of the group; 0 while this process is none";
     SHARD_MAP_BYTES: Gauge "leader_election_shard_map_bytes" [name] Bytes, "Size of the map, 65,536 at most";
     SHARD_STARTS: Counter "leader_election_shard_starts_total" [name] Count, "Starts of work, after a move or in place";

@@ -304,6 +304,9 @@ fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
                 (catalog::SHARDS_UNOWNED, gauges.unowned),
                 (catalog::SHARDS_IMBALANCE, gauges.imbalance),
                 (catalog::SHARDS_FAILING, gauges.failing),
+                (catalog::SHARDS_STALLED, gauges.stalled),
+                (catalog::SHARD_MEMBER_LIMITED, gauges.is_limited.into()),
+                (catalog::SHARD_CRASH_LOOP, gauges.has_crash_loop.into()),
                 (catalog::SHARD_MEMBERS, gauges.members),
                 (catalog::SHARD_MAP_BYTES, gauges.map_bytes),
             ] {
@@ -314,7 +317,13 @@ fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
         ShardEvent::Failed { number, .. } => add(catalog::SHARD_FAILURES, *number),
         ShardEvent::Evicted { number } => add(catalog::SHARD_EVICTIONS, *number),
         ShardEvent::StoreFailed { .. } => add(catalog::SHARD_MAP_ERRORS, 1),
-        ShardEvent::Joined { .. } | ShardEvent::Left { .. } | ShardEvent::Dropped { .. } | ShardEvent::Recovered => {}
+        ShardEvent::Joined { .. }
+        | ShardEvent::Left { .. }
+        | ShardEvent::Dropped { .. }
+        | ShardEvent::Hung { .. }
+        | ShardEvent::Limited(_)
+        | ShardEvent::Missing { .. }
+        | ShardEvent::Recovered => {}
     }
 }
 

@@ -214,6 +214,12 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
     }
 }
 
+/// Quotes a text where a shell would take it for more than one word.
+fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
 fn trace_shards(name: &Name, what: &ShardEvent) {
     match what {
         ShardEvent::Gauges(_) => {}
@@ -225,6 +231,16 @@ fn trace_shards(name: &Name, what: &ShardEvent) {
         ShardEvent::Failed { why, first: false, .. } => tracing::debug!(%name, %why, "the work of a shard failed"),
         ShardEvent::Dropped { number } => {
             tracing::warn!(%name, number, "shards did not stop in time: return and drop each handle when cancelled");
+        }
+        ShardEvent::Hung { number, first } => {
+            tracing::warn!(%name, number, %first, "shards have not saved their checkpoints within the stall timeout");
+        }
+        ShardEvent::Limited(true) => tracing::warn!(%name, "work keeps failing here, so other members try its shards"),
+        ShardEvent::Limited(false) => tracing::info!(%name, "this member takes its share of shards again"),
+        ShardEvent::Missing { names } => {
+            let words: Vec<String> = names.iter().map(|shard| shell_word(shard)).collect();
+            let command = format!("dynamo-elector shards {} add -- {}", shell_word(name), words.join(" "));
+            tracing::warn!(%name, %command, "the group lacks shards that this process names: they run only once added");
         }
         ShardEvent::StoreFailed { kind, why, first: true } => {
             tracing::warn!(%name, kind = kind.as_str(), %why, "the records of the shards fail; retrying");

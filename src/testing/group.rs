@@ -129,7 +129,9 @@ impl ScriptedGroup {
         };
         map.is_complete_with(members.len())
             && members.iter().all(|(shards, _)| is_ready(shards))
-            && map.shards().all(|shard| shard.owner.is_none() || shard.state == ShardState::Owned)
+            && map
+                .shards()
+                .all(|shard| shard.owner.is_none() || (shard.state == ShardState::Owned && !shard.kills_owners))
     }
 
     /// Reads and changes the group, without faults.

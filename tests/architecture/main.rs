@@ -80,8 +80,12 @@ fn restricted_apis_are_used_only_where_allowed() {
             assert!(!has("metrics::"), "{file} records metrics on the keeper");
         }
         if module_of(&file) != "clock" {
-            // Schedules have times of people in their API.
-            let wall_clock = if module_of(&file) == "schedule" { "SystemTime::now" } else { "SystemTime" };
+            // Schedules and checkpoints have times of people in their API.
+            let wall_clock = if module_of(&file) == "schedule" || file == "shards/admin.rs" {
+                "SystemTime::now"
+            } else {
+                "SystemTime"
+            };
             assert!(!has(wall_clock) && !has("std::time::Instant"), "{file} reads a clock without the module `clock`");
         }
     }

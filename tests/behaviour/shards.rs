@@ -3,6 +3,7 @@
 mod checkpoints;
 mod input;
 mod operators;
+mod trouble;
 mod work;
 
 use dynamo_elector::shards::{Shard, ShardState, Shards};

@@ -1,6 +1,8 @@
 //! Large groups of shards: the times, moves and costs of `docs/shards.md`, and random faults. `--nocapture` prints them.
 //! `SHARDS_THOROUGH=1` adds further deploys and seeds, and the largest group.
 
+mod load;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -171,7 +173,8 @@ async fn full_group_refuses_a_member_until_one_is_dead() {
     put(fleet.engine(), &record).await;
 
     let (before, refused) = (raw(fleet.engine(), "g#shards").await, fleet.start(|member| member.count(2)).await);
-    sleep(6_000).await;
+    // It waits for the heartbeats of a few members, and then for those of all.
+    sleep(9_000).await;
     assert_eq!(kind(refused.leave().await), ErrorKind::Refused);
     assert_eq!(raw(fleet.engine(), "g#shards").await, before);
 

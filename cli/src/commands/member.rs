@@ -36,7 +36,7 @@ const OWN_FILES: u64 = 100;
 #[command(next_help_heading = "Shards", group = ArgGroup::new("sharded"))]
 pub(crate) struct MemberOptions {
     /// Spreads this many shards over all replicas, and runs the command once for each. It finds its number in
-    /// `ELECTION_SHARD`. The number of a group never changes.
+    /// `ELECTION_SHARD`. All replicas need the same number.
     #[arg(long, value_name = "NUMBER", group = "sharded", conflicts_with_all = OF_TERMS)]
     shards: Option<u32>,
     /// The same with names. They only create the group: later, use `shards NAME add` and `remove`.
@@ -52,6 +52,9 @@ pub(crate) struct MemberOptions {
     /// How long this replica must live before others stop commands to give it shards.
     #[arg(long, value_name = "DURATION", requires = "sharded", default_value = "10s", value_parser = input::duration)]
     rebalance_delay: Duration,
+    /// Reports a shard as failing if its command saves no checkpoint for this long.
+    #[arg(long, value_name = "DURATION", requires_all = ["sharded", "http"], value_parser = input::duration)]
+    stall_timeout: Option<Duration>,
 }
 
 impl MemberOptions {
@@ -72,6 +75,9 @@ impl MemberOptions {
         };
         if let Some(most) = self.max_shards {
             builder = builder.max_shards(most);
+        }
+        if let Some(time) = self.stall_timeout {
+            builder = builder.stall_timeout(time);
         }
         if let Some(text) = &candidate.advertise {
             builder = builder.advertise(text.as_str());

@@ -3,14 +3,15 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use dynamo_elector::shards::ShardAdmin;
+use dynamo_elector::shards::{MemberState, ShardAdmin};
+use futures::{StreamExt, TryStreamExt};
 use serde_json::json;
 
 use super::operate::confirm::is_confirmed;
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{Colour, InvalidInput, Output};
+use crate::output::{Colour, InvalidInput, Output, ago, millis, time_until};
 use crate::view::groups::{Group, Member, verified};
 
 #[derive(Debug, Args)]
@@ -24,7 +25,7 @@ pub(crate) struct ShardsOptions {
 
 #[derive(Debug, Subcommand)]
 enum ShardsCommand {
-    /// Shows the members and their shares. Ends with 1 if a shard has no owner, or fails.
+    /// Shows the members and their shares. Ends with 1 if a shard has no owner or fails, or if members keep crashing.
     Status {
         /// Also waits for the next heartbeats, for up to a lease. Without this option, a member that has crashed is
         /// shown until another one evicts it.
@@ -32,7 +33,11 @@ enum ShardsCommand {
         verify: bool,
     },
     /// Shows each shard and its owner. Ends like `status`.
-    List,
+    List {
+        /// Also shows when each checkpoint was saved. That takes a read for each shard.
+        #[arg(long)]
+        saved: bool,
+    },
     /// Shows the shard of a key, and its owner. Ends with 1 if it has none.
     Owner {
         /// It is hashed, unless the shards have names.
@@ -57,6 +62,24 @@ enum Change {
     Pause(Chosen),
     /// Ends a pause.
     Resume(Chosen),
+    /// Sets the checkpoint of a shard that is paused, or not in the group.
+    SetCheckpoint {
+        /// Its name or number.
+        shard: String,
+        /// The new value.
+        #[arg(allow_hyphen_values = true)]
+        value: String,
+    },
+    /// Deletes the checkpoint of a shard that is paused or removed.
+    DeleteCheckpoint {
+        /// Its name or number.
+        shard: String,
+    },
+    /// Changes the number of shards, while none has an owner. Checkpoints stay.
+    Count {
+        /// The new number. Members with another one end with an error.
+        count: u32,
+    },
     /// Moves all shards away from a member. It gets none until it restarts.
     Drain {
         /// Its `--id` or host, its owner name, or its slot.
@@ -87,10 +110,16 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOpt
     let (name, locks) = (options.name.as_str(), connect(store).await?);
     let admin = ShardAdmin::new(&locks, name)?;
     let read = async || admin.status().await.map(|status| Group::new(name, &status));
+    // Processes that all die within a lease of their starts evict none, so the map fills with dead new members.
+    let check = async || match admin.status().await? {
+        status if status.members.iter().any(|member| member.state == MemberState::New) => verified(&locks, name).await,
+        status => Ok(Group::new(name, &status)),
+    };
     match options.command.unwrap_or(ShardsCommand::Status { verify: false }) {
         ShardsCommand::Status { verify: true } => show(output, &verified(&locks, name).await?, print_members),
-        ShardsCommand::Status { verify: false } => show(output, &read().await?, print_members),
-        ShardsCommand::List => show(output, &read().await?, print_shards),
+        ShardsCommand::Status { verify: false } => show(output, &check().await?, print_members),
+        ShardsCommand::List { saved: false } => show(output, &check().await?, print_shards),
+        ShardsCommand::List { saved: true } => show(output, &with_ages(&admin, check().await?).await?, print_saves),
         ShardsCommand::Owner { key } => show_owner(output, &read().await?, &key),
         ShardsCommand::Checkpoint { shard } => show_checkpoint(output, &shard, admin.checkpoint(&shard).await?),
         ShardsCommand::Change(change) => apply(output, &admin, name, change).await,
@@ -108,6 +137,9 @@ async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: Change) -
         Change::Remove(chosen) => (admin.remove(chosen.shards).await, "removed as soon as the work has stopped"),
         Change::Pause(chosen) => (admin.pause(chosen.shards).await, "paused as soon as the work has stopped"),
         Change::Resume(chosen) => (admin.resume(chosen.shards).await, "resumed"),
+        Change::SetCheckpoint { shard, value } => (admin.set_checkpoint(&shard, value).await, "the checkpoint is set"),
+        Change::DeleteCheckpoint { shard } => (admin.delete_checkpoint(&shard).await, "the checkpoint is deleted"),
+        Change::Count { count } => (admin.set_count(count).await, "start members with the new count"),
         Change::Drain { member } => (admin.drain(&member).await, "the member gives its shards away"),
         Change::Undrain { member } => (admin.undrain(&member).await, "the member takes shards again"),
         Change::Repair { yes } => {
@@ -170,6 +202,25 @@ fn print_shards(output: Output, group: &Group) -> anyhow::Result<()> {
         [shard.name.clone(), shard.state.to_owned(), slot, member.map(Member::title).unwrap_or_default()]
     });
     output.table(["SHARD", "STATE", "SLOT", "MEMBER"], rows.collect())
+}
+
+async fn with_ages(admin: &ShardAdmin, mut group: Group) -> anyhow::Result<Group> {
+    const READS_AT_ONCE: usize = 32;
+    let reads: Vec<_> = group.shards.iter().map(|shard| admin.checkpoint_saved_at(&shard.name)).collect();
+    let times: Vec<_> = futures::stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
+    for (shard, time) in group.shards.iter_mut().zip(times) {
+        shard.saved_ms_ago = time.map(|time| millis((-time_until(time)).try_into().unwrap_or_default()));
+    }
+    Ok(group)
+}
+
+fn print_saves(output: Output, group: &Group) -> anyhow::Result<()> {
+    let rows = group.shards.iter().map(|shard| {
+        let member = group.member(shard.slot).map(Member::title).unwrap_or_default();
+        let saved = shard.saved_ms_ago.map(|age| ago(std::time::Duration::from_millis(age))).unwrap_or_default();
+        [shard.name.clone(), shard.state.to_owned(), member, saved]
+    });
+    output.table(["SHARD", "STATE", "MEMBER", "SAVED"], rows.collect())
 }
 
 fn show_owner(output: Output, group: &Group, key: &str) -> anyhow::Result<u8> {

@@ -118,3 +118,20 @@ fn slot_of_killed_member_runs_out() {
     assert_eq!([&group["members"][0]["state"], &group["shards"][1]["state"]], ["lost", "unowned"]);
     assert_eq!(place.state(&format!("e#member#{}", group["members"][0]["slot"])), "held");
 }
+
+#[test]
+fn operators_set_and_delete_checkpoints_and_change_the_count() {
+    let place = Place::new();
+    let _member = place.supervise(&["--shards", "1", "--rebalance-delay", "0"], WORKER);
+    place.wait_for_line("log", "start 0");
+    assert_refused(&place, "shards e set-checkpoint 0 17", 2, "pause it first");
+    assert_refused(&place, "shards e count 2", 2, "pause all");
+    change(&place, &["pause", "0"]);
+    wait_until("the stop", || place.run(&["shards", "e", "set-checkpoint", "0", "-1"]).code == 0);
+    change(&place, &["count", "2"]);
+    assert_eq!(place.run(&["shards", "e", "checkpoint", "0"]).stdout, "-1");
+    let shards = &ask(&place, &["shards", "e", "list", "--saved"])["shards"];
+    assert!(shards[0]["saved_ms_ago"].is_u64() && shards[1]["state"] == "paused", "{shards}");
+    change(&place, &["delete-checkpoint", "0"]);
+    assert_eq!(place.run(&["shards", "e", "checkpoint", "0"]).code, 1);
+}

@@ -129,3 +129,49 @@ fn failed_check_restarts_only_its_shard() {
     );
     assert_eq!(place.lines("starts-0").len(), 1);
 }
+
+#[test]
+fn healthy_member_runs_the_shards_of_one_in_a_crash_loop() {
+    let place = Place::new();
+    let member = || place.supervise(&["--shards", "2", "--rebalance-delay", "500ms"], "exec sleep 1000");
+    let (healthy, mut looping) = (member(), member());
+    wait_for_commands(&[&healthy, &looping], &[1, 1]);
+    let mut crash = || {
+        looping = member();
+        std::thread::sleep(Duration::from_secs(1));
+    };
+    wait_until("the report", || {
+        crash();
+        matches!(place.run(&["shards", "e"]), Done { code: 1, stdout, .. } if stdout.contains("keep crashing"))
+    });
+    wait_until("all shards", || {
+        crash();
+        children(healthy.pid()).len() == 2
+    });
+    let commands = children(healthy.pid());
+    (0..4).for_each(|_| crash());
+    assert_eq!(children(healthy.pid()), commands);
+}
+
+#[test]
+fn work_resumes_in_place_after_a_shared_outage() {
+    let place = Place::new();
+    let script = r#"echo "$WHO" >> starts-$ELECTION_SHARD; while test ! -e down; do echo >> work-$ELECTION_SHARD; sleep 0.1; done; exit 1"#;
+    let member =
+        |who: &str| place.supervise(&["--shards", "4", "--rebalance-delay", "0"], &script.replace("$WHO", who));
+    let members = ["a", "b"].map(member);
+    wait_for_commands(&members.each_ref(), &[2, 2]);
+    let files = [0, 1, 2, 3].map(|shard| format!("work-{shard}"));
+    wait_for_work(&place, &files);
+    let starts = || [0, 1, 2, 3].map(|shard| place.lines(&format!("starts-{shard}")));
+    let before = starts();
+    place.write("down", "");
+    std::thread::sleep(Duration::from_secs(4));
+    std::fs::remove_file(place.path().join("down")).unwrap();
+    let back = Instant::now();
+    wait_for_work(&place, &files);
+    println!("work resumed after {:.1?}", back.elapsed());
+    for (before, after) in before.iter().zip(starts()) {
+        assert!(after.len() > before.len() && after[before.len()..].iter().all(|who| Some(who) == before.last()));
+    }
+}

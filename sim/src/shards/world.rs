@@ -4,6 +4,7 @@ mod checks;
 mod faults;
 mod leases;
 mod network;
+pub(super) mod trouble;
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,8 +12,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use super::lasting::{Ledger, MAX_SHARDS, Trouble};
 use crate::protocol::{EndReason, Moment};
-use crate::shard_plan::{Act, Exit, Map, Member, Pace, Rejoin, Response, SLOTS, Set, ShardId, SlotTerm};
+use crate::shard_plan::{Act, Exit, Map, Member, Pace, Response, SLOTS, Set, ShardId, SlotTerm};
 use crate::simulator::{Queue, grouped};
 
 pub(super) const SEEDS_AN_HOUR: u64 = 6;
@@ -23,7 +25,6 @@ const CALM: u64 = END - 80_000;
 const WORK_HEALS: u64 = CALM - 80_000;
 const NEVER: u64 = u64::MAX;
 const LEASE: u64 = 10_000;
-const MAX_SHARDS: usize = 20;
 
 #[derive(Debug)]
 enum Event {
@@ -37,6 +38,10 @@ enum Event {
     },
     Fault,
     Check,
+    Linger,
+    Onset,
+    Kill(usize),
+    Sample,
 }
 
 #[derive(Debug)]
@@ -52,13 +57,13 @@ enum Input {
     /// With the number of the start.
     Fails(ShardId, u64),
     Ends(ShardId, u64),
+    Kills(ShardId, u64),
 }
 
 #[derive(Debug, Default)]
 struct Node {
     epoch: u64,
     term: Option<Term>,
-    rejoin: Rejoin,
     weight: u32,
     max: Option<u32>,
     frozen_until: u64,
@@ -71,7 +76,6 @@ struct Node {
 struct Term {
     id: SlotTerm,
     member: Member,
-    since: u64,
     /// Both are `NEVER` while heartbeats succeed.
     valid_until: u64,
     hard_deadline: u64,
@@ -87,6 +91,8 @@ struct Run {
     owner: SlotTerm,
     token: u64,
     is_cancelled: bool,
+    /// It gets nothing done.
+    is_futile: bool,
     /// Dropping the work does not end it.
     leaks_handle: bool,
     /// When it has ended, or has been invalid for as long as the rules promise.
@@ -179,6 +185,9 @@ pub(super) struct World {
     rng: Rng,
     prints: bool,
     now: u64,
+    end: u64,
+    trouble: Option<Trouble>,
+    ledger: Ledger,
     queue: Queue<Event>,
     pace: Pace,
     faults: Vec<Fault>,
@@ -229,6 +238,9 @@ impl World {
             nodes: (0..members).map(node).collect(),
             prints,
             now: 0,
+            end: END,
+            trouble: None,
+            ledger: Ledger::default(),
             queue: Queue::default(),
             pace: Pace {
                 lease: Duration::from_millis(LEASE),
@@ -249,14 +261,20 @@ impl World {
     }
 
     pub(super) fn run(mut self) -> Result<Counts, String> {
-        for node in 0..self.nodes.len() {
-            self.within(3_000, node, Input::Join);
-        }
         self.queue.push(self.rng.u64(..20_000), Event::Fault);
         // The last fault meets no further one that could hide what it has done.
         self.queue.push(CALM - self.rng.u64(1..12_000), Event::Fault);
         self.queue.push(CALM, Event::Check);
-        while let Some(at) = self.queue.next_at().filter(|at| *at < END)
+        self.queue.push(CALM, Event::Linger);
+        self.play()?;
+        self.check_balance().map(|()| self.counts)
+    }
+
+    fn play(&mut self) -> Result<(), String> {
+        for node in 0..self.nodes.len() {
+            self.within(3_000, node, Input::Join);
+        }
+        while let Some(at) = self.queue.next_at().filter(|at| *at < self.end)
             && let Some(event) = self.queue.pop()
         {
             self.now = at;
@@ -272,9 +290,13 @@ impl World {
                 Event::Write { replaces, map, from } => self.apply(replaces, map, from),
                 Event::Fault => self.inject(),
                 Event::Check => self.check_recovery()?,
+                Event::Linger => self.linger()?,
+                Event::Onset => self.begin_trouble(),
+                Event::Kill(node) => self.kill(node),
+                Event::Sample => self.sample(),
             }
         }
-        self.check_balance().map(|()| self.counts)
+        Ok(())
     }
 
     fn map(&self) -> &Arc<Map> {
@@ -319,13 +341,18 @@ impl World {
                 term.member.on_ended(shard, now);
                 self.runs[number(shard)].iter_mut().for_each(|run| run.over_at = self.now);
             }
-            Input::Join | Input::Acquire(_) | Input::Wake | Input::Fails(..) | Input::Ends(..) => {}
+            Input::Kills(ref shard, start) if is_current(shard, start) => {
+                self.kill(node);
+                return Ok(());
+            }
+            Input::Join | Input::Acquire(_) | Input::Wake | Input::Fails(..) | Input::Ends(..) | Input::Kills(..) => {}
         }
         let mut acts = std::mem::take(&mut self.acts);
         let next =
             if self.now >= term.hard_deadline { Err(lost) } else { term.member.step(now, &mut acts).map(millis) };
         // An earlier timer asks again.
-        let timer = next.ok().filter(|due| *due < END && (*due < term.wake_at || term.wake_at <= self.now));
+        let timer =
+            next.ok().filter(|due| *due < NEVER / 1_000_000 && (*due < term.wake_at || term.wake_at <= self.now));
         if let Some(due) = timer {
             term.wake_at = due;
             self.send(due, node, Input::Wake);
@@ -349,6 +376,8 @@ impl World {
                     || (self.now < WORK_HEALS && self.meets(Fault::FailingWork, 10))
                 {
                     self.within(500, node, Input::Fails(shard, self.counts.starts));
+                } else {
+                    self.afflict(node, shard);
                 }
             }
             Act::Stop { shard, until, .. } => {
@@ -373,11 +402,13 @@ impl World {
         }
         self.release(node);
         let state = &mut self.nodes[node];
-        let lasted = Duration::from_millis(self.now - state.term.take().map_or(0, |term| term.since));
-        state.epoch += 1;
-        let at = millis(moment(self.now).after(state.rejoin.pause(exit, lasted, self.pace)));
+        (state.term, state.epoch) = (None, state.epoch + 1);
+        let at = millis(moment(self.now).after(exit.pause(self.pace)));
         let at = if exit == Exit::ShutDown { self.fault_end(15_000) } else { at };
-        self.send(at, node, Input::Join);
+        // In a deploy another process has taken its place.
+        if exit != Exit::ShutDown || self.trouble.is_none() {
+            self.send(at, node, Input::Join);
+        }
         Ok(())
     }
 }

@@ -33,8 +33,6 @@ pub(crate) enum Act {
 pub(crate) enum Exit {
     ShutDown,
     LeaseEnded(EndReason),
-    /// All its shards fail (G9).
-    Failing,
     /// The map has taken its entry or a running shard away, or has another count.
     Displaced,
     /// The map was deleted, or restored from a backup.
@@ -46,9 +44,17 @@ impl Exit {
         match self {
             Self::ShutDown => EndReason::ShutDown,
             Self::LeaseEnded(reason) => reason,
-            Self::Failing => EndReason::WorkFailed,
             Self::Displaced => EndReason::TakenOver,
             Self::Regressed => EndReason::TokenRegressed,
+        }
+    }
+
+    /// How long the process waits before it joins again.
+    pub(crate) fn pause(self, pace: Pace) -> Duration {
+        match self {
+            Self::ShutDown | Self::LeaseEnded(_) => Duration::ZERO,
+            // The map no longer shows who runs what, so the other members get time to notice and to stop.
+            Self::Displaced | Self::Regressed => pace.lease,
         }
     }
 }
@@ -60,36 +66,4 @@ pub(crate) struct Pace {
     pub(crate) poll: Duration,
     pub(crate) drain: Duration,
     pub(crate) rebalance_delay: Duration,
-}
-
-pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(60);
-
-/// G9: the pause after this many failures in a row.
-pub(super) fn backoff(failures: u32) -> Duration {
-    Duration::from_secs(1 << failures.saturating_sub(1).min(6)).min(MAX_BACKOFF)
-}
-
-/// How long a process waits between two memberships.
-#[derive(Debug, Default)]
-pub(crate) struct Rejoin {
-    /// Short memberships in a row that ended because all shards failed.
-    failures: u32,
-}
-
-impl Rejoin {
-    pub(crate) fn pause(&mut self, exit: Exit, lasted: Duration, pace: Pace) -> Duration {
-        if lasted > pace.rebalance_delay.saturating_add(MAX_BACKOFF) {
-            self.failures = 0;
-        }
-        match exit {
-            Exit::ShutDown | Exit::LeaseEnded(_) => Duration::ZERO,
-            Exit::Failing => {
-                self.failures = self.failures.saturating_add(1);
-                // From 16 s: each return takes shards from members on which they work.
-                backoff(self.failures.saturating_add(4))
-            }
-            // The map no longer shows who runs what, so the other members get time to notice and to stop.
-            Exit::Displaced | Exit::Regressed => pace.lease,
-        }
-    }
 }

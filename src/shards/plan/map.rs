@@ -102,16 +102,57 @@ pub(crate) enum Mark {
     Removed,
 }
 
+/// The trouble that a shard has had lately. Safety never depends on it, and writes of 894a76c drop it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub(crate) struct History {
+    /// G9: its work keeps failing on its present owner.
+    pub(crate) fails: bool,
+    /// How often it was given away while it failed.
+    pub(crate) moves: u8,
+    /// G13: how many of its owners have died in a crash loop, or else [`KILLS`](Self::KILLS).
+    pub(crate) strikes: u8,
+}
+
+impl History {
+    pub(crate) const MAX_MOVES: u8 = 4;
+    pub(crate) const KILLS: u8 = 25;
+
+    /// Whether it seems to kill its process.
+    pub(crate) fn kills(self) -> bool {
+        self.strikes == Self::KILLS
+    }
+}
+
+/// G13: the crashes that a group has had lately. A generation ends when a member dies that has joined within it. As a
+/// [`History`], it may be lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub(crate) struct Crashes {
+    /// Those that have ended.
+    pub(crate) generations: u32,
+    /// The revisions with which the last two began.
+    pub(crate) previous: u64,
+    pub(crate) current: u64,
+    /// The revision of the last eviction.
+    pub(crate) latest: u64,
+}
+
 /// What the map has for one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Cell {
     pub(crate) owner: Option<Slot>,
     pub(crate) mark: Mark,
+    pub(crate) history: History,
 }
 
 impl Cell {
     pub(crate) fn needs_owner(self) -> bool {
         self.owner.is_none() && self.mark == Mark::Run
+    }
+
+    pub(super) fn free(&mut self) {
+        let History { fails, moves, strikes } = self.history;
+        let moves = (moves + u8::from(fails)).min(History::MAX_MOVES);
+        (self.owner, self.history) = (None, History { fails: false, moves, strikes });
     }
 }
 
@@ -124,6 +165,7 @@ pub(crate) struct Map {
     pub(crate) cells: Vec<Cell>,
     /// In ascending order of slots.
     pub(crate) entries: Vec<Entry>,
+    pub(crate) crashes: Option<Crashes>,
     /// The length of its text, which sets the price of a request.
     pub(crate) bytes: usize,
 }
@@ -134,7 +176,7 @@ impl Map {
             Set::Numbered(count) => *count,
             Set::Named(names) => names.len(),
         };
-        Self { revision: 0, set, cells: vec![Cell::default(); shards], entries: Vec::new(), bytes: 0 }
+        Self { revision: 0, set, cells: vec![Cell::default(); shards], entries: Vec::new(), crashes: None, bytes: 0 }
     }
 
     /// G1: a copy to change and write.
@@ -184,7 +226,7 @@ impl Map {
     /// Removes the entry of a slot, and frees its shards.
     pub(super) fn vacate(&mut self, slot: Slot) {
         self.entries.retain(|entry| entry.term.slot != slot);
-        self.cells.iter_mut().filter(|cell| cell.owner == Some(slot)).for_each(|cell| cell.owner = None);
+        self.cells.iter_mut().filter(|cell| cell.owner == Some(slot)).for_each(Cell::free);
     }
 
     /// Adds a name, or takes its removal back.

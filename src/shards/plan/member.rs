@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use super::act::{Act, Exit, Pace};
+use super::blame::Blame;
+use super::crashes::is_on_probation;
 use super::map::{Entry, Map, MemberState, ShardId, SlotTerm};
 use super::ownership::{Intent, Ownership};
 use super::requests::{Request, Requests, Response, spacing, urgent_period};
@@ -23,8 +25,11 @@ pub(crate) struct Member {
     pace: Pace,
     own: Ownership,
     runs: Runs,
+    blame: Blame,
     requests: Requests,
     watch: Watch,
+    /// G8: the revision at which the first of those joined that came with it, and until when it counts on them.
+    crowd: Option<(u64, Moment)>,
     exit: Option<Exit>,
     // Each of these is `NEVER` while it does not apply.
     active_at: Moment,
@@ -43,6 +48,8 @@ impl Member {
             pace,
             own: Ownership::new(me, map, floor),
             runs: Runs::new(pace),
+            blame: Blame::new(me.max),
+            crowd: None,
             requests: Requests::default(),
             watch: Watch::default(),
             exit: None,
@@ -59,8 +66,18 @@ impl Member {
         &self.own
     }
 
-    pub(crate) fn failing(&self) -> impl ExactSizeIterator<Item = &ShardId> {
+    pub(crate) fn failing(&self) -> impl Iterator<Item = &ShardId> {
         self.runs.failing()
+    }
+
+    /// How many of its shards get nothing done, since they fail soon after each start.
+    pub(crate) fn stalled(&self) -> usize {
+        self.runs.stalled()
+    }
+
+    /// Whether it has lowered its limit, since work has kept failing here (G9).
+    pub(crate) fn is_limited(&self) -> bool {
+        self.blame.is_limited()
     }
 
     /// Whether its requests succeed, writes included.
@@ -77,11 +94,13 @@ impl Member {
         }
         let (Response::Done(map) | Response::Refused(map)) = response else { return 0 };
         let (before, takeovers) = (self.own.map().revision, self.own.takeovers().len());
-        let Some(started) = self.own.observe(map) else { return 0 };
-        self.runs.stop(self.own.unwanted(), EndReason::Paused, &mut self.own, now);
-        started.into_iter().for_each(|shard| self.runs.start(shard, &self.own, now));
-        self.watch.is_outdated = true;
-        self.set_timers(before, now);
+        if let Some(started) = self.own.observe(map) {
+            self.runs.stop(self.own.unwanted(), EndReason::Paused, &mut self.own, now);
+            self.runs.begin(started, &self.own, now);
+            self.watch.is_outdated = true;
+            self.set_timers(before, now);
+        }
+        self.blame.review(&self.own, &mut self.runs, now);
         if has_written && self.own.is_draining() {
             // Shards that end one after the other share writes.
             self.requests.hold_writes(now.after(spacing(map) * 3));
@@ -96,8 +115,12 @@ impl Member {
         if self.active_at == Moment::NEVER {
             self.active_at = now.after(pace.rebalance_delay);
             // Only owners: in a cold start each member would otherwise read the lease of every other.
-            let owners = map.entries.iter().zip(&shares.loads).filter(|(_, load)| **load > 0);
-            self.watch.widen(owners.map(|(entry, _)| entry.term).collect(), now.after(pace.lease * 2));
+            let (owners, others): (Vec<_>, Vec<_>) =
+                map.entries.iter().zip(&shares.loads).partition(|(_, load)| **load > 0);
+            let new = others.iter().filter(|(entry, _)| entry.state == MemberState::New);
+            let crowd = new.map(|(entry, _)| entry.joined).min();
+            self.crowd = crowd.map(|from| (from, now.after(pace.lease + pace.lease / 2)));
+            self.watch.widen(owners.iter().map(|(entry, _)| entry.term).collect(), crowd, now.after(pace.lease * 2));
         }
         if self.own.has_work() {
             self.assign_at = now;
@@ -125,17 +148,14 @@ impl Member {
     pub(crate) fn on_takeover(&mut self, takeover: SlotTerm, now: Moment) {
         if self.own.took_over(takeover) {
             let all = self.own.map().entries.iter().map(|entry| entry.term).collect();
-            self.watch.widen(all, now.after(self.pace.lease * 2));
+            let crowd = self.crowd.filter(|(_, until)| now < *until).map(|(from, _)| from);
+            self.watch.widen(all, crowd, now.after(self.pace.lease * 2));
         }
     }
 
     /// The future of a shard's work has ended. Returns whether that counts as a failure.
     pub(crate) fn on_returned(&mut self, shard: ShardId, has_failed: bool, now: Moment) -> bool {
-        let counts = self.runs.returned(shard, has_failed, now);
-        if counts && self.runs.all_fail() && self.has_successor() {
-            self.leave(Exit::Failing, now);
-        }
-        counts
+        self.runs.returned(shard, has_failed, now)
     }
 
     /// The work of a shard and all its handles are gone.
@@ -151,7 +171,7 @@ impl Member {
     /// Begins to leave. The first reason stands.
     pub(crate) fn leave(&mut self, exit: Exit, now: Moment) {
         self.exit.get_or_insert(exit);
-        if matches!(exit, Exit::ShutDown | Exit::Failing) && self.own.has_work() && self.has_successor() {
+        if exit == Exit::ShutDown && self.own.has_work() && self.has_successor() {
             self.close_at = self.close_at.min(now.after(self.pace.poll * LEAVE_POLLS));
         } else {
             self.close(exit, now);
@@ -172,8 +192,8 @@ impl Member {
         if let Some(exit) = self.exit.filter(|_| now >= self.close_at) {
             self.close(exit, now);
         }
-        // A shard that stops while the map is out of reach would stay stopped (G4).
-        if now >= self.balance_at && !self.requests.is_failing {
+        // A shard that stops while the map can't be written would stay stopped (G4). So a write comes first.
+        if now >= self.balance_at && self.requests.can_write(now) {
             self.balance_at = Moment::NEVER;
             self.runs.stop(self.own.surplus(), EndReason::HandedOff, &mut self.own, now);
         }
@@ -189,20 +209,27 @@ impl Member {
         }
         let request_at = self.request(now).map(|act| acts.push(act)).err();
         let timers = [self.active_at, self.assign_at, self.balance_at, self.close_at, self.give_up_at];
-        let timers = timers.into_iter().chain(request_at).chain(self.runs.wake_at()).chain(self.watch.wake_at());
+        let timers = timers.into_iter().chain(request_at).chain([self.runs.wake_at()]).chain(self.watch.wake_at());
         Ok(timers.filter(|due| *due > now).min().unwrap_or(Moment::NEVER))
     }
 
     fn request(&mut self, now: Moment) -> Result<Act, Moment> {
-        let intent =
-            Intent { activates: now >= self.active_at, assigns: now >= self.assign_at, leaves: self.exit.is_some() };
+        let (map, entry) = (self.own.map(), self.own.rank().map(|rank| &self.own.map().entries[rank]));
+        let activates = now >= self.active_at && !entry.is_some_and(|entry| is_on_probation(map, entry));
+        let tries_write = now >= self.balance_at && entry.is_some() && !self.own.is_closed();
+        let intent = Intent { activates, assigns: now >= self.assign_at, leaves: self.exit.is_some() };
         let is_urgent = now < self.urgent_until
             && !self.requests.is_failing
             && self.own.rank().is_some_and(|rank| self.own.shares().expects(rank));
         let period = if is_urgent { urgent_period(self.own.map(), self.pace.poll) } else { self.pace.poll };
-        Ok(match self.requests.next(self.own.wants_write(intent), period, now)? {
+        let wants_write = self.own.wants_write(intent) || self.blame.wants_write(&self.own) || tries_write;
+        Ok(match self.requests.next(wants_write, period, now)? {
             Request::Read(consistency) => Act::Read(consistency),
-            Request::Write => Act::Write(Arc::new(self.own.next_map(intent))),
+            Request::Write => {
+                let mut next = self.own.next_map(intent);
+                self.blame.amend(&self.own, &mut next);
+                Act::Write(Arc::new(next))
+            }
         })
     }
 }

@@ -11,12 +11,16 @@
 //! | What may a member start, and what may it write? | [`Ownership`](ownership::Ownership) |
 //! | How many shards should each member have? | [`Shares`] |
 //! | When does work restart, and when is it given up? | [`Runs`](runs::Runs) |
+//! | Is failing work the fault of a shard, a member, or neither? | [`Blame`](blame::Blame) |
+//! | Whose fault is it that members keep dying? | [`crashes`] |
 //! | When is the map read and written? | [`Requests`](requests::Requests) |
 //! | Whose leases does a member wait for? | [`Watch`](watch::Watch) |
 //!
-//! `docs/rules.md` has the rules G1 to G12.
+//! `docs/rules.md` has the rules G1 to G13.
 
 mod act;
+mod blame;
+mod crashes;
 mod map;
 mod member;
 mod ownership;
@@ -25,9 +29,10 @@ mod runs;
 mod shares;
 mod watch;
 
-pub(crate) use act::{Act, Exit, Pace, Rejoin};
+pub(crate) use act::{Act, Exit, Pace};
+pub(crate) use crashes::is_loop;
 pub use map::MemberState;
-pub(crate) use map::{Cell, Entry, Map, Mark, SLOTS, Set, ShardId, Slot, SlotTerm};
+pub(crate) use map::{Cell, Crashes, Entry, History, Map, Mark, SLOTS, Set, ShardId, Slot, SlotTerm};
 pub(crate) use member::Member;
 #[allow(unused_imports, reason = "the model check drives it without a member")]
 pub(crate) use ownership::{Intent, Ownership};

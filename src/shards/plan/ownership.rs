@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::crashes;
 use super::map::{Entry, Map, Mark, MemberState, ShardId, SlotTerm};
 use super::shares::Shares;
 
@@ -160,7 +161,7 @@ impl Ownership {
     pub(super) fn surplus(&self) -> Vec<ShardId> {
         let target = self.rank().map_or(0, |rank| self.shares.targets[rank]);
         let indices: Vec<usize> = self.marked(true).collect();
-        Shares::choose(&indices, target).into_iter().map(|index| self.map.id(index)).collect()
+        Shares::choose(&self.map, &indices, target).into_iter().map(|index| self.map.id(index)).collect()
     }
 
     /// The work of a shard is told to stop, for good.
@@ -197,7 +198,8 @@ impl Ownership {
         self.is_closed && !self.has_work()
     }
 
-    /// The map to write, with everything that is drained or proven so far. Only if it [wants to](Self::wants_write).
+    /// The map to write, with everything that is drained or proven so far. Only if it is listed, or
+    /// [wants to](Self::wants_write) join.
     pub(crate) fn next_map(&self, intent: Intent) -> Map {
         let (mut map, slot) = (self.map.successor(), self.me.term.slot);
         map.revision = map.revision.max(self.floor);
@@ -205,18 +207,21 @@ impl Ownership {
             map.entries[rank].state = next_state(map.entries[rank].state, intent);
         } else {
             // G5: an entry in its own slot is of an earlier term, or this member would be displaced.
-            map.vacate(slot);
+            crashes::evict(&mut map, slot);
             map.entries.push(Entry { joined: map.revision, ..self.me });
             map.entries.sort_by_key(|entry| entry.term.slot);
         }
-        self.takeovers.iter().for_each(|takeover| map.vacate(takeover.slot));
+        self.takeovers.iter().for_each(|takeover| crashes::evict(&mut map, takeover.slot));
         if self.may_leave() {
             map.vacate(slot);
+        }
+        if map.crashes != self.map.crashes {
+            crashes::assign_to_veterans(&mut map);
         }
         let shares = Shares::of(&map);
         // G3: only shards without work.
         for index in self.idle.iter().filter_map(|shard| self.map.index(shard)) {
-            map.cells[index].owner = None;
+            map.cells[index].free();
         }
         if intent.assigns || !self.idle.is_empty() {
             shares.assign(&mut map);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::map::Map;
-use crate::protocol::{Consistency, Moment};
+use crate::protocol::{Backoff, Consistency, Moment};
 
 /// What became of the request in flight.
 #[derive(Debug, Clone)]
@@ -29,6 +29,9 @@ pub(super) struct Requests {
     /// The latest request has failed.
     pub(super) is_failing: bool,
     sent_at: Moment,
+    answered_at: Moment,
+    /// When the table last took a write, to apply or to refuse it. `None` after a failure.
+    written_at: Option<Moment>,
     write_from: Moment,
     /// A strong read has just arrived. A refused write costs as much as an applied one, so each write follows one.
     is_fresh: bool,
@@ -66,14 +69,18 @@ impl Requests {
         let request = self.in_flight.take();
         let is_poll = request == Some(Request::Read(Consistency::Eventual));
         self.is_failing = matches!(response, Response::Failed);
+        let elapsed = now.since(std::mem::replace(&mut self.answered_at, now));
+        if self.is_failing || request == Some(Request::Write) {
+            self.written_at = (!self.is_failing).then_some(now);
+        }
         match response {
             Response::Done(_) if request == Some(Request::Write) => self.setbacks = 0,
-            Response::Done(_) => self.is_fresh = !is_poll,
-            Response::Refused(_) | Response::Failed => {
-                // A refusal means that another member got on. A failure may mean that the table has no capacity left.
-                let (doublings, share) = if self.is_failing { (6, 0.5 + jitter / 2.0) } else { (3, jitter) };
-                let longest = (spacing(known) * (1 << self.setbacks.min(doublings))).min(Duration::from_secs(4));
-                self.hold_writes(now.after(longest.mul_f64(share)));
+            Response::Done(map) if is_poll || !is_busy(known, map, elapsed) => self.is_fresh = !is_poll,
+            Response::Done(_) | Response::Refused(_) | Response::Failed => {
+                // Other members get on, unless it is a failure. That may mean that the table has no capacity left.
+                let first = spacing(known);
+                let longest = (first * if self.is_failing { 64 } else { 8 }).min(Duration::from_secs(4));
+                self.hold_writes(now.after(Backoff { first, longest }.pause(self.setbacks, jitter)));
                 self.setbacks = self.setbacks.saturating_add(1);
             }
         }
@@ -83,9 +90,21 @@ impl Requests {
         self.doubts && !is_poll && !self.is_failing
     }
 
+    /// Whether a write is likely to get through.
+    pub(super) fn can_write(&self, now: Moment) -> bool {
+        self.written_at.is_some_and(|at| now.since(at) < Duration::from_secs(5))
+    }
+
     pub(super) fn hold_writes(&mut self, until: Moment) {
         self.write_from = self.write_from.max(until);
     }
+}
+
+/// Whether the group has used 250 of a partition's 1,000 write units a second since `known` was read. Leases share that
+/// partition, and each member that wants to write sees the same, so the limit holds for any number of them.
+fn is_busy(known: &Map, map: &Map, elapsed: Duration) -> bool {
+    let units = map.revision.saturating_sub(known.revision).saturating_mul(map.bytes.div_ceil(1_024) as u64);
+    Duration::from_micros(units.saturating_mul(4_000)) > elapsed
 }
 
 /// The time between two writes that uses a fifth of a partition's 1,000 write units a second, and 50 ms at least.

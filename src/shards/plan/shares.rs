@@ -3,20 +3,22 @@
 
 use std::cmp::Ordering;
 
-use super::map::{Entry, Map, Mark, MemberState};
+use super::map::{Cell, Entry, Map, Mark, MemberState, Slot};
 
-/// Both lists are in the order of the map's entries. Paused and removed shards do not count.
+/// All lists are in the order of the map's entries. Paused and removed shards do not count.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Shares {
     pub(crate) loads: Vec<usize>,
     pub(crate) targets: Vec<usize>,
+    /// The part of each load that keeps failing.
+    pub(super) failing: Vec<usize>,
     pub(crate) unowned: usize,
 }
 
 impl Shares {
     /// The order of ties is fixed, so the targets stay the same while members move towards them.
     pub(crate) fn of(map: &Map) -> Self {
-        let (entries, loads) = (&map.entries, loads(map));
+        let (entries, loads, failing) = (&map.entries, count(map, |_| true), count(map, |cell| cell.history.fails));
         let unowned = map.cells.iter().filter(|cell| cell.needs_owner()).count();
         let mut targets: Vec<usize> = entries.iter().zip(&loads).map(|(entry, load)| room(entry).min(*load)).collect();
         // New members take part here, so that a replacement inherits the shards of the member that it replaces.
@@ -29,13 +31,19 @@ impl Shares {
         while let Some(receiver) = lightest(entries, &targets, is_active) {
             let load = |rank: usize| (&entries[rank], targets[rank]);
             let active = (0..entries.len()).filter(|rank| is_active(&entries[*rank]));
-            let heaviest = active.max_by(|one, other| by_load_then_age(load(*one), load(*other)));
+            // Among equals, one gives that has a failing shard, since its move interrupts nothing.
+            let by_failures = |one: usize, other: usize| (failing[one] > 0).cmp(&(failing[other] > 0));
+            let heaviest = active.max_by(|&one, &other| {
+                by_load(load(one), load(other))
+                    .then(by_failures(one, other))
+                    .then(by_load_then_age(load(one), load(other)))
+            });
             let gains = |donor: &usize| by_load((&entries[receiver], targets[receiver] + 1), load(*donor)).is_lt();
             let Some(donor) = heaviest.filter(gains) else { break };
             targets[donor] -= 1;
             targets[receiver] += 1;
         }
-        Self { loads, targets, unowned }
+        Self { loads, targets, failing, unowned }
     }
 
     pub(crate) fn surplus(&self, rank: usize) -> usize {
@@ -56,26 +64,49 @@ impl Shares {
         self.unowned > 0 && (0..self.loads.len()).any(|rank| self.expects(rank))
     }
 
-    /// Gives free shards to the members below their targets. Neighbours stay together, which keeps the text short.
+    /// Gives free shards to the members below their targets.
+    ///
+    /// Numbered neighbours stay together, which keeps the text short. Names are dealt in turn, since those that sort
+    /// together often have the same load. So are the shards of members that keep dying, to find the one that kills (G13).
     pub(super) fn assign(&self, map: &mut Map) {
-        let lacking = loads(map).into_iter().zip(&self.targets).map(|(load, target)| target.saturating_sub(load));
-        let owners = map.entries.iter().zip(lacking).flat_map(|(entry, n)| std::iter::repeat_n(entry.term.slot, n));
-        for (cell, owner) in map.cells.iter_mut().filter(|cell| cell.needs_owner()).zip(owners) {
+        let loads = count(map, |_| true);
+        let lacking = loads.into_iter().zip(&self.targets).map(|(load, target)| target.saturating_sub(load));
+        let turns = |(entry, lacks): (&Entry, usize)| {
+            let slot = entry.term.slot;
+            (0..lacks).map(move |turn| (2 * turn + 1, lacks, slot))
+        };
+        let mut owners: Vec<(usize, usize, Slot)> = map.entries.iter().zip(lacking).flat_map(turns).collect();
+        if map.set.count().is_none() || map.cells.iter().any(|cell| cell.needs_owner() && cell.history.strikes > 1) {
+            owners.sort_by(|one, other| (one.0 * other.1).cmp(&(other.0 * one.1)));
+        }
+        for (cell, (.., owner)) in map.cells.iter_mut().filter(|cell| cell.needs_owner()).zip(owners) {
             cell.owner = Some(owner);
         }
     }
 
-    /// Which of these ascending indices to give away: those with the fewest neighbours, for the same reason.
-    pub(crate) fn choose(indices: &[usize], keep: usize) -> Vec<usize> {
-        let mut ranges: Vec<&[usize]> = indices.chunk_by(|one, next| one + 1 == *next).collect();
-        ranges.sort_by_key(|range| range.len());
-        ranges.into_iter().flatten().copied().take(indices.len().saturating_sub(keep)).collect()
+    /// Which of these ascending indices to give away. Failing shards go first. Then, for the same reasons as above,
+    /// the numbers with the fewest neighbours, or names at even distances.
+    pub(crate) fn choose(map: &Map, indices: &[usize], keep: usize) -> Vec<usize> {
+        let surplus = indices.len().saturating_sub(keep);
+        let (mut chosen, sound): (Vec<usize>, Vec<usize>) =
+            indices.iter().partition(|index| map.cells[**index].history.fails);
+        chosen.truncate(surplus);
+        let more = surplus - chosen.len();
+        if map.set.count().is_none() {
+            chosen.extend((0..more).map(|turn| sound[(2 * turn + 1) * sound.len() / (2 * more)]));
+        } else {
+            let mut ranges: Vec<&[usize]> = sound.chunk_by(|one, next| one + 1 == *next).collect();
+            ranges.sort_by_key(|range| range.len());
+            chosen.extend(ranges.into_iter().flatten().take(more));
+        }
+        chosen
     }
 }
 
-fn loads(map: &Map) -> Vec<usize> {
+/// How many of each member's shards are like this.
+fn count(map: &Map, counts: fn(&Cell) -> bool) -> Vec<usize> {
     let mut loads = vec![0; map.entries.len()];
-    for cells in map.cells.chunk_by(PartialEq::eq).filter(|cells| cells[0].mark == Mark::Run) {
+    for cells in map.cells.chunk_by(PartialEq::eq).filter(|cells| cells[0].mark == Mark::Run && counts(&cells[0])) {
         if let Some(rank) = cells[0].owner.and_then(|slot| map.rank(slot)) {
             loads[rank] += cells.len();
         }

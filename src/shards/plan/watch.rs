@@ -1,6 +1,6 @@
 //! G8: whose leases a member waits for. Waiting for all of them would cost reads by the square of the members.
 
-use super::map::SlotTerm;
+use super::map::{Entry, SlotTerm};
 use super::ownership::Ownership;
 use crate::protocol::Moment;
 
@@ -11,13 +11,15 @@ pub(super) struct Watch {
     watched: Vec<SlotTerm>,
     /// Members that are watched besides the neighbours, and until when.
     suspects: Option<(Vec<SlotTerm>, Moment)>,
+    /// Members that have joined from this revision on are taken to be alive, and to watch those behind them.
+    alive_from: Option<u64>,
     pub(super) is_outdated: bool,
 }
 
 impl Watch {
     /// Members often die together, and then their watchers may be dead too.
-    pub(super) fn widen(&mut self, suspects: Vec<SlotTerm>, until: Moment) {
-        self.suspects = Some((suspects, until));
+    pub(super) fn widen(&mut self, suspects: Vec<SlotTerm>, alive_from: Option<u64>, until: Moment) {
+        (self.suspects, self.alive_from) = (Some((suspects, until)), alive_from);
         self.is_outdated = true;
     }
 
@@ -36,9 +38,14 @@ impl Watch {
         let others = rank.into_iter().flat_map(|rank| entries[rank + 1..].iter().chain(&entries[..rank]));
         let is_proven = |term: &SlotTerm| own.takeovers().iter().any(|takeover| takeover.slot == term.slot);
         let is_suspect = |term| self.suspects.as_ref().is_some_and(|(suspects, _)| suspects.contains(&term));
-        let open = others.map(|entry| entry.term).filter(|term| !is_proven(term)).enumerate();
-        let watched: Vec<SlotTerm> =
-            open.filter_map(|(distance, term)| (distance < NEIGHBOURS || is_suspect(term)).then_some(term)).collect();
+        let is_alive = |entry: &Entry| self.alive_from.is_some_and(|from| entry.joined >= from);
+        let (mut watched, mut alive) = (Vec::new(), 0);
+        for (distance, entry) in others.filter(|entry| !is_proven(&entry.term)).enumerate() {
+            if distance < NEIGHBOURS || (alive < NEIGHBOURS && is_suspect(entry.term)) {
+                watched.push(entry.term);
+            }
+            alive += usize::from(is_alive(entry));
+        }
         (watched != self.watched).then(|| {
             self.watched.clone_from(&watched);
             watched

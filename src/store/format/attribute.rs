@@ -26,10 +26,11 @@ pub(crate) const ENDED_AT: &str = "endedAt";
 pub(crate) const SCHEDULE: &str = "scheduleState";
 /// In the histories of elections alone.
 pub(crate) const TERMS: &str = "pastTerms";
-/// In maps of shards alone. This name and the next are not reserved, since users' locks may already have them.
+/// In maps of shards alone. This name and the next two are not reserved, since users' locks may already have them.
 pub(crate) const SHARD_MAP: &str = "shardMap";
 /// In checkpoints of shards alone.
 pub(crate) const CHECKPOINT: &str = "checkpointNumber";
+pub(crate) const SAVED_AT: &str = "savedAtMillis";
 /// Reserved names: neither a key nor an additional attribute may use them.
 pub(crate) const ALL: [&str; 20] = [
     OWNER,

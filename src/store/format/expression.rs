@@ -173,7 +173,7 @@ impl Expression {
         }
     }
 
-    fn data(&mut self, change: &DataChange) {
+    pub(in crate::store) fn data(&mut self, change: &DataChange) {
         match change {
             DataChange::Keep => {}
             DataChange::Set(data) => {

@@ -1,7 +1,8 @@
 //! The checkpoint of a shard: a value, and the position of the last request that was applied to it.
 
+use std::time::Duration;
+
 use aws_sdk_dynamodb::Client;
-use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
 
 use crate::error::{Error, ErrorKind};
@@ -9,19 +10,21 @@ use crate::protocol::{Consistency, Urgency, Version};
 use crate::store::client::Store;
 use crate::store::format::attribute::{self, Item};
 use crate::store::format::expression::Expression;
+use crate::store::format::fields::DataChange;
 use crate::store::format::key::Key;
 use crate::store::format::lease_format::LeaseFormat;
 use crate::store::format::record::token;
 use crate::store::transport::operation::Op;
 
-/// A load or a save.
+/// A load, a save, or the deletion of the value.
 #[derive(Debug)]
 pub(crate) struct CheckpointWrite<'a> {
     pub(crate) token: u64,
     /// Orders the requests that have one token.
     pub(crate) number: u64,
-    /// `None` keeps the value.
-    pub(crate) value: Option<&'a [u8]>,
+    pub(crate) value: &'a DataChange,
+    /// The wall clock, for people only.
+    pub(crate) time: Duration,
     pub(crate) version: &'a Version,
     pub(crate) owner: &'a str,
 }
@@ -31,6 +34,8 @@ pub(crate) struct CheckpointWrite<'a> {
 pub(crate) struct StoredCheckpoint {
     pub(crate) token: u64,
     pub(crate) value: Option<Vec<u8>>,
+    /// Since the Unix epoch. 894a76c neither sets nor removes it.
+    pub(crate) saved_at: Option<Duration>,
 }
 
 impl Expression {
@@ -41,8 +46,18 @@ impl Expression {
         this.token(write.token);
         this.set("#number", attribute::CHECKPOINT, ":number", AttributeValue::N(write.number.to_string()));
         this.like_released_lock(write.owner, LeaseFormat::Milliseconds);
-        if let Some(value) = write.value {
-            this.set("#data", attribute::DATA, ":data", AttributeValue::B(Blob::new(value)));
+        this.data(write.value);
+        match write.value {
+            DataChange::Keep => {}
+            DataChange::Clear => this.remove("#saved", attribute::SAVED_AT),
+            DataChange::Set(_) | DataChange::SetIfAbsent(_) => {
+                this.set(
+                    "#saved",
+                    attribute::SAVED_AT,
+                    ":saved",
+                    AttributeValue::N(write.time.as_millis().to_string()),
+                );
+            }
         }
         this.name("#key", partition_key);
         let earlier_owner = "#token < :token AND attribute_exists(#number)";
@@ -80,7 +95,9 @@ fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
     let value = item.get(attribute::DATA).map(AttributeValue::as_b).transpose();
     match (item.get(attribute::CHECKPOINT), token(item), value) {
         (Some(AttributeValue::N(_)), Ok(Some(token)), Ok(value)) => {
-            Ok(StoredCheckpoint { token, value: value.map(|value| value.as_ref().to_vec()) })
+            let millis = item.get(attribute::SAVED_AT).and_then(|time| time.as_n().ok()?.parse().ok());
+            let (value, saved_at) = (value.map(|value| value.as_ref().to_vec()), millis.map(Duration::from_millis));
+            Ok(StoredCheckpoint { token, value, saved_at })
         }
         _ => Err(Error::new(
             ErrorKind::MalformedRecord,

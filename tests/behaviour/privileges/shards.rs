@@ -36,6 +36,7 @@ pub(super) async fn operates_shards() -> Faults {
     let operator = ShardAdmin::new(&locks, "nightly-billing").unwrap();
     operator.add(["us"]).await.unwrap();
     operator.pause(["eu"]).await.unwrap();
+    operator.set_checkpoint("apac", "3").await.unwrap();
     operator.drain("web").await.unwrap();
     assert_eq!(operator.status().await.unwrap().members.len(), 1);
     assert!(operator.checkpoint("eu").await.unwrap().is_some());

@@ -1,11 +1,11 @@
 //! What operators read and change, and what their backups do.
 
-use dynamo_elector::EndReason;
 use dynamo_elector::shards::{ShardState, shard_of};
 use dynamo_elector::testing::Fault;
+use dynamo_elector::{EndReason, ErrorKind};
 
 use crate::fleet::{Fleet, until};
-use crate::support::{delete, raw, sleep};
+use crate::support::{Lines, delete, key_of, kind, millis, raw, sleep};
 
 #[tokio::test(start_paused = true)]
 async fn any_process_finds_the_owner_of_a_key() {
@@ -100,4 +100,90 @@ async fn repair_keeps_tokens_rising_after_a_restore() {
     fleet.admin().repair().await.unwrap();
     fleet.members::<1>(2).await;
     assert_eq!(fleet.shares().await, [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_of_a_stopped_shard_is_set_and_deleted_whatever_its_last_owner_sends() {
+    let fleet = Fleet::new().await;
+    let admin = fleet.admin();
+    admin.set_checkpoint("0", "imported").await.unwrap();
+    let [member] = fleet.members(1).await;
+    let load = async || member.shards().get("0").unwrap().checkpoint().await.unwrap();
+    assert_eq!(load().await.value(), Some(&b"imported"[..]));
+    assert_eq!(kind(admin.set_checkpoint("0", "x").await), ErrorKind::Held);
+    assert_eq!(kind(admin.set_checkpoint("1", "x").await), ErrorKind::InvalidInput);
+
+    let late = Fault::Duplicate { after: millis(10_000) };
+    member.faults().set(move |call| if key_of(call) == "g#shard#0" { late.clone() } else { Fault::Deliver });
+    load().await.save("poison").await.unwrap();
+    admin.pause(["0"]).await.unwrap();
+    assert_eq!(kind(admin.delete_checkpoint("0").await), ErrorKind::Held);
+    fleet.settle().await.unwrap();
+    assert!(member.shards().get("0").is_none());
+    admin.delete_checkpoint("0").await.unwrap();
+    sleep(11_000).await;
+    assert_eq!((admin.checkpoint("0").await.unwrap(), admin.checkpoint_saved_at("0").await.unwrap()), (None, None));
+    admin.set_checkpoint("0", "next").await.unwrap();
+    assert!(admin.checkpoint_saved_at("0").await.unwrap().is_some());
+    admin.resume(["0"]).await.unwrap();
+    fleet.settle().await.unwrap();
+    assert_eq!(load().await.value(), Some(&b"next"[..]));
+}
+
+/// The journal checks that tokens rise.
+#[tokio::test(start_paused = true)]
+async fn count_of_a_paused_group_changes_and_its_checkpoints_stay() {
+    let fleet = Fleet::new().await;
+    let ([old], admin) = (fleet.members(2).await, fleet.admin());
+    old.shards().get("1").unwrap().checkpoint().await.unwrap().save("17").await.unwrap();
+    assert_eq!(kind(admin.set_count(3).await), ErrorKind::Held);
+    admin.pause(["0", "1"]).await.unwrap();
+    fleet.settle().await.unwrap();
+    admin.set_count(3).await.unwrap();
+    sleep(15_000).await;
+    assert_eq!(kind(old.leave().await), ErrorKind::InvalidInput);
+    let [new] = fleet.members(3).await;
+    assert_eq!(fleet.shares().await, [0]);
+    admin.resume(["0", "1", "2"]).await.unwrap();
+    assert_eq!(fleet.shares().await, [3]);
+    assert_eq!(new.shards().get("1").unwrap().checkpoint().await.unwrap().value(), Some(&b"17"[..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_that_the_group_lacks_is_logged_with_its_command() {
+    let (lines, _guard) = Lines::record();
+    let fleet = Fleet::new().await;
+    for names in [&["eu"][..], &["eu", "apac", "it's"]] {
+        fleet.start(|member| member.initial_names(names.iter().copied())).await;
+        sleep(2_000).await;
+    }
+    assert!(lines.text().contains(r"dynamo-elector shards g add -- apac 'it'\''s'"), "{}", lines.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_that_sort_together_are_spread() {
+    let fleet = Fleet::new().await;
+    let names = || ["a", "b", "c", "d"].into_iter().flat_map(|topic| (0..8).map(move |part| format!("{topic}-{part}")));
+    let mut members = Vec::new();
+    for joining in [2, 2] {
+        for _ in 0..joining {
+            members.push(fleet.start(|member| member.initial_names(names())).await);
+        }
+        fleet.settle().await.unwrap();
+        for member in &members {
+            let running = member.shards().status().running;
+            assert_eq!(running.iter().filter(|name| name.starts_with('a')).count(), 8 / members.len());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_keeps_the_first_member_of_a_staggered_start_from_running_all() {
+    let fleet = Fleet::new().await;
+    for _ in 0..10 {
+        fleet.start(|member| member.count(256).max_shards(32)).await;
+        sleep(4_000).await;
+    }
+    assert_eq!(fleet.shares().await.iter().sum::<usize>(), 256);
+    assert!(fleet.journal().starts < 256 * 3 / 2, "{}", fleet.journal().starts);
 }

@@ -39,20 +39,6 @@ async fn failing_shard_restarts_in_place_beside_its_siblings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_on_which_everything_fails_leaves_and_returns() {
-    let fleet = Fleet::new().await;
-    let broken = Shards::builder(&client(&fleet).await, "g").count(4).build().unwrap();
-    let running = broken.clone();
-    tokio::spawn(async move { running.run(|_| async { Err("no disk".into()) }).await });
-    fleet.start(|member| member.count(4)).await;
-    until(|| broken.status().failing.len() == 2).await;
-    within(5_000, until(|| fleet.journal().running == 4)).await;
-    sleep(10_000).await;
-    assert_eq!(broken.status().slot, None);
-    until(|| broken.status().slot.is_some()).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn work_is_dropped_at_the_drain_timeout() {
     let fleet = Fleet::draining_for(3_600_000).await;
     let [one, _two] = fleet.members(4).await;

@@ -41,6 +41,9 @@ pub(crate) struct Shard {
     pub(crate) slot: Option<u32>,
     /// That of the map, or `failing`. The shards of a lost member are `unowned`.
     pub(crate) state: &'static str,
+    /// Of its checkpoint, if that was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) saved_ms_ago: Option<u64>,
 }
 
 /// Where a key belongs.
@@ -74,7 +77,14 @@ impl Group {
             let names = some_of(member.failing.iter().map(String::as_str), member.failing_count);
             format!("Failing on {}: {names}. Read its log.", Member::new(member).title())
         });
-        group.problems = unowned.into_iter().chain(failing).collect();
+        let limited = status.members.iter().filter(|member| member.is_limited && !is_lost(member));
+        let limited = limited.map(|member| {
+            format!(
+                "Work kept failing on {}, which takes fewer shards for now. Read its log.",
+                Member::new(member).title()
+            )
+        });
+        group.problems = crash_loop(status).into_iter().chain(unowned).chain(failing).chain(limited).collect();
         group
     }
 
@@ -137,11 +147,21 @@ impl Shard {
         let owner = members.iter().find(|member| Some(member.slot) == shard.owner && !is_lost(member));
         let state = match (shard.state, owner) {
             (ShardState::Owned | ShardState::Moving, None) => "unowned",
-            (ShardState::Owned, Some(owner)) if owner.failing.contains(&shard.name) => "failing",
+            (ShardState::Owned, Some(owner)) if shard.kills_owners || owner.failing.contains(&shard.name) => "failing",
             (state, _) => state.as_str(),
         };
-        Self { name: shard.name, slot: owner.map(|owner| owner.slot), state }
+        Self { name: shard.name, slot: owner.map(|owner| owner.slot), state, saved_ms_ago: None }
     }
+}
+
+fn crash_loop(status: &GroupStatus) -> Option<String> {
+    let killers: Vec<_> = status.map.shards().filter(|shard| shard.kills_owners).collect();
+    if !killers.is_empty() {
+        let names = some_of(killers.iter().map(|shard| shard.name.as_str()), killers.len());
+        return Some(format!("Members keep crashing when they run {names}. Pause it, and read their logs."));
+    }
+    let advice = "Members keep crashing, so new ones get shards only later. Find the process that restarts.";
+    status.map.has_crash_loop().then(|| advice.to_owned())
 }
 
 /// The map lists it until another member evicts it, and there may be none.

@@ -1,32 +1,46 @@
 //! The invariants, judged by what truly runs.
 
-use super::{CALM, END, Event, NEVER, Run, World, number};
+use super::{CALM, Event, NEVER, Run, World, number};
 use crate::shard_plan::{Mark, ShardId};
 
 /// O3: all shards run this soon after the last fault.
 const RECOVERY: u64 = 45_000;
-/// O4: no shard starts after this.
-const SETTLED: u64 = END - 20_000;
+/// G13: a shard that seems to kill its process starts this much later.
+const HELD: u64 = 60_000;
+/// O4: no shard starts this shortly before the end.
+const SETTLED: u64 = 20_000;
+/// O4: this soon after the last fault, no member or shard is blamed any more.
+const FORGIVEN: u64 = 35 * 60_000;
 
 impl World {
     pub(super) fn check_start(&mut self, node: usize, shard: &ShardId, token: u64) -> Result<(), String> {
         let term = self.nodes[node].term.as_ref().expect("a member has asked for it");
         self.counts.starts += 1;
         let (owner, over_at, leaks_handle) = (term.id, term.hard_deadline, self.rng.u8(..4) == 0);
-        let run = Run { number: self.counts.starts, owner, token, is_cancelled: false, leaks_handle, over_at };
+        let run = Run {
+            number: self.counts.starts,
+            owner,
+            token,
+            is_cancelled: false,
+            is_futile: false,
+            leaks_handle,
+            over_at,
+        };
+        self.ledger.starts[number(shard)] += 1;
+        self.ledger.moves[number(shard)] += u64::from(self.runs[number(shard)].is_some_and(|last| last.owner != owner));
         match self.runs[number(shard)].replace(run) {
             _ if self.now >= term.valid_until => Err(format!("O1: {shard} starts without a lease")),
             Some(last) if last.over_at > self.now => Err(format!("O1: {shard} starts as {run:?} beside {last:?}")),
             Some(last) if token < last.token + u64::from(last.owner != owner) => {
                 Err(format!("O2: {shard} starts as {run:?} after {last:?}"))
             }
-            _ if self.now > SETTLED => Err(format!("O4: {shard} still moves")),
+            _ if self.trouble.is_none() && self.now > self.end - SETTLED => Err(format!("O4: {shard} still moves")),
             _ => Ok(()),
         }
     }
 
     /// The work of each shard, if it runs under a lease that goes on.
-    fn healthy(&self) -> impl Iterator<Item = (usize, Run)> {
+    pub(super) fn healthy(&self) -> impl Iterator<Item = (usize, Run)> {
         let runs = self.runs.iter().enumerate().filter_map(|(number, run)| Some((number, (*run)?)));
         runs.filter(|(_, run)| !run.is_cancelled && run.over_at == NEVER)
     }
@@ -45,7 +59,19 @@ impl World {
             return Ok(());
         }
         self.queue.push(self.now + 1_000, Event::Check);
-        if self.now < CALM + RECOVERY { Ok(()) } else { Err(format!("O3: not all shards run of {:?}", self.map())) }
+        let is_held = self.maps.iter().any(|map| map.cells.iter().any(|cell| cell.history.kills()));
+        let deadline = CALM + RECOVERY + if is_held { HELD } else { 0 };
+        if self.now < deadline { Ok(()) } else { Err(format!("O3: not all shards run of {:?}", self.map())) }
+    }
+
+    /// The seed goes on until a minute after the group has forgotten its trouble.
+    pub(super) fn linger(&mut self) -> Result<(), String> {
+        self.queue.push(self.now + 5_000, Event::Linger);
+        let is_limited = self.nodes.iter().filter_map(|node| node.term.as_ref()).any(|term| term.member.is_limited());
+        if is_limited || self.map().crashes.is_some() || self.map().cells.iter().any(|cell| cell.history.fails) {
+            self.end = self.end.max(self.now + 60_000);
+        }
+        if self.now < CALM + FORGIVEN { Ok(()) } else { Err(format!("O4: {:?} is still troubled", self.map())) }
     }
 
     pub(super) fn check_balance(&self) -> Result<(), String> {

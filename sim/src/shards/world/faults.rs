@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{CALM, Event, Fault, Input, MAX_SHARDS, NEVER, WORK_HEALS, World, name};
-use crate::shard_plan::{Mark, MemberState, Rejoin};
+use crate::shard_plan::{Mark, MemberState};
 
 impl World {
     pub(super) fn meets(&mut self, fault: Fault, one_in: u8) -> bool {
@@ -27,12 +27,7 @@ impl World {
                 println!("       {node}: {fault:?} until {until}");
             }
             match fault {
-                Fault::Crash => {
-                    self.silence(node, NEVER);
-                    let state = &mut self.nodes[node];
-                    (state.term, state.rejoin, state.epoch) = (None, Rejoin::default(), state.epoch + 1);
-                    self.send(until, node, Input::Join);
-                }
+                Fault::Crash => self.crash(node, until),
                 Fault::Shutdown | Fault::SlowDrain => self.within(0, node, Input::Shutdown),
                 Fault::Freeze => {
                     self.nodes[node].frozen_until = until;
@@ -47,6 +42,13 @@ impl World {
                 Fault::FailingWork => self.nodes[node].sick_until = self.fault_end(120_000).min(WORK_HEALS),
             }
         }
+    }
+
+    pub(super) fn crash(&mut self, node: usize, restart_at: u64) {
+        self.silence(node, NEVER);
+        let state = &mut self.nodes[node];
+        (state.term, state.epoch) = (None, state.epoch + 1);
+        self.send(restart_at, node, Input::Join);
     }
 
     /// As `ShardAdmin`.

@@ -28,9 +28,9 @@ impl World {
         }
         let (id, state) = (self.acquire(slot, LeaseState::Renewed), &mut self.nodes[node]);
         let entry = Entry { term: id, joined: 0, weight: state.weight, max: state.max, state: MemberState::New };
-        let (member, since) = (Member::new(entry, map, 0, self.pace), self.now);
+        let member = Member::new(entry, map, 0, self.pace);
         state.term =
-            Some(Term { id, member, since, valid_until: NEVER, hard_deadline: NEVER, wake_at: 0, watched: Vec::new() });
+            Some(Term { id, member, valid_until: NEVER, hard_deadline: NEVER, wake_at: 0, watched: Vec::new() });
         self.within(0, node, Input::Wake);
     }
 

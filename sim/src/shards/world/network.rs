@@ -42,7 +42,7 @@ impl World {
 
     pub(super) fn write(&mut self, node: usize, map: Arc<Map>) {
         let replaces = map.revision - 1;
-        if self.now < self.throttled_until && self.rng.u8(..10) > 0 {
+        if (self.now < self.throttled_until && self.rng.u8(..10) > 0) || !self.admits(&map) {
             return self.fail(100, node);
         }
         // An attempt for which its sender no longer waits. It is the only one, or a duplicate.

@@ -1,0 +1,172 @@
+//! G9: who is to blame for work that keeps failing. Each owner marks such shards in the map, and compares.
+//!
+//! | they fail | the cause is | so |
+//! | --- | --- | --- |
+//! | on the other members too | something that all share | they stay |
+//! | here, and not on their next owners | this member | it takes no more shards for a while |
+//! | here, and on their next owners | in these shards | they wait ever longer for their next move |
+//!
+//! A member gives shards away by lowering the limit in its own entry. All members follow that, whatever their version.
+
+use std::time::Duration;
+
+use super::crashes;
+use super::map::{Crashes, Entry, History, Map, MemberState, ShardId};
+use super::ownership::Ownership;
+use super::runs::Runs;
+use crate::protocol::{Backoff, Moment};
+
+/// How long a shard is marked before it moves, by the moves that it has had. Within the first, others report too.
+const PATIENCE: [u64; History::MAX_MOVES as usize + 1] = [10, 60, 240, 960, 3_600];
+/// How long a member keeps its limit. Each return costs the shards that it gets about 20 s.
+const REST: Backoff = Backoff { first: Duration::from_secs(120), longest: Duration::from_secs(1_920) };
+/// Until then the next owners have marked the shards that fail at once.
+const VERDICT: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+struct Limit {
+    max: u32,
+    since: Moment,
+    /// The shards that have failed here.
+    failed: Vec<ShardId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Blame {
+    /// The limit in its settings.
+    max: Option<u32>,
+    limit: Option<Limit>,
+    /// Limits in a row that it has lifted, and when the last one.
+    lifted: (u32, Moment),
+    /// What the map says about crashes, and since when.
+    crashes: (Option<Crashes>, Moment),
+    forgets_crashes: bool,
+    /// What the map should say about its shards, where it says something else.
+    changes: Vec<(ShardId, History)>,
+}
+
+impl Blame {
+    pub(super) fn new(max: Option<u32>) -> Self {
+        let never = Moment::default();
+        Self {
+            max,
+            limit: None,
+            lifted: (0, never),
+            crashes: (None, never),
+            forgets_crashes: false,
+            changes: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    fn wanted_max(&self) -> Option<u32> {
+        self.limit.as_ref().map(|limit| limit.max).or(self.max)
+    }
+
+    /// Called with each map that is read.
+    pub(super) fn review(&mut self, own: &Ownership, runs: &mut Runs, now: Moment) {
+        let (Some(rank), map) = (own.rank(), own.map()) else { return };
+        if self.crashes.0 != map.crashes {
+            self.crashes = (map.crashes, now);
+        }
+        // Members take turns, and the first write serves all.
+        let memory = crashes::MEMORY + Duration::from_millis(100) * u32::from(map.entries[rank].term.slot);
+        self.forgets_crashes = map.crashes.is_some() && now.since(self.crashes.1) >= memory;
+        self.changes = changes(own, runs, now);
+        let (shares, failing) = (own.shares(), own.shares().failing.iter().sum::<usize>());
+        let is_shared = failing > 1 && failing * 2 > shares.loads.iter().sum();
+        runs.expect_recovery(is_shared, now);
+
+        let fails = |shard: &&ShardId| map.index(shard).is_some_and(|index| map.cells[index].history.fails);
+        let is_over = |limit: &mut Limit| {
+            let elsewhere = limit.failed.iter().filter(|shard| !own.running().contains(shard));
+            let (moved, fail_again) = (elsewhere.clone().count(), elsewhere.filter(fails).count());
+            (shares.surplus(rank) == 0 && !own.is_draining() && fail_again * 2 > moved)
+                || (shares.unowned > 0 && !shares.can_assign())
+                || now.since(limit.since) >= REST.pause(self.lifted.0, 1.0)
+        };
+        if self.limit.take_if(is_over).is_some() {
+            self.lifted = (self.lifted.0.saturating_add(1), now);
+        } else if shares.failing[rank] > 0 {
+            self.limit_if_due(own, rank, runs, is_shared, now);
+        }
+    }
+
+    fn limit_if_due(&mut self, own: &Ownership, rank: usize, runs: &Runs, is_shared: bool, now: Moment) {
+        let (map, shares) = (own.map(), own.shares());
+        let history = |shard: &ShardId| map.index(shard).map(|index| map.cells[index].history).unwrap_or_default();
+        let marked: Vec<&ShardId> = runs.failing().filter(|shard| history(shard).fails).collect();
+        let patience = |shard| Duration::from_secs(PATIENCE[usize::from(history(shard).moves)]);
+        let is_due = marked.iter().any(|shard| runs.still_fails_after(shard, patience(shard), now));
+        let is_too_soon = match (&self.limit, self.lifted) {
+            (Some(limit), _) => now.since(limit.since) < VERDICT,
+            (None, (lifted, at)) => is_shared && lifted > 0 && now.since(at) < REST.pause(lifted - 1, 1.0),
+        };
+        // Where most shards fail, a member without failures may just have no traffic. One shard finds that out.
+        let most = if is_shared && self.limit.is_none() { 1 } else { marked.len() };
+        let moves = most.min(room_of_healthier(own, rank));
+        if !is_due || is_too_soon || moves == 0 || shares.surplus(rank) > 0 {
+            return;
+        }
+        if self.limit.is_none() && now.since(self.lifted.1) > REST.longest * 2 {
+            self.lifted.0 = 0;
+        }
+        let max = u32::try_from(shares.loads[rank].saturating_sub(moves)).unwrap_or(u32::MAX);
+        self.limit = Some(Limit { max, since: now, failed: marked.into_iter().cloned().collect() });
+    }
+
+    pub(super) fn wants_write(&self, own: &Ownership) -> bool {
+        let Some(rank) = own.rank().filter(|_| !own.is_closed()) else { return false };
+        self.forgets_crashes || !self.changes.is_empty() || own.map().entries[rank].max != self.wanted_max()
+    }
+
+    /// Adds its findings to the successor of the map that it has reviewed. It changes no owner.
+    pub(super) fn amend(&self, own: &Ownership, next: &mut Map) {
+        let Some(slot) = own.rank().map(|rank| own.map().entries[rank].term.slot) else { return };
+        if let Some(rank) = next.rank(slot) {
+            next.entries[rank].max = self.wanted_max();
+        }
+        for (shard, history) in self.changes.iter().filter(|(shard, _)| own.running().contains(shard)) {
+            if let Some(index) = next.index(shard) {
+                next.cells[index].history = *history;
+            }
+        }
+        if self.forgets_crashes && next.crashes == self.crashes.0 {
+            crashes::forget(next);
+        }
+    }
+}
+
+fn changes(own: &Ownership, runs: &Runs, now: Moment) -> Vec<(ShardId, History)> {
+    let map = own.map();
+    let noted = map.cells.iter().enumerate().filter(|(_, cell)| cell.history != History::default());
+    let shards = noted.map(|(index, _)| map.id(index)).chain(runs.failing().cloned());
+    let change = |shard: ShardId| {
+        let stored = map.cells[map.index(&shard).filter(|_| own.running().contains(&shard))?].history;
+        let history = if runs.has_proven_itself(&shard, now) {
+            History { strikes: if stored.kills() { 0 } else { stored.strikes }, ..History::default() }
+        } else {
+            History { fails: runs.keeps_failing(&shard), ..stored }
+        };
+        (history != stored).then_some((shard, history))
+    };
+    shards.filter_map(change).collect()
+}
+
+/// How many more shards the members take on which less than half as large a share fails.
+fn room_of_healthier(own: &Ownership, rank: usize) -> usize {
+    let (loads, failing) = (&own.shares().loads, &own.shares().failing);
+    let is_healthier = |other: usize| failing[other] * loads[rank] * 2 < failing[rank] * loads[other].max(1);
+    let room = |(other, entry): (usize, &Entry)| {
+        let takes = entry.state == MemberState::Active && other != rank && is_healthier(other);
+        if takes {
+            entry.max.map_or(own.map().cells.len(), |max| (max as usize).saturating_sub(loads[other]))
+        } else {
+            0
+        }
+    };
+    own.map().entries.iter().enumerate().map(room).sum()
+}
