@@ -4,13 +4,22 @@ groups:
   - name: leader-election
     rules:
       - alert: LeaderElectionNoLeader
-        expr: sum by (name) (leader_election_master_status) < 1
+        expr: sum by (name) (leader_election_master_status) < 1 unless on (name) leader_election_draining > 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: No process has led {{ $labels.name }} for a minute.
           runbook_url: docs/runbook.md#leaderelectionnoleader
+
+      - alert: LeaderElectionDrainingForLong
+        expr: max by (name, instance) (leader_election_draining) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has been draining for an hour, and no other process can lead {{ $labels.name }}."
+          runbook_url: docs/runbook.md#leaderelectiondrainingforlong
 
       # An election that nobody reports has no series, so the alert above cannot see it. It is known by its last day.
       # The last line covers a Prometheus that has never scraped an election.
@@ -187,6 +196,7 @@ groups:
           or max by (name, job_name) (last_over_time(scheduled_job_next_run_timestamp_seconds[1d]))
           unless on (name) leader_election_master_status == 1
           ) > 0) > 300
+          unless on (name) leader_election_draining > 0
         for: 1m
         labels:
           severity: critical
@@ -195,13 +205,28 @@ groups:
           runbook_url: docs/runbook.md#scheduledjoblate
 
       - alert: ScheduledJobFailing
-        expr: max by (name, job_name) (scheduled_job_consecutive_failures and on (name, instance) leader_election_master_status == 1) > 2
+        expr: >-
+          max by (name, job_name) (scheduled_job_consecutive_failures
+          and on (name, instance) (leader_election_master_status == 1 or leader_election_draining == 1)
+          unless on (name, job_name, instance) scheduled_job_paused == 1) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: The last {{ $value }} runs of {{ $labels.job_name }} of {{ $labels.name }} have not succeeded.
           runbook_url: docs/runbook.md#scheduledjobfailing
+
+      - alert: ScheduledJobBehind
+        expr: >-
+          max by (name, job_name) (scheduled_job_behind
+          and on (name, instance) (leader_election_master_status == 1 or leader_election_draining == 1)
+          unless on (name, job_name, instance) scheduled_job_paused == 1) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job_name }} of {{ $labels.name }} has missed an occurrence, and has not succeeded since."
+          runbook_url: docs/runbook.md#scheduledjobbehind
 
       - alert: ScheduledJobMissed
         expr: >-

@@ -47,8 +47,8 @@ tests:
       - {series: 'dynamodb_locks_ended_total{instance="a", reason="deadline"}', values: '0+0x321'}
       - {series: 'scheduled_job_next_run_timestamp_seconds{name="e", job_name="j", instance="a"}', values: '300+0x19 600+0x19 900+0x19 1200+0x19 1500+0x240'}
       - {series: 'scheduled_job_next_run_timestamp_seconds{name="e", job_name="j", instance="b"}', values: '0+0x79 1500+0x19 1800+0x19 2100+0x19 2400+0x19 2700+0x19 3000+0x19 3300+0x19 3600+0x19 3900+0x19 4200+0x19 4500+0x19 4800+0x19'}
-      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="j", instance="a"}', values: '0+0x59 1+0x19 2+0x240'}
-      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="j", instance="b"}', values: '0+0x79 2+0x19 0+0x220'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="j", instance="a"}', values: '0+0x69 1+0x9 2+0x240'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="j", instance="b"}', values: '0+0x79 2+0x5 0+0x234'}
       - {series: 'scheduled_job_runs_total{name="e", job_name="j", instance="a", outcome="succeeded"}', values: '0+0x19 1+0x19 2+0x281'}
       - {series: 'scheduled_job_runs_total{name="e", job_name="j", instance="a", outcome="failed"}', values: '0+0x59 1+0x19 2+0x240'}
       - {series: 'scheduled_job_runs_total{name="e", job_name="j", instance="b", outcome="succeeded"}', values: '0+0x19 1+0x19 2+0x19 3+0x19 4+0x19 5+0x19 6+0x19 7+0x19 8+0x19 9+0x19 10+0x19 11+0x19 12+0x19 13+0x19 14+0x19 15+0x19'}
@@ -581,12 +581,12 @@ tests:
             exp_annotations:
               summary: "crashed of two was due 7m 0s ago, and no process has started it."
               runbook_url: docs/runbook.md#scheduledjoblate
-  # The third run in a row fails. Another job works again since the last handoff.
+  # One run fails. Another job works again since the last handoff.
   - interval: 15s
     input_series:
       - {series: 'leader_election_master_status{name="e", instance="a"}', values: '0+0x80'}
       - {series: 'leader_election_master_status{name="e", instance="b"}', values: '1+0x80'}
-      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="broken", instance="b"}', values: '2+0x20 3+0x60'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="broken", instance="b"}', values: '0+0x20 1+0x60'}
       - {series: 'scheduled_job_consecutive_failures{name="e", job_name="repaired", instance="a"}', values: '9+0x80'}
       - {series: 'scheduled_job_consecutive_failures{name="e", job_name="repaired", instance="b"}', values: '0+0x80'}
     alert_rule_test:
@@ -596,8 +596,37 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, name: e, job_name: broken}
             exp_annotations:
-              summary: "The last 3 runs of broken of e have not succeeded."
+              summary: "The last 1 runs of broken of e have not succeeded."
               runbook_url: docs/runbook.md#scheduledjobfailing
+  # A leader drains for more than an hour, and holds a job back. Another job is behind, and a paused one has failed.
+  - interval: 1m
+    input_series:
+      - {series: 'leader_election_master_status{name="e", instance="a"}', values: '1 0+0x70'}
+      - {series: 'leader_election_draining{name="e", instance="a"}', values: '0 1+0x70'}
+      - {series: 'scheduled_job_next_run_timestamp_seconds{name="e", job_name="daily", instance="a"}', values: '120+0x70'}
+      - {series: 'scheduled_job_behind{name="e", job_name="slow", instance="a"}', values: '0+0x9 1+0x60'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="off", instance="a"}', values: '1+0x70'}
+      - {series: 'scheduled_job_paused{name="e", job_name="off", instance="a"}', values: '1+0x70'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: ScheduledJobBehind}
+      - eval_time: 16m
+        alertname: ScheduledJobBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, name: e, job_name: slow}
+            exp_annotations:
+              summary: "slow of e has missed an occurrence, and has not succeeded since."
+              runbook_url: docs/runbook.md#scheduledjobbehind
+      - {eval_time: 59m, alertname: LeaderElectionNoLeader}
+      - {eval_time: 59m, alertname: ScheduledJobLate}
+      - {eval_time: 59m, alertname: ScheduledJobFailing}
+      - {eval_time: 59m, alertname: LeaderElectionDrainingForLong}
+      - eval_time: 62m
+        alertname: LeaderElectionDrainingForLong
+        exp_alerts:
+          - exp_labels: {severity: warning, name: e, instance: a}
+            exp_annotations:
+              summary: "a has been draining for an hour, and no other process can lead e."
+              runbook_url: docs/runbook.md#leaderelectiondrainingforlong
   # `nightly` does not run once. `secondly` misses ten occurrences at a handoff. A run of `minutely` takes ten minutes.
   - interval: 15s
     input_series:

@@ -6,6 +6,7 @@ mod admin;
 mod builder;
 mod definitions;
 mod driver;
+mod failure;
 mod job;
 mod job_clock;
 mod job_status;
@@ -19,10 +20,11 @@ mod time;
 #[cfg(feature = "test-util")]
 pub(crate) mod wall_clock;
 
-pub use admin::ScheduleAdmin;
+pub use admin::{Cancellation, ScheduleAdmin};
 pub use builder::{Schedule, ScheduleBuilder};
 pub use definitions::JobSet;
+pub use failure::{FailureKind, JobFailure};
 pub use job::Job;
-pub use job_status::{JobStatus, PauseStatus, RunState, RunStatus, ScheduleSummary};
+pub use job_status::{FailureStatus, JobStatus, MissedStatus, PauseStatus, RunState, RunStatus, ScheduleSummary};
 pub use plan::{CatchUp, Delivery, Overlap};
-pub use run::{Run, RunCause};
+pub use run::{Lingering, Run, RunCause};

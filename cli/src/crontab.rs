@@ -16,3 +16,4 @@ mod times;
 
 pub(crate) use content::{Crontab, Entry, Finding};
 pub(crate) use file::{CrontabFile, Purpose};
+pub(crate) use options::Leftovers;

@@ -29,12 +29,12 @@ mod waiting;
 
 pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock};
-pub(crate) use driver::Supervisor;
+pub(crate) use driver::{Background, Supervisor};
 pub(crate) use files::Files;
 pub(crate) use health::CheckOptions;
-pub(crate) use hooks::{HookOptions, Terms};
+pub(crate) use hooks::{Hook, HookOptions, Terms};
 pub(crate) use lease::{Lease, Until};
-pub(crate) use lines::Label;
+pub(crate) use lines::{Label, Tail};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{GuardedLease, check_system, raise_file_limit, reap_orphans, run_role};
 pub(crate) use signals::{StopSignals, hold_signals, release_signals};

@@ -102,6 +102,16 @@ pub(crate) enum Mutant {
     BacklogCutShort,
     /// S2 broken: a removed job forgets its runs, and starts them again when it returns.
     RetiresWhileRunning,
+    /// S7 broken: each failure during a drain counts as an interruption.
+    FailureInDrainInterrupts,
+    /// S6 broken: the wait for a drain makes an occurrence late.
+    DrainMakesLate,
+    /// S4, S6 broken: a job whose name has changed with its work begins anew.
+    EditedJobIsNew,
+    /// S8 broken: runs that an operator has cancelled go on.
+    AbortIgnored,
+    /// S8 broken: a cancellation also stops runs that began after it.
+    AbortHitsLaterRuns,
 
     // In the driver, the settings or the store of the simulator and the model check.
     /// The margin for clocks and for noticing is gone: the holder believes in the whole lease.

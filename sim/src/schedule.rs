@@ -2,7 +2,7 @@
 //! deposed and hand off, and the writes of earlier ones arrive late. Everything follows from the seed.
 //!
 //! What decides is the real code. The simulator keeps the time, the network and the truth about runs, and checks S1 to
-//! S6 (see `src/schedule/plan/mod.rs`).
+//! S8 (see `src/schedule/plan/mod.rs`).
 
 mod audit;
 mod checks;

@@ -105,6 +105,16 @@ impl Elector {
     }
 
     #[cfg(feature = "schedule")]
+    pub(crate) fn candidate_name(&self) -> &str {
+        &self.inner.settings.candidate_name
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(crate) fn drain_timeout(&self) -> std::time::Duration {
+        self.inner.settings.drain_timeout
+    }
+
+    #[cfg(feature = "schedule")]
     pub(crate) fn locks(&self) -> &crate::lock::LockClient {
         &self.inner.locks
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::admin::ScheduleAdmin;
 use super::definitions::{Definitions, JobSet, Work};
+use super::failure::{JobFailure, OnFailure};
 use super::job::Job;
 use super::job_clock::JobClock;
 use super::reporter::Reporter;
@@ -69,6 +70,7 @@ pub struct ScheduleBuilder {
     jobs: JobSet,
     control_poll: Duration,
     drain_limit: Duration,
+    on_failure: OnFailure,
     clock: JobClock,
 }
 
@@ -88,6 +90,7 @@ impl Schedule {
             jobs: JobSet::new(),
             control_poll: CONTROL_POLL,
             drain_limit: Duration::MAX,
+            on_failure: OnFailure::default(),
             clock,
         }
     }
@@ -224,6 +227,17 @@ impl ScheduleBuilder {
         self
     }
 
+    /// Calls this when a run has failed for good, has timed out or was interrupted for good, and when occurrences are
+    /// missed as late or overlapping.
+    ///
+    /// The leader that records a failure calls it, once. If that leader crashes right then, nobody does, and the failure
+    /// shows only in [`JobStatus`](super::JobStatus). The callback runs in the task of all jobs, so it must not block:
+    /// send to a channel, or spawn a task. Its panics are caught.
+    pub fn on_failure(mut self, callback: impl Fn(JobFailure) + Send + Sync + 'static) -> Self {
+        self.on_failure = OnFailure(Some(Arc::new(callback)));
+        self
+    }
+
     /// Sets the clock of this process ahead, to test replicas whose clocks differ.
     #[cfg(feature = "test-util")]
     pub fn clock_ahead(mut self, time: Duration) -> Self {
@@ -245,7 +259,7 @@ impl ScheduleBuilder {
     /// has more than the 2,048 bytes of a key, if all names, with 3 bytes more for each, exceed 380,000 bytes, or
     /// the digest 128.
     pub fn build(self) -> Result<Schedule, Error> {
-        let Self { elector, jobs, control_poll, drain_limit, clock } = self;
+        let Self { elector, jobs, control_poll, drain_limit, on_failure, clock } = self;
         if control_poll < MIN_CONTROL_POLL {
             let why = format!("the control poll {control_poll:?} is too short: use at least {MIN_CONTROL_POLL:?}");
             return Err(Error::new(ErrorKind::InvalidInput, why));
@@ -267,6 +281,7 @@ impl ScheduleBuilder {
             definitions,
             control_poll,
             drain_limit,
+            on_failure,
         };
         Ok(Schedule { elector, jobs: Arc::new(jobs) })
     }

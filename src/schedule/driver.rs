@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::Either;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -12,15 +11,18 @@ use tokio::task::{Id, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::definitions::{Definition, Work};
+use super::failure::{OnFailure, TIMED_OUT};
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
-use super::plan::{JobControl, JobState, JobTerm, Occurrence, OpenRun, Planner, Step};
+use super::plan::{
+    JobControl, JobState, JobTerm, News, Occurrence, OpenRun, Planner, RunEnd, Step, Transfer, transfer,
+};
 use super::reporter::Reporter;
-use super::run::Run;
+use super::run::{Link, Run};
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
-use crate::protocol::{Consistency, Version};
+use crate::protocol::{Backoff, Consistency, Version};
 use crate::store::{Versioned, truncated};
 use crate::telemetry::RunSpan;
 use crate::work::{self, Outcome};
@@ -28,10 +30,16 @@ use crate::work::{self, Outcome};
 /// How many characters of a run's error the log gets, and how many the record.
 const MAX_LOGGED: usize = 2_000;
 const MAX_STORED: usize = 160;
+/// How many characters of the name of its host a record gets.
+const MAX_HOST: usize = 64;
 
 /// What one job is to do.
 #[derive(Clone)]
 pub(super) struct Orders {
+    /// It changes when another job takes the place of this one, and goes on with its runs.
+    pub(super) name: String,
+    /// The former names whose records move to this one.
+    pub(super) replaces: Vec<String>,
     /// `None`: it was removed.
     pub(super) definition: Option<Arc<Definition>>,
     pub(super) control: JobControl,
@@ -40,7 +48,7 @@ pub(super) struct Orders {
 impl PartialEq for Orders {
     fn eq(&self, other: &Self) -> bool {
         let version = |orders: &Self| orders.definition.as_ref().map(Arc::as_ptr);
-        version(self) == version(other) && self.control == other.control
+        self.name == other.name && version(self) == version(other) && self.control == other.control
     }
 }
 
@@ -61,17 +69,9 @@ pub(super) struct JobDriver {
     pub(super) clock: JobClock,
     /// How long it may take to notice that the clock was set, or that a failing store works again.
     pub(super) control_poll: Duration,
+    pub(super) on_failure: OnFailure,
     /// What the control record may not show yet.
     pub(super) progress: Mutex<BTreeMap<String, Progress>>,
-}
-
-/// What the task of a run returns.
-enum RunEnd {
-    Succeeded,
-    /// Its leadership has told it to stop.
-    Stopped,
-    /// With the reason for the record.
-    Failed(String),
 }
 
 /// The job during one term.
@@ -79,20 +79,29 @@ struct Leading<'a> {
     driver: &'a JobDriver,
     overtime: &'a Overtime,
     leadership: &'a LeadershipView,
+    name: String,
+    /// The former names whose records have not moved yet. The job does nothing else until they have.
+    former: Vec<String>,
     record: Document<JobState>,
     reporter: Reporter,
     orders: watch::Receiver<Orders>,
     /// The latest one, also after the job was removed.
     definition: Arc<Definition>,
     has_retired: bool,
+    /// As `job` knows it.
+    is_draining: bool,
+    /// Requests in a row that have failed.
+    failures: u32,
     job: JobTerm,
     /// The version of the record that `job` knows.
     version: Option<Version>,
     /// The last state that was reported.
     reported: Option<JobState>,
     /// Dropping it aborts all runs.
-    tasks: JoinSet<RunEnd>,
-    runs: HashMap<Id, (Occurrence, CancellationToken)>,
+    tasks: JoinSet<Outcome>,
+    runs: HashMap<Id, (Occurrence, Arc<Link>)>,
+    /// How attempts have ended, until the record shows it.
+    outcomes: BTreeMap<Occurrence, Outcome>,
 }
 
 impl JobDriver {
@@ -101,24 +110,57 @@ impl JobDriver {
     pub(super) async fn lead(&self, definition: Arc<Definition>, orders: watch::Receiver<Orders>) -> Option<String> {
         let (timetable, policy) = (definition.job.timetable.clone(), definition.job.policy);
         let planner = Planner { timetable, policy, token: self.leadership.fencing_token() };
+        let Orders { name, replaces: former, .. } = orders.borrow().clone();
+        let host = truncated(self.elector.candidate_name(), MAX_HOST);
         let mut leading = Leading {
             driver: self,
             overtime: &self.overtime,
             leadership: &self.leadership,
-            record: Document::new(self.elector.locks(), self.elector.key().job(&definition.job.name)),
+            record: self.record(&name),
+            name,
+            former,
             reporter: definition.reporter.clone(),
             orders,
             definition,
             has_retired: false,
-            job: JobTerm::new(planner).added_at(self.clock.now()),
+            is_draining: false,
+            failures: 0,
+            job: JobTerm::new(planner).added_at(self.clock.now()).on_host(host),
             version: None,
             reported: None,
             tasks: JoinSet::new(),
             runs: HashMap::new(),
+            outcomes: BTreeMap::new(),
         };
         leading.reporter.led();
         while leading.step().await {}
-        leading.has_retired.then(|| leading.definition.job.name.clone())
+        leading.has_retired.then_some(leading.name)
+    }
+
+    pub(super) fn record(&self, job: &str) -> Document<JobState> {
+        Document::new(self.elector.locks(), self.elector.key().job(job))
+    }
+
+    /// Moves the record of a job to its new name. `false` if another write came first.
+    async fn move_record(&self, from: &str, to: &str) -> Result<bool, Error> {
+        let (from, to) = (self.record(from), self.record(to));
+        let old = match from.read(Consistency::Strong).await {
+            Ok(Some(old)) => old,
+            // A damaged record must not stop the job that replaces it.
+            Err(error) if !ErrorKind::OF_RECORDS.contains(&error.kind()) => return Err(error),
+            _ => return Ok(true),
+        };
+        let (version, new) = to.read(Consistency::Strong).await?.map(|new| (new.version, new.content)).unzip();
+        let Some(Transfer { copy, rest }) = transfer(&old.content, new.as_ref(), self.leadership.fencing_token())
+        else {
+            return Ok(true);
+        };
+        if let Some(copy) = copy
+            && to.replace(version, copy).await?.is_err()
+        {
+            return Ok(false);
+        }
+        Ok(from.replace(Some(old.version), rest).await?.is_ok())
     }
 }
 
@@ -126,9 +168,26 @@ impl Leading<'_> {
     /// Does the next step. `false` if nothing is left to do in this term.
     async fn step(&mut self) -> bool {
         self.notice_end();
-        let Orders { definition, control } = self.orders.borrow_and_update().clone();
+        let Orders { name, replaces, definition, control } = self.orders.borrow_and_update().clone();
         let now = self.driver.clock.now();
+        self.is_draining = self.overtime.is_draining();
+        self.job.set_draining(self.is_draining, now);
+        if name != self.name {
+            (self.record, self.name, self.former) = (self.driver.record(&name), name, replaces);
+            self.job.on_failure();
+        }
+        if let Some(former) = self.former.first() {
+            match self.driver.move_record(former, &self.name).await {
+                Ok(true) => self.reporter.replaced(&self.former.remove(0), &self.name),
+                Ok(false) => {}
+                Err(error) => return self.failed(&error).await,
+            }
+            return true;
+        }
         if let Some(definition) = definition {
+            if definition.job.name != self.definition.job.name {
+                self.reporter = definition.reporter.clone();
+            }
             if !definition.reporter.is(&self.definition.reporter) {
                 // It was away, however briefly, and its gauges need the record again.
                 self.job.remove();
@@ -148,8 +207,12 @@ impl Leading<'_> {
                 Err(error) => return self.failed(&error).await,
             },
             Step::Start(run) => self.start(&run),
-            Step::Cancel(occurrence) => {
-                self.runs.values().filter(|(run, _)| *run == occurrence).for_each(|(_, token)| token.cancel());
+            Step::Cancel(occurrence) => self.link(occurrence).for_each(|link| link.dismiss()),
+            Step::Abort(occurrence) => {
+                for link in self.link(occurrence) {
+                    link.dismiss();
+                    link.aborted.cancel();
+                }
             }
             Step::Wait(until) => self.wait(until).await,
             Step::Done if !self.is_leading() && !self.overtime.over.is_cancelled() => self.wait(None).await,
@@ -176,7 +239,7 @@ impl Leading<'_> {
 
     fn known(&mut self, stored: Option<Versioned<JobState>>) {
         let (version, state) = stored.map(|stored| (stored.version, stored.content)).unzip();
-        self.version = version;
+        (self.version, self.failures) = (version, 0);
         // What the next leader has written is its own news.
         if let Some(state) = state.as_ref().filter(|state| state.token <= self.leadership.fencing_token()) {
             let timetable = &self.definition.job.timetable;
@@ -186,18 +249,34 @@ impl Leading<'_> {
             };
             self.reporter.changed(self.reported.as_ref(), state, next);
             let progress = Progress { served: state.served, resumed: state.resumed };
-            self.driver.progress.lock().insert(self.definition.job.name.clone(), progress);
+            self.driver.progress.lock().insert(self.name.clone(), progress);
+            self.tell_of_failures(state);
             self.reported = Some(state.clone());
         }
         self.job.on_record(state, self.driver.clock.now());
+    }
+
+    /// Each failure is told by the leader that has recorded it, so no two tell the same.
+    fn tell_of_failures(&mut self, state: &JobState) {
+        let (token, on_failure) = (self.leadership.fencing_token(), &self.driver.on_failure);
+        if let Some(before) = self.reported.as_ref().filter(|_| state.token == token) {
+            let News { ended, missed, .. } = News::between(before, state);
+            ended
+                .iter()
+                .for_each(|run| on_failure.ended(&self.name, state, run, self.outcomes.remove(&run.occurrence)));
+            missed.into_iter().for_each(|(why, number)| on_failure.missed(&self.name, state, why, number));
+        }
+        self.outcomes.retain(|run, _| state.open.iter().any(|open| open.occurrence == *run && open.is_in_progress()));
     }
 
     /// The store has failed, or the record can't be used. `false` if there is no time to try again.
     async fn failed(&mut self, error: &Error) -> bool {
         self.job.on_failure();
         self.reporter.store_failed(error);
-        let pause = self.record.locks.timing().poll();
-        tokio::time::sleep(pause).await;
+        let poll = self.record.locks.timing().poll();
+        let jitter = self.record.locks.context().background_random.jitter();
+        tokio::time::sleep(Backoff { first: poll / 4, longest: poll * 2 }.pause(self.failures, jitter)).await;
+        self.failures = self.failures.saturating_add(1);
         self.is_leading() || !self.runs.is_empty() || !self.overtime.over.is_cancelled()
     }
 
@@ -223,54 +302,64 @@ impl Leading<'_> {
     fn start(&mut self, run: &OpenRun) {
         // The term may have ended during the write. Then the next leader decides.
         self.notice_end();
-        let (leadership, earlier) = if self.is_leading() {
-            (self.leadership.clone(), Some(self.overtime.earlier_runs.subscribe()))
+        let Overtime { earlier_runs, all_runs, .. } = self.overtime;
+        let (leadership, drains) = if self.is_leading() {
+            (self.leadership.clone(), vec![all_runs.clone(), earlier_runs.clone()])
         } else if self.overtime.left().is_some() {
-            (self.overtime.leadership.clone(), None)
+            (self.overtime.leadership.clone(), vec![all_runs.clone()])
         } else {
             self.job.end();
-            return self.job.on_run_end(run.occurrence, false);
+            return self.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
         };
-        let (occurrence, token) = (run.occurrence, leadership.token());
+        let (occurrence, link) = (run.occurrence, Link::new(leadership.token(), drains));
         self.reporter.started(run);
-        let run = Run::new(&self.definition.job.name, run, leadership, token.clone());
-        let (reporter, span) = (self.reporter.clone(), RunSpan::new(run.id(), run.attempt()));
-        let (work, timeout) = (self.definition.work.clone(), self.definition.job.timeout);
+        let run = Run::new(&self.name, run, leadership.clone(), Arc::clone(&link));
+        let (span, lingering) = (RunSpan::new(run.id(), run.attempt()), run.linger());
+        let (Work(work), timeout) = (self.definition.work.clone(), self.definition.job.timeout);
+        let limit = time_limit(timeout, link.aborted.clone(), self.driver.elector.drain_timeout());
         let run = async move {
-            let _earlier = earlier;
-            let failed = |why: &str| {
-                reporter.failed(occurrence, &truncated(why, MAX_LOGGED));
-                RunEnd::Failed(truncated(why, MAX_STORED))
-            };
-            match run_work(work, run, timeout).await {
-                Outcome::Ended => RunEnd::Succeeded,
-                Outcome::Stopped => RunEnd::Stopped,
-                Outcome::Failed(failure) => failed(failure.why()),
-                Outcome::TimedOut => failed("it exceeded its timeout and was dropped"),
-            }
+            let _lingering = lingering;
+            // In a block, because what runs before the future of the work exists may panic, too.
+            work::run(async move { work(run).await }, limit, || leadership.ensure(Duration::ZERO).is_err()).await
         };
         let task = self.tasks.spawn(span.around(run));
-        self.runs.insert(task.id(), (occurrence, token));
+        self.runs.insert(task.id(), (occurrence, link));
+    }
+
+    fn link(&self, occurrence: Occurrence) -> impl Iterator<Item = &Arc<Link>> {
+        self.runs.values().filter(move |(run, _)| *run == occurrence).map(|(_, link)| link)
+    }
+
+    /// The task of a run has ended. `None`: a subscriber has panicked.
+    fn ended(&mut self, task: Id, outcome: Option<Outcome>) {
+        let Some((occurrence, link)) = self.runs.remove(&task) else { return };
+        // A run that has stopped because the term ends has not failed.
+        self.notice_end();
+        let stored = |why: &str| {
+            self.reporter.failed(occurrence, &truncated(why, MAX_LOGGED));
+            truncated(why, MAX_STORED)
+        };
+        let end = match &outcome {
+            Some(Outcome::Ended) => RunEnd::Succeeded,
+            Some(Outcome::Stopped) => RunEnd::Stopped(None),
+            Some(Outcome::Failed(failure)) => link.failure(stored(failure.why())),
+            Some(Outcome::TimedOut) => RunEnd::Failed(stored(TIMED_OUT)),
+            None => RunEnd::Failed(stored("it panicked")),
+        };
+        self.job.on_run_end(occurrence, end);
+        self.outcomes.extend(outcome.map(|outcome| (occurrence, outcome)));
     }
 
     /// Waits until something changes, and not past `until`.
     async fn wait(&mut self, until: Option<Timestamp>) {
         let (is_leading, is_busy) = (self.is_leading(), !self.runs.is_empty());
-        let Overtime { begun, over, .. } = self.overtime;
+        let Overtime { begun, over, all_runs, .. } = self.overtime;
         tokio::select! { biased;
-            Some(ended) = self.tasks.join_next_with_id() => {
-                // A subscriber or a destructor has panicked: the run has failed.
-                let (task, end) = ended.unwrap_or_else(|error| (error.id(), RunEnd::Failed("it panicked".to_owned())));
-                if let Some((occurrence, _)) = self.runs.remove(&task) {
-                    // A run that has stopped because the term ends has not failed.
-                    self.notice_end();
-                    match end {
-                        RunEnd::Succeeded => self.job.on_run_end(occurrence, true),
-                        RunEnd::Stopped => self.job.on_run_end(occurrence, false),
-                        RunEnd::Failed(why) => self.job.on_run_failure(occurrence, why),
-                    }
-                }
-            }
+            Some(ended) = self.tasks.join_next_with_id() => match ended {
+                Ok((task, outcome)) => self.ended(task, Some(outcome)),
+                Err(error) => self.ended(error.id(), None),
+            },
+            () = all_runs.closed(), if self.is_draining => {}
             () = self.leadership.cancelled(), if is_leading => {}
             () = begun.cancelled(), if !is_leading && !begun.is_cancelled() => {}
             () = over.cancelled(), if !is_leading && !over.is_cancelled() => {}
@@ -280,13 +369,14 @@ impl Leading<'_> {
     }
 }
 
-/// Runs user code to its end, or until its timeout is over.
-async fn run_work(Work(work): Work, run: Run, timeout: Option<Duration>) -> Outcome {
-    let leadership = run.leadership().clone();
-    let timeout = match timeout {
-        Some(timeout) => Either::Left(tokio::time::sleep(timeout)),
-        None => Either::Right(std::future::pending()),
+/// Ends when an attempt is dropped: at its timeout, or when it has had `grace` to stop for an operator.
+async fn time_limit(timeout: Option<Duration>, aborted: CancellationToken, grace: Duration) {
+    let aborted = async {
+        aborted.cancelled().await;
+        tokio::time::sleep(grace).await;
     };
-    // In a block, because what runs before the future of the work exists may panic, too.
-    work::run(async move { work(run).await }, timeout, || leadership.ensure(Duration::ZERO).is_err()).await
+    match timeout {
+        Some(timeout) => drop(tokio::time::timeout(timeout, aborted).await),
+        None => aborted.await,
+    }
 }

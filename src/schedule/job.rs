@@ -25,6 +25,8 @@ pub struct Job {
     overlap: Overlap,
     retries: Retries,
     timeout: Option<Duration>,
+    replaces: Option<String>,
+    has_derived_name: bool,
     /// A setting that the job can't have.
     misfit: Option<&'static str>,
 }
@@ -46,13 +48,27 @@ pub(super) struct CheckedJob {
     pub(super) doubt: Option<&'static str>,
     pub(super) policy: Policy,
     pub(super) timeout: Option<Duration>,
+    pub(super) replaces: Option<String>,
+    pub(super) has_derived_name: bool,
 }
 
 impl Job {
     fn new(name: String, times: Times) -> Self {
         let retries = Retries { at_most: 0, pause: Duration::from_secs(10) };
         let (catch_up, overlap) = (CatchUp::default(), Overlap::default());
-        Self { name, times, delivery: None, catch_up, overlap, retries, timeout: None, misfit: None }
+        let (replaces, has_derived_name) = (None, false);
+        Self {
+            name,
+            times,
+            delivery: None,
+            catch_up,
+            overlap,
+            retries,
+            timeout: None,
+            replaces,
+            has_derived_name,
+            misfit: None,
+        }
     }
 
     /// Runs at the times of a cron expression, by default in UTC.
@@ -154,6 +170,22 @@ impl Job {
         self
     }
 
+    /// Renames a job. If this one appears in the same change in which `former` disappears, it takes over that job's runs
+    /// in progress, its backlog, its history and its pause. Further attempts and runs have ids with the new name.
+    pub fn replaces(mut self, former: impl Into<String>) -> Self {
+        self.replaces = Some(former.into());
+        self
+    }
+
+    /// Says that the name changes with the work: it is a stem, `-` and eight hexadecimal digits of a hash.
+    ///
+    /// Such a job [replaces](Self::replaces) the one with a name of that form that has the same stem, or else the same
+    /// timetable. If several fit equally well, it replaces none.
+    pub fn derived_name(mut self) -> Self {
+        self.has_derived_name = true;
+        self
+    }
+
     /// The name, which identifies its record, its pause and its runs.
     pub fn name(&self) -> &str {
         &self.name
@@ -220,6 +252,7 @@ impl Job {
             return Err(self.invalid("needs at_most_once() or at_least_once(): may an interrupted run be repeated?"));
         };
         let policy = Policy { delivery, catch_up: self.catch_up, overlap: self.overlap, retries: self.retries };
-        Ok(CheckedJob { name, timetable, doubt, policy, timeout: self.timeout })
+        let (replaces, has_derived_name) = (self.replaces.clone(), self.has_derived_name);
+        Ok(CheckedJob { name, timetable, doubt, policy, timeout: self.timeout, replaces, has_derived_name })
     }
 }

@@ -3,8 +3,11 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use jiff::Timestamp;
+
 use super::plan::{
-    Backfill, Control, Gap, JobState, Missed, OpenRun, PastRun, Pause, RequestKind, RunOutcome, Timetable,
+    Backfill, Control, Gap, JobState, LastFailure, Missed, Occurrence, OpenRun, PastRun, Pause, RequestKind,
+    RunOutcome, Timetable,
 };
 use super::time::system_time;
 use crate::error::Error;
@@ -46,6 +49,18 @@ pub struct JobStatus {
     pub missed: u64,
     /// Why the last failed attempt has failed, in up to 160 characters. `None` once a run has succeeded.
     pub last_failure: Option<String>,
+    /// When the last successful run ended.
+    pub last_success: Option<SystemTime>,
+    /// The latest run that has failed or was interrupted, also if others have succeeded since.
+    pub last_failed_run: Option<FailureStatus>,
+    /// The occurrences that never ran, for each reason that has some.
+    pub missed_by_reason: Vec<MissedStatus>,
+    /// An occurrence was missed as late or overlapping, and no run has succeeded since.
+    pub is_behind: bool,
+    /// Until this time it waits for a leader that drains, and is not overdue. The leader extends it while it drains.
+    pub waits_for_drain: Option<SystemTime>,
+    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that has its runs in progress.
+    pub host: Option<String>,
     /// Occurrences of backfills that have not started yet.
     pub backfill_left: usize,
     /// Those of the same backfills that have.
@@ -58,6 +73,30 @@ pub struct JobStatus {
     pub error: Option<String>,
 }
 
+/// A run that has failed or was interrupted.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct FailureStatus {
+    /// When it ended.
+    pub ended: SystemTime,
+    /// The [candidate name](crate::ElectorBuilder::candidate_name) of its process. Earlier releases do not record it.
+    pub host: Option<String>,
+    /// The start of its error, or `interrupted`.
+    pub reason: Option<String>,
+}
+
+/// The occurrences of a job that were missed for one reason.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct MissedStatus {
+    /// `overlap`, `late`, `paused` or `rescheduled`.
+    pub reason: &'static str,
+    /// How many since the job exists.
+    pub number: u64,
+    /// When the latest one was due. Earlier releases do not record it.
+    pub latest: Option<SystemTime>,
+}
+
 /// Why a job is paused.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
@@ -68,6 +107,8 @@ pub struct PauseStatus {
     pub reason: String,
     /// Since when.
     pub since: SystemTime,
+    /// Whether a leader has seen it. Until then, one that leads may still start runs.
+    pub is_confirmed: bool,
 }
 
 /// One run of a job.
@@ -84,7 +125,7 @@ pub struct RunStatus {
     pub ended: Option<SystemTime>,
     /// What has become of it.
     pub state: RunState,
-    /// Why it has [failed](RunState::Failed), in up to 160 characters.
+    /// Why it has [failed](RunState::Failed), in up to 160 characters, or that an operator has cancelled it.
     pub reason: Option<String>,
     /// While it is [running](RunState::Running), that of its leader. If a later term has begun, it was interrupted.
     pub fencing_token: Option<u64>,
@@ -103,7 +144,7 @@ pub enum RunState {
     Succeeded,
     /// It has returned an error, has panicked, or took too long.
     Failed,
-    /// It has made way for a newer run.
+    /// It has made way for a newer run, or an operator has cancelled it.
     Cancelled,
     /// Its leader has crashed or lost its lease. Whether it had an effect is unknown.
     Interrupted,
@@ -160,13 +201,19 @@ impl JobStatus {
             name: name.to_owned(),
             timetable: state.timetable.clone(),
             next: timetable.and_then(|timetable| timetable.without(&gaps).next_after(state.decided)).map(system_time),
-            paused: pause.map(PauseStatus::new),
+            paused: pause.map(|pause| PauseStatus::new(pause, is_removed || has_seen_pause(name, state, control))),
             open: state.open.iter().map(RunStatus::open).collect(),
             past: state.past_with_reasons().map(RunStatus::past).collect(),
             failures: state.failures,
             runs: state.runs(),
             missed: Missed::ALL.into_iter().map(|why| totals.missed(why)).sum(),
             last_failure: state.failure.clone(),
+            last_success: state.last_success().map(system_time),
+            last_failed_run: FailureStatus::last(state),
+            missed_by_reason: Missed::ALL.into_iter().filter_map(|why| MissedStatus::new(state, why)).collect(),
+            is_behind: state.is_behind(),
+            waits_for_drain: state.drain.map(|(_, until)| system_time(until)),
+            host: state.host.clone(),
             backfill_left: ranges.iter().filter_map(|range| range.left(&state.timetable)).sum(),
             backfill_started: ranges.iter().map(|range| range.started).sum(),
             triggers_left,
@@ -183,16 +230,41 @@ impl JobStatus {
     pub(super) fn unusable(name: &str, pause: Option<&Pause>, error: &Error) -> Self {
         Self {
             name: name.to_owned(),
-            paused: pause.map(PauseStatus::new),
+            paused: pause.map(|pause| PauseStatus::new(pause, true)),
             error: Some(error.to_string()),
             ..Self::default()
         }
     }
 }
 
+/// Whether the record of a job shows its present pause, and not an earlier one.
+pub(super) fn has_seen_pause(job: &str, state: &JobState, control: &Control) -> bool {
+    state.is_paused && control.resumed.get(job).is_none_or(|resumed| *resumed <= state.resumed)
+}
+
+impl FailureStatus {
+    fn last(state: &JobState) -> Option<Self> {
+        if let Some(LastFailure(second, host, reason)) = state.failed.clone() {
+            return Some(Self { ended: system_time(Timestamp::from_second(second).ok()?), host, reason });
+        }
+        // An earlier release has written the record.
+        let has_failed = |run: &PastRun| matches!(run.outcome, RunOutcome::Failed | RunOutcome::Interrupted);
+        let (run, reason) = state.past_with_reasons().filter(|(run, _)| has_failed(run)).last()?;
+        let reason = reason.or((run.outcome == RunOutcome::Interrupted).then_some(run.outcome.as_str()));
+        Some(Self { ended: system_time(run.ended), host: None, reason: reason.map(str::to_owned) })
+    }
+}
+
+impl MissedStatus {
+    fn new(state: &JobState, why: Missed) -> Option<Self> {
+        let (number, latest) = (state.totals.missed(why), state.last_missed(why).map(system_time));
+        (number > 0).then_some(Self { reason: why.as_str(), number, latest })
+    }
+}
+
 impl PauseStatus {
-    fn new(pause: &Pause) -> Self {
-        Self { by: pause.by.clone(), reason: pause.reason.clone(), since: system_time(pause.since) }
+    fn new(pause: &Pause, is_confirmed: bool) -> Self {
+        Self { by: pause.by.clone(), reason: pause.reason.clone(), since: system_time(pause.since), is_confirmed }
     }
 }
 
@@ -209,7 +281,13 @@ impl RunStatus {
         }
     }
 
-    fn past((run, reason): (&PastRun, Option<&str>)) -> Self {
+    /// A trigger that was withdrawn before its run began.
+    pub(super) fn withdrawn(run: Occurrence, at: Timestamp) -> Self {
+        let run = PastRun { occurrence: run, outcome: RunOutcome::Cancelled, attempts: 0, started: at, ended: at };
+        Self::past((&run, Some("an operator withdrew its trigger")))
+    }
+
+    pub(super) fn past((run, reason): (&PastRun, Option<&str>)) -> Self {
         Self {
             run: run.occurrence.to_string(),
             attempts: run.attempts,

@@ -25,6 +25,8 @@ pub(super) struct Overtime {
     pub(super) leadership: LeadershipView,
     /// Each run from before the end holds a receiver. Later ones do not, or they could keep each other going.
     pub(super) earlier_runs: watch::Sender<()>,
+    /// Each run holds a receiver. No other process can lead until all are gone.
+    pub(super) all_runs: watch::Sender<()>,
     pub(super) begun: CancellationToken,
     /// It is over, or will not begin.
     pub(super) over: CancellationToken,
@@ -40,6 +42,7 @@ impl Overtime {
             term_ended: OnceLock::new(),
             leadership,
             earlier_runs: watch::Sender::new(()),
+            all_runs: watch::Sender::new(()),
             begun,
             over,
         }
@@ -48,6 +51,11 @@ impl Overtime {
     /// The time that a new run has. `None` outside of overtime.
     pub(super) fn left(&self) -> Option<Duration> {
         if self.begun.is_cancelled() && !self.over.is_cancelled() { self.drain_left() } else { None }
+    }
+
+    /// Whether the term has ended in order, and still waits for a run.
+    pub(super) fn is_draining(&self) -> bool {
+        self.all_runs.receiver_count() > 0 && self.elector.drain_left(&self.leadership).is_some()
     }
 
     fn drain_left(&self) -> Option<Duration> {

@@ -63,6 +63,12 @@ impl Reporter {
         self.send(JobEvent::Removed);
     }
 
+    /// The record of a former name has moved, if there was one.
+    pub(super) fn replaced(&self, former: &str, job: &str) {
+        let what = JobEvent::Replaces { former: former.to_owned() };
+        self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: job.into(), what });
+    }
+
     /// This process runs the job from now on.
     pub(super) fn led(&self) {
         self.log.lock().causes.clear();
@@ -74,11 +80,12 @@ impl Reporter {
     pub(super) fn changed(&self, before: Option<&JobState>, after: &JobState, next: Option<Timestamp>) {
         self.store_answered();
         let (mut log, now) = (self.log.lock(), self.clock.now());
-        let succeeded = after.past.iter().filter(|run| run.outcome == RunOutcome::Succeeded).map(|run| run.ended).max();
         self.send(JobEvent::Recorded(JobGauges {
             next_run: next.filter(|_| !after.is_paused).map_or(0.0, seconds),
-            last_success: succeeded.map_or(0.0, seconds),
+            last_success: after.last_success().map_or(0.0, seconds),
             failures: after.failures,
+            is_behind: after.is_behind(),
+            is_paused: after.is_paused,
         }));
         let Some(before) = before else { return };
         let News { ended, retried, missed } = News::between(before, after);

@@ -1,12 +1,16 @@
 //! One run of a job, as its work sees it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{Occurrence, OpenRun};
+use super::plan::{Occurrence, OpenRun, RunEnd};
 use super::time::system_time;
 use crate::elector::LeadershipView;
+use crate::error::BoxError;
 
 /// One run of a job.
 #[derive(Debug, Clone)]
@@ -15,7 +19,59 @@ pub struct Run {
     attempt: u32,
     occurrence: Occurrence,
     leadership: LeadershipView,
+    link: Arc<Link>,
+}
+
+/// What a run and the driver of its job share. The flags guard no other memory.
+#[derive(Debug)]
+pub(super) struct Link {
+    /// It must stop, for any reason.
     token: CancellationToken,
+    /// It must stop, for a reason other than the end of the term.
+    dismissed: CancellationToken,
+    /// An operator has cancelled it.
+    pub(super) aborted: CancellationToken,
+    /// The drain of the term lasts while one of these has a receiver.
+    drains: Vec<watch::Sender<()>>,
+    /// The work has been in a position to learn that the term ends.
+    may_know: AtomicBool,
+    has_own_failure: AtomicBool,
+}
+
+/// Keeps the drain of a term going, as a run in progress does. See [`Run::linger`].
+#[derive(Debug)]
+#[must_use = "the drain waits only until this is dropped"]
+pub struct Lingering {
+    _drains: Vec<watch::Receiver<()>>,
+}
+
+impl Link {
+    pub(super) fn new(token: CancellationToken, drains: Vec<watch::Sender<()>>) -> Arc<Self> {
+        let dismissed = CancellationToken::new();
+        let (may_know, has_own_failure) = Default::default();
+        Arc::new(Self { token, dismissed, aborted: CancellationToken::new(), drains, may_know, has_own_failure })
+    }
+
+    pub(super) fn dismiss(&self) {
+        self.dismissed.cancel();
+        self.token.cancel();
+    }
+
+    /// What an error of the work says about its cause.
+    pub(super) fn failure(&self, why: String) -> RunEnd {
+        match (self.has_own_failure.load(Relaxed), self.may_know.load(Relaxed)) {
+            (true, _) => RunEnd::Failed(why),
+            (false, true) => RunEnd::Stopped(Some(why)),
+            (false, false) => RunEnd::Erred(why),
+        }
+    }
+}
+
+pub(super) fn run_id(job: &str, occurrence: Occurrence) -> String {
+    match occurrence {
+        Occurrence::Scheduled(at) | Occurrence::Backfilled(at) => format!("{job}@{at}"),
+        Occurrence::Triggered(_) => format!("{job}@{occurrence}"),
+    }
 }
 
 /// Why a run was started.
@@ -31,13 +87,9 @@ pub enum RunCause {
 }
 
 impl Run {
-    pub(super) fn new(job: &str, run: &OpenRun, leadership: LeadershipView, token: CancellationToken) -> Self {
+    pub(super) fn new(job: &str, run: &OpenRun, leadership: LeadershipView, link: Arc<Link>) -> Self {
         let OpenRun { occurrence, attempt, .. } = *run;
-        let id = match occurrence {
-            Occurrence::Scheduled(at) | Occurrence::Backfilled(at) => format!("{job}@{at}"),
-            Occurrence::Triggered(_) => format!("{job}@{occurrence}"),
-        };
-        Self { id, attempt, occurrence, leadership, token }
+        Self { id: run_id(job, occurrence), attempt, occurrence, leadership, link }
     }
 
     /// The same text for each attempt at the same occurrence, and for no other: `nightly-billing@2026-12-01T01:00:00Z`.
@@ -74,15 +126,37 @@ impl Run {
 
     /// The leadership under which it runs.
     pub fn leadership(&self) -> &LeadershipView {
+        self.link.may_know.store(true, Relaxed);
         &self.leadership
     }
 
-    /// Waits until the run must stop: the term ends, or a newer occurrence replaces this run.
+    /// Waits until the run must stop: the term ends, a newer occurrence replaces this run, or an operator cancels it.
     ///
     /// After a voluntary end of the term it may finish within the
-    /// [drain timeout](crate::ElectorBuilder::drain_timeout). If it returns an error instead, it counts as interrupted.
+    /// [drain timeout](crate::ElectorBuilder::drain_timeout). If it returns an error instead, it counts as interrupted,
+    /// unless that is its [own failure](Self::own_failure).
     pub async fn cancelled(&self) {
-        self.token.cancelled().await;
+        self.link.token.cancelled().await;
+        self.link.may_know.store(true, Relaxed);
+    }
+
+    /// Waits until a newer occurrence replaces this run, or an operator [cancels](super::ScheduleAdmin::cancel) it. Unlike
+    /// [`cancelled`](Self::cancelled) it ignores the end of the term, so it suits a run that goes on during the drain.
+    pub async fn dismissed(&self) {
+        self.link.dismissed.cancelled().await;
+    }
+
+    /// Says that the end of the term has not caused this error. Return the result: the run then counts as failed and is
+    /// retried, also during a drain.
+    pub fn own_failure(&self, error: impl Into<BoxError>) -> BoxError {
+        self.link.has_own_failure.store(true, Relaxed);
+        error.into()
+    }
+
+    /// For work that this run leaves in the background. Until the result is dropped, a term that ends in order waits for
+    /// it as for a run, up to the drain timeout, and goes on with short jobs. It holds up no occurrence of its job.
+    pub fn linger(&self) -> Lingering {
+        Lingering { _drains: self.link.drains.iter().map(watch::Sender::subscribe).collect() }
     }
 
     /// Checks that leadership stays valid for at least `duration`, as
@@ -92,6 +166,6 @@ impl Run {
     ///
     /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) if it does not, or if it is ending.
     pub fn ensure(&self, duration: Duration) -> Result<(), crate::Error> {
-        self.leadership.ensure(duration)
+        self.leadership.ensure(duration).inspect_err(|_| self.link.may_know.store(true, Relaxed))
     }
 }

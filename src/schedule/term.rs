@@ -5,22 +5,26 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::join;
 use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::definitions::{Current, Definitions};
+use super::definitions::{Current, Definition, Definitions};
 use super::driver::{JobDriver, Orders};
+use super::failure::OnFailure;
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
-use super::plan::Control;
+use super::plan::{Control, Newcomer, successions};
 use super::reporter::Reporter;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::{Document, Tries};
 use crate::protocol::Consistency;
+
+/// How many records of removed jobs are read at once.
+const READS: usize = 16;
 
 /// The jobs of a schedule.
 #[derive(Debug)]
@@ -33,6 +37,7 @@ pub(super) struct Jobs {
     pub(super) definitions: Definitions,
     pub(super) control_poll: Duration,
     pub(super) drain_limit: Duration,
+    pub(super) on_failure: OnFailure,
 }
 
 impl Jobs {
@@ -52,6 +57,7 @@ impl Jobs {
             leadership,
             clock: self.clock.clone(),
             control_poll: self.control_poll,
+            on_failure: self.on_failure.clone(),
             progress: Mutex::default(),
         };
         let mut current = self.definitions.watch();
@@ -69,6 +75,8 @@ impl Jobs {
             _ = join(driver.overtime.follow(&driver.leadership), self.drive(&driver, receiver)) => {}
             never = self.follow_control(&driver, current, &control) => match never {},
         }
+        // A removed job may have left work in the background.
+        driver.overtime.all_runs.closed().await;
     }
 
     /// Leads each job from when it is added, and tells it what changes.
@@ -83,12 +91,29 @@ impl Jobs {
                 let control = control.borrow_and_update();
                 // S5: a job may be paused, so it starts only when the control record was read since it came.
                 wanted.retain(|name, _| control.jobs.contains(name));
+                // S4: the driver of a job goes on with the one that replaces it, because it has its runs.
+                let mut former = BTreeMap::new();
+                for (name, names) in control.replaced.iter().filter(|(name, _)| wanted.contains_key(*name)) {
+                    let mut names: Vec<&String> = names.iter().filter(|old| !control.jobs.contains(*old)).collect();
+                    if !led.contains_key(name)
+                        && let Some(orders) = names.iter().rev().find_map(|old| led.remove(*old))
+                    {
+                        led.insert(name.clone(), orders);
+                    }
+                    names.retain(|old| !led.contains_key(*old));
+                    former.insert(name, names);
+                }
+                let orders_of = |name: &String, definition| Orders {
+                    name: name.clone(),
+                    replaces: former.get(name).into_iter().flatten().map(|old| String::clone(old)).collect(),
+                    definition,
+                    control: control.of(name),
+                };
                 for (name, orders) in &led {
-                    publish(orders, Orders { definition: wanted.remove(name), control: control.of(name) });
+                    publish(orders, orders_of(name, wanted.remove(name)));
                 }
                 for (name, definition) in wanted {
-                    let orders = Orders { definition: Some(Arc::clone(&definition)), control: control.of(&name) };
-                    let (orders, receiver) = watch::channel(orders);
+                    let (orders, receiver) = watch::channel(orders_of(&name, Some(Arc::clone(&definition))));
                     jobs.push(driver.lead(definition, receiver));
                     led.insert(name, orders);
                 }
@@ -158,14 +183,20 @@ impl Jobs {
                 None => (None, Control::default()),
             };
             let mut control = before.clone();
-            {
-                let current = current.borrow_and_update();
-                control.set_jobs(current.jobs.keys().cloned().collect(), self.clock.now());
-                control.digest.clone_from(&current.digest);
-            }
             let progress = driver.progress.lock().clone();
+            // A job reports only after its record has moved.
+            control.replaced.retain(|job, _| !progress.contains_key(job));
             progress.iter().for_each(|(job, progress)| control.remove_followed(job, progress.resumed));
             control.remove_served(&progress.iter().map(|(job, progress)| (job.clone(), progress.served)).collect());
+            let (jobs, digest) = {
+                let current = current.borrow_and_update();
+                (current.jobs.clone(), current.digest.clone())
+            };
+            for (new, old) in find_successions(driver, &control, &jobs).await? {
+                control.rename(&old, &new);
+            }
+            control.set_jobs(jobs.into_keys().collect(), self.clock.now());
+            control.digest = digest;
             if control != before || version.is_none() {
                 let Ok(stored) = self.control.replace(version, control).await? else {
                     tries.back_off(self.control.lost_race()).await?;
@@ -177,6 +208,30 @@ impl Jobs {
             return Ok(control);
         }
     }
+}
+
+/// Which of these jobs replace one of those that the control record has. It reads records only if it must guess.
+async fn find_successions(
+    driver: &JobDriver,
+    control: &Control,
+    jobs: &BTreeMap<String, Arc<Definition>>,
+) -> Result<Vec<(String, String)>, Error> {
+    let mut added = Vec::new();
+    for job in jobs.values().map(|definition| &definition.job).filter(|job| !control.jobs.contains(&job.name)) {
+        let (timetable, replaces) = (job.timetable.as_str(), job.replaces.as_deref());
+        added.push(Newcomer { name: &job.name, timetable, replaces, is_derived: job.has_derived_name });
+    }
+    let must_guess = added.iter().any(|job| job.is_derived);
+    let gone: Vec<String> = control.jobs.iter().filter(|name| !jobs.contains_key(*name)).cloned().collect();
+    let reads = futures::stream::iter(gone).map(|name: String| async move {
+        let stored = if must_guess { driver.record(&name).read(Consistency::Strong).await } else { Ok(None) };
+        match stored {
+            Err(error) if !ErrorKind::OF_RECORDS.contains(&error.kind()) => Err(error),
+            stored => Ok((name, stored.ok().flatten().map(|stored| stored.content.timetable).unwrap_or_default())),
+        }
+    });
+    let gone: Vec<(String, String)> = reads.buffered(READS).try_collect().await?;
+    Ok(successions(&added, &gone))
 }
 
 /// Wakes the receivers only if the value is another one.

@@ -102,6 +102,7 @@ macro_rules! catalog {
 
 catalog! {
     MASTER_STATUS: Gauge "leader_election_master_status" [name] Count, "1 while this process leads, else 0";
+    DRAINING: Gauge "leader_election_draining" [name] Count, "1 from a planned end of this process's term until its release, else 0";
     FENCING_TOKEN: Gauge "leader_election_fencing_token" [name] Count, "Fencing token of the latest term of this process; 0 before its first";
     PAUSED: Gauge "leader_election_paused" [name] Count, "1 while this process is paused, else 0";
     WATCHDOG_AGE: Gauge "leader_election_watchdog_age_seconds" [name] Seconds, "Time since the runtime that runs the work last made progress";
@@ -146,6 +147,8 @@ catalog! {
     JOB_RUN_DURATION: Histogram "scheduled_job_run_duration_seconds" [job_name] Seconds, "Length of the last attempt of an ended run, unless it was interrupted";
     JOB_LAST_SUCCESS: Gauge "scheduled_job_last_success_timestamp_seconds" [job_name] Seconds, "When the last successful run ended, as this process knows from its terms; 0 if it knows none";
     JOB_FAILURES: Gauge "scheduled_job_consecutive_failures" [job_name] Count, "Runs in a row that have not succeeded, as this process knew it when it led last";
+    JOB_BEHIND: Gauge "scheduled_job_behind" [job_name] Count, "1 if an occurrence was late or overlapping and no run has succeeded since, as this process knew it when it led last";
+    JOB_PAUSED: Gauge "scheduled_job_paused" [job_name] Count, "1 if the job is paused, as this process knew it when it led last";
     JOB_CLOCK_ERROR: Gauge "scheduled_job_clock_error_seconds" [name] Seconds, "How far this host's clock was ahead of the store's when this process led last; 0 if less than 2 s";
     JOB_NEXT_RUN: Gauge "scheduled_job_next_run_timestamp_seconds" [job_name] Seconds, "When the job is due next, as this process knew it when it led last; 0 if it was paused";
 }

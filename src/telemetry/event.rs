@@ -235,6 +235,9 @@ pub(crate) struct JobGauges {
     pub(crate) last_success: f64,
     /// Runs in a row that have not succeeded.
     pub(crate) failures: u32,
+    /// It has missed an occurrence, and no run has succeeded since.
+    pub(crate) is_behind: bool,
+    pub(crate) is_paused: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -246,6 +249,10 @@ pub(crate) enum JobEvent {
     /// Other schedulers read its expression differently.
     Doubtful {
         why: &'static str,
+    },
+    /// It has taken over the record of this name.
+    Replaces {
+        former: String,
     },
     /// A leader begins to run the job.
     Led,

@@ -26,6 +26,8 @@ struct Current {
 pub(super) struct ElectionState {
     candidates: u32,
     pub(super) leading: u32,
+    /// A term has had a planned end, and its lease is not released yet.
+    pub(super) draining: bool,
     pub(super) paused: bool,
 }
 
@@ -39,9 +41,10 @@ impl GaugeState {
         match event {
             Event::Registered { name } => self.change(name, |election| election.candidates += 1),
             Event::Elected { name, .. } => self.change(name, |election| election.leading += 1),
-            Event::Ended { name, .. } => {
-                self.change(name, |election| election.leading = election.leading.saturating_sub(1));
-            }
+            Event::Ended { name, reason, .. } => self.change(name, |election| {
+                (election.leading, election.draining) = (election.leading.saturating_sub(1), reason.is_planned());
+            }),
+            Event::Released { name, .. } => self.change(name, |election| election.draining = false),
             Event::Paused { name, paused } => self.change(name, |election| election.paused = *paused),
             Event::Stopped { name } => self.change(name, |election| election.paused = false),
             Event::Gone { name } => self.change(name, |election| {
@@ -65,7 +68,7 @@ impl GaugeState {
             JobEvent::Recorded(gauges) => {
                 // The last run of a removed job must not bring its gauges back.
                 if let Some(known) = jobs.get_mut(name).and_then(|jobs| jobs.get_mut(job)) {
-                    // The record keeps the latest runs only.
+                    // A leader of an earlier release keeps the latest runs only.
                     *known = JobGauges { last_success: gauges.last_success.max(known.last_success), ..*gauges };
                 }
             }

@@ -121,6 +121,7 @@ impl Meter {
         let reported = self.reported.entry(Name::clone(name)).or_default();
         let state = current.unwrap_or_default();
         update(&mut reported.leading, state.leading, || catalog::MASTER_STATUS.gauge(labels, None));
+        update(&mut reported.draining, state.draining, || catalog::DRAINING.gauge(labels, None));
         update(&mut reported.paused, state.paused, || catalog::PAUSED.gauge(labels, None));
         if current.is_none() {
             self.reported.remove(name);
@@ -147,6 +148,8 @@ impl Meter {
             catalog::JOB_NEXT_RUN.gauge(labels, None).set(current.next_run);
             catalog::JOB_LAST_SUCCESS.gauge(labels, None).set(current.last_success);
             catalog::JOB_FAILURES.gauge(labels, None).set(current.failures);
+            catalog::JOB_BEHIND.gauge(labels, None).set(u8::from(current.is_behind));
+            catalog::JOB_PAUSED.gauge(labels, None).set(u8::from(current.is_paused));
         }
         *reported = current;
         if known.is_none() {
@@ -283,6 +286,7 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         JobEvent::Registered
         | JobEvent::Removed
         | JobEvent::Doubtful { .. }
+        | JobEvent::Replaces { .. }
         | JobEvent::Led
         | JobEvent::Recorded(_)
         | JobEvent::AttemptFailed { .. }

@@ -172,6 +172,7 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
     match what {
         JobEvent::Registered | JobEvent::Removed | JobEvent::Recorded(_) => {}
         JobEvent::Doubtful { why } => tracing::warn!(%name, %job, %why, "the expression may not mean what you expect"),
+        JobEvent::Replaces { former } => tracing::info!(%name, %job, %former, "the job replaces another"),
         JobEvent::Led => tracing::debug!(%name, %job, "this process runs the job"),
         JobEvent::Started { run, .. } => tracing::debug!(%name, %job, %run, "run started"),
         // It may have been told to stop.

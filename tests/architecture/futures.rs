@@ -46,10 +46,11 @@ fn public_futures_are_send() {
         Observer: wait_for_leader(any(), "");
         Operator: hand_off(any(), ""), pause(any(), ""), pause_after_term(any(), ""), resign(any(), ""), resume(any(), ""),
             transfer(any(), "", "");
-        Run: cancelled(any());
+        Run: cancelled(any()), dismissed(any());
         Schedule: lead(any(), any()), run(any());
         ScheduleAdmin: backfill(any(), "", any(), any()), cancel_backfill(any(), ""), jobs(any()), pause(any(), "", "", ""),
-            resume(any(), ""), summary(any()), trigger(any(), "");
+            resume(any(), ""), summary(any()), trigger(any(), ""), cancel(any(), ""), wait_for_run(any(), ""),
+            wait_until_paused(any(), "");
         ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()), recover(any()), with_timing("", any());
         ScriptedGroup: join(any(), |builder| builder), new("", async |_| Ok(())), settle(any());
         ScriptedMember: crash(any()), leave(any());

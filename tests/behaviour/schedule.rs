@@ -1,10 +1,14 @@
 //! Jobs that run on the leader, in simulated time, which begins in 1970.
 
+mod drains;
+mod failures;
 mod input;
 mod losses;
 mod operators;
 mod records;
 mod reloads;
+mod renames;
+mod stepping_in;
 mod terms;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,8 @@
 //! `cron`: the jobs of a crontab, which run on the replica that leads.
 
+mod background;
 mod dry_run;
+mod failures;
 mod reload;
 mod runner;
 
@@ -20,9 +22,15 @@ use crate::connect::StoreOptions;
 use crate::crontab::CrontabFile;
 use crate::http::Election;
 use crate::output::{InvalidInput, LogFormat, Output};
-use crate::supervisor::{GuardedLease, StopSignals, Supervisor, Terms, check_system, log_waiting, raise_file_limit};
+use crate::supervisor::{
+    GuardedLease, Hook, StopSignals, Supervisor, Terms, check_system, log_waiting, raise_file_limit,
+};
+use failures::Failures;
 use reload::{Reloader, Source};
 use runner::Runner;
+
+/// How soon the leader sees what operators ask for, unless its lease is shorter.
+const CONTROL_POLL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(crate) struct CronOptions {
@@ -41,6 +49,10 @@ pub(crate) struct CronOptions {
     /// How long runs may go on after a handoff, or when this program is stopped. Then they get the stop signal.
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = crate::input::duration)]
     drain: Duration,
+    /// A shell runs this when a run has failed, has timed out, or was interrupted or missed. It gets the facts in JOB_
+    /// variables, and the last lines of output on stdin.
+    #[arg(long, value_name = "COMMAND")]
+    on_failure: Option<String>,
     /// Passes the output of commands on without the name of their job.
     #[arg(long)]
     raw_output: bool,
@@ -55,12 +67,13 @@ pub(crate) fn check(output: Output, options: &CronOptions) -> anyhow::Result<u8>
 }
 
 pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOptions) -> anyhow::Result<u8> {
-    let CronOptions { name, watch, drain, raw_output, file, candidate, .. } = options;
-    let (name, hangups) = (name.context("--name is missing")?, signal(SignalKind::hangup())?);
+    let CronOptions { name, watch, drain, on_failure, raw_output, file, candidate, .. } = options;
+    let name = name.context("--name is missing")?;
+    let reloads = [signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?];
     let stop = StopSignals::listen(candidate.stop.stop_signal)?;
     check_system()?;
     raise_file_limit();
-    let mut source = Source::new(file, hangups, watch);
+    let mut source = Source::new(file, reloads, watch);
     let start = async {
         let crontab = source.first().await?.ok_or_else(|| InvalidInput("the crontab has errors".to_owned()))?;
         anyhow::Ok((crontab, candidate.start(store).await?))
@@ -73,8 +86,16 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
         .with_files(&candidate.hooks.files)
         .with_lease(lease);
     let terms = Terms::new(files, &candidate.hooks, &supervisor)?;
-    let runner = Arc::new(Runner::new(supervisor, (!raw_output).then_some(format), drain));
-    let schedule = Schedule::builder(&elector).drain_limit(drain).jobs(runner.jobs(&crontab)?).build()?;
+    let hook = on_failure.map(|line| Hook::new("--on-failure", &line, candidate.hooks.hook_timeout, &supervisor));
+    let failures = Arc::new(Failures::new(hook.transpose()?, &name, candidate.id.clone()));
+    let runner = Arc::new(Runner::new(supervisor, (!raw_output).then_some(format), drain, Arc::clone(&failures)));
+    let told = Arc::clone(&failures);
+    let schedule = Schedule::builder(&elector)
+        .drain_limit(drain)
+        .control_poll(CONTROL_POLL.min(locks.timing().lease()))
+        .on_failure(move |failure| told.of_schedule(failure))
+        .jobs(runner.jobs(&crontab)?)
+        .build()?;
     let election = Election::new(&elector, &locks).with_jobs();
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
     log_waiting(&elector, locks.owner());
@@ -96,7 +117,8 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
         elector.shutdown().await;
     };
     let (result, ()) = tokio::join!(biased; lead, reload);
-    terms.close(stop.insisted()).await;
+    let last_hooks = tokio::time::timeout(candidate.hooks.hook_timeout, stop.insisted());
+    tokio::join!(terms.close(stop.insisted()), failures.close(last_hooks));
     if let Some(server) = server {
         server.close().await;
     }

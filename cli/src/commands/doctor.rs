@@ -112,6 +112,7 @@ async fn check_election(
     findings.print_new(output)?;
     if let Some(name) = name {
         election::check_record(locks, store, name, options.self_test, findings).await;
+        election::check_jobs(locks, name, findings).await;
     }
     Ok(())
 }

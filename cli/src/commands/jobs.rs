@@ -2,16 +2,19 @@
 
 mod status;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use dynamo_elector::schedule::ScheduleAdmin;
+use dynamo_elector::ErrorKind;
+use dynamo_elector::schedule::{Cancellation, RunState, RunStatus, ScheduleAdmin};
 use jiff::Timestamp;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::connect::{StoreOptions, connect};
+use crate::exit;
 use crate::input::Name;
-use crate::output::Output;
+use crate::output::{Output, span};
 
 #[derive(Debug, Args)]
 pub(crate) struct JobsOptions {
@@ -23,9 +26,9 @@ pub(crate) struct JobsOptions {
 
 #[derive(Debug, Subcommand)]
 enum JobsCommand {
-    /// Shows all jobs. Ends with 1 if the record of a job can't be used.
+    /// Shows all jobs. Ends with 1 if a job is failing, behind, overdue or damaged.
     List,
-    /// Starts no further runs of a job until it is resumed. Runs in progress go on.
+    /// Starts no further runs of a job until it is resumed. Runs in progress go on. Returns when the pause holds.
     Pause {
         /// The name of the job.
         job: String,
@@ -35,6 +38,8 @@ enum JobsCommand {
         /// Who you are. By default, your user name.
         #[arg(long, env = "USER", default_value = "unknown")]
         by: String,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// Ends a pause.
     Resume {
@@ -45,6 +50,19 @@ enum JobsCommand {
     Trigger {
         /// The name of the job.
         job: String,
+        /// Waits for the result. Ends with 1 unless the run has succeeded.
+        #[arg(long)]
+        wait: bool,
+        /// How long `--wait` waits at most. Then it ends with 2, and the run goes on.
+        #[arg(long, value_name = "DURATION", requires = "wait", value_parser = crate::input::duration)]
+        timeout: Option<Duration>,
+    },
+    /// Stops the runs of a job and withdraws its triggers. Returns when the runs have ended. Ends with 1 if there are none.
+    Cancel {
+        /// The name of the job.
+        job: String,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// Runs all occurrences of a range again, both ends included.
     Backfill {
@@ -64,6 +82,19 @@ enum JobsCommand {
     },
 }
 
+#[derive(Debug, Args)]
+struct Wait {
+    /// How long the leader may take to confirm. Then this ends with 2, and the request stays in force.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
+    timeout: Duration,
+}
+
+impl Wait {
+    fn unconfirmed(&self, what: &str, effect: &str) -> String {
+        format!("{what} is stored, but no leader has confirmed it within {}: {effect}", span(self.timeout))
+    }
+}
+
 fn time(text: &str) -> Result<SystemTime, String> {
     let time: Timestamp = text.trim().parse().map_err(|_| "use a form such as 2026-12-01T00:00:00Z".to_owned())?;
     SystemTime::try_from(time).map_err(|error| error.to_string())
@@ -75,42 +106,62 @@ struct Request<'a> {
     name: &'a str,
     job: &'a str,
     #[serde(flatten)]
-    result: Outcome,
+    result: Outcome<'a>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Outcome {
-    Pause { is_paused: bool },
+enum Outcome<'a> {
+    Pause { is_paused: bool, is_confirmed: bool },
+    Resume { is_paused: bool },
     Run { run_id: String },
+    Ended { run_id: String, result: Option<status::Run<'a>> },
     Runs { runs: usize },
+    Cancel { cancelled: Vec<String>, withdrawn: Vec<String>, is_confirmed: bool },
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptions) -> anyhow::Result<u8> {
     let (name, locks) = (options.name.as_str(), connect(store).await?);
     let admin = ScheduleAdmin::new(&locks, name)?;
-    let (job, result, text) = match &options.command {
+    let ended;
+    let (job, result, text, code) = match &options.command {
         JobsCommand::List => return status::list(output, &locks, &admin, name).await,
         JobsCommand::CancelBackfill { job } => {
             admin.cancel_backfill(job).await?;
-            (job, Outcome::Runs { runs: 0 }, "backfills cancelled".to_owned())
+            (job, Outcome::Runs { runs: 0 }, "backfills cancelled".to_owned(), 0)
         }
-        JobsCommand::Pause { job, reason, by } => {
+        JobsCommand::Pause { job, reason, by, wait } => {
             admin.pause(job, by, reason).await?;
-            (job, Outcome::Pause { is_paused: true }, "paused".to_owned())
+            let is_confirmed = timeout(wait.timeout, admin.wait_until_paused(job)).await.ok().transpose()?.is_some();
+            let (text, code) = match is_confirmed {
+                true => ("paused".to_owned(), 0),
+                false => (wait.unconfirmed("the pause", "runs may still start"), exit::UNKNOWN),
+            };
+            (job, Outcome::Pause { is_paused: true, is_confirmed }, text, code)
         }
         JobsCommand::Resume { job } => {
             let text = if admin.resume(job).await? { "resumed" } else { "was not paused" };
-            (job, Outcome::Pause { is_paused: false }, text.to_owned())
+            (job, Outcome::Resume { is_paused: false }, text.to_owned(), 0)
         }
-        JobsCommand::Trigger { job } => {
+        JobsCommand::Trigger { job, wait: false, .. } => {
             let run_id = admin.trigger(job).await?;
             let text = format!("the leader will run {run_id}");
-            (job, Outcome::Run { run_id }, text)
+            (job, Outcome::Run { run_id }, text, 0)
+        }
+        JobsCommand::Trigger { job, wait: true, timeout: limit } => {
+            let run_id = admin.trigger(job).await?;
+            output.note(&format!("waiting for {run_id}"));
+            ended = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await.ok().transpose()?;
+            let (text, code) = result_of(&run_id, ended.as_ref());
+            (job, Outcome::Ended { run_id, result: ended.as_ref().map(status::Run::new) }, text, code)
+        }
+        JobsCommand::Cancel { job, wait } => {
+            let (result, text, code) = cancel(&admin, job, wait).await?;
+            (job, result, text, code)
         }
         JobsCommand::Backfill { job, from, until } => {
             let runs = admin.backfill(job, *from, *until).await?;
-            (job, Outcome::Runs { runs }, format!("the leader will run {runs} occurrences"))
+            (job, Outcome::Runs { runs }, format!("the leader will run {runs} occurrences"), 0)
         }
     };
     if output.json {
@@ -118,5 +169,38 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
     } else {
         output.line(&format!("{job}: {text}"))?;
     }
-    Ok(0)
+    Ok(code)
+}
+
+/// The text and the exit code of `trigger --wait`.
+fn result_of(run_id: &str, run: Option<&RunStatus>) -> (String, u8) {
+    let Some(run) = run else {
+        return (format!("{run_id} has not ended in time, and is not cancelled"), exit::UNKNOWN);
+    };
+    let reason = run.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    (format!("{run_id} {}{reason}", run.state), if run.state == RunState::Succeeded { 0 } else { exit::FINDINGS })
+}
+
+async fn cancel(admin: &ScheduleAdmin, job: &str, wait: &Wait) -> anyhow::Result<(Outcome<'static>, String, u8)> {
+    let Cancellation { runs, withdrawn, .. } = admin.cancel(job).await?;
+    let ends = async {
+        let mut texts = Vec::new();
+        for run_id in &runs {
+            texts.push(match admin.wait_for_run(run_id).await {
+                Ok(run) => format!("{run_id} {}", run.state),
+                // More than five have ended.
+                Err(error) if error.kind() == ErrorKind::InvalidInput => format!("{run_id} ended"),
+                Err(error) => return Err(error),
+            });
+        }
+        texts.extend(withdrawn.iter().map(|run_id| format!("{run_id} withdrawn")));
+        Ok(texts)
+    };
+    let ends = timeout(wait.timeout, ends).await.ok().transpose()?;
+    let (text, code) = match &ends {
+        Some(texts) if texts.is_empty() => ("no run or trigger to cancel".to_owned(), exit::UNCHANGED),
+        Some(texts) => (texts.join(", "), 0),
+        None => (wait.unconfirmed("the cancellation", "the run may still go on"), exit::UNKNOWN),
+    };
+    Ok((Outcome::Cancel { cancelled: runs, withdrawn, is_confirmed: ends.is_some() }, text, code))
 }

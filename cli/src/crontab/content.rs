@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use dynamo_elector::schedule::Job;
+use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use super::options::JobOptions;
@@ -16,6 +17,8 @@ pub(crate) struct Crontab {
     pub(super) variables: Vec<(String, String)>,
     /// Those of the user column, as this machine knows them.
     pub(crate) users: BTreeMap<String, User>,
+    /// The first line whose times are UTC because the file names no zone for it.
+    pub(super) without_zone: Option<usize>,
     /// Of jobs and variables. Comments and layout do not count.
     pub(crate) digest: String,
     /// Any of them refuses the whole file.
@@ -28,8 +31,12 @@ pub(crate) struct Crontab {
 pub(crate) struct Entry {
     pub(crate) line: usize,
     pub(crate) name: String,
-    /// As [`Job::cron`] reads it.
+    /// If the file gives it a name: the one that it would have without.
+    pub(super) default_name: Option<String>,
+    /// As [`Job::cron`] reads it, unless the job is manual.
     pub(crate) expression: String,
+    /// It runs only when it is triggered.
+    pub(super) is_manual: bool,
     pub(crate) time_zone: String,
     pub(crate) user: Option<String>,
     /// As the shell gets it.
@@ -52,6 +59,22 @@ impl Crontab {
         Self { errors: vec![Finding { line: None, message }], ..Self::default() }
     }
 
+    /// Other crons follow the zone of their machine, which `source` sets to `zone`.
+    pub(super) fn warn_of_zone(&mut self, source: &str, zone: &str) {
+        let zone = zone.trim_start_matches(':').rsplit("zoneinfo/").next().unwrap_or_default();
+        let is_utc = ["", "UTC", "UTC0", "UCT", "GMT", "GMT0", "Universal", "Zulu"]
+            .iter()
+            .any(|utc| utc.eq_ignore_ascii_case(zone.trim_start_matches("Etc/")));
+        if let Some(line) = self.without_zone.filter(|_| !is_utc) {
+            let known = TimeZone::get(zone).map_or("Europe/Berlin", |_| zone);
+            let why = format!(
+                "the times are UTC, although {source} is {zone:.80}: write CRON_TZ={known} above this line for a local \
+                 time, or CRON_TZ=UTC"
+            );
+            self.warnings.push(Finding::at(line, why));
+        }
+    }
+
     pub(crate) fn variables(&self, entry: &Entry) -> &[(String, String)] {
         &self.variables[..entry.variables]
     }
@@ -67,7 +90,14 @@ impl Entry {
     /// Without the timeout: the library would drop the run, and not wait until its processes are dead.
     pub(crate) fn job(&self) -> Job {
         let JobOptions { delivery, overlap, catch_up, retry: (retries, pause), .. } = self.options;
-        let job = Job::cron(&self.name, &self.expression).time_zone(&self.time_zone);
+        let job = match self.is_manual {
+            true => Job::on_trigger(&self.name),
+            false => Job::cron(&self.name, &self.expression).time_zone(&self.time_zone),
+        };
+        let job = match &self.default_name {
+            Some(former) => job.replaces(former),
+            None => job.derived_name(),
+        };
         job.delivery(delivery).overlap(overlap).catch_up(catch_up).retry(retries, pause)
     }
 }

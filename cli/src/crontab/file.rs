@@ -18,7 +18,7 @@ const MAX_SIZE: usize = 1 << 20;
 /// A file, and how it is read.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CrontabFile {
-    /// The crontab. SIGHUP reads it again.
+    /// The crontab. SIGHUP or SIGUSR2 reads it again.
     #[arg(value_name = "FILE")]
     pub(crate) path: PathBuf,
     /// Each job has a user before its command, as in /etc/crontab and /etc/cron.d.
@@ -45,8 +45,21 @@ impl CrontabFile {
         }
     }
 
+    /// As [`load`](Self::load), and warns if the time zone of this process is not that of the file.
+    pub(crate) fn load_here(&self, content: &Result<Vec<u8>, String>, purpose: Purpose) -> Crontab {
+        let mut crontab = self.load(content, purpose);
+        let variable =
+            |name, source| Some((source, std::env::var(name).ok().filter(|zone| !zone.contains("localtime"))?));
+        let zone = variable("CRON_TZ", "CRON_TZ of this process").or_else(|| variable("TZ", "TZ of this process"));
+        let of_machine = || Some(("/etc/localtime", std::fs::read_link("/etc/localtime").ok()?.to_str()?.to_owned()));
+        if let Some((source, zone)) = zone.or_else(of_machine) {
+            crontab.warn_of_zone(source, &zone);
+        }
+        crontab
+    }
+
     /// `content` is a result of [`read`](Self::read).
-    pub(crate) fn load(&self, content: &Result<Vec<u8>, String>, purpose: Purpose) -> Crontab {
+    pub(super) fn load(&self, content: &Result<Vec<u8>, String>, purpose: Purpose) -> Crontab {
         let mut crontab = match content {
             Ok(bytes) => parse(bytes, self.user_column, self.defaults),
             Err(why) => return Crontab::refused(why.clone()),

@@ -29,6 +29,16 @@ pub(crate) struct JobOptions {
     /// How often a failed run is tried again, and the first pause, as in 3:10s. The pause doubles.
     #[arg(long, value_name = "NUMBER[:PAUSE]", default_value = "none", value_parser = retry)]
     pub(super) retry: (u32, Duration),
+    /// What becomes of the processes that a command leaves in the background: keep or kill.
+    #[arg(long, value_name = "CHOICE", default_value = "keep", value_parser = background)]
+    pub(crate) background: Leftovers,
+}
+
+/// What becomes of the processes that a command leaves in the background.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leftovers {
+    Keep,
+    Kill,
 }
 
 impl JobOptions {
@@ -39,13 +49,17 @@ impl JobOptions {
             "catch-up" => self.catch_up = catch_up(value)?,
             "timeout" => self.timeout = timeout(value)?,
             "retry" => self.retry = retry(value)?,
-            _ => return Err("there is no such key; use name, delivery, overlap, catch-up, timeout or retry".to_owned()),
+            "background" => self.background = background(value)?,
+            _ => {
+                let keys = "name, delivery, overlap, catch-up, timeout, retry or background";
+                return Err(format!("there is no such key; use {keys}"));
+            }
         }
         Ok(())
     }
 
     /// Keys and values, as `#:` takes them.
-    pub(crate) fn pairs(&self) -> [(&'static str, String); 5] {
+    pub(crate) fn pairs(&self) -> [(&'static str, String); 6] {
         let time = |time| (time != Duration::MAX).then(|| format_duration(time).to_string().replace(' ', ""));
         let with = |word: &str, limit| time(limit).map_or_else(|| word.to_owned(), |limit| format!("{word}:{limit}"));
         let delivery = if self.delivery == Delivery::AtMostOnce { "at-most-once" } else { "at-least-once" };
@@ -68,6 +82,7 @@ impl JobOptions {
             ("catch-up", catch_up),
             ("timeout", timeout),
             ("retry", retry),
+            ("background", if self.background == Leftovers::Keep { "keep" } else { "kill" }.to_owned()),
         ]
     }
 }
@@ -91,6 +106,14 @@ fn delivery(text: &str) -> Result<Delivery, String> {
         "at-most-once" => Ok(Delivery::AtMostOnce),
         "at-least-once" => Ok(Delivery::AtLeastOnce),
         _ => Err("use at-most-once or at-least-once".to_owned()),
+    }
+}
+
+fn background(text: &str) -> Result<Leftovers, String> {
+    match plain(text).as_str() {
+        "keep" => Ok(Leftovers::Keep),
+        "kill" => Ok(Leftovers::Kill),
+        _ => Err("use keep or kill".to_owned()),
     }
 }
 

@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use sha2::{Digest, Sha256};
 
 use super::content::{Crontab, Entry, Finding};
-use super::options::{JobOptions, plain};
+use super::options::{JobOptions, Leftovers, plain};
 use super::times::{self, first_word};
 
 /// For jobs, variables and errors alike.
@@ -64,7 +64,7 @@ pub(super) fn parse(bytes: &[u8], has_user_column: bool, defaults: JobOptions) -
             break;
         }
     }
-    parser.finish()
+    parser.finish(text.trim().is_empty())
 }
 
 impl Parser {
@@ -142,11 +142,19 @@ impl Parser {
             return Err(format!("a part is missing: write five time fields{user} and a command"));
         }
         let command = self.command(written)?;
+        let time_zone = self.time_zone.clone().unwrap_or_else(|| "UTC".to_owned());
+        let derived = self.free_name(&command, &format!("{} {time_zone} {user}", expression.to_ascii_lowercase()));
+        let is_manual = times::is_manual(&expression);
+        if self.time_zone.is_none() && !is_manual && !expression.starts_with("@every") {
+            self.crontab.without_zone.get_or_insert(self.line);
+        }
         let entry = Entry {
             line: self.line,
-            name: name.unwrap_or_else(|| name_of(&command)),
+            default_name: name.is_some().then(|| derived.clone()),
+            name: name.unwrap_or(derived),
             expression,
-            time_zone: self.time_zone.clone().unwrap_or_else(|| "UTC".to_owned()),
+            is_manual,
+            time_zone,
             user: self.has_user_column.then(|| user.to_owned()),
             command,
             options,
@@ -166,10 +174,23 @@ impl Parser {
         if let Some(doubt) = entry.job().validate().map_err(|error| error.to_string())? {
             self.warn(doubt);
         }
-        let (times, options) = (expression.to_ascii_lowercase(), options.pairs().map(|(_, value)| value).join(" "));
+        // Earlier releases have no `background`, and their followers compare digests.
+        let pairs = options.pairs().into_iter();
+        let values = pairs.filter(|(key, _)| *key != "background" || options.background == Leftovers::Kill);
+        let (times, options) =
+            (expression.to_ascii_lowercase(), values.map(|(_, value)| value).collect::<Vec<_>>().join(" "));
         self.digest.update(format!("{name}\0{times}\0{options}\0{user}\0{command}\n"));
         self.crontab.entries.push(entry);
         Ok(())
+    }
+
+    /// The first line with a command is named after that alone. Further ones differ by their times, or else by their order.
+    fn free_name(&self, command: &str, times: &str) -> String {
+        let further = (0..=MAX_ITEMS).map(|twin| name_of(command, &format!("{command}\0{times}\0{twin}")));
+        let mut names = std::iter::once(name_of(command, command)).chain(further);
+        // A name that the file gives to another command is a mistake, and is refused.
+        let is_taken = |name: &String| self.crontab.entries.iter().any(|it| it.name == *name && it.command == command);
+        names.find(|name| !is_taken(name)).unwrap_or_default()
     }
 
     /// What the shell gets. As in cron, a backslash escapes the next character, and is dropped only before `%`.
@@ -190,14 +211,18 @@ impl Parser {
         if is_escaped { Err(r"\ continues no line in a crontab: join the lines".to_owned()) } else { Ok(command) }
     }
 
-    fn finish(self) -> Crontab {
+    fn finish(self, is_blank: bool) -> Crontab {
         let mut crontab = Crontab { digest: hex(&self.digest.finalize()[..8]), ..self.crontab };
         crontab.errors.extend(
             self.pending.map(|set| Finding::at(set.line, "no job follows these options: move them above their job")),
         );
         if crontab.entries.is_empty() && crontab.errors.is_empty() {
-            let message = "there are no jobs: add a line such as `0 2 * * * command`".to_owned();
-            crontab.errors.push(Finding { line: None, message });
+            // A blank file is more often an accident, such as a copy that has failed.
+            let (findings, message) = match is_blank {
+                true => (&mut crontab.errors, "the file is empty: add a job, or a comment if no job is to run"),
+                false => (&mut crontab.warnings, "there are no jobs, so nothing runs"),
+            };
+            findings.push(Finding { line: None, message: message.to_owned() });
         }
         crontab
     }
@@ -237,17 +262,17 @@ fn time_zone(name: &str) -> Result<String, String> {
     let zone = if name.is_empty() { Some(TimeZone::UTC) } else { TimeZone::get(name).ok() };
     // That one is the host's zone, in which replicas may differ.
     let found = zone.as_ref().and_then(TimeZone::iana_name).filter(|name| *name != "localtime");
-    found
-        .map(str::to_owned)
-        .ok_or_else(|| format!("there is no time zone `{name:.80}`: use a name such as Europe/Berlin"))
+    found.map(str::to_owned).ok_or_else(|| {
+        format!("the zone data has no `{name:.80}`: use a name such as Europe/Berlin, or install all of tzdata")
+    })
 }
 
 /// Records are stored under this name, so it must stay the same in all releases.
-fn name_of(command: &str) -> String {
+fn name_of(command: &str, hashed: &str) -> String {
     let program = first_word(command).0.split('=').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     let legal = program.chars().filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c));
     let word: String = legal.skip_while(|c| !c.is_ascii_alphanumeric()).take(40).collect();
-    format!("{}-{}", if word.is_empty() { "job" } else { &word }, hex(&Sha256::digest(command)[..4]))
+    format!("{}-{}", if word.is_empty() { "job" } else { &word }, hex(&Sha256::digest(hashed)[..4]))
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -110,7 +110,8 @@ fn errors_have_line_and_remedy() {
     for (text, line, remedy) in [
         ("0 9 */2 * MON x", 1, "+MON for both, or 1-31/2 and MON"),
         ("0 9 1 * */2 x", 1, "0-6/2"),
-        ("5 0 9 * * MON x", 1, "`5 0 9 * * MON *` for seconds first, as in dkron, or `0 5 0 9 * * MON`"),
+        ("5 0 9 * * MON x", 1, "write `5 0 9 * * MON *` for seconds first"),
+        ("5 9 * * * * x", 1, "`5 9 * * * * *` for seconds first, as in dkron, or `0 5 9 * * * *`"),
         ("0 0 9 ? * 2 * x", 1, "names such as MON"),
         ("@reboot x", 1, "--on-elected"),
         ("@every 1h 30m x", 1, "one word"),
@@ -124,13 +125,16 @@ fn errors_have_line_and_remedy() {
         ("A=\"b", 1, "quote"),
         ("CRON_TZ=Berlin\n@daily x", 1, "Europe/Berlin"),
         ("SHELL=/no/sh\n@daily x", 2, "SHELL"),
-        ("@daily x\n@hourly x", 2, "name="),
+        ("#: name=a\n@daily x\n#: name=a\n@hourly y", 4, "name="),
+        ("0 0 32 2 * x", 1, "1 to 31"),
+        ("0 0 31 13 * x", 1, "1 to 12"),
+        ("#: background=no\n@daily x", 1, "keep or kill"),
         ("#: name=a/b\n@daily x", 2, "letters"),
         ("#: timeuot=1s\n@daily x", 1, "timeout"),
         ("#: overlap=allow:0\n@daily x", 1, "allow:1"),
         ("#: name=a\n#: name=b\n@daily x", 2, "remove one"),
         ("@daily x\n#: name=a", 2, "above"),
-        ("# nothing\nA=b", 0, "no jobs"),
+        (" \n", 0, "empty"),
     ] {
         assert_one(&load(&[], text).errors, line, remedy);
     }
@@ -138,6 +142,52 @@ fn errors_have_line_and_remedy() {
     let stranger = Ok(b"@daily no-such-user x".to_vec());
     assert_one(&file(&["--user-column"]).load(&stranger, Purpose::Run).errors, 1, "create it");
     assert_one(&file(&["--user-column"]).load(&stranger, Purpose::Check).warnings, 1, "create it");
+}
+
+#[test]
+fn advice_for_six_fields_works_when_it_is_followed() {
+    for six in ["5 0 9 * * MON", "0 12 * * ? *", "0 2 * * * 2030", "5 9 * * * *", "0 30 9 * * 1-5"] {
+        let advice = load(&[], format!("{six} x")).errors.remove(0).message;
+        let readings: Vec<&str> = advice.split('`').skip(1).step_by(2).collect();
+        assert!(!readings.is_empty(), "{advice}");
+        readings.into_iter().for_each(|seven| drop(valid(&format!("{seven} x"))));
+    }
+}
+
+#[test]
+fn file_without_jobs_is_valid_with_a_warning() {
+    for text in ["# 0 2 * * * x", "A=b\n"] {
+        assert_one(&valid(text).warnings, 0, "no jobs");
+    }
+}
+
+#[test]
+fn manual_job_has_no_times() {
+    for times in ["@manually", "@Manually", "0 0 31 2 *", "0 5 30,31 FEB ?", "0 0 31 4,6 *", "0 0 0 29 2 * 2027"] {
+        assert_eq!(next(&valid(&format!("CRON_TZ=Asia/Tokyo\n{times} x")).entries[0]), "", "{times}");
+    }
+}
+
+#[test]
+fn first_line_with_a_command_keeps_its_name() {
+    let names = |text| valid(text).entries.into_iter().map(|entry| entry.name).collect::<Vec<_>>();
+    let all = names("0 2 * * * x\n0 14 * * * x\n0 20 * * * x\nA=b\n0 20 * * * x");
+    assert_eq!((BTreeSet::from_iter(&all).len(), &all[0]), (4, &names("@daily x")[0]));
+    assert_eq!(names("0 2 * * * x\n0 20 * * * x")[1], all[2]);
+}
+
+#[test]
+fn zone_of_the_machine_gets_a_warning_unless_the_file_has_one() {
+    let warnings = |text, zone| {
+        let mut crontab = valid(text);
+        crontab.warn_of_zone("TZ", zone);
+        crontab.warnings
+    };
+    for zone in ["Asia/Tokyo", ":Asia/Tokyo", "../usr/share/zoneinfo/Asia/Tokyo"] {
+        assert_one(&warnings("@every 1h a\n0 2 * * * x", zone), 2, "write CRON_TZ=Asia/Tokyo");
+    }
+    assert_eq!(warnings("CRON_TZ=UTC\n0 2 * * * x", "Asia/Tokyo"), []);
+    assert_eq!(warnings("0 2 * * * x", "/usr/share/zoneinfo/Etc/UTC"), []);
 }
 
 #[test]
@@ -167,9 +217,12 @@ fn options_are_for_one_job_and_flags_for_all() {
     let entries = load(&["--timeout", "30"], text).entries;
     assert_eq!(
         options(&entries[0]),
-        "delivery=at-least-once overlap=allow:3 catch-up=all:1h30m timeout=none retry=2:10s"
+        "delivery=at-least-once overlap=allow:3 catch-up=all:1h30m timeout=none retry=2:10s background=keep"
     );
-    assert_eq!(options(&entries[1]), "delivery=at-most-once overlap=skip catch-up=latest:1h timeout=30s retry=none");
+    assert_eq!(
+        options(&entries[1]),
+        "delivery=at-most-once overlap=skip catch-up=latest:1h timeout=30s retry=none background=keep"
+    );
 }
 
 #[test]

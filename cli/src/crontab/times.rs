@@ -1,5 +1,9 @@
 //! Finds where the times of a line end, and refuses those that crons read differently.
 
+use std::time::UNIX_EPOCH;
+
+use dynamo_elector::schedule::Job;
+
 use super::options::duration;
 
 const WEEKDAYS: [&str; 7] = ["SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY"];
@@ -24,13 +28,7 @@ pub(super) fn split(line: &str, has_user: bool) -> Result<(String, &str), String
         0 => 5,
         // Such as the user `mon`.
         1 if has_user && words[5].bytes().all(|byte| byte.is_ascii_lowercase()) => 5,
-        1 => {
-            let six = words[..6].join(" ");
-            return Err(format!(
-                "six time fields have two readings: write `{six:.80} *` for seconds first, as in dkron, or `0 {six:.80}` \
-                 for the year last, as in supercronic"
-            ));
-        }
+        1 => return Err(advice_for_six(&words[..6].join(" "))),
         2 => 7,
         _ => return Err("there are too many time fields: write five, or seven with seconds and year".to_owned()),
     };
@@ -42,6 +40,38 @@ pub(super) fn split(line: &str, has_user: bool) -> Result<(String, &str), String
         fields[weekday] = fields[weekday].split(',').map(with_names).collect::<Vec<_>>().join(",");
     }
     Ok((fields.join(" "), (0..number).fold(line, |rest, _| first_word(rest).1)))
+}
+
+/// Names the readings that work.
+fn advice_for_six(six: &str) -> String {
+    // Quartz's numbers of days are refused next, with their own advice.
+    let fits = |seven: &str| {
+        let with_names =
+            seven.split(' ').enumerate().map(|(at, field)| if at == 5 { with_names(field) } else { field.into() });
+        is_valid(&with_names.collect::<Vec<_>>().join(" "))
+            || split(seven, false).is_ok_and(|(times, _)| is_valid(&times))
+    };
+    let readings =
+        [(format!("{six} *"), "seconds first, as in dkron"), (format!("0 {six}"), "the year last, as in supercronic")];
+    let is_any = readings.iter().any(|(seven, _)| fits(seven));
+    let readings = readings.iter().filter(|(seven, _)| !is_any || fits(seven));
+    let advice: Vec<String> = readings.map(|(seven, what)| format!("`{seven:.80}` for {what}")).collect();
+    format!("crons read six time fields differently: write {}", advice.join(", or "))
+}
+
+fn is_valid(expression: &str) -> bool {
+    Job::cron("", expression).times_after(UNIX_EPOCH).is_ok()
+}
+
+/// Whether a job runs only by hand. Crons without `@manually` need a day that never comes for that, such as 31 February.
+pub(super) fn is_manual(expression: &str) -> bool {
+    let fields: Vec<&str> = expression.split(' ').collect();
+    let is_valid_with_first = |place: usize| {
+        let fields = fields.iter().enumerate().map(|(at, field)| if at == place { "1" } else { *field });
+        is_valid(&fields.collect::<Vec<_>>().join(" "))
+    };
+    let day = if fields.len() == 7 { 3 } else { 2 };
+    expression == "@manually" || !is_valid(expression) && is_valid_with_first(day) && is_valid_with_first(day + 1)
 }
 
 fn nickname(line: &str) -> Result<(String, &str), String> {

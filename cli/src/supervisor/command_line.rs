@@ -23,6 +23,8 @@ pub(crate) struct CommandLine {
     pub(crate) words: Vec<OsString>,
     /// What is added to the environment. Of two with one name, the later one counts.
     pub(crate) variables: Vec<(OsString, OsString)>,
+    /// The stdin of a command that does not share that of this program. It must fit into a pipe: 4,096 bytes at most.
+    pub(crate) input: Vec<u8>,
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,
     pub(crate) kind: Kind,

@@ -9,12 +9,13 @@ use anyhow::Context;
 use dynamo_elector::EndReason;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::command_line::{CommandLine, Kind, find_program};
 use super::decide::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy, TermEnd};
 use super::files::FileOptions;
 use super::lease::{Lease, either};
-use super::lines::{Label, with_pipes};
+use super::lines::{Label, Tail, with_pipes};
 use super::options::StopOptions;
 use super::process::{GuardedLease, ProcessTree, boot_time, check_system};
 use super::signals::StopSignals;
@@ -26,12 +27,22 @@ use crate::connect::KILL_MARGIN;
 pub(crate) struct Supervisor {
     command: CommandLine,
     policy: StopPolicy,
-    label: Option<Label>,
+    label: Option<(Label, Tail)>,
+    background: Option<Background>,
     guarded: Option<GuardedLease>,
     /// How long the lease is kept after the last process is dead.
     settle: Duration,
     pub(crate) running: watch::Sender<Option<RunningCommand>>,
     stop: StopSignals,
+}
+
+/// The processes that a command leaves when it ends by itself, if they may go on.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Background {
+    /// Gets the exit code of the command when only they are left.
+    pub(crate) detached: watch::Sender<Option<u8>>,
+    /// Kills them at once.
+    pub(crate) kill: CancellationToken,
 }
 
 impl Supervisor {
@@ -52,6 +63,7 @@ impl Supervisor {
             },
             policy: StopPolicy { signal: options.stop_signal, timeout: options.stop_timeout },
             label: None,
+            background: None,
             guarded: None,
             settle: options.settle,
             running: watch::Sender::new(None),
@@ -108,7 +120,23 @@ impl Supervisor {
 
     /// Marks each line that the command prints.
     pub(crate) fn with_label(self, label: Label) -> Self {
-        Self { label: Some(label), ..self }
+        self.with_tail(label, Tail::default())
+    }
+
+    /// The same, and keeps the last lines.
+    pub(crate) fn with_tail(self, label: Label, tail: Tail) -> Self {
+        Self { label: Some((label, tail)), ..self }
+    }
+
+    /// Without it, the processes that a command leaves are killed.
+    pub(crate) fn with_background(self, background: Background) -> Self {
+        Self { background: Some(background), ..self }
+    }
+
+    /// What the command reads from stdin, up to 4,096 bytes.
+    pub(super) fn with_input(mut self, input: Vec<u8>) -> Self {
+        self.command.input = input;
+        self
     }
 
     /// Whether this machine can run the command. Call it before campaigning.
@@ -127,9 +155,9 @@ impl Supervisor {
     /// Dropping the future kills all of them.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<Outcome> {
         match &self.label {
-            Some(label) => {
+            Some((label, tail)) => {
                 let ended = either(lease.ended(), self.stop.insisted());
-                with_pipes(label, ended, |pipes| self.execute(lease, Some(pipes))).await?
+                with_pipes(label, tail, ended, |pipes| self.execute(lease, Some(pipes))).await?
             }
             None => self.execute(lease, None).await,
         }
@@ -146,8 +174,13 @@ impl Supervisor {
             .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
         let read = || facts(lease, self.stop.signal().filter(|_| command.kind != Kind::Job));
         let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || read().first_deadline()).await?;
-        let (mut ended, mut insisted) = (lease.ended().fuse(), pin!(self.stop.insisted().fuse()));
+        let Background { detached, kill } = self.background.clone().unwrap_or_default();
+        let (mut ended, mut insisted) =
+            (lease.ended().fuse(), pin!(either(self.stop.insisted(), kill.cancelled()).fuse()));
         let (mut execution, shown) = (Execution::new(self.policy), Shown(&self.running));
+        if self.background.is_some() {
+            execution = execution.keeping_background();
+        }
         loop {
             let now = boot_time();
             let event = tokio::select! { biased;
@@ -170,6 +203,7 @@ impl Supervisor {
                         "{} has ended, so its background processes were killed: keep a daemon in the foreground",
                         self.program()
                     ),
+                    Action::Detach(code) => _ = detached.send_replace(Some(code)),
                     Action::WarnOfTimeout => {
                         tracing::warn!("{} has not stopped in time, and was killed", self.program())
                     }
@@ -178,6 +212,11 @@ impl Supervisor {
                 }
             }
         }
+    }
+
+    /// The signal that has asked this program to stop.
+    pub(crate) fn stop_signal(&self) -> Option<i32> {
+        self.stop.signal()
     }
 
     /// Adds the state of the lease and of this program to an outcome.

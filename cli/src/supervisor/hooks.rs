@@ -30,7 +30,7 @@ pub(crate) struct HookOptions {
     on_lost: Option<String>,
     /// How long a hook may take. Then it is killed.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::input::duration)]
-    hook_timeout: Duration,
+    pub(crate) hook_timeout: Duration,
 }
 
 impl HookOptions {
@@ -78,6 +78,12 @@ impl Hook {
         ensure!(code == 0, "{option} has ended with exit code {code}");
         Ok(())
     }
+
+    /// Runs it whether or not this process leads, with these variables and up to 4,096 bytes on stdin.
+    pub(crate) async fn tell(&self, variables: Vec<(&str, String)>, input: String) -> anyhow::Result<()> {
+        let supervisor = self.supervisor.clone().with_variables(variables).with_input(input.into_bytes());
+        Self { supervisor, ..*self }.run(&Over { fencing_token: None, time: self.timeout }).await
+    }
 }
 
 /// The terms of one election.
@@ -117,7 +123,7 @@ impl Terms {
         // If the lease is lost, this future may be dropped before it ends. That is the end of the term too.
         let (_ends, ended) = oneshot::channel::<()>();
         if let Some(hook) = self.on_lost.clone() {
-            let over = Over { fencing_token: view.fencing_token(), time: hook.timeout };
+            let over = Over { fencing_token: Some(view.fencing_token()), time: hook.timeout };
             tokio::spawn(async move {
                 _ = ended.await;
                 // A process that can't be killed must not keep this machine from the next term.
@@ -175,16 +181,16 @@ impl Terms {
     }
 }
 
-/// A term that is over: its hook depends on no lease.
+/// For a hook that depends on no lease, such as that of a term that is over.
 struct Over {
-    fencing_token: u64,
+    fencing_token: Option<u64>,
     /// How long the guard lets the hook run if this program stands still.
     time: Duration,
 }
 
 impl Lease for Over {
     fn fencing_token(&self) -> Option<u64> {
-        Some(self.fencing_token)
+        self.fencing_token
     }
 
     fn is_valid(&self) -> bool {

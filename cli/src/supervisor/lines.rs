@@ -4,7 +4,7 @@
 
 use std::io::{self, PipeWriter};
 use std::pin::pin;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -21,6 +21,8 @@ const LONGEST: usize = 16 * 1_024;
 const ATOMIC: usize = 4_096;
 /// How long the last lines of a command may delay the end of its lease.
 const LAST_LINES: Duration = Duration::from_secs(1);
+/// How many lines a [`Tail`] has at most.
+const TAIL_LINES: usize = 20;
 
 static STDOUT: LazyLock<Mutex<Stdout>> = LazyLock::new(|| Mutex::new(tokio::io::stdout()));
 static STDERR: LazyLock<Mutex<Stderr>> = LazyLock::new(|| Mutex::new(tokio::io::stderr()));
@@ -32,12 +34,38 @@ pub(crate) enum Label {
     Prefix(String),
     /// An object with these fields, `timestamp`, `stream` and `message`.
     Json(Map<String, Value>),
+    /// It does not. The bytes are passed on as they come.
+    Raw,
+}
+
+/// The end of what a command has printed, on both streams. It fits into a pipe.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Tail(Arc<std::sync::Mutex<Vec<u8>>>);
+
+impl Tail {
+    fn add(&self, parts: &[&[u8]]) {
+        let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        text.extend(parts.iter().flat_map(|part| &part[part.len().saturating_sub(ATOMIC)..]));
+        if text.len() > 2 * ATOMIC {
+            let old = text.len() - ATOMIC;
+            text.drain(..old);
+        }
+    }
+
+    /// The last lines, as valid UTF-8. The first one may have lost its start.
+    pub(crate) fn lines(&self) -> String {
+        let text = String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned();
+        let lines: usize = text.split_inclusive('\n').rev().take(TAIL_LINES).map(str::len).sum();
+        let start = (text.len() - lines.min(ATOMIC)..text.len()).find(|at| text.is_char_boundary(*at));
+        start.map_or("", |start| &text[start..]).to_owned()
+    }
 }
 
 impl Label {
     fn mark(&self, stream: &str, line: &[u8]) -> Vec<u8> {
         match self {
             Self::Prefix(prefix) => [prefix.as_bytes(), b": ", line, b"\n"].concat(),
+            Self::Raw => line.to_vec(),
             Self::Json(fields) => {
                 let mut object = Value::Object(fields.clone());
                 object["timestamp"] = jiff::Timestamp::now().to_string().into();
@@ -53,12 +81,13 @@ impl Label {
 /// they can't be.
 pub(super) async fn with_pipes<F: Future<Output: Send> + Send>(
     label: &Label,
+    tail: &Tail,
     ended: impl Future<Output = ()> + Send,
     run: impl FnOnce([PipeWriter; 2]) -> F + Send,
 ) -> io::Result<F::Output> {
     let ((out, stdout), (err, stderr), dead) = (io::pipe()?, io::pipe()?, CancellationToken::new());
-    let out = copy(Receiver::from_owned_fd(out.into())?, &STDOUT, |line| label.mark("stdout", line), &dead);
-    let err = copy(Receiver::from_owned_fd(err.into())?, &STDERR, |line| label.mark("stderr", line), &dead);
+    let out = copy(Receiver::from_owned_fd(out.into())?, &STDOUT, "stdout", label, tail, &dead);
+    let err = copy(Receiver::from_owned_fd(err.into())?, &STDERR, "stderr", label, tail, &dead);
     let (mut printed, mut run) = (pin!(maybe_done(join(out, err))), pin!(run([stdout, stderr])));
     let done = tokio::select! { biased;
         done = &mut run => done,
@@ -75,7 +104,9 @@ pub(super) async fn with_pipes<F: Future<Output: Send> + Send>(
 async fn copy(
     mut pipe: Receiver,
     target: &Mutex<impl AsyncWrite + Unpin + Send>,
-    mark: impl Fn(&[u8]) -> Vec<u8> + Send,
+    stream: &str,
+    label: &Label,
+    tail: &Tail,
     dead: &CancellationToken,
 ) {
     let (mut text, mut is_last) = (Vec::new(), false);
@@ -90,9 +121,14 @@ async fn copy(
             }
             read = pipe.read_buf(&mut text) => !matches!(read, Ok(1..)),
         };
+        if matches!(label, Label::Raw) {
+            tail.add(&[&text]);
+            print(target, &std::mem::take(&mut text)).await;
+        }
         let (mut rest, mut batch) = (&text[..], Vec::new());
         while let Some((line, after)) = first_line(rest, is_last) {
-            let line = mark(line);
+            tail.add(&[line, b"\n"]);
+            let line = label.mark(stream, line);
             if batch.len() + line.len() > ATOMIC {
                 print(target, &std::mem::take(&mut batch)).await;
             }
@@ -128,6 +164,15 @@ async fn print(target: &Mutex<impl AsyncWrite + Unpin + Send>, lines: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tail_has_the_last_lines_and_fits_into_a_pipe() {
+        let tail = Tail::default();
+        (1..=5_000).for_each(|number| tail.add(&[number.to_string().as_bytes(), b"\n"]));
+        assert_eq!(tail.lines(), (4_981..=5_000).map(|number| format!("{number}\n")).collect::<String>());
+        tail.add(&[&[0xff; 3 * ATOMIC], b"end\n"]);
+        assert!(tail.lines().len() <= ATOMIC && tail.lines().ends_with("\u{fffd}end\n"));
+    }
 
     #[test]
     fn long_lines_are_split_between_characters() {

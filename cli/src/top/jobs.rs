@@ -58,6 +58,7 @@ impl Jobs {
             KeyCode::Char('t') => (index, Some(Action::Trigger)),
             KeyCode::Char('p') => (index, Some(Action::Pause)),
             KeyCode::Char('r') => (index, Some(Action::Resume)),
+            KeyCode::Char('c') => (index, Some(Action::Cancel)),
             _ => match moved(index, key) {
                 Some(index) => (index, None),
                 None => return false,
@@ -108,30 +109,35 @@ impl Jobs {
                     Action::Trigger => "triggers",
                     Action::Pause => "pauses",
                     Action::Resume => "resumes",
+                    Action::Cancel => "stops the runs of",
                 };
                 Line::from(format!(" y {what} {}   any other key cancels", escape(job))).yellow().bold()
             }
             (None, Some(failure)) => Line::from(format!(" {}", escape(failure))).red().bold(),
-            (None, None) => Line::from(" ↑↓ select   t trigger   p pause   r resume   Esc elections   q quit").dim(),
+            (None, None) => {
+                Line::from(" ↑↓ select   t trigger   c cancel   p pause   r resume   Esc elections   q quit").dim()
+            }
         }
     }
 }
 
 fn cells(job: Job<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
     let sign = match job.condition() {
-        Condition::Damaged | Condition::Overdue | Condition::Failing => "▲ ".red().bold(),
+        Condition::Damaged | Condition::Overdue | Condition::Failing | Condition::Behind => "▲ ".red().bold(),
         Condition::Paused => "‖ ".yellow().bold(),
         Condition::Well => "● ".green(),
         Condition::Removed => "○ ".dim(),
     };
     let name = Line::from(vec![sign, escape(&job.status.name).into()]);
-    [name, job.next().into(), job.last_run().into(), escape(&job.details().join("; ")).into()].into_iter()
+    [name, job.next().into(), job.last_run().into(), escape(&job.report()).into()].into_iter()
 }
 
 fn draw_details(frame: &mut Frame<'_>, job: Job<'_>, area: Rect) {
     let status = job.status;
     let facts = format!("{}; runs: {}, missed: {}", status.timetable, status.runs, status.missed);
-    let facts = [facts, job.details().join("; ")].into_iter().filter(|text| !text.is_empty());
+    let facts = [format!("{facts}; last success: {}", job.last_success()), job.report()]
+        .into_iter()
+        .filter(|text| !text.is_empty());
     let lines: Text<'_> =
         facts.map(|text| Line::from(format!(" {}", escape(&text)))).chain(job.runs().map(run)).collect();
     let block = Block::new().borders(Borders::TOP).title(format!(" {} ", escape(&status.name)).bold());

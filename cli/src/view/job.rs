@@ -15,6 +15,8 @@ pub(crate) enum Condition {
     Damaged,
     Overdue,
     Failing,
+    /// It has missed an occurrence, and no run has succeeded since.
+    Behind,
     Paused,
     Well,
     Removed,
@@ -23,6 +25,18 @@ pub(crate) enum Condition {
 impl Condition {
     pub(crate) fn is_trouble(self) -> bool {
         self < Self::Paused
+    }
+
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Damaged => "damaged",
+            Self::Overdue => "overdue",
+            Self::Failing => "failing",
+            Self::Behind => "behind",
+            Self::Paused => "paused",
+            Self::Well => "well",
+            Self::Removed => "removed",
+        }
     }
 }
 
@@ -39,7 +53,12 @@ pub(crate) struct Job<'a> {
 
 impl<'a> Job<'a> {
     pub(crate) fn overdue(self) -> Option<Duration> {
-        self.status.next.map(since).filter(|late| *late > PUNCTUAL + self.age)
+        self.status.next.map(since).filter(|late| *late > PUNCTUAL + self.age && !self.waits_for_drain())
+    }
+
+    fn waits_for_drain(self) -> bool {
+        let is_due = self.status.next.is_some_and(|next| until(next).is_zero());
+        is_due && self.status.waits_for_drain.is_some_and(|end| since(end) <= self.age)
     }
 
     pub(crate) fn condition(self) -> Condition {
@@ -49,6 +68,7 @@ impl<'a> Job<'a> {
             job if job.is_removed => Condition::Removed,
             _ if self.overdue().is_some() => Condition::Overdue,
             job if job.failures > 0 => Condition::Failing,
+            job if job.is_behind => Condition::Behind,
             _ => Condition::Well,
         }
     }
@@ -56,6 +76,7 @@ impl<'a> Job<'a> {
     pub(crate) fn next(self) -> String {
         match self.status.next {
             Some(next) if since(next).is_zero() => format!("in {}", span(until(next))),
+            Some(_) if self.waits_for_drain() => "after the drain".to_owned(),
             Some(_) => self.overdue().map_or_else(|| "now".to_owned(), |late| format!("overdue by {}", span(late))),
             None => "-".to_owned(),
         }
@@ -73,7 +94,7 @@ impl<'a> Job<'a> {
             let reason = match state {
                 RunState::Retrying => self.status.last_failure.as_deref(),
                 RunState::Interrupted => Some("its leader stopped first"),
-                RunState::Cancelled => Some("a newer run was due"),
+                RunState::Cancelled => status.reason.as_deref().or(Some("a newer run was due")),
                 _ => status.reason.as_deref(),
             };
             Run { status, state, reason }
@@ -84,7 +105,45 @@ impl<'a> Job<'a> {
         self.runs().next().map_or_else(|| "-".to_owned(), |run| format!("{}, {}", run.state, ago(run.age())))
     }
 
-    /// Everything unusual.
+    pub(crate) fn last_success(self) -> String {
+        self.status.last_success.map_or_else(|| "-".to_owned(), |at| ago(since(at)))
+    }
+
+    /// Such as `3h ago on web-2: exit code 7`.
+    pub(crate) fn last_failure(self) -> Option<String> {
+        let run = self.status.last_failed_run.as_ref()?;
+        let host = run.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
+        let reason = run.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        Some(format!("{}{host}{reason}", ago(since(run.ended))))
+    }
+
+    /// Such as `5 late (last 2h ago), 2 paused (last 9d ago)`.
+    pub(crate) fn missed(self) -> Option<String> {
+        let reasons = self.status.missed_by_reason.iter().map(|missed| {
+            let latest = missed.latest.map(|at| format!(" (last {})", ago(since(at)))).unwrap_or_default();
+            format!("{} {}{latest}", missed.number, missed.reason)
+        });
+        Some(reasons.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+    }
+
+    /// What has gone wrong at any time.
+    pub(crate) fn history(self) -> impl Iterator<Item = String> + use<> {
+        let failure = self.last_failure().map(|text| format!("last failure {text}"));
+        failure.into_iter().chain(self.missed().map(|text| format!("missed {text}")))
+    }
+
+    /// The [details](Self::details) and the [history](Self::history), without giving a reason twice.
+    pub(crate) fn report(self) -> String {
+        let reason = self.status.last_failed_run.as_ref().and_then(|run| run.reason.as_ref());
+        self.details()
+            .into_iter()
+            .filter(|text| Some(text) != reason)
+            .chain(self.history())
+            .collect::<Vec<_>>()
+            .join("; ")
+    }
+
+    /// Everything unusual at present.
     pub(crate) fn details(self) -> Vec<String> {
         let job = self.status;
         let (pause, all) = (job.paused.as_ref(), job.backfill_left + job.backfill_started);
@@ -96,6 +155,8 @@ impl<'a> Job<'a> {
                 let colon = if pause.reason.is_empty() { "" } else { ": " };
                 format!("paused by {} {}{colon}{}", pause.by, ago(since(pause.since)), pause.reason)
             }),
+            pause.filter(|pause| !pause.is_confirmed && !self.is_deserted).map(|_| "not confirmed yet".to_owned()),
+            (job.is_behind && !job.is_removed).then(|| "no success since it missed an occurrence".to_owned()),
             (job.backfill_left > 0).then(|| format!("{} left to backfill, of {all}", job.backfill_left)),
             (job.triggers_left > 0).then(|| format!("{} triggered", job.triggers_left)),
             (job.failures > 1).then(|| format!("{} failures in a row", job.failures)),

@@ -50,6 +50,7 @@ pub(crate) enum Action {
     Trigger,
     Pause,
     Resume,
+    Cancel,
 }
 
 impl Action {
@@ -58,6 +59,7 @@ impl Action {
             Self::Trigger => !job.is_removed,
             Self::Pause => job.paused.is_none(),
             Self::Resume => job.paused.is_some(),
+            Self::Cancel => !job.open.is_empty() || job.triggers_left > 0,
         }
     }
 }
@@ -137,6 +139,7 @@ impl Schedule {
             Action::Trigger => self.admin.trigger(job).await.map(drop),
             Action::Pause => self.admin.pause(job, by, reason).await,
             Action::Resume => self.admin.resume(job).await.map(drop),
+            Action::Cancel => self.admin.cancel(job).await.map(drop),
         };
         *self.due.lock().await = Instant::now();
         result
@@ -170,14 +173,8 @@ impl Reading {
         let present = self.jobs.iter().filter(|job| !job.is_removed).count();
         let mut parts = vec![format!("{present} job{}", if present == 1 { "" } else { "s" })];
         parts.extend(conditions.chunk_by(PartialEq::eq).filter_map(|same| {
-            let word = match same.first()? {
-                Condition::Damaged => "damaged",
-                Condition::Overdue => "overdue",
-                Condition::Failing => "failing",
-                Condition::Paused => "paused",
-                Condition::Well | Condition::Removed => return None,
-            };
-            Some(format!("{} {word}", same.len()))
+            let condition = same.first().filter(|condition| **condition < Condition::Well)?;
+            Some(format!("{} {}", same.len(), condition.word()))
         }));
         (parts.join(", "), conditions.into_iter().any(Condition::is_trouble))
     }

@@ -48,7 +48,9 @@ class Fleet:
         return f"http://{address}"
 
     def jobs(self, name: str, *words: str) -> str:
-        return subprocess.run([*self.words, "jobs", name, *words], check=True, capture_output=True, text=True).stdout
+        done = subprocess.run([*self.words, "jobs", name, *words], check=False, capture_output=True, text=True)
+        assert done.returncode == 0 or (words[0], done.returncode) == ("list", 1), done  # 1: a job is in trouble
+        return done.stdout
 
     def ui(self, *words: str) -> str:
         address = f"127.0.0.1:{free_port()}"

@@ -18,7 +18,7 @@ CRONTAB = """
 #: name=bill
 0 0 29 2 * exit 3
 #: name=export
-0 0 1 1 * case $JOB_SCHEDULED_AT in 2022*) sleep 1000; esac
+0 0 1 1 * case $JOB_SCHEDULED_AT in 202[23]*) sleep 1000; esac
 #: name=tick
 @every 1s true
 """
@@ -173,11 +173,17 @@ def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, 
     shows(one, "tbody", "failed", "code 3")
     shows(every, "#job-bill", "failed after")
     shows(every, "#job-export", "running", "2 left to backfill, of 5")
+    shows(one, "#facts", "Last failure", " on ", "exit code 3")
+    browser.go(one, f"{ui}/ui/job?name=nightly&job=export")
+    fill_in(browser, one, "cancel", token=TOKEN)
+    shows(one, "tbody", "cancelled", "an operator cancelled it")
+    shows(every, "#job-export", "running", "1 left to backfill, of 5")
+    browser.go(one, f"{ui}/ui/job?name=nightly&job=bill")
     fill_in(browser, one, "pause", by="alice", reason=HOSTILE, token=TOKEN)
     shows(every, "#job-bill", "paused by alice", HOSTILE)
     fleet.kill("cron-a")
     fill_in(browser, one, "resume", token=TOKEN)
-    shows(every, "p.problem", "3 jobs, 1 overdue, 1 failing")
+    shows(every, "p.problem", "3 jobs, 1 overdue, 2 failing")
     shows(every, "#job-tick", "overdue by", "no leader")
     shows(every, "#job-export", "interrupted")
     shows(one, "#facts", "Runs1")  # the wrong token has triggered none

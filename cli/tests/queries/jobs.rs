@@ -73,7 +73,7 @@ async fn jobs_without_a_leader_show_what_waits() {
     schedule(&table).await.shutdown().await.unwrap();
     table.run("jobs billing backfill sweep 2020-06-01T00:00:00Z 2022-06-01T00:00:00Z").ok();
     tokio::time::sleep(Duration::from_secs(7)).await;
-    let list = table.run("jobs billing list").ok().stdout;
+    let list = table.run("jobs billing list").ends_with(1).stdout;
     assert!(list.contains("overdue by") && list.contains("no leader; 2 left to backfill"), "{list}");
     table.run("jobs billing cancel-backfill sweep").ok();
     assert_eq!(job(&table.run("jobs billing list --json").json(), "sweep")["backfill_left"], 0);
@@ -93,10 +93,10 @@ async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
         let state = text(&state.to_string());
         table.put(&[("key", text(key)), ("recordVersionNumber", text("v")), ("scheduleState", state)]).await;
     }
-    let list = table.run("jobs billing list").ok().stdout;
+    let list = table.run("jobs billing list").ends_with(1).stdout;
     assert!(["overdue by", "interrupted", "no leader"].iter().all(|text| list.contains(text)), "{list}");
     // The next leader does not have the job.
     let _next = table.lead("billing", "web-2");
-    let list = table.run("jobs billing list").ok().stdout;
+    let list = table.run("jobs billing list").ends_with(1).stdout;
     assert!(list.contains("interrupted") && !list.contains("no leader"), "{list}");
 }

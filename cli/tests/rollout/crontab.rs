@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use dynamo_elector_rig::cli::wait_until;
 use jiff::Timestamp;
+use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::fleet::{Fleet, Workload};
 
@@ -67,4 +70,41 @@ fn two_builds_share_a_crontab() {
         assert!(changes.contains(&(true, false)) && changes.contains(&(false, true)), "{file}: {runs:?}");
         println!("{file}: {} runs", runs.len());
     }
+}
+
+/// Today's build fails, cancels, misses and moves a record, and so writes the fields that the released one lacks.
+#[test]
+fn each_build_goes_on_with_the_records_of_the_other() {
+    let fleet = Fleet::new();
+    let (today, released) = (&fleet.today, &fleet.released);
+    let crontab = |edit: &str| {
+        let ticks = format!("#: catch-up=all overlap=queue\n@every 1s echo $JOB_SCHEDULED_AT >> ticks{edit}");
+        today
+            .write("crontab", &format!("{ticks}\n#: name=fails\n@every 1s exit 3\n#: name=hangs\n@every 1s sleep 100"));
+    };
+    for (round, (build, edit)) in
+        [(released, ""), (today, "; true"), (released, "; true"), (today, "; true")].into_iter().enumerate()
+    {
+        crontab(edit);
+        let (ticks, mut cron) = (today.lines("ticks").len(), build.cron(&["--drain", "1s", "--stop-timeout", "300ms"]));
+        wait_until("the jobs", || today.lines("ticks").len() > ticks + 4);
+        if round == 1 {
+            today.run("jobs e cancel hangs").ok();
+        }
+        for reader in [today, released] {
+            let list: Value = serde_json::from_str(&reader.run("jobs e list --json").stdout).unwrap();
+            let jobs = list["jobs"].as_array().unwrap();
+            assert!(jobs.len() == 3 && jobs.iter().all(|job| job["error"].is_null()), "{list}");
+            assert!(
+                jobs[0]["runs"].as_u64().unwrap() >= ticks as u64 && jobs[1]["last_failure"] == "exit code 3",
+                "{list}"
+            );
+        }
+        cron.signal(Signal::TERM);
+        assert_eq!(cron.code(), 0);
+    }
+    let seconds: Vec<i64> =
+        today.lines("ticks").iter().map(|due| due.parse::<Timestamp>().unwrap().as_second()).collect();
+    assert!(seconds.windows(2).all(|pair| pair[1] == pair[0] + 1), "lost or repeated: {seconds:?}");
+    println!("{} runs", seconds.len());
 }

@@ -58,8 +58,8 @@ fn run_has_variables_and_a_failure_is_retried_within_the_term() {
 fn output_is_json_or_raw() {
     let crontab = "SHELL=/bin/echo\n#: name=j\n@every 1s \"hello\"";
     let [(json, _one), (raw, _other)] = ["--log-format=json", "--raw-output"].map(|flag| start(crontab, &[flag]));
-    assert_eq!(raw.wait_for_line("output", "hello"), "-c \"hello\"");
-    let line: Value = serde_json::from_str(&json.wait_for_line("output", "hello")).unwrap();
+    assert_eq!(raw.wait_for_line("output", "-c "), "-c \"hello\"");
+    let line: Value = serde_json::from_str(&json.wait_for_line("output", "-c ")).unwrap();
     assert_eq!(
         json!([line["job"], line["stream"], line["attempt"], line["message"]]),
         json!(["j", "stdout", 1, "-c \"hello\""])
@@ -68,7 +68,7 @@ fn output_is_json_or_raw() {
 
 #[test]
 fn reload_ends_no_run_and_a_bad_file_changes_nothing() {
-    let (place, cron) = start(WAITS, &["--timing", "economy"]);
+    let (place, cron) = start(&format!("#: name=a\n{WAITS}"), &["--timing", "economy"]);
     place.wait_for_line("log", "begin");
     place.write("crontab", "@every 1s echo $ELECTION_FENCING_TOKEN >> new");
     cron.signal(Signal::HUP);

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod cron;
+mod cron_care;
 mod ends;
 mod exit_codes;
 mod hooks;

@@ -119,6 +119,22 @@ fn follower_watches_its_file_and_reports_differences() {
     assert_eq!(gauges(), [false, true]);
 }
 
+#[test]
+fn job_that_leaves_a_daemon_each_second_does_not_exhaust_the_machine() {
+    let place = with_crontab("@every 1s echo >> ticks; setsid sleep 1000 &");
+    let mut cron = place.cron(&["--timing", "economy", "--drain", "0"]);
+    for runs in [15, 30, 45] {
+        wait_until("the runs", || place.lines("ticks").len() >= runs);
+    }
+    place.wait_for_line("output", "because too many runs have left some");
+    // A guard and a daemon for each of 32 runs, and those of a run that begins or gives way.
+    let processes = descendants(cron.pid());
+    assert!((60..=72).contains(&processes.len()), "{}", processes.len());
+    println!("{} processes after {} runs", processes.len(), place.lines("ticks").len());
+    outlive(&processes, || cron.signal(Signal::TERM));
+    assert_eq!(cron.code(), 0);
+}
+
 const AS_DAEMON: &str = "#: name=j\n@every 1s daemon echo $(id) $HOME $LOGNAME";
 
 #[test]

@@ -15,6 +15,9 @@ use crate::chaos::setting;
 /// The jobs of both files, and the seconds between the occurrences that both have.
 const JOBS: [(&str, i64); 4] = [("once", 1), ("always", 1), ("slow", 3), ("moving", 2)];
 
+const BACKGROUND: &str = "( for step in 1 2 3 4 5 6 7 8 9 last; do sleep 0.25; \
+    echo $JOB_NAME-$step $JOB_SCHEDULED_AT $JOB_ATTEMPT $ELECTION_FENCING_TOKEN $REPLICA >> journal; done ) &";
+
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     Kill,
@@ -37,6 +40,8 @@ fn write_crontab(place: &Place, is_second: bool) {
         format!("#: name=once delivery=at-most-once\n@every 1s {note}"),
         format!("#: name=always\n@every 1s {note}"),
         format!("#: name=slow\n@every 3s sleep 1; {note}"),
+        // Each outlives the next occurrences of its job, and writes all the time.
+        format!("#: name=background\n@every 1s {BACKGROUND}"),
         format!("#: name=moving\n{} {note}", if is_second { "*/2 * * * * * *" } else { "@every 1s" }),
     ];
     if is_second {
@@ -144,6 +149,17 @@ fn judge(place: &Place) {
     assert_exclusive(&terms(journal.iter().zip(0..).map(|(line, at)| Hold::at((), line.token, at))));
     assert!(journal.iter().any(|line| line.token > 1), "no other term has run anything");
     println!("{} terms, {} ended by a deploy", journal.last().unwrap().token, orderly.len());
+    let steps = |step: &'static str| journal.iter().filter(move |line| line.job == step);
+    let finished: BTreeSet<_> = steps("background-last").map(|line| (line.second, line.token)).collect();
+    let cut: Vec<&Line> = steps("background-1").filter(|line| !finished.contains(&(line.second, line.token))).collect();
+    let last = journal.last().unwrap().token;
+    // The test ends during the last term.
+    let is_lost = |line: &Line| {
+        orderly.contains(&line.token)
+            || line.token == last && finished.iter().any(|(second, _)| *second > line.second + 5)
+    };
+    assert!(!finished.is_empty() && !cut.iter().any(|line| is_lost(line)), "background work was cut off: {cut:?}");
+    println!("background: {} finished; in crashes and at the end, {} cut off", finished.len(), cut.len());
     for (job, period) in JOBS.into_iter().chain([("extra", i64::MAX)]) {
         let runs: Vec<&Line> = journal.iter().filter(|line| line.job == job).collect();
         let (is_repeatable, mut lost, mut repeated) = (!matches!(job, "once" | "extra"), 0, 0);

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::scenario::{MINUTE, SECOND};
-use crate::plan::{CatchUp, Control, JobState, Missed, OpenRun, Overlap, Policy, Timetable};
+use crate::plan::{CatchUp, JobControl, JobState, Missed, OpenRun, Overlap, Policy, Timetable};
 
 /// Clocks differ by up to five seconds, and so long may a response take.
 pub(super) const SLACK: i64 = 20 * SECOND;
@@ -156,8 +156,7 @@ impl Busy {
 }
 
 /// What has waited for more than a minute, although nothing is in its way.
-pub(super) fn overdue(name: &str, state: &JobState, control: &Control, decision: &Decision) -> Option<String> {
-    let control = control.of(name);
+pub(super) fn overdue(state: &JobState, control: &JobControl, decision: &Decision) -> Option<String> {
     let recent = decision.clock() - SignedDuration::from_mins(1);
     // What follows the end of a run may be on its way.
     let is_moving = state.past.last().is_some_and(|run| run.ended > recent);

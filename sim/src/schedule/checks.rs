@@ -6,9 +6,9 @@ use std::ops::Range;
 use jiff::{SignedDuration, Timestamp};
 
 use super::audit::{Busy, Decision, SLACK, most_runs, overdue, owed};
-use super::scenario::{DAYS, Release, name};
+use super::scenario::{DAYS, Release};
 use super::store::StoredJob;
-use crate::plan::{Control, Delivery, JobState, Missed, Occurrence, Policy, RunOutcome};
+use crate::plan::{Delivery, JobControl, JobState, Missed, Occurrence, Policy, RunOutcome};
 use crate::simulator::grouped;
 
 /// What has happened, to show that the simulation is not empty.
@@ -17,6 +17,9 @@ pub(crate) struct Counts {
     days: u64,
     terms: u64,
     reloads: u64,
+    edits: u64,
+    drains: u64,
+    aborted: u64,
     started: u64,
     repeated: u64,
     interrupted: u64,
@@ -29,6 +32,9 @@ impl Counts {
         self.days += other.days;
         self.terms += other.terms;
         self.reloads += other.reloads;
+        self.edits += other.edits;
+        self.drains += other.drains;
+        self.aborted += other.aborted;
         self.started += other.started;
         self.repeated += other.repeated;
         self.interrupted += other.interrupted;
@@ -37,13 +43,14 @@ impl Counts {
     }
 
     pub(crate) fn text(&self) -> String {
-        let Self { days, terms, reloads, started, repeated, interrupted, left_out, requested } = *self;
+        let Self { days, terms, reloads, started, repeated, interrupted, left_out, requested, .. } = *self;
+        let [edits, drains, aborted] = [self.edits, self.drains, self.aborted].map(grouped);
         let [days, terms, reloads, started, repeated, interrupted, left_out, requested] =
             [days, terms, reloads, started, repeated, interrupted, left_out, requested].map(grouped);
         format!(
-            "{days} days of six jobs in {terms} terms with {reloads} reloads: {started} runs started, of these \
-             {repeated} repeated and {requested} on request; {interrupted} interrupted and not repeated, \
-             {left_out} occurrences left out"
+            "{days} days of six jobs in {terms} terms with {reloads} reloads, {edits} edits and {drains} long drains: \
+             {started} runs started, of these {repeated} repeated and {requested} on request; {aborted} cancelled by \
+             operators, {interrupted} interrupted and not repeated, {left_out} occurrences left out"
         )
     }
 }
@@ -60,7 +67,7 @@ enum Fate {
 /// A run that has really begun, and whose process still works on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AliveRun {
-    token: u64,
+    pub(super) token: u64,
     pub(super) job: usize,
     pub(super) occurrence: Occurrence,
     pub(super) attempt: u32,
@@ -83,6 +90,10 @@ pub(super) struct Truth {
     busy: Vec<Busy>,
     /// The pauses of each job that are over.
     pauses: Vec<Vec<Range<i64>>>,
+    /// The runs that operators have cancelled or withdrawn, and when.
+    cancelled: BTreeMap<(usize, Occurrence), i64>,
+    /// The attempts that were told so.
+    aborted: Vec<AliveRun>,
     counts: Counts,
     pub(super) broken: Option<String>,
 }
@@ -96,7 +107,41 @@ impl AliveRun {
 impl Truth {
     pub(super) fn new(jobs: usize) -> Self {
         let (runs, busy, pauses) = (vec![BTreeMap::new(); jobs], vec![Busy::default(); jobs], vec![Vec::new(); jobs]);
-        Self { runs, alive: Vec::new(), busy, pauses, counts: Counts::default(), broken: None }
+        let (cancelled, aborted) = (BTreeMap::new(), Vec::new());
+        Self { runs, alive: Vec::new(), busy, pauses, cancelled, aborted, counts: Counts::default(), broken: None }
+    }
+
+    pub(super) fn edited(&mut self) {
+        self.counts.edits += 1;
+    }
+
+    pub(super) fn drains(&mut self) {
+        self.counts.drains += 1;
+    }
+
+    /// An operator has cancelled this run, or withdrawn its trigger.
+    pub(super) fn cancelled(&mut self, job: usize, run: Occurrence, now: i64) {
+        self.cancelled.entry((job, run)).or_insert(now);
+    }
+
+    /// A leader tells a run that an operator has cancelled it.
+    pub(super) fn aborted(&mut self, run: AliveRun) {
+        let is_meant = self.cancelled.contains_key(&(run.job, run.occurrence));
+        self.check(is_meant, || format!("S8: nobody has cancelled {run:?}"));
+        self.aborted.push(run);
+        self.counts.aborted += 1;
+    }
+
+    /// Whether an operator has cancelled this run before that time. Backfills may ask for the same occurrence again.
+    pub(super) fn was_cancelled(&self, run: AliveRun, before: i64) -> bool {
+        !run.occurrence.is_backfilled() && self.cancelled.get(&(run.job, run.occurrence)).is_some_and(|at| *at < before)
+    }
+
+    /// The leader has had time to follow the cancellations before that time.
+    pub(super) fn check_cancelled(&mut self, token: u64, job: usize, before: i64) {
+        let mut runs = self.alive(token).into_iter().filter(|run| run.job == job && !self.aborted.contains(run));
+        let run = runs.find(|run| self.was_cancelled(*run, before));
+        self.check(run.is_none(), || format!("S8: {run:?} was cancelled, and is not told to stop"));
     }
 
     pub(super) fn check(&mut self, holds: bool, what: impl FnOnce() -> String) {
@@ -247,12 +292,12 @@ impl Truth {
     }
 
     /// Looks for what should have happened.
-    pub(super) fn audit(&mut self, job: usize, state: &JobState, control: &Control, decision: &Decision) {
+    pub(super) fn audit(&mut self, job: usize, state: &JobState, control: &JobControl, decision: &Decision) {
         if state.open.is_empty() && self.alive.iter().any(|run| run.job == job) {
             // The record was deleted, and begins anew after this run.
             return;
         }
-        let overdue = overdue(&name(job), state, control, decision);
+        let overdue = overdue(state, control, decision);
         self.check(overdue.is_none(), || {
             format!("{} (job {job}, {decision:?}, {state:?})", overdue.unwrap_or_default())
         });

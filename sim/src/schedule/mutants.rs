@@ -9,7 +9,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 500;
 
 /// Each broken rule, what it means, and the invariants that may break first.
-const EXPECTED: [(Mutant, &str, &[&str]); 19] = [
+const EXPECTED: [(Mutant, &str, &[&str]); 24] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
     (Mutant::InterruptedRepeated, "an at-most-once run is repeated after a crash", &["S2"]),
@@ -29,6 +29,11 @@ const EXPECTED: [(Mutant, &str, &[&str]); 19] = [
     (Mutant::RescheduleDropsAll, "a new timetable drops all that is due", &["S6"]),
     (Mutant::BacklogCutShort, "only the latest of a backlog runs, although the job wants all", &["S6"]),
     (Mutant::RetiresWhileRunning, "a removed job forgets its runs", &["S2"]),
+    (Mutant::FailureInDrainInterrupts, "a failure during a drain counts as an interruption", &["S7"]),
+    (Mutant::DrainMakesLate, "the wait for a drain makes an occurrence late", &["S6"]),
+    (Mutant::EditedJobIsNew, "an edited job begins anew under its new name", &["S2", "S4", "S5", "S6"]),
+    (Mutant::AbortIgnored, "runs that an operator has cancelled go on", &["S8"]),
+    (Mutant::AbortHitsLaterRuns, "a cancellation also stops later runs", &["S8"]),
 ];
 
 /// A table of the first seed that notices each broken rule, and whether all were noticed as expected.

@@ -29,11 +29,15 @@ struct Term {
     /// In order, each with the time from which the leader has it.
     releases: Vec<(i64, usize)>,
     end: i64,
+    /// Until when it has drained in order after that.
+    drained: i64,
 }
 
 /// A time in which one leader has a job without a break.
 struct Stretch<'a> {
     time: Range<i64>,
+    /// The drain that follows it.
+    drain: Range<i64>,
     versions: Vec<(Range<i64>, &'a SimulatedJob)>,
 }
 
@@ -98,7 +102,7 @@ impl Oracle {
     }
 
     pub(super) fn elected(&mut self, release: usize, now: i64) {
-        self.terms.push(Term { releases: vec![(now, release)], end: i64::MAX });
+        self.terms.push(Term { releases: vec![(now, release)], end: i64::MAX, drained: 0 });
     }
 
     pub(super) fn reloaded(&mut self, release: usize, now: i64) {
@@ -111,6 +115,13 @@ impl Oracle {
     pub(super) fn term_ends(&mut self, now: i64) {
         if let Some(term) = self.terms.last_mut() {
             term.end = now;
+        }
+    }
+
+    /// The long drain of the latest term is over.
+    pub(super) fn drain_ends(&mut self, now: i64) {
+        if let Some(term) = self.terms.last_mut() {
+            term.drained = now;
         }
     }
 
@@ -128,8 +139,11 @@ impl Oracle {
             let versions = term.releases.iter().zip(ends);
             let versions: Vec<_> =
                 versions.map(|(&(from, release), end)| (from..end, &releases[release][job])).collect();
+            let is_always_there = versions.iter().all(|(_, job)| !job.is_removed);
             stretches.extend(versions.split(|(_, job)| job.is_removed).filter_map(|versions| {
-                Some(Stretch { time: versions.first()?.0.start..versions.last()?.0.end, versions: versions.to_vec() })
+                let time = versions.first()?.0.start..versions.last()?.0.end;
+                let drain = time.end..if is_always_there { term.drained } else { 0 };
+                Some(Stretch { time, drain, versions: versions.to_vec() })
             }));
         }
         stretches
@@ -164,13 +178,15 @@ impl Oracle {
         });
         let is_prompt = due > start + SKEW && !any_near(&history.pauses, due, due);
         let lacks_it = |job: &SimulatedJob| job.timetable.next_after(time(due - 1)) != Some(at);
+        let drain = earlier.last().map_or(0..0, |earlier| earlier.drain.clone());
+        let waited = chance - due - (drain.end - drain.start.max(due)).max(0);
         let may_drop_it = |job: &SimulatedJob| {
             let (within, at_most) = match job.policy.catch_up {
                 CatchUp::Skip => (0, 1),
                 CatchUp::Latest { within } => (within.as_millis(), 1),
                 CatchUp::All { within, at_most } => (within.as_millis(), at_most),
             };
-            let is_in_time = is_prompt || within > (chance - due + SLACK) as u128;
+            let is_in_time = is_prompt || within > (waited.max(0) + SLACK) as u128;
             !is_in_time || lacks_it(job) || job.timetable.between(at, time(chance + SLACK)).nth(at_most - 1).is_some()
         };
         let obstacles = history.obstacles.iter().enumerate().filter(|(place, _)| !backlog.contains(place));

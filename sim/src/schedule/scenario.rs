@@ -14,9 +14,9 @@ pub(super) const DAY: i64 = 24 * 60 * MINUTE;
 /// How long the jobs of one seed are simulated.
 pub(crate) const DAYS: u64 = 30;
 
-/// The name of a job in the control record.
-pub(super) fn name(job: usize) -> String {
-    format!("job-{job}")
+/// The name of a job after so many edits of its work, as a line of a crontab without a name gets it.
+pub(super) fn name(job: usize, edits: u32) -> String {
+    format!("job{job}-{edits:08x}")
 }
 
 /// Lengths of the time zones' kinds: none, an hour, half an hour, and a change at midnight.
@@ -29,6 +29,8 @@ pub(super) struct SimulatedJob {
     pub(super) policy: Policy,
     /// This version does not have it.
     pub(super) is_removed: bool,
+    /// How often its work was edited.
+    pub(super) edits: u32,
     /// How long most of its runs take.
     usual_length: i64,
     /// How long one in twenty may take.
@@ -46,7 +48,9 @@ impl SimulatedJob {
 }
 
 fn policy(rng: &mut Rng) -> Policy {
-    let within = Duration::from_secs(rng.u64(10..100_000));
+    // Often less than a long drain takes.
+    let most = if rng.bool() { 300 } else { 100_000 };
+    let within = Duration::from_secs(rng.u64(10..most));
     Policy {
         delivery: if rng.bool() { Delivery::AtMostOnce } else { Delivery::AtLeastOnce },
         catch_up: match rng.u8(..4) {
@@ -93,6 +97,7 @@ pub(super) fn first_release(rng: &mut Rng) -> Release {
         timetable: timetable(job, rng),
         policy: policy(rng),
         is_removed: false,
+        edits: 0,
         usual_length: rng.i64(SECOND..5 * MINUTE),
         longest: 120 * MINUTE,
     };
@@ -123,7 +128,8 @@ pub(super) fn clock_error(rng: &mut Rng, may_be_wrong: bool) -> i64 {
     rng.i64(-most..most)
 }
 
-/// One job has another timetable, other policies, or both. All expressions are spelt differently. Jobs come and go.
+/// One job has another timetable, other policies, or both. All expressions are spelt differently. Jobs come and go,
+/// and are edited.
 pub(super) fn next_release(last: &[SimulatedJob], now: Timestamp, rng: &mut Rng) -> Release {
     let mut release = last.to_vec();
     for job in &mut release {
@@ -132,6 +138,7 @@ pub(super) fn next_release(last: &[SimulatedJob], now: Timestamp, rng: &mut Rng)
         let (old, new) = if text.starts_with("cron 00 ") { ("cron 00 ", "cron ") } else { ("cron ", "cron 00 ") };
         job.timetable = text.replace(old, new).parse().expect("a valid timetable");
         job.is_removed = rng.u8(..if job.is_removed { 3 } else { 10 }) == 0;
+        job.edits += u32::from(rng.u8(..6) == 0);
     }
     if rng.bool() {
         let at = now + SignedDuration::from_millis(rng.i64(-DAY / 4..DAY));

@@ -14,7 +14,7 @@ use super::checks::{AliveRun, Counts, Truth};
 use super::oracle::Oracle;
 use super::scenario::{DAY, DAYS, MINUTE, Release, SECOND, SimulatedJob, first_release, name, start};
 use super::store::{Request, StoredJob};
-use crate::plan::{Control, JobTerm, Planner, Policy};
+use crate::plan::{Control, JobTerm, Planner, Policy, RunEnd};
 use crate::simulator::Queue;
 
 /// How long a leader may not notice what operators ask for, and that its clock was set.
@@ -59,8 +59,17 @@ enum Event {
     RunEnds {
         token: u64,
         run: AliveRun,
-        has_succeeded: bool,
+        end: RunEnd,
     },
+    /// The leader has had time to record that this run has failed by itself.
+    AuditFailure {
+        run: AliveRun,
+    },
+    /// The leader has had time to follow a cancellation.
+    AuditCancel {
+        job: usize,
+    },
+    Cancel,
     ClockStep,
     Operator,
     Pause,
@@ -113,6 +122,8 @@ struct Term {
     release: usize,
     jobs: Vec<Leading>,
     control: Control,
+    /// The names of the jobs in `control`.
+    names: Vec<String>,
     /// Whether it is the leader in truth. It may not have noticed its end yet.
     is_valid: bool,
     is_frozen: bool,
@@ -140,6 +151,8 @@ pub(super) struct World {
     released_at: i64,
     records: Vec<StoredJob>,
     control: Control,
+    /// The names of the jobs in `control`. `records` has the record under each.
+    names: Vec<String>,
     terms: BTreeMap<u64, Term>,
     last_token: u64,
     flights: u64,
@@ -158,6 +171,7 @@ impl World {
             world.after(0..most, event);
         }
         world.after(DAY..3 * DAY, Event::Reload);
+        world.after(0..DAY, Event::Cancel);
         world
     }
 
@@ -174,6 +188,7 @@ impl World {
             may_be_wrong,
             is_adverse: false,
             records: vec![StoredJob::default(); jobs.len()],
+            names: (0..jobs.len()).map(|job| name(job, 0)).collect(),
             releases: vec![jobs],
             released_at: 0,
             control: Control::default(),
@@ -245,6 +260,9 @@ impl World {
                 }
             }
             Event::Notice { token } => {
+                if self.terms.get(&token).is_some_and(|term| term.is_in_overtime) {
+                    self.oracle.drain_ends(self.start + self.now);
+                }
                 self.notice_end(token);
                 self.after(0..SECOND, Event::Drop { token });
             }
@@ -254,11 +272,14 @@ impl World {
             }
             Event::ClockStep => self.step_clock(),
             Event::Operator => self.operate(),
-            Event::Pause => self.control.pause(&name(0), "", "", self.time(self.now)),
+            Event::Pause => self.control.pause(&self.names[0], "", "", self.time(self.now)),
             Event::Resume => self.resume_all(),
             Event::Release => self.release(),
             Event::Reload => self.reload(),
             Event::Audit => self.audit(),
+            Event::AuditFailure { run } => self.audit_failure(run),
+            Event::AuditCancel { job } => self.audit_cancel(job),
+            Event::Cancel => self.cancel(),
             Event::Wake { token, .. }
             | Event::Answer { token, .. }
             | Event::RunEnds { token, .. }
@@ -297,18 +318,22 @@ impl World {
                     self.drive(token, job);
                 }
             }
-            Event::RunEnds { run, has_succeeded, .. } if self.truth.end(run, has_succeeded) => {
+            Event::RunEnds { run, end, .. } if self.truth.end(run, end == RunEnd::Succeeded) => {
+                let (has_succeeded, has_failed) = (end == RunEnd::Succeeded, matches!(end, RunEnd::Failed(_)));
                 if let Some(pause) =
                     term.jobs[run.job].policy.retries.pause_after(run.attempt).filter(|_| !has_succeeded)
                 {
                     self.oracle.job(run.job).waits(run.occurrence, self.start + now + pause.as_secs() as i64 * SECOND);
                 }
-                term.jobs[run.job].job.on_run_end(run.occurrence, has_succeeded);
+                term.jobs[run.job].job.on_run_end(run.occurrence, end);
+                if has_failed {
+                    self.after(MINUTE..MINUTE + 1, Event::AuditFailure { run });
+                }
                 self.trace(|| format!("{run:?} ends: {has_succeeded}"));
                 self.drive(token, run.job);
             }
             Event::SeeControl { .. } => {
-                term.control = self.control.clone();
+                (term.control, term.names) = (self.control.clone(), self.names.clone());
                 term.jobs.iter_mut().for_each(|job| job.calm_since = job.calm_since.max(now));
                 self.drive_all(token);
             }

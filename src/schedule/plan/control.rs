@@ -5,8 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::occurrence::Occurrence;
+
 /// How many removed jobs the record remembers.
 const MAX_REMOVED: usize = 100;
+/// How many changes by operators it remembers. So many may come between a write and its repetition.
+const MAX_CHANGES: usize = 16;
 
 /// The control record of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -27,6 +31,15 @@ pub(crate) struct Control {
     /// The id of the request that last cancelled the backfills of each job.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) cancelled: BTreeMap<String, Timestamp>,
+    /// The latest request of each job to stop its runs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) aborted: BTreeMap<String, Abort>,
+    /// The former names of each job whose records may not have moved yet, the oldest first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) replaced: BTreeMap<String, Vec<String>>,
+    /// Random marks of the latest changes by operators. A write whose response was lost is recognised by its mark.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) changes: Vec<String>,
     /// Jobs that leaders no longer have, and since when, the latest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<(String, Timestamp)>,
@@ -35,6 +48,26 @@ pub(crate) struct Control {
     /// The id of the latest request. Ids increase, whatever the clocks of the operators show.
     #[serde(rename = "lastRequest")]
     pub(crate) last_request: Timestamp,
+}
+
+/// A request to stop runs. It names them, so that it hits no later run, however late a leader reads it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Abort {
+    pub(crate) id: Timestamp,
+    pub(crate) runs: Vec<Occurrence>,
+}
+
+impl Abort {
+    /// Whether this run must stop. `served` is the last request that its job has served.
+    pub(crate) fn hits(&self, run: Occurrence, served: Timestamp) -> bool {
+        match run {
+            // A leader may have started it before it saw that the trigger is withdrawn.
+            Occurrence::Triggered(id) => id < self.id,
+            // A later backfill may have the same occurrence.
+            Occurrence::Backfilled(_) => served < self.id && self.runs.contains(&run),
+            Occurrence::Scheduled(_) => self.runs.contains(&run),
+        }
+    }
 }
 
 /// Who has paused a job, and why.
@@ -73,6 +106,7 @@ pub(crate) struct JobControl {
     pub(crate) resumed: Timestamp,
     pub(crate) pauses: Vec<(Timestamp, Timestamp)>,
     pub(crate) cancelled: Timestamp,
+    pub(crate) abort: Abort,
     /// In the order of their ids.
     pub(crate) requests: Vec<Request>,
 }
@@ -85,6 +119,7 @@ impl Control {
             resumed: self.resumed.get(job).copied().unwrap_or_default(),
             pauses: self.pauses.get(job).cloned().unwrap_or_default(),
             cancelled: self.cancelled.get(job).copied().unwrap_or_default(),
+            abort: self.aborted.get(job).cloned().unwrap_or_default(),
             requests: requests.cloned().collect(),
         }
     }
@@ -108,6 +143,45 @@ impl Control {
         let earlier = std::mem::replace(&mut self.jobs, jobs).into_iter().map(|job| (job, now));
         let earlier = earlier.chain(self.removed.drain(..));
         self.removed = earlier.filter(|(job, _)| !self.jobs.contains(job)).take(MAX_REMOVED).collect();
+        self.replaced.retain(|job, _| self.jobs.contains(job));
+        self.aborted.retain(|job, _| self.jobs.contains(job) || self.removed.iter().any(|(name, _)| name == job));
+    }
+
+    /// A job has a new name. What operators have asked of it goes along. Call it before [`set_jobs`](Self::set_jobs).
+    pub(crate) fn rename(&mut self, old: &str, new: &str) {
+        fn carry<T>(map: &mut BTreeMap<String, T>, old: &str, new: &str) {
+            if let Some(value) = map.remove(old) {
+                map.insert(new.to_owned(), value);
+            }
+        }
+        carry(&mut self.paused, old, new);
+        carry(&mut self.resumed, old, new);
+        carry(&mut self.pauses, old, new);
+        carry(&mut self.cancelled, old, new);
+        carry(&mut self.aborted, old, new);
+        self.requests
+            .iter_mut()
+            .filter(|request| request.job == old)
+            .for_each(|request| new.clone_into(&mut request.job));
+        let mut former = self.replaced.remove(old).unwrap_or_default();
+        former.retain(|name| name != new);
+        former.push(old.to_owned());
+        self.replaced.insert(new.to_owned(), former);
+        self.jobs.remove(old);
+    }
+
+    /// Stops these runs of a job, and withdraws its triggers. Returns the ids of those.
+    pub(crate) fn abort(&mut self, job: &str, runs: Vec<Occurrence>, now: Timestamp) -> Vec<Timestamp> {
+        let id = self.next_id(now);
+        self.aborted.insert(job.to_owned(), Abort { id, runs });
+        let is_trigger = |request: &mut Request| request.job == job && request.kind == RequestKind::Trigger;
+        self.requests.extract_if(.., is_trigger).map(|request| request.id).collect()
+    }
+
+    /// Notes the mark of a change by an operator.
+    pub(crate) fn mark(&mut self, change: &str) {
+        self.changes.push(change.to_owned());
+        self.changes.drain(..self.changes.len().saturating_sub(MAX_CHANGES));
     }
 
     /// All jobs of which the record knows.

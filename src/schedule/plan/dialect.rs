@@ -63,12 +63,25 @@ pub(crate) fn translate(expression: &str, zone: Option<&str>) -> Result<Translat
     let written = inside("cron(").map_or_else(|| cron_fields(&text), event_bridge_fields).map_err(invalid)?;
     let places = YEAR.saturating_sub(written.len())..;
     let fields = written.iter().zip(places).map(|(text, place)| translate_field(place, text));
-    let fields = fields.collect::<Result<Vec<_>, _>>().map_err(|why| invalid(&why))?;
+    let fields = fields.collect::<Result<Vec<_>, _>>().map_err(|why| match with_year_last(&text) {
+        Some(other) => {
+            invalid(&format!("six fields begin with seconds here: if the last one is the year, write {other}"))
+        }
+        None => invalid(&why),
+    })?;
     let before_year = ..fields.len().min(YEAR);
     // Its own form says what the numbers mean.
     let is_ambiguous = inside("cron(").is_none() && has_numbers(&written[before_year.end - 1]);
     let doubt = doubt(&fields[before_year], is_ambiguous);
     Ok((Timetable::cron(&fields.join(" "), zone)?, doubt))
+}
+
+/// How to write six fields that are valid only if the last one is the year, as in EventBridge and supercronic.
+fn with_year_last(text: &str) -> Option<String> {
+    let is_six = text.split_whitespace().count() == YEAR && !text.contains('(');
+    // Only EventBridge and Quartz have `?`, and their Sunday is 1.
+    let other = if text.contains('?') { format!("cron({text})") } else { format!("0 {text}") };
+    (is_six && translate(&other, None).is_ok()).then_some(other)
 }
 
 fn rate(text: &str) -> Option<Duration> {

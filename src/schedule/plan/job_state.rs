@@ -1,5 +1,7 @@
 //! The state of one job, as its record in the table keeps it, and how runs change it.
 
+use std::collections::BTreeMap;
+
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,8 @@ use super::timetable::Gap;
 
 /// How many finished runs a record keeps. With more, each write would use more than one capacity unit.
 const HISTORY: usize = 5;
+/// How many characters of its reason the last failure keeps. It stays in the record however well the job runs later.
+const KEPT_REASON: usize = 60;
 
 /// A run that has started and has no final result yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -52,7 +56,7 @@ pub(crate) enum RunOutcome {
     Succeeded,
     /// It returned an error, panicked, or took too long.
     Failed,
-    /// The next occurrence was due, and the job prefers the newer one.
+    /// An operator has cancelled it, or the next occurrence was due and the job prefers the newer one.
     Cancelled,
     /// Its leader has crashed or lost its lease. Whether it had an effect is unknown.
     Interrupted,
@@ -97,6 +101,10 @@ impl From<PastRunFields> for PastRun {
         Self { occurrence, outcome, attempts, started, ended }
     }
 }
+
+/// The latest run that has failed or was interrupted: when it ended in seconds since 1970, on which host, and why.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct LastFailure(pub(crate) i64, pub(crate) Option<String>, pub(crate) Option<String>);
 
 /// Why occurrences never run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -224,6 +232,26 @@ pub(crate) struct JobState {
     /// Earlier values of `failure` that runs in `past` need, each with the number of runs that had ended when it changed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) reasons: Vec<(u64, Option<String>)>,
+    /// Where the runs in progress are.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) host: Option<String>,
+    /// When the last successful run ended, in seconds since 1970, if `past` has none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) succeeded: Option<i64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) failed: Option<LastFailure>,
+    /// For each reason the latest occurrence that was missed, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) missed: BTreeMap<String, i64>,
+    /// The numbers of the runs in `past` that an operator has cancelled.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) aborted: Vec<u64>,
+    /// Between these times a leader was draining, and no other one could start the job.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) drain: Option<(Timestamp, Timestamp)>,
+    /// The job goes on under another name.
+    #[serde(rename = "moved", default, skip_serializing_if = "is_default")]
+    pub(crate) has_moved: bool,
 }
 
 /// Such values are left out of the record, so that a write uses one capacity unit.
@@ -251,7 +279,37 @@ impl JobState {
             held: None,
             failure: None,
             reasons: Vec::new(),
+            host: None,
+            succeeded: None,
+            failed: None,
+            missed: BTreeMap::new(),
+            aborted: Vec::new(),
+            drain: None,
+            has_moved: false,
         }
+    }
+
+    /// When the last successful run ended.
+    pub(crate) fn last_success(&self) -> Option<Timestamp> {
+        let listed = self.past.iter().rfind(|run| run.outcome == RunOutcome::Succeeded).map(|run| run.ended);
+        listed.or_else(|| Timestamp::from_second(self.succeeded?).ok())
+    }
+
+    /// The latest occurrence that was missed for this reason.
+    pub(crate) fn last_missed(&self, why: Missed) -> Option<Timestamp> {
+        Timestamp::from_second(*self.missed.get(why.as_str())?).ok()
+    }
+
+    /// Whether an occurrence was missed against the will of operators, and no run has succeeded since.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.last_missed(Missed::Late).max(self.last_missed(Missed::Overlap)) > self.last_success()
+    }
+
+    /// S6: how long an occurrence has waited, without the time for which a backfill or a drain has held it back.
+    pub(super) fn lateness(&self, at: Timestamp, now: Timestamp) -> SignedDuration {
+        let since = self.held_until(at).unwrap_or(at);
+        let drained = self.drain.map(|(from, until)| until.min(now).duration_since(from.max(since)));
+        now.duration_since(since) - drained.unwrap_or_default().max(SignedDuration::ZERO)
     }
 
     /// The run for this occurrence, if it has started and has no final result yet.
@@ -295,11 +353,12 @@ impl JobState {
         (self.runs().saturating_sub(self.past.len() as u64) + 1..).zip(&self.past)
     }
 
-    /// The latest runs, and why those have failed that did.
+    /// The latest runs, and why those have failed that did, or that an operator has cancelled them.
     pub(crate) fn past_with_reasons(&self) -> impl Iterator<Item = (&PastRun, Option<&str>)> {
         self.numbered().map(|(number, run)| {
             let why = self.reasons.iter().find(|(last, _)| number <= *last).map_or(&self.failure, |(_, why)| why);
-            (run, why.as_deref().filter(|_| run.outcome == RunOutcome::Failed))
+            let aborted = self.aborted.contains(&number).then_some("an operator cancelled it");
+            (run, why.as_deref().filter(|_| run.outcome == RunOutcome::Failed).or(aborted))
         })
     }
 
@@ -314,8 +373,11 @@ impl JobState {
         }
     }
 
-    /// Counts occurrences that never run.
-    pub(super) fn miss(&mut self, why: Missed, number: u64) {
+    /// Counts occurrences that never run. `last` is the time of the latest one.
+    pub(super) fn miss(&mut self, why: Missed, number: u64, last: Timestamp) {
+        if number > 0 {
+            self.missed.insert(why.as_str().to_owned(), last.as_second());
+        }
         let total = self.totals.of_reason(why);
         *total = total.saturating_add(number);
     }
@@ -360,6 +422,15 @@ impl JobState {
         }
     }
 
+    /// A run that an operator has cancelled has ended.
+    pub(super) fn abort(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
+        // One that only waited was in nobody's way, however long ago its next attempt was due.
+        let waiting = self.open.iter_mut().filter(|run| run.occurrence == occurrence && !run.is_in_progress());
+        waiting.for_each(|run| run.at = now);
+        self.end(occurrence, RunOutcome::Cancelled, retries, now);
+        self.aborted.push(self.runs());
+    }
+
     /// A run has ended. If it failed and may be tried again, it stays open.
     pub(super) fn end(&mut self, occurrence: Occurrence, outcome: RunOutcome, retries: Retries, now: Timestamp) {
         let Some(place) = self.open.iter().position(|run| run.occurrence == occurrence) else { return };
@@ -373,8 +444,16 @@ impl JobState {
         *self.totals.of_outcome(outcome) += 1;
         self.failures = if outcome == RunOutcome::Succeeded { 0 } else { self.failures.saturating_add(1) };
         self.past.push(PastRun { occurrence, outcome, attempts, started, ended: now });
+        if matches!(outcome, RunOutcome::Failed | RunOutcome::Interrupted) {
+            let why = if outcome == RunOutcome::Failed { self.failure.as_deref() } else { Some(outcome.as_str()) };
+            let why = why.map(|why| why.chars().take(KEPT_REASON).collect());
+            self.failed = Some(LastFailure(now.as_second(), self.host.clone(), why));
+        }
+        let succeeded = self.last_success().map(Timestamp::as_second);
         self.past.drain(..self.past.len().saturating_sub(HISTORY));
+        self.succeeded = succeeded.filter(|_| self.past.iter().all(|run| run.outcome != RunOutcome::Succeeded));
         let forgotten = self.runs().saturating_sub(HISTORY as u64);
         self.reasons.retain(|(last, _)| *last > forgotten);
+        self.aborted.retain(|number| *number > forgotten);
     }
 }

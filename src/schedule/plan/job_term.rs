@@ -9,7 +9,7 @@ use super::control::JobControl;
 use super::job_state::{JobState, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
 use super::planner::{Plan, Planner};
-use super::policy::Policy;
+use super::policy::{Overlap, Policy};
 use super::timetable::Timetable;
 
 /// What the leader has to do.
@@ -20,8 +20,10 @@ pub(crate) enum Step {
     /// Replace the record that was reported last. Report the new one, or the one that another write has left.
     Write(Box<JobState>),
     Start(OpenRun),
-    /// Tell this run to stop.
+    /// Tell this run to stop, because a newer one is due.
     Cancel(Occurrence),
+    /// Tell this run to stop, because an operator asks for that. Drop it if it does not.
+    Abort(Occurrence),
     /// Nothing before this time, before a run ends, or before the control record changes.
     Wait(Option<Timestamp>),
     /// The term ends, and nothing is left to do.
@@ -30,17 +32,31 @@ pub(crate) enum Step {
     Retire,
 }
 
+/// How an attempt has ended, with the reason of a failure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RunEnd {
+    Succeeded,
+    /// Without success, and perhaps only because it was told to stop.
+    Stopped(Option<String>),
+    /// With an error, and without having heard of any end of the term. The shutdown of its process may still be the cause.
+    Erred(String),
+    /// For a reason of its own, whatever becomes of the term.
+    Failed(String),
+}
+
 /// A run that this process has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LocalRun {
     InProgress,
     /// It was told to stop because of a newer occurrence.
     Cancelled,
+    /// It was told to stop because of an operator.
+    Aborted,
     /// It was told to stop because the term ends.
     Draining,
     /// The record does not show its end yet. The time is known from the next step on.
     Ended(RunOutcome, Option<Timestamp>),
-    /// It stopped because the term ended. The next leader decides what becomes of it.
+    /// It stopped because the term ended. The next leader repeats it.
     Interrupted,
 }
 
@@ -50,7 +66,11 @@ pub(crate) struct JobTerm {
     /// `None`: unknown, or a write may or may not have been applied.
     record: Option<JobState>,
     runs: BTreeMap<Occurrence, LocalRun>,
+    /// The name of this process for people.
+    host: Option<String>,
     is_ending: bool,
+    /// Since when the term has been ending in order, while runs of any job keep other processes from leading.
+    draining_since: Option<Timestamp>,
     /// The time in which new runs may finish although the term ends.
     overtime: Option<Duration>,
     /// The longest time that an attempt is given.
@@ -70,7 +90,9 @@ impl JobTerm {
             planner,
             record: None,
             runs: BTreeMap::new(),
+            host: None,
             is_ending: false,
+            draining_since: None,
             overtime: None,
             timeout: None,
             failures: BTreeMap::new(),
@@ -83,6 +105,16 @@ impl JobTerm {
     /// The job had no leader until this time, even if its record is of this term.
     pub(crate) fn added_at(self, now: Timestamp) -> Self {
         Self { added: Some(now), ..self }
+    }
+
+    /// The record names this host as that of the runs.
+    pub(crate) fn on_host(self, host: String) -> Self {
+        Self { host: Some(host), ..self }
+    }
+
+    /// Whether the term ends in order, and waits for the run of some job.
+    pub(crate) fn set_draining(&mut self, is_draining: bool, now: Timestamp) {
+        self.draining_since = is_draining.then(|| self.draining_since.unwrap_or(now));
     }
 
     /// The job has these settings from now on, and runs in progress go on. If it was removed, it reads its record again.
@@ -121,16 +153,16 @@ impl JobTerm {
             // Another process leads. The elector of this one notices soon, and drops the runs.
             return Step::Done;
         }
-        let write = |state: JobState| Step::Write(Box::new(JobState { token, ..state }));
+        let is_aborted = |occurrence| control.abort.hits(occurrence, state.served);
         let is_ending = self.is_ending && !self.fits_overtime(state, now);
         // S1: the record decides which runs start. So a start whose response was lost begins exactly once.
         let is_own = |run: &&OpenRun| run.token == Some(token);
         if let Some(run) = state.open.iter().filter(is_own).find(|run| !self.runs.contains_key(&run.occurrence)) {
-            if is_ending || self.is_outdated(run) {
+            if is_ending || self.is_outdated(run) || is_aborted(run.occurrence) {
                 // It has never begun, so it may start later under either policy.
                 let mut state = state.clone();
                 state.try_again(run.occurrence, now);
-                return write(state);
+                return self.write(state);
             }
             self.runs.insert(run.occurrence, LocalRun::InProgress);
             return Step::Start(run.clone());
@@ -143,22 +175,37 @@ impl JobTerm {
         if let Some((occurrence, outcome, at)) = ended.min_by_key(|(.., at)| *at) {
             let mut state = state.clone();
             state.note_held(occurrence, at);
-            if outcome != RunOutcome::Cancelled {
+            if matches!(outcome, RunOutcome::Succeeded | RunOutcome::Failed) {
                 state.note_failure(self.failures.get(&occurrence).cloned());
             }
-            state.end(occurrence, outcome, self.planner.policy.retries, at);
-            return write(state);
+            if outcome == RunOutcome::Cancelled && is_aborted(occurrence) {
+                state.abort(occurrence, self.planner.policy.retries, at);
+            } else {
+                state.end(occurrence, outcome, self.planner.policy.retries, at);
+            }
+            return self.write(state);
+        }
+        // S8: also while the term ends or the job is removed, since a run that hangs may be the reason for either.
+        for run in state.open.iter().filter(|run| is_aborted(run.occurrence)) {
+            match self.runs.get_mut(&run.occurrence) {
+                Some(local @ (LocalRun::InProgress | LocalRun::Cancelled | LocalRun::Draining)) => {
+                    *local = LocalRun::Aborted;
+                    return Step::Abort(run.occurrence);
+                }
+                Some(local @ LocalRun::Interrupted) => {
+                    *local = LocalRun::Ended(RunOutcome::Cancelled, None);
+                    return self.next(control, now);
+                }
+                None if !run.is_in_progress() => {
+                    let mut state = state.clone();
+                    state.abort(run.occurrence, self.planner.policy.retries, now);
+                    return self.write(state);
+                }
+                Some(LocalRun::Aborted | LocalRun::Ended(..)) | None => {}
+            }
         }
         if is_ending {
-            // Now, since the runs may be dropped without another step. A first attempt is repeated at once anyway.
-            let would_wait = |run: &OpenRun| is_own(&run) && run.is_repeatable && run.attempt > 1 && !run.is_draining;
-            if state.open.iter().any(would_wait) {
-                let mut state = state.clone();
-                state.open.iter_mut().for_each(|run| run.is_draining |= would_wait(run));
-                return write(state);
-            }
-            let is_over = self.runs.values().all(|run| *run == LocalRun::Interrupted);
-            return if is_over { Step::Done } else { Step::Wait(None) };
+            return self.while_ending(state, control, now);
         }
         // If somebody has deleted the record, the job begins anew after these runs (S4).
         let is_open = |occurrence| state.open_run(occurrence).is_some();
@@ -166,7 +213,7 @@ impl JobTerm {
             return Step::Wait(None);
         }
         match self.planner.plan(state, control, now) {
-            Plan::Write(state) => write(*state),
+            Plan::Write(state) => self.write(*state),
             Plan::Wait(until) => Step::Wait(until),
             Plan::Cancel(occurrence) => match self.runs.get_mut(&occurrence) {
                 Some(run @ LocalRun::InProgress) => {
@@ -176,6 +223,39 @@ impl JobTerm {
                 _ => Step::Wait(None),
             },
         }
+    }
+
+    /// The next step if no run may start.
+    fn while_ending(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Step {
+        let is_own = |run: &&OpenRun| run.token == Some(self.planner.token);
+        // Now, since the runs may be dropped without another step. A first attempt is repeated at once anyway.
+        let would_wait = |run: &OpenRun| is_own(&run) && run.is_repeatable && run.attempt > 1 && !run.is_draining;
+        if state.open.iter().any(would_wait) {
+            let mut state = state.clone();
+            state.open.iter_mut().for_each(|run| run.is_draining |= would_wait(run));
+            return self.write(state);
+        }
+        if let Some(since) = self.draining_since.filter(|_| !self.is_removed) {
+            match self.planner.hold_back(state, control, since, now) {
+                Plan::Write(state) => return self.write(*state),
+                Plan::Wait(until) => return Step::Wait(until),
+                Plan::Cancel(_) => {}
+            }
+        }
+        let is_over = self.runs.values().all(|run| *run == LocalRun::Interrupted);
+        if is_over { Step::Done } else { Step::Wait(None) }
+    }
+
+    fn write(&self, mut state: JobState) -> Step {
+        let token = self.planner.token;
+        // The runs of an earlier leader keep their host until they are settled.
+        let mut tokens = state.open.iter().filter_map(|run| run.token).peekable();
+        if tokens.peek().is_none() {
+            state.host = None;
+        } else if tokens.all(|other| other == token) {
+            state.host.clone_from(&self.host);
+        }
+        Step::Write(Box::new(JobState { token, ..state }))
     }
 
     /// The record was read or written. `None`: there is none, so the job is new.
@@ -201,26 +281,32 @@ impl JobTerm {
         self.record = None;
     }
 
-    /// A run has ended without success, for this reason.
-    pub(crate) fn on_run_failure(&mut self, occurrence: Occurrence, why: String) {
-        self.failures.insert(occurrence, why);
-        self.on_run_end(occurrence, false);
-    }
-
     /// A run has returned, or was dropped because of its timeout.
-    pub(crate) fn on_run_end(&mut self, occurrence: Occurrence, has_succeeded: bool) {
+    pub(crate) fn on_run_end(&mut self, occurrence: Occurrence, end: RunEnd) {
         if self.record.as_ref().is_some_and(|state| state.open_run(occurrence).is_none()) {
             // The record was deleted during the run.
             self.runs.remove(&occurrence);
         }
         let Some(run) = self.runs.get_mut(&occurrence) else { return };
-        *run = match *run {
-            _ if has_succeeded => LocalRun::Ended(RunOutcome::Succeeded, None),
-            // It may have stopped because the term ends.
-            LocalRun::Draining => LocalRun::Interrupted,
-            LocalRun::Cancelled => LocalRun::Ended(RunOutcome::Cancelled, None),
-            _ => LocalRun::Ended(RunOutcome::Failed, None),
+        let open = self.record.as_ref().and_then(|state| state.open_run(occurrence));
+        // Without the record, the next leader decides.
+        let is_repeatable = open.is_none_or(|run| run.is_repeatable);
+        let has_retry = open.is_some_and(|run| self.planner.policy.retries.pause_after(run.attempt).is_some());
+        let ended = |outcome| LocalRun::Ended(outcome, None);
+        *run = match (*run, &end) {
+            (_, RunEnd::Succeeded) => ended(RunOutcome::Succeeded),
+            (LocalRun::Cancelled | LocalRun::Aborted, _) => ended(RunOutcome::Cancelled),
+            // If the shutdown has caused the error, a run that must happen at least once would be lost.
+            (LocalRun::Draining, RunEnd::Erred(_)) if is_repeatable && !has_retry => LocalRun::Interrupted,
+            (LocalRun::Draining, RunEnd::Stopped(_)) if is_repeatable => LocalRun::Interrupted,
+            // Only this process knows what the run has reported, so it does not leave the result to the next leader.
+            (LocalRun::Draining, RunEnd::Stopped(_)) => ended(RunOutcome::Interrupted),
+            // S7
+            _ => ended(RunOutcome::Failed),
         };
+        if let RunEnd::Stopped(Some(why)) | RunEnd::Erred(why) | RunEnd::Failed(why) = end {
+            self.failures.insert(occurrence, why);
+        }
     }
 
     /// The term ends: no run starts any more, and those in progress may finish.
@@ -249,7 +335,9 @@ impl JobTerm {
             Some(self.planner.timetable.next_after(next)?.duration_since(next).unsigned_abs())
         };
         let needed = usual.or_else(period).into_iter().chain(self.timeout).min();
-        let was_stopped = self.runs.values().any(|run| matches!(run, LocalRun::Draining | LocalRun::Interrupted));
+        let runs_beside = matches!(self.planner.policy.overlap, Overlap::Allow { .. });
+        let was_stopped =
+            self.runs.values().any(|run| *run == LocalRun::Interrupted || (*run == LocalRun::Draining && !runs_beside));
         !was_stopped && needed.is_some_and(|needed| needed < left)
     }
 }

@@ -14,6 +14,7 @@
 //! | Which of them start, and which are left out? | [`Planner::plan`] |
 //! | What does the leader do next? | [`JobTerm::next`] |
 //! | What do operators ask for? | [`Control`] |
+//! | Which job takes the place of which? | [`successions`] |
 //!
 //! Invariants, which the simulator tests:
 //!
@@ -22,7 +23,10 @@
 //! - S3 each occurrence is either started or counted as left out, with its reason
 //! - S4 runs overlap only as the policy of their job allows
 //! - S5 no run starts while its job is paused, except on request
-//! - S6 an occurrence runs unless it was due in a pause, has left the timetable, or a policy of its job drops it
+//! - S6 an occurrence runs unless it was due in a pause, has left the timetable, or a policy of its job drops it. The
+//!   wait for an orderly drain does not make it late, and a job that replaces another is the same job
+//! - S7 a run that fails by itself is recorded as failed, also while the term ends
+//! - S8 a run that an operator has cancelled is told to stop, and gets no further attempt
 
 mod backfill;
 mod control;
@@ -33,16 +37,18 @@ mod news;
 mod occurrence;
 mod planner;
 mod policy;
+mod succession;
 mod timetable;
 
 pub(crate) use backfill::Backfill;
 pub(crate) use control::{Control, JobControl, Pause, RequestKind};
 pub(crate) use dialect::translate;
-pub(crate) use job_state::{JobState, Missed, OpenRun, PastRun, RunOutcome};
-pub(crate) use job_term::{JobTerm, Step};
+pub(crate) use job_state::{JobState, LastFailure, Missed, OpenRun, PastRun, RunOutcome};
+pub(crate) use job_term::{JobTerm, RunEnd, Step};
 pub(crate) use news::News;
 pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
+pub(crate) use succession::{Newcomer, Transfer, successions, transfer};
 pub(crate) use timetable::{Gap, Timetable, TimetableError};

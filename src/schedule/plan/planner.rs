@@ -1,5 +1,6 @@
 //! What the leader does next with one job, given its record, its policy and the time.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -14,6 +15,10 @@ use super::timetable::{Gap, Timetable, just_before};
 /// One decision leaves out at most this many occurrences, so that it takes milliseconds even after a long outage. The
 /// next one continues.
 const MAX_MISSED: usize = 10_000;
+/// How far ahead a leader notes that it drains. It can't know the end, and may be killed before it could note that.
+const DRAIN_AHEAD: Duration = Duration::from_secs(60);
+/// So short a wait for a drain makes no occurrence late, and is not worth a write.
+const DRAIN_UNNOTED: Duration = Duration::from_secs(1);
 
 /// What to do now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,10 +63,36 @@ pub(crate) struct Planner {
 impl Planner {
     /// The next thing to do. Call it again after each plan, until it returns [`Plan::Wait`].
     pub(crate) fn plan(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
-        if state.gaps.is_empty() {
-            return self.decide(state, control, now);
+        self.without_gaps(state).decide(state, control, now)
+    }
+
+    /// What a leader does that starts no runs of the job, because it has been draining since this time. No other process
+    /// can lead meanwhile. So it still confirms a pause, and tells the next leader why an occurrence has waited (S6).
+    pub(super) fn hold_back(&self, state: &JobState, control: &JobControl, since: Timestamp, now: Timestamp) -> Plan {
+        let this = self.without_gaps(state);
+        if let Some(plan) = this.follow_settings(state, control, now) {
+            return plan;
         }
-        Self { timetable: self.timetable.without(&state.gaps), ..*self }.decide(state, control, now)
+        let due = this.timetable.next_after(state.decided).filter(|_| !control.is_paused);
+        let Some(due) = due else { return Plan::Wait(None) };
+        // The drain of the previous leader counts too, if this one has followed it without a break.
+        let noted = state.drain.filter(|(_, until)| *until >= since);
+        let renewal = noted.and_then(|(_, until)| until.checked_sub(DRAIN_AHEAD / 2).ok());
+        let at = due.checked_add(DRAIN_UNNOTED).ok().max(renewal);
+        match now.checked_add(DRAIN_AHEAD) {
+            Ok(until) if at.is_some_and(|at| at <= now) => {
+                let from = noted.map_or(since, |(from, _)| from.min(since));
+                changed(state, |state| state.drain = Some((from, until)))
+            }
+            _ => Plan::Wait(at.filter(|at| *at > now)),
+        }
+    }
+
+    fn without_gaps(&self, state: &JobState) -> Cow<'_, Self> {
+        if state.gaps.is_empty() {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { timetable: self.timetable.without(&state.gaps), ..*self })
     }
 
     fn decide(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
@@ -77,6 +108,10 @@ impl Planner {
 
     /// The first change of the timetable, of a pause, or of backfills that the record does not show yet.
     fn follow_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<Plan> {
+        if state.has_moved {
+            // The name is in use again.
+            return Some(changed(state, |state| state.has_moved = false));
+        }
         // Before any later request is served, so that only earlier backfills are in the record.
         if control.cancelled > state.served && !state.backfills.is_empty() {
             return Some(changed(state, |state| state.backfills.clear()));
@@ -123,7 +158,7 @@ impl Planner {
             self.add_gap(state, gap);
             let kept = self.timetable.without(&state.gaps).between(state.decided, until).count();
             let kept = if once.is_some_and(|once| due().all(|at| at != once)) { 0 } else { kept };
-            state.miss(Missed::Rescheduled, before.saturating_sub(kept) as u64);
+            state.miss(Missed::Rescheduled, before.saturating_sub(kept) as u64, due().last().unwrap_or(now));
         })
     }
 
@@ -136,7 +171,7 @@ impl Planner {
         let (after, until) = (just_before(since).max(state.decided), just_before(id).min(now));
         let missed = Undecided::of(self.timetable.between(after, until));
         changed(state, |state| {
-            state.miss(Missed::Paused, missed.number);
+            state.miss(Missed::Paused, missed.number, missed.last);
             if missed.number > 0 {
                 self.add_gap(state, Gap { after, until: missed.last, except: None });
             }
@@ -241,9 +276,7 @@ impl Planner {
     }
 
     fn start_scheduled(&self, state: &JobState, due: &[Timestamp], latest: Timestamp, now: Timestamp) -> Plan {
-        let age = |at: Timestamp| {
-            Duration::try_from(now.duration_since(state.held_until(at).unwrap_or(at))).unwrap_or_default()
-        };
+        let age = |at: Timestamp| Duration::try_from(state.lateness(at, now)).unwrap_or_default();
         let why = |at: Timestamp| {
             if self.was_busy(state, at) && state.held_until(at).is_none() { Missed::Overlap } else { Missed::Late }
         };
@@ -257,7 +290,7 @@ impl Planner {
         match next {
             Some(next) if self.timetable.next_after(state.decided.max(missed.last)) == Some(next) => {
                 changed(state, |state| {
-                    state.miss(reason, missed.number);
+                    state.miss(reason, missed.number, missed.last);
                     self.begin(state, Occurrence::Scheduled(next), now);
                 })
             }
@@ -296,6 +329,7 @@ impl Planner {
             state.backlog = now;
         }
         state.start(occurrence, self.token, self.repeats(), now);
+        state.drain.take_if(|(_, until)| self.timetable.next_after(state.decided).is_none_or(|next| next > *until));
     }
 
     fn has_backlog(&self, state: &JobState) -> bool {
@@ -308,7 +342,7 @@ impl Planner {
 
     fn leave_out(&self, state: &JobState, missed: Undecided, why: Missed) -> Plan {
         changed(state, |state| {
-            state.miss(why, missed.number);
+            state.miss(why, missed.number, missed.last);
             state.decided = state.decided.max(missed.last);
         })
     }

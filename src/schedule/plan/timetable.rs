@@ -58,7 +58,9 @@ pub(crate) enum TimetableError {
     Expression { expression: String, why: String },
     #[error("the cron expression {0:?} names a day that never comes")]
     Never(String),
-    #[error("there is no time zone {0:?}: use an IANA name such as Europe/Berlin")]
+    #[error(
+        "the zone data of this system has no {0:?}: use an IANA name such as Europe/Berlin, or install all of tzdata"
+    )]
     Zone(String),
     #[error("this system has no data for the time zone {0:?} or any other: install tzdata")]
     NoZones(String),

@@ -87,6 +87,8 @@ async fn refusal_names_the_field_and_what_to_write() {
         ("0 0 9 ? * 2 *", "names"),
         ("0 0 9 L-3 * ?", "the day of the month"),
         ("* * *", "five fields"),
+        ("0 12 * * ? *", "the year, write cron(0 12 * * ? *)"),
+        ("0 12 * * * 2030", "the year, write 0 0 12 * * * 2030"),
         ("@every day", "@every 1h30m"),
         ("rate(5 weeks)", "rate(5 minutes)"),
         ("TZ=Asia/Tokyo 0 0 * * *", "two time zones"),

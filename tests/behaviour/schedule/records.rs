@@ -40,7 +40,8 @@ async fn run_costs_two_writes_and_idle_schedule_one_read_for_each_poll() {
 async fn record_of_usual_job_stays_below_one_write_unit() {
     let owner = "ip-10-123-45-67.eu-central-1.compute.internal/1234567/0123456789abcdef";
     let locks = scheduler().with(|settings| settings.owner(owner)).await;
-    let elector = Elector::builder(&locks, "customer-billing").build().unwrap();
+    let elector =
+        Elector::builder(&locks, "customer-billing").candidate_name(owner.split('/').next().unwrap()).build().unwrap();
     let clock = WallClock::stopped_at(SystemTime::UNIX_EPOCH + SECOND * 1_800_000_123);
     let job = Job::cron("nightly-billing", "30 2 * * MON-FRI").time_zone("America/New_York").at_least_once();
     let failures = Arc::new(AtomicU32::new(0));

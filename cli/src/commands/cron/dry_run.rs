@@ -49,7 +49,7 @@ pub(super) fn time(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow::Result<u8> {
-    let crontab = file.load(&file.read(), Purpose::Check);
+    let crontab = file.load_here(&file.read(), Purpose::Check);
     let jobs = crontab.entries.iter().map(|entry| Job::new(entry, from)).collect::<anyhow::Result<Vec<_>>>()?;
     let (warnings, errors) = (&crontab.warnings, &crontab.errors);
     if output.json {

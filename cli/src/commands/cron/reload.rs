@@ -1,5 +1,6 @@
 //! Keeps the schedule in step with the file, and compares the file with what the table knows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::runner::Runner;
-use crate::crontab::{Crontab, CrontabFile, Purpose};
+use crate::crontab::{Crontab, CrontabFile, Entry, Purpose};
 use crate::output::escape;
 
 /// Between two readings of `--watch`. Also the time that a new leader gets to record its digest.
@@ -25,15 +26,16 @@ type Content = Result<Vec<u8>, String>;
 /// The versions of a file. Threads read it, since this one must go on supervising.
 pub(super) struct Source {
     file: CrontabFile,
-    hangups: Signal,
+    /// SIGHUP, and SIGUSR2 as for supercronic.
+    signals: [Signal; 2],
     is_watched: bool,
     /// What was loaded last, even if it was refused.
     loaded: Content,
 }
 
 impl Source {
-    pub(super) fn new(file: CrontabFile, hangups: Signal, is_watched: bool) -> Self {
-        Self { file, hangups, is_watched, loaded: Ok(Vec::new()) }
+    pub(super) fn new(file: CrontabFile, signals: [Signal; 2], is_watched: bool) -> Self {
+        Self { file, signals, is_watched, loaded: Ok(Vec::new()) }
     }
 
     /// `None` if it has errors, which are logged.
@@ -41,12 +43,14 @@ impl Source {
         self.load(self.read().await?).await
     }
 
-    /// Waits for SIGHUP, or for two equal readings of a new content: a single one may be half written.
+    /// Waits for a signal, or for two equal readings of a new content: a single one may be half written.
     async fn next(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
         let mut before = None;
         loop {
+            let [hangup, other] = &mut self.signals;
             let is_asked = tokio::select! {
-                _ = self.hangups.recv() => true,
+                _ = hangup.recv() => true,
+                _ = other.recv() => true,
                 () = sleep(TICK), if self.is_watched => false,
             };
             let content = self.read().await?;
@@ -65,10 +69,18 @@ impl Source {
     async fn load(&mut self, content: Content) -> anyhow::Result<Option<Arc<Crontab>>> {
         self.loaded.clone_from(&content);
         let file = self.file.clone();
-        let crontab = spawn_blocking(move || file.load(&content, Purpose::Run)).await?;
+        let crontab = spawn_blocking(move || file.load_here(&content, Purpose::Run)).await?;
         crontab.errors.iter().for_each(|error| tracing::error!("{}", error.in_file(&self.file.path)));
         crontab.warnings.iter().for_each(|warning| tracing::warn!("{}", warning.in_file(&self.file.path)));
         Ok(crontab.errors.is_empty().then(|| Arc::new(crontab)))
+    }
+}
+
+/// The table has no commands, so only the log tells what a name stands for.
+fn log_jobs(crontab: &Crontab, known: &[Entry]) {
+    let known: BTreeSet<_> = known.iter().map(|entry| (&entry.name, &entry.command)).collect();
+    for entry in crontab.entries.iter().filter(|entry| !known.contains(&(&entry.name, &entry.command))) {
+        tracing::info!(job = %entry.name, line = entry.line, command = %escape(&entry.command), "job defined");
     }
 }
 
@@ -83,6 +95,7 @@ impl Reloader<'_> {
     pub(super) async fn follow(&self, mut source: Source, first: Arc<Crontab>) {
         let name = self.elector.name();
         tracing::info!(%name, jobs = first.entries.len(), digest = %first.digest, "crontab loaded");
+        log_jobs(&first, &[]);
         let failed =
             self.gauge("crontab_reload_failed", "1 if the last reload was refused, and an older file is in force.");
         let current = watch::Sender::new(first);
@@ -93,6 +106,7 @@ impl Reloader<'_> {
                 match applied {
                     Ok(crontab) => {
                         tracing::info!(%name, jobs = crontab.entries.len(), digest = %crontab.digest, "crontab reloaded");
+                        log_jobs(&crontab, &current.borrow().entries);
                         current.send_replace(crontab);
                     }
                     Err(error) => {
@@ -138,7 +152,7 @@ impl Reloader<'_> {
                 });
                 let gone = summary.paused.iter().filter(|job| crontab.entries.iter().all(|entry| entry.name != **job));
                 let gone = gone.map(|job| {
-                    format!("the paused job {job} is not in the crontab: an edited command is a new job, which is not paused; `#: name={job}` keeps the old one")
+                    format!("the paused job {job} is not in the crontab: if a line has taken its place, `#: name={job}` above it keeps the pause")
                 });
                 let warnings: Vec<String> = gone.chain(other).collect();
                 for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dynamo_elector::schedule::{JobSet, Run, Schedule};
+use dynamo_elector::schedule::{FailureKind, JobSet, Run, Schedule};
 use dynamo_elector::{EndReason, LeadershipView, WorkResult};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, pending};
@@ -13,9 +13,12 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::crontab::{Crontab, Entry};
+use super::background::Crowd;
+use super::failures::{CommandError, Failures, Notice};
+use crate::crontab::{Crontab, Entry, Leftovers};
+use crate::exit;
 use crate::output::{LogFormat, millis};
-use crate::supervisor::{Label, Lease, Outcome, Supervisor};
+use crate::supervisor::{Background, Label, Lease, Outcome, Supervisor, Tail};
 
 /// How often the lease is read during the drain. Its token has fired already, and can't report a loss.
 const RECHECK: Duration = Duration::from_millis(20);
@@ -27,11 +30,18 @@ pub(super) struct Runner {
     drain: Duration,
     /// Whether the runs of the latest term must stop.
     is_over: watch::Sender<bool>,
+    failures: Arc<Failures>,
+    crowd: Crowd,
 }
 
 impl Runner {
-    pub(super) fn new(supervisor: Supervisor, format: Option<LogFormat>, drain: Duration) -> Self {
-        Self { supervisor, format, drain, is_over: watch::Sender::new(false) }
+    pub(super) fn new(
+        supervisor: Supervisor,
+        format: Option<LogFormat>,
+        drain: Duration,
+        failures: Arc<Failures>,
+    ) -> Self {
+        Self { supervisor, format, drain, is_over: watch::Sender::new(false), failures, crowd: Crowd::default() }
     }
 
     pub(super) fn jobs(self: &Arc<Self>, crontab: &Arc<Crontab>) -> anyhow::Result<JobSet> {
@@ -40,11 +50,14 @@ impl Runner {
             let (runner, crontab, shell) = (Arc::clone(self), Arc::clone(crontab), crontab.shell(entry)?);
             jobs = jobs.job(entry.job(), move |run| {
                 let entry = &crontab.entries[index];
-                let command = runner.command(shell.words(&entry.command), &crontab, entry, &run);
+                let tail = Tail::default();
+                let command = runner.command(shell.words(&entry.command), &crontab, entry, &run, tail.clone());
                 let stop = must_stop(run.clone(), entry.options.timeout, runner.is_over.subscribe());
-                execute(command, RunLease { run, stop: stop.boxed().shared() })
+                let lease = RunLease { run, stop: stop.boxed().shared() };
+                Arc::clone(&runner).execute(entry.name.clone(), entry.options.background, command, lease, tail)
             });
         }
+        self.failures.define(crontab);
         Ok(jobs)
     }
 
@@ -66,7 +79,80 @@ impl Runner {
         }
     }
 
-    fn command(&self, words: Vec<OsString>, crontab: &Crontab, entry: &Entry, run: &Run) -> Supervisor {
+    /// Returns when the command has ended. What it has left in the background may go on.
+    async fn execute(
+        self: Arc<Self>,
+        job: String,
+        leftovers: Leftovers,
+        command: Supervisor,
+        lease: RunLease,
+        tail: Tail,
+    ) -> WorkResult {
+        let (run_id, attempt, start) = (lease.run.id(), lease.run.attempt(), Instant::now());
+        tracing::info!(%run_id, attempt, "command started");
+        let (background, own_lease) = (Background::default(), lease.clone());
+        let mut detached = background.detached.subscribe();
+        let command = if leftovers == Leftovers::Keep { command.with_background(background.clone()) } else { command };
+        let mut all = async move { command.run(&own_lease).await }.boxed();
+        let outcome = tokio::select! { biased;
+            outcome = &mut all => outcome.map_err(|error| lease.run.own_failure(error))?,
+            Ok(()) = detached.changed() => {
+                self.crowd.join(&job, background.kill.clone());
+                let (this, lease, tail, lingering) = (Arc::clone(&self), lease.clone(), tail.clone(), lease.run.linger());
+                tokio::spawn(async move {
+                    let _gone = background.kill.drop_guard_ref();
+                    _ = all.await;
+                    this.report_background(job, &lease, background.kill.is_cancelled(), tail);
+                    drop(lingering);
+                });
+                Outcome::Exited(detached.borrow().unwrap_or(exit::FAILED))
+            }
+        };
+        tracing::info!(%run_id, attempt, code = outcome.code(), duration_ms = millis(start.elapsed()), "command ended");
+        let (stop, code) = match outcome {
+            Outcome::Exited(0) => return Ok(()),
+            // A service manager may signal all processes at once.
+            Outcome::Exited(code) if self.supervisor.stop_signal().map(exit::of_signal) == Some(code) => {
+                (Some(Stop::EndOfTerm), code)
+            }
+            Outcome::Exited(code) => (None, code),
+            // Even with code 0, its work may be incomplete.
+            Outcome::Stopped(code) => (Some(lease.stop.peek().copied().unwrap_or(Stop::EndOfTerm)), code),
+        };
+        let why = stop.map(|stop| format!("stopped {}, with ", stop.text())).unwrap_or_default();
+        let error = CommandError {
+            why: format!("{why}exit code {code}"),
+            code,
+            has_timed_out: stop == Some(Stop::Timeout),
+            tail,
+        };
+        Err(if matches!(stop, None | Some(Stop::Timeout)) { lease.run.own_failure(error) } else { error.into() })
+    }
+
+    /// The background processes of a run are gone. Nobody knows their exit codes, so only a stop is a failure.
+    fn report_background(&self, job: String, lease: &RunLease, was_crowded_out: bool, tail: Tail) {
+        let run = &lease.run;
+        let (kind, why) = match lease.stop.peek().copied().or((!lease.is_valid()).then_some(Stop::EndOfTerm)) {
+            Some(stop @ Stop::Timeout) => (FailureKind::TimedOut, stop.text()),
+            Some(stop) => (FailureKind::Interrupted, stop.text()),
+            None if was_crowded_out => (FailureKind::Interrupted, "because too many runs have left some"),
+            None => return tracing::info!(run_id = %run.id(), "background processes ended"),
+        };
+        self.failures.tell(Notice {
+            job,
+            kind,
+            run_id: run.id().to_owned(),
+            scheduled_at: Timestamp::try_from(run.scheduled_at()).unwrap_or_default(),
+            attempt: run.attempt(),
+            missed: 0,
+            host: Some(self.failures.host.clone()),
+            reason: format!("its background processes were stopped {why}"),
+            code: None,
+            tail,
+        });
+    }
+
+    fn command(&self, words: Vec<OsString>, crontab: &Crontab, entry: &Entry, run: &Run, tail: Tail) -> Supervisor {
         let scheduled_at = Timestamp::try_from(run.scheduled_at()).unwrap_or_default();
         let command = self
             .supervisor
@@ -78,58 +164,56 @@ impl Runner {
                 ("JOB_SCHEDULED_AT", format!("{scheduled_at:.0}")),
                 ("JOB_ATTEMPT", run.attempt().to_string()),
             ]);
-        match self.format {
-            None => command,
-            Some(LogFormat::Text) => command.with_label(Label::Prefix(entry.name.clone())),
+        let label = match self.format {
+            None if !self.failures.has_hook() => return command,
+            None => Label::Raw,
+            Some(LogFormat::Text) => Label::Prefix(entry.name.clone()),
             Some(LogFormat::Json) => {
                 let fields = [
                     ("job", Value::from(&*entry.name)),
                     ("run_id", run.id().into()),
                     ("attempt", run.attempt().into()),
                 ];
-                command
-                    .with_label(Label::Json(fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()))
+                let fields = fields.into_iter().map(|(key, value)| (key.to_owned(), value));
+                Label::Json(fields.collect())
             }
+        };
+        if self.failures.has_hook() { command.with_tail(label, tail) } else { command.with_label(label) }
+    }
+}
+
+/// Why a command is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    EndOfTerm,
+    /// For a newer run, or for an operator.
+    Dismissed,
+    Timeout,
+}
+
+impl Stop {
+    fn text(self) -> &'static str {
+        match self {
+            Self::EndOfTerm => "at the end of the term",
+            Self::Dismissed => "on request",
+            Self::Timeout => "at its timeout",
         }
     }
 }
 
-/// Returns the reason.
-async fn must_stop(run: Run, timeout: Duration, mut is_over: watch::Receiver<bool>) -> &'static str {
-    let replaced = async {
-        run.cancelled().await;
-        if run.leadership().end_reason().is_some() {
-            // The drain begins.
-            pending::<()>().await;
-        }
-    };
+async fn must_stop(run: Run, timeout: Duration, mut is_over: watch::Receiver<bool>) -> Stop {
     tokio::select! { biased;
-        _ = is_over.wait_for(|is_over| *is_over) => "at the end of the term",
-        () = replaced => "for a newer run",
-        () = sleep(timeout) => "at its timeout",
-    }
-}
-
-async fn execute(command: Supervisor, lease: RunLease) -> WorkResult {
-    let (run_id, attempt, start) = (lease.run.id(), lease.run.attempt(), Instant::now());
-    tracing::info!(%run_id, attempt, "command started");
-    let outcome = command.run(&lease).await?;
-    tracing::info!(%run_id, attempt, code = outcome.code(), duration_ms = millis(start.elapsed()), "command ended");
-    match outcome {
-        Outcome::Exited(0) => Ok(()),
-        Outcome::Exited(code) => Err(format!("exit code {code}").into()),
-        // Even with code 0, its work may be incomplete.
-        Outcome::Stopped(code) => {
-            let why = lease.stop.peek().unwrap_or(&"at the end of the term");
-            Err(format!("stopped {why}, with exit code {code}").into())
-        }
+        _ = is_over.wait_for(|is_over| *is_over) => Stop::EndOfTerm,
+        () = run.dismissed() => Stop::Dismissed,
+        () = sleep(timeout) => Stop::Timeout,
     }
 }
 
 /// The term as one run sees it: it lasts through the drain.
+#[derive(Clone)]
 struct RunLease {
     run: Run,
-    stop: Shared<BoxFuture<'static, &'static str>>,
+    stop: Shared<BoxFuture<'static, Stop>>,
 }
 
 impl Lease for RunLease {

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use dynamo_elector::{Error, LockClient, Timing};
+use dynamo_elector::schedule::ScheduleAdmin;
+use dynamo_elector::{Error, ErrorKind, LockClient, Timing};
 use tokio::time::Instant;
 
 use super::Findings;
 use crate::connect::StoreOptions;
 use crate::output::{quoted, span};
+use crate::view::job::Job;
 use crate::view::record::{Record, State};
 use crate::view::{failure, groups, verify};
 
@@ -98,6 +100,32 @@ pub(super) async fn check_record(
         return findings.ok("record", format!("no process leads {name} now"));
     }
     judge_record(&record, name, &locks.timing(), findings);
+}
+
+/// The jobs that `jobs list` and the pages show as in trouble, if the election has a schedule.
+pub(super) async fn check_jobs(locks: &LockClient, name: &str, findings: &mut Findings) {
+    let began = Instant::now();
+    let jobs = match async { ScheduleAdmin::new(locks, name)?.jobs().await }.await {
+        Ok(jobs) => jobs,
+        // The policy of a plain candidate does not grant these keys, and its name may leave no room for them.
+        Err(error) if matches!(error.kind(), ErrorKind::AccessDenied | ErrorKind::InvalidInput) => return,
+        Err(error) => return findings.unknown("jobs", &error),
+    };
+    let shown = jobs.iter().map(|status| Job { status, age: began.elapsed(), is_deserted: false, term: None });
+    let troubles: Vec<_> = shown.filter(|job| job.condition().is_trouble()).collect();
+    if troubles.is_empty() && !jobs.is_empty() {
+        findings.ok("jobs", format!("no job of {name} is failing, behind or overdue"));
+    }
+    for job in troubles {
+        let what = format!("{} is {}; {}", job.status.name, job.condition().word(), job.report());
+        let fix = format!("dynamo-elector jobs {} list", quoted(name));
+        findings.problem(
+            "jobs",
+            what.trim_end_matches("; ").to_owned(),
+            "The work of this job does not get done.",
+            fix,
+        );
+    }
 }
 
 /// In place of the checks of an election, whose keys the policies for shards do not grant.

@@ -27,6 +27,8 @@ struct Jobs<'a> {
 struct Job<'a> {
     name: &'a str,
     timetable: &'a str,
+    condition: &'static str,
+    is_in_trouble: bool,
     /// 0 if it is due now. `None` while it is paused.
     next_in_ms: Option<u64>,
     paused: Option<Pause<'a>>,
@@ -38,6 +40,11 @@ struct Job<'a> {
     missed: u64,
     overdue_ms: Option<u64>,
     last_failure: Option<&'a str>,
+    last_success_ms_ago: Option<u64>,
+    last_failed_run: Option<FailedRun<'a>>,
+    missed_by_reason: Vec<Missed>,
+    /// Where its runs in progress are.
+    host: Option<&'a str>,
     backfill_left: usize,
     backfill_started: usize,
     triggers_left: usize,
@@ -53,7 +60,21 @@ struct Pause<'a> {
 }
 
 #[derive(Serialize)]
-struct Run<'a> {
+struct FailedRun<'a> {
+    ended_ms_ago: u64,
+    host: Option<&'a str>,
+    reason: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct Missed {
+    reason: &'static str,
+    number: u64,
+    latest_ms_ago: Option<u64>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Run<'a> {
     run: &'a str,
     state: &'static str,
     attempts: u32,
@@ -87,21 +108,31 @@ pub(super) async fn list(output: Output, locks: &LockClient, admin: &ScheduleAdm
     let is_in_doubt = shown.clone().any(|job| job.overdue().is_some());
     let (has_leader, term) = leader(locks, name, is_in_doubt).await;
     let shown = shown.map(|job| Shown { is_deserted: has_leader == Some(false), term, ..job });
+    let is_trouble = shown.clone().any(|job| job.condition().is_trouble());
     if output.json {
         output.document(&Jobs { name, has_leader, jobs: shown.map(Job::new).collect() })?;
     } else if jobs.is_empty() {
         output.note(&format!("no leader of {name} has run scheduled jobs"));
     } else {
-        let header = ["JOB", "TIMETABLE", "NEXT", "LAST RUN", "RUNS", "MISSED", "DETAILS"];
+        let header = ["JOB", "TIMETABLE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
         output.table(header, shown.map(row).collect())?;
     }
-    Ok(if jobs.iter().any(|job| job.error.is_some()) { exit::FINDINGS } else { 0 })
+    Ok(if is_trouble { exit::FINDINGS } else { 0 })
 }
 
-fn row(shown: Shown<'_>) -> [String; 7] {
+fn row(shown: Shown<'_>) -> [String; 8] {
     let job = shown.status;
     let (runs, missed) = (job.runs.to_string(), job.missed.to_string());
-    [job.name.clone(), job.timetable.clone(), shown.next(), shown.last_run(), runs, missed, shown.details().join("; ")]
+    [
+        job.name.clone(),
+        job.timetable.clone(),
+        shown.next(),
+        shown.last_run(),
+        shown.last_success(),
+        runs,
+        missed,
+        shown.report(),
+    ]
 }
 
 impl<'a> Job<'a> {
@@ -110,6 +141,8 @@ impl<'a> Job<'a> {
         Self {
             name: &job.name,
             timetable: &job.timetable,
+            condition: shown.condition().word(),
+            is_in_trouble: shown.condition().is_trouble(),
             next_in_ms: job.next.map(|next| millis(until(next))),
             paused: job.paused.as_ref().map(|pause| Pause {
                 by: &pause.by,
@@ -123,6 +156,18 @@ impl<'a> Job<'a> {
             missed: job.missed,
             overdue_ms: shown.overdue().map(millis),
             last_failure: job.last_failure.as_deref(),
+            last_success_ms_ago: job.last_success.map(|at| millis(since(at))),
+            last_failed_run: job.last_failed_run.as_ref().map(|run| FailedRun {
+                ended_ms_ago: millis(since(run.ended)),
+                host: run.host.as_deref(),
+                reason: run.reason.as_deref(),
+            }),
+            missed_by_reason: Vec::from_iter(job.missed_by_reason.iter().map(|missed| Missed {
+                reason: missed.reason,
+                number: missed.number,
+                latest_ms_ago: missed.latest.map(|at| millis(since(at))),
+            })),
+            host: job.host.as_deref(),
             backfill_left: job.backfill_left,
             backfill_started: job.backfill_started,
             triggers_left: job.triggers_left,
@@ -133,7 +178,7 @@ impl<'a> Job<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(run: &'a RunStatus) -> Self {
+    pub(super) fn new(run: &'a RunStatus) -> Self {
         Self {
             run: &run.run,
             state: run.state.as_str(),

@@ -19,7 +19,13 @@ use crate::view::schedules::Action;
 /// An action, its word in the address, its title and its effect.
 type Offer = (Action, &'static str, &'static str, &'static str);
 
-const OFFERS: [Offer; 3] = [
+const OFFERS: [Offer; 4] = [
+    (
+        Action::Cancel,
+        "cancel",
+        "Stop the run",
+        "The leader cancels the open runs, without a retry. Triggers are withdrawn.",
+    ),
     (Action::Trigger, "trigger", "Trigger a run", "The leader runs the job once, also while it is paused."),
     (Action::Pause, "pause", "Pause the job", "Runs in progress go on. What is due during the pause is missed."),
     (Action::Resume, "resume", "Resume the job", "The job runs at its times again."),
@@ -54,7 +60,7 @@ pub(super) fn offers(pages: &Pages, election: &str, job: &JobStatus) -> Markup {
                 }
             }
         } @else {
-            p { "Start this program with " code { "--api-token-file" } " to trigger, pause and resume from here." }
+            p { "Start this program with " code { "--api-token-file" } " to trigger, stop, pause and resume from here." }
         }
     }
 }

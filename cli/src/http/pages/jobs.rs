@@ -87,13 +87,17 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
                 condition if condition.is_trouble() => "problem",
                 _ => "notice",
             };
-            p.(class) #details { (details(job)) }
+            p.(class) #details { (details(job, &job.details().join("; "))) }
         }
         dl.facts #facts {
             div { dt { "Next run" } dd { (next(job)) } }
             div { dt { "Timetable" } dd { (job.status.timetable) } }
             div { dt { "Runs" } dd { (job.status.runs) } }
-            div { dt { "Missed" } dd { (job.status.missed) } }
+            div { dt { "Last success" } dd {
+                @if let Some(at) = job.status.last_success { (time_ago(since(at))) } @else { "–" }
+            } }
+            div { dt { "Last failure" } dd { (job.last_failure().as_deref().unwrap_or("–")) } }
+            div { dt { "Missed" } dd { (job.missed().as_deref().unwrap_or("0")) } }
         }
         h2 { "Last runs" }
         @if job.runs().next().is_none() {
@@ -101,7 +105,7 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
         } @else {
             table role="table" {
                 (header(&["Run", "Result", "Started", "Took", "Reason"]))
-                tbody role="rowgroup" { @for run in job.runs() { (run_row(run)) } }
+                tbody role="rowgroup" { @for run in job.runs() { (run_row(run, job.status.host.as_deref())) } }
             }
         }
         (job_actions::offers(&pages, name, job.status))
@@ -126,7 +130,7 @@ fn header(titles: &[&str]) -> Markup {
 
 fn mark(job: Job<'_>) -> Markup {
     sign(match job.condition() {
-        Condition::Damaged | Condition::Overdue | Condition::Failing => Sign::Bad,
+        Condition::Damaged | Condition::Overdue | Condition::Failing | Condition::Behind => Sign::Bad,
         Condition::Paused => Sign::Paused,
         Condition::Well => Sign::Good,
         Condition::Removed => Sign::Free,
@@ -151,7 +155,7 @@ fn row(election: &str, job: Job<'_>) -> Markup {
                     }
                 } @else { "–" }
             }
-            td role="cell" data-title="Details" { (details(job)) }
+            td role="cell" data-title="Details" { (details(job, &job.report())) }
         }
     }
 }
@@ -165,21 +169,22 @@ fn next(job: Job<'_>) -> Markup {
     }
 }
 
-fn details(job: Job<'_>) -> Markup {
+fn details(job: Job<'_>, text: &str) -> Markup {
     let (started, left) = (job.status.backfill_started, job.status.backfill_left);
     html! {
-        (job.details().join("; "))
+        (text)
         @if left > 0 { progress value=(started) max=(started + left) aria-label="Backfill" {} }
     }
 }
 
-fn run_row(run: Run<'_>) -> Markup {
+fn run_row(run: Run<'_>, host: Option<&str>) -> Markup {
     let status = run.status;
     html! {
         tr role="row" {
             th role="rowheader" scope="row" { (status.run) }
             td.bad[run.has_failed()] role="cell" data-title="Result" {
                 (run.state.as_str()) @if status.attempts > 1 { ", " (status.attempts) " attempts" }
+                @if let Some(host) = host.filter(|_| run.state == RunState::Running) { " on " (host) }
             }
             td role="cell" data-title="Started" {
                 @if run.state == RunState::Retrying { "again " (time_left(until(status.started))) }

@@ -76,6 +76,8 @@ pub(crate) enum Action {
     KillGuard,
     /// Reports that the command has left processes in the background.
     WarnOfBackground,
+    /// Reports that the command has ended by itself with this code, and that its background processes go on.
+    Detach(u8),
     /// Reports that the time to stop is over.
     WarnOfTimeout,
     /// `None`: the command could not be started.
@@ -135,6 +137,7 @@ pub(crate) struct Execution {
     phase: Phase,
     first: FirstProcess,
     has_terminal: bool,
+    keeps_background: bool,
 }
 
 impl Facts {
@@ -155,7 +158,18 @@ impl Facts {
 
 impl Execution {
     pub(crate) fn new(policy: StopPolicy) -> Self {
-        Self { policy, phase: Phase::Working, first: FirstProcess::Starting, has_terminal: false }
+        Self {
+            policy,
+            phase: Phase::Working,
+            first: FirstProcess::Starting,
+            has_terminal: false,
+            keeps_background: false,
+        }
+    }
+
+    /// Processes that outlive the first one go on until they end, or must stop as the command would have to.
+    pub(crate) fn keeping_background(self) -> Self {
+        Self { keeps_background: true, ..self }
     }
 
     /// One step. The driver performs the actions in order.
@@ -214,6 +228,7 @@ impl Execution {
         self.first = FirstProcess::Ended(outcome);
         match outcome {
             _ if !has_rest => Vec::new(),
+            Outcome::Exited(code) if self.keeps_background => vec![Action::Detach(code)],
             Outcome::Exited(_) => vec![Action::Kill, Action::WarnOfBackground],
             // A wrapper such as `sh -c` or `npm start` dies of the signal, and does not pass it on.
             Outcome::Stopped(_) => {

@@ -267,3 +267,21 @@ fn only_failed_checks_in_a_row_stop_a_running_command() {
     }
     assert!(checks.handle(false, true) && checks.must_stop());
 }
+
+#[test]
+fn kept_background_goes_on_and_is_stopped_like_a_command() {
+    let mut execution = Execution::new(POLICY).keeping_background();
+    execution.handle(Event::Started { pid: 7, has_terminal: false }, &HELD);
+    let rows: [(u64, Event, &[Action]); 5] = [
+        (0, LEAVES_REST, &[Action::Detach(0)]),
+        (500, Timer, &[]),
+        (1_000, MustStop, ASK_REST),
+        (2_000, Timer, &[Kill, WarnOfTimeout]),
+        (2_010, AllDead, &[Finish(Some(Exited(0)))]),
+    ];
+    for (at, event, expected) in rows {
+        let mut actions = execution.handle(event, &Facts { now: ms(at), ..HELD });
+        actions.retain(|action| *action != Action::KillAt(HELD.deadline));
+        assert_eq!(actions, expected, "{event:?} at {at}");
+    }
+}

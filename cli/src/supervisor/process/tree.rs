@@ -1,7 +1,7 @@
 //! A command with its guard, as the program that campaigns sees them.
 
 use std::collections::BTreeSet;
-use std::io::PipeWriter;
+use std::io::{PipeWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener as StdListener};
@@ -241,8 +241,10 @@ fn spawn(guard: &Guard, command: &CommandLine, pipes: Option<[PipeWriter; 2]>) -
     guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE");
     guard.args(&command.words).envs(command.variables.iter().map(|(name, value)| (wrapped(name), value)));
     if command.kind != Kind::Main {
-        // An empty input, for which no /dev/null is needed.
-        guard.stdin(std::io::pipe()?.0);
+        // Even for an empty input, since there may be no /dev/null.
+        let (stdin, mut input) = std::io::pipe()?;
+        input.write_all(&command.input)?;
+        guard.stdin(stdin);
     }
     if let Some([stdout, stderr]) = pipes {
         guard.stdout(stdout).stderr(stderr);

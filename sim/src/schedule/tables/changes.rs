@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::leader::{HOUR, Job, MINUTE, policy};
 use super::{cron, every, utc};
-use crate::plan::{CatchUp, Delivery, Missed, Overlap, Policy, Retries, RunOutcome};
+use crate::plan::{CatchUp, Delivery, Missed, Newcomer, Overlap, Policy, Retries, RunOutcome, successions};
 
 #[test]
 fn clock_step_back_repeats_nothing() {
@@ -138,4 +138,25 @@ fn deleted_record_does_not_let_runs_overlap() {
     job.pass("2026-05-01T10:31:00Z");
     assert_eq!(job.started(), ["10:00", "10:30"]);
     assert_eq!(job.state().totals.scheduled, 1);
+}
+
+#[test]
+fn edited_job_is_paired_by_the_best_evidence_or_not_at_all() {
+    // Each job as its name and its timetable.
+    let pairs = |added: &[(&str, &str)], gone: &[(&str, &str)]| {
+        let added: Vec<_> = added
+            .iter()
+            .map(|(name, timetable)| Newcomer { name, timetable, replaces: None, is_derived: true })
+            .collect();
+        let gone: Vec<_> = gone.iter().map(|(name, times)| ((*name).to_owned(), (*times).to_owned())).collect();
+        successions(&added, &gone).into_iter().map(|(new, old)| format!("{old} {new}")).collect::<Vec<_>>().join(", ")
+    };
+    let (a1, a2, a3, a4, b1) = ("a-00000001", "a-00000002", "a-00000003", "a-00000004", "b-00000001");
+    assert_eq!(pairs(&[(a2, "y")], &[(a1, "x")]), format!("{a1} {a2}"));
+    assert_eq!(pairs(&[(b1, "x")], &[(a1, "x")]), format!("{a1} {b1}"));
+    assert_eq!(pairs(&[(a3, "y"), (a4, "x")], &[(a1, "x"), (a2, "y")]), format!("{a2} {a3}, {a1} {a4}"));
+    assert_eq!(pairs(&[(b1, "x"), (a2, "x")], &[(a1, "x")]), format!("{a1} {a2}"));
+    assert_eq!(pairs(&[(b1, "y")], &[(a1, "x")]), "");
+    assert_eq!(pairs(&[(a3, "x"), (a4, "x")], &[(a1, "x"), (a2, "x")]), "");
+    assert_eq!(pairs(&[(a1, "x")], &[("named", "x")]), "");
 }

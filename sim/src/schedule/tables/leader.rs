@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use super::utc;
 use crate::plan::{
     CatchUp, Control, Delivery, JobState, JobTerm, Missed, Occurrence, Overlap, Planner, Policy, RequestKind, Retries,
-    RunOutcome, Step, Timetable,
+    RunEnd, RunOutcome, Step, Timetable,
 };
 
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
@@ -120,9 +120,9 @@ impl Job {
                     self.running.insert(run.occurrence, (self.now + self.takes, !fails));
                     self.starts.push((self.now, run.occurrence, run.attempt));
                 }
-                Step::Cancel(occurrence) => {
+                Step::Cancel(occurrence) | Step::Abort(occurrence) => {
                     self.running.remove(&occurrence);
-                    self.term.on_run_end(occurrence, false);
+                    self.term.on_run_end(occurrence, RunEnd::Stopped(None));
                 }
                 Step::Wait(until) => return until,
                 Step::Done | Step::Retire => return None,
@@ -137,7 +137,7 @@ impl Job {
         loop {
             let ended = self.running.extract_if(.., |_, (ends, _)| *ends <= self.now).collect::<Vec<_>>();
             for (occurrence, (_, succeeds)) in ended {
-                self.term.on_run_end(occurrence, succeeds);
+                self.term.on_run_end(occurrence, if succeeds { RunEnd::Succeeded } else { RunEnd::Stopped(None) });
             }
             let due = self.drive().into_iter();
             let next = due.chain(self.running.values().map(|(ends, _)| *ends)).min();

@@ -154,7 +154,7 @@ proptest! {
                     state = *next;
                     term.on_record(Some(state.clone()), now);
                 }
-                Step::Start(OpenRun { occurrence, .. }) | Step::Cancel(occurrence) => {
+                Step::Start(OpenRun { occurrence, .. }) | Step::Cancel(occurrence) | Step::Abort(occurrence) => {
                     let is_own = |run: &OpenRun| run.occurrence == occurrence && run.token == Some(4);
                     prop_assert!(state.open.iter().any(is_own), "{occurrence} is not in progress: {state:?}");
                 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::terms::OVERTIME;
 use super::*;
-use crate::plan::RequestKind;
+use crate::plan::{Newcomer, Occurrence, RequestKind, successions, transfer};
 use crate::schedule::scenario::{ONE_TIME, clock_error, next_release};
 
 impl World {
@@ -55,8 +55,11 @@ impl World {
         self.add_release();
         let (token, release) = (self.last_token, self.releases.len() - 1);
         let clock = self.local_time(token);
+        let is_led = self.terms.get(&token).is_some_and(|term| term.is_valid);
+        let strangers = if is_led { self.rename(release, token) } else { Vec::new() };
         if let Some(term) = self.terms.get_mut(&token).filter(|term| term.is_valid) {
-            (term.release, term.control) = (release, self.control.clone());
+            (term.release, term.control, term.names) = (release, self.control.clone(), self.names.clone());
+            strangers.into_iter().for_each(|job| term.jobs[job].has_retired = true);
             for (leading, job) in term.jobs.iter_mut().zip(&self.releases[release]) {
                 if job.is_removed {
                     leading.job.remove();
@@ -64,6 +67,7 @@ impl World {
                     *leading = Leading::new(job, token, clock, self.now);
                     if term.is_in_overtime {
                         leading.job.go_on(Duration::from_millis(OVERTIME as u64));
+                        leading.job.set_draining(true, clock);
                     } else if term.hands_off {
                         leading.job.end();
                     }
@@ -91,6 +95,61 @@ impl World {
         }
     }
 
+    /// The leader gives the jobs the names of this release. Returns those that begin anew, because it does not see which
+    /// they replace. The move of a record is one step here; `tests/behaviour` interrupts it between its requests.
+    pub(super) fn rename(&mut self, release: usize, token: u64) -> Vec<usize> {
+        let jobs = &self.releases[release];
+        let names: Vec<String> = jobs.iter().enumerate().map(|(index, job)| name(index, job.edits)).collect();
+        let edited: Vec<usize> = (0..names.len()).filter(|job| names[*job] != self.names[*job]).collect();
+        let added = edited.iter().map(|job| Newcomer {
+            name: &names[*job],
+            timetable: jobs[*job].timetable.as_str(),
+            replaces: None,
+            is_derived: true,
+        });
+        let stored = |job: usize| self.records[job].state.as_ref().map(|state| state.timetable.clone());
+        let gone = edited.iter().map(|job| (self.names[*job].clone(), stored(*job).unwrap_or_default()));
+        let pairs = successions(&added.collect::<Vec<_>>(), &gone.collect::<Vec<_>>());
+        let mut strangers = Vec::new();
+        for job in edited {
+            self.truth.edited();
+            self.trace(|| format!("job {job} is called {}", names[job]));
+            if pairs.contains(&(names[job].clone(), self.names[job].clone())) {
+                self.control.rename(&self.names[job], &names[job]);
+                let record = &mut self.records[job].state;
+                *record = record.as_ref().and_then(|old| transfer(old, None, token)?.copy);
+            } else {
+                self.records[job] = StoredJob::default();
+                strangers.push(job);
+            }
+        }
+        self.names = names;
+        strangers
+    }
+
+    /// An operator cancels the runs of a job, if possible of one that has some.
+    pub(super) fn cancel(&mut self) {
+        if self.is_quiet() {
+            return;
+        }
+        let open = |job: usize| self.records[job].state.iter().flat_map(|state| &state.open).map(|run| run.occurrence);
+        let busy: Vec<usize> = (0..self.records.len()).filter(|job| open(*job).next().is_some()).collect();
+        let job = self.rng.choice(busy).unwrap_or_default();
+        let runs: Vec<Occurrence> = open(job).collect();
+        let now = self.time(self.now);
+        if self.rng.u8(..4) == 0 {
+            self.control.request(&self.names[job], RequestKind::Trigger, now);
+        }
+        let triggers = self.control.abort(&self.names[job], runs.clone(), now);
+        self.trace(|| format!("an operator cancels {runs:?} and {triggers:?} of job {job}"));
+        for run in runs.into_iter().chain(triggers.into_iter().map(Occurrence::Triggered)) {
+            self.truth.cancelled(job, run, self.now);
+        }
+        self.tell_leaders();
+        self.after(2 * MINUTE..2 * MINUTE + 1, Event::AuditCancel { job });
+        self.after(1..DAY, Event::Cancel);
+    }
+
     /// An operator deletes the record of a job, so that it begins anew.
     fn delete(&mut self, job: usize) {
         // The very first write may still be on its way, and a one-time job would run again.
@@ -104,8 +163,8 @@ impl World {
     pub(super) fn resume_all(&mut self) {
         let now = self.time(self.now);
         for job in 0..self.records.len() {
-            let since = self.control.paused.get(&name(job)).map(|pause| pause.since.as_millisecond());
-            if let Some(since) = since.filter(|_| self.control.resume(&name(job), now)) {
+            let since = self.control.paused.get(&self.names[job]).map(|pause| pause.since.as_millisecond());
+            if let Some(since) = since.filter(|_| self.control.resume(&self.names[job], now)) {
                 self.oracle.job(job).paused(since..self.start + self.now);
                 self.truth.paused(job, since..self.start + self.now);
             }
@@ -115,13 +174,14 @@ impl World {
 
     pub(super) fn operate(&mut self) {
         let (index, now) = (self.rng.usize(..self.records.len()), self.time(self.now));
-        let job = name(index);
+        let job = self.names[index].clone();
         if self.is_quiet() {
             return self.resume_all();
         }
         // The leader has done so before, at its next look.
         let served = self.records.iter().enumerate();
-        let served = served.filter_map(|(job, record)| Some((name(job), record.state.as_ref()?.served))).collect();
+        let served =
+            served.filter_map(|(job, record)| Some((self.names[job].clone(), record.state.as_ref()?.served))).collect();
         self.control.remove_served(&served);
         match self.rng.u8(..5) {
             0 => {

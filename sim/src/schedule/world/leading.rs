@@ -26,7 +26,7 @@ impl World {
             if leading.flight.is_some() || leading.has_retired {
                 return;
             }
-            match leading.job.next(&term.control.of(&name(job)), now) {
+            match leading.job.next(&term.control.of(&term.names[job]), now) {
                 Step::Read => return self.send(token, job, Request::Read),
                 Step::Write(state) => {
                     let is_start = state.open.iter().any(|run| run.token == Some(token) && run.at == now);
@@ -41,14 +41,21 @@ impl World {
                 Step::Start(run) if term.is_valid => self.start(token, job, &run),
                 Step::Start(run) => {
                     leading.job.end();
-                    leading.job.on_run_end(run.occurrence, false);
+                    leading.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
+                }
+                Step::Abort(occurrence) => {
+                    let runs = self.truth.alive(token);
+                    if let Some(run) = runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence) {
+                        self.truth.aborted(run);
+                        self.after(1..5 * SECOND, Event::RunEnds { token, run, end: RunEnd::Stopped(None) });
+                    }
                 }
                 Step::Cancel(occurrence) => {
                     let runs = self.truth.alive(token);
                     let run = runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence);
                     if let Some(run) = run.filter(|_| self.rng.u8(..4) > 0) {
-                        let has_succeeded = self.rng.u8(..4) == 0;
-                        self.after(1..SECOND, Event::RunEnds { token, run, has_succeeded });
+                        let end = if self.rng.u8(..4) == 0 { RunEnd::Succeeded } else { RunEnd::Stopped(None) };
+                        self.after(1..SECOND, Event::RunEnds { token, run, end });
                     }
                 }
                 Step::Wait(until) => {
@@ -91,23 +98,52 @@ impl World {
 
     /// At least once an hour: is there something that nothing explains?
     pub(super) fn audit(&mut self) {
-        let leader = self.terms.last_key_value().map(|(token, term)| (*token, term.control.clone()));
+        let leader =
+            self.terms.last_key_value().map(|(token, term)| (*token, term.control.clone(), term.names.clone()));
         for job in 0..self.records.len() {
-            if let Some((token, control)) = &leader
+            if let Some((token, control, names)) = &leader
                 && let (Some(decision), Some(state)) = (self.decision(*token, job), &self.records[job].state)
                 // After the record was deleted, a frozen process of an earlier version may have written it.
                 && state.timetable == self.timetable(*token, job)
             {
-                self.truth.audit(job, state, control, &decision);
+                self.truth.audit(job, state, &control.of(&names[job]), &decision);
             }
         }
         self.after(1..60 * MINUTE, Event::Audit);
     }
 
+    /// Whether this term still holds the lease, draining or not, and nothing has disturbed the job for a minute.
+    fn is_calm(&self, token: u64, job: usize) -> bool {
+        let term = self.terms.get(&token).filter(|term| term.is_valid);
+        term.is_some_and(|term| term.jobs[job].calm_since < self.now - MINUTE) && self.records[job].state.is_some()
+    }
+
+    /// S7
+    pub(super) fn audit_failure(&mut self, run: AliveRun) {
+        let mut open = self.records[run.job].state.iter().flat_map(|state| &state.open);
+        let is_shown =
+            open.any(|it| (it.occurrence, it.attempt, it.token) == (run.occurrence, run.attempt, Some(run.token)));
+        // A backfill may have started the same occurrence again.
+        let is_open = is_shown && !self.truth.alive(run.token).contains(&run) && !run.occurrence.is_backfilled();
+        let is_lost = is_open && self.is_calm(run.token, run.job);
+        self.truth.check(!is_lost, || format!("S7: {run:?} has failed by itself, and the record does not show it"));
+    }
+
+    /// S8
+    pub(super) fn audit_cancel(&mut self, job: usize) {
+        // A run whose record was deleted can't be cancelled.
+        let has_open = self.records[job].state.as_ref().is_some_and(|state| !state.open.is_empty());
+        if self.is_calm(self.last_token, job) && has_open {
+            self.truth.check_cancelled(self.last_token, job, self.now - MINUTE);
+        }
+    }
+
     fn start(&mut self, token: u64, job: usize, run: &OpenRun) {
         self.trace(|| format!("job {job} {} starts in term {token}, attempt {}", run.occurrence, run.attempt));
         let alive = AliveRun::new(token, job, run.occurrence, run.attempt);
-        let paused = self.control.paused.get(&name(job)).map(|pause| pause.since.as_millisecond());
+        let is_cancelled = self.truth.was_cancelled(alive, self.now - CONTROL_POLL);
+        self.truth.check(!is_cancelled, || format!("S8: {alive:?} starts although it was cancelled"));
+        let paused = self.control.paused.get(&self.names[job]).map(|pause| pause.since.as_millisecond());
         let paused_for = paused.map(|since| self.start + self.now - since);
         let is_long_paused = paused_for.is_some_and(|time| time > CONTROL_POLL + 30 * SECOND);
         let Some(term) = self.terms.get(&token) else { return };
@@ -121,8 +157,12 @@ impl World {
         if is_steady && run.attempt == 1 && alive.job != ONE_TIME {
             self.truth.check_pauses(alive);
         }
-        let has_succeeded = self.rng.u8(..6) > 0;
-        self.after(length..length + 1, Event::RunEnds { token, run: alive, has_succeeded });
+        let end = match self.rng.u8(..18) {
+            0 => RunEnd::Erred(String::new()),
+            1 | 2 => RunEnd::Failed(String::new()),
+            _ => RunEnd::Succeeded,
+        };
+        self.after(length..length + 1, Event::RunEnds { token, run: alive, end });
     }
 
     fn send(&mut self, token: u64, job: usize, request: Request) {
@@ -150,7 +190,8 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, token: u64, job: usize, flight: u64, request: Request, is_answered: bool) {
-        let is_leading = self.terms.get(&token).is_some_and(|term| term.is_valid && !term.hands_off);
+        let is_leading =
+            self.terms.get(&token).is_some_and(|term| term.is_valid && (!term.hands_off || term.is_in_overtime));
         if !is_leading || self.records[job].state.is_none() {
             self.oracle.job(job).disturbed(self.start + self.now);
         }

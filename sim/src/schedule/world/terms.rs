@@ -19,12 +19,14 @@ impl World {
         let is_rollout = self.now - self.released_at < 60 * MINUTE && self.releases.len() > 1 && !self.is_quiet();
         let release = self.releases.len() - if is_rollout && self.rng.bool() { 2 } else { 1 };
         let replica = self.rng.usize(..3);
+        self.rename(release, token);
         let leading = |job| Leading::new(job, token, self.time(self.now + self.ahead[replica]), self.now);
         let term = Term {
             replica,
             release,
             jobs: self.releases[release].iter().map(leading).collect(),
             control: self.control.clone(),
+            names: self.names.clone(),
             is_valid: true,
             is_frozen: false,
             hands_off: false,
@@ -51,13 +53,19 @@ impl World {
     pub(super) fn end_term(&mut self, token: u64) {
         let kind = term_end(&mut self.rng);
         self.trace(|| format!("term {token} ends: {kind:?}"));
+        let clock = self.local_time(token);
         let Some(term) = self.terms.get_mut(&token) else { return };
         let is_deployment = term.release + 1 < self.releases.len();
         self.oracle.term_ends(self.start + self.now);
         match kind {
             TermEnd::HandOff if !self.truth.alive(token).is_empty() && self.rng.bool() => {
                 (term.hands_off, term.is_in_overtime) = (true, true);
-                term.jobs.iter_mut().for_each(|leading| leading.job.go_on(Duration::from_millis(OVERTIME as u64)));
+                for leading in &mut term.jobs {
+                    leading.job.go_on(Duration::from_millis(OVERTIME as u64));
+                    leading.job.set_draining(true, clock);
+                }
+                self.truth.drains();
+                self.drive_all(token);
                 self.after(0..OVERTIME, Event::Notice { token });
                 return;
             }
@@ -98,11 +106,14 @@ impl World {
     pub(super) fn notice_end(&mut self, token: u64) {
         let Some(term) = self.terms.get_mut(&token) else { return };
         term.is_in_overtime = false;
-        term.jobs.iter_mut().for_each(|leading| leading.job.end());
+        for leading in &mut term.jobs {
+            leading.job.end();
+            leading.job.set_draining(false, Timestamp::UNIX_EPOCH);
+        }
         for run in self.truth.alive(token) {
             // Some runs stop when they are told to, and others go on.
             if self.rng.bool() {
-                self.after(0..SECOND, Event::RunEnds { token, run, has_succeeded: false });
+                self.after(0..SECOND, Event::RunEnds { token, run, end: RunEnd::Stopped(None) });
             }
         }
         self.drive_all(token);

@@ -1,0 +1,104 @@
+//! A job that takes the place of another under a new name.
+
+use dynamo_elector::schedule::JobSet;
+use dynamo_elector::testing::Fault;
+
+use super::*;
+use crate::support::key_of;
+
+const OLD: &str = "backup-00000001";
+const NEW: &str = "backup-00000002";
+
+fn minutely(name: &str) -> Job {
+    Job::every(name, MINUTE).at_most_once().derived_name()
+}
+
+/// Each run as the last digit of its job, and its minute.
+fn runs(log: &Log) -> Vec<String> {
+    log.ids().iter().map(|id| format!("{} {}", &id[14..15], &id[30..32])).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn edited_job_keeps_its_overlap_rule() {
+    let cases = [
+        (Overlap::Skip, &["1 01", "2 03"][..], 1),
+        (Overlap::Queue, &["1 01", "2 02", "2 03"], 0),
+        (Overlap::Cancel, &["1 01", "2 02", "2 03"], 0),
+    ];
+    for (overlap, expected, missed) in cases {
+        let (locks, log) = (scheduler().await, Log::default());
+        let (schedule, _service) = start(&locks, minutely(OLD).overlap(overlap), &log, async |run: Run| {
+            tokio::time::timeout(SECOND * 100, run.cancelled()).await.map_or(Ok(()), |()| Err("stopped".into()))
+        });
+        sleep(70_000).await;
+        schedule.replace_jobs(JobSet::new().job(minutely(NEW).overlap(overlap), log.work())).unwrap();
+        sleep(60_000).await;
+        assert_eq!(log.ids().len(), 1 + usize::from(overlap == Overlap::Cancel), "{overlap:?}");
+        sleep(60_000).await;
+        assert_eq!(runs(&log), expected);
+        let jobs = schedule.admin().jobs().await.unwrap();
+        let shown: Vec<_> = jobs.iter().map(|job| (&*job.name, job.runs, job.missed)).collect();
+        assert_eq!(shown, [(NEW, expected.len() as u64, missed)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn edits_in_quick_succession_lose_and_repeat_nothing() {
+    let (locks, log) = (scheduler().await, Log::default());
+    let job = |edit: u64| Job::every(format!("backup-{:08}", edit % 3), SECOND).at_most_once().derived_name();
+    let all = CatchUp::All { within: Duration::MAX, at_most: 100 };
+    let (schedule, _service) = run_job(&locks, job(0).catch_up(all), log.work());
+    sleep(500).await;
+    locks.faults.set(|_| crate::support::slow(20, 20));
+    for edit in 1..200 {
+        schedule.replace_jobs(JobSet::new().job(job(edit).catch_up(all).overlap(Overlap::Queue), log.work())).unwrap();
+        sleep(edit * 37 % 500).await;
+    }
+    sleep(5_000).await;
+    let seconds = log.ids().into_iter().map(|id| id[16..].parse::<jiff::Timestamp>().unwrap().as_second());
+    let seconds: Vec<i64> = seconds.collect();
+    assert!(seconds.len() > 45 && seconds.iter().copied().eq(1..=seconds.len() as i64), "{seconds:?}");
+}
+
+/// The leader that moves the record crashes after so many writes. The next one has either version of the job.
+#[tokio::test(start_paused = true)]
+async fn edited_job_keeps_its_backlog_wherever_a_deploy_crashes() {
+    for (writes, last) in (0..4).flat_map(|writes| [(writes, NEW), (writes, OLD)]) {
+        let ([one, two], log) = (scheduler().pair().await, Log::default());
+        let job = |name| minutely(name).at_least_once().catch_up(CatchUp::All { within: Duration::MAX, at_most: 100 });
+        let (_, first) = start(&one, job(OLD), &log, |_| std::future::pending());
+        sleep(70_000).await;
+        first.shutdown().await.unwrap();
+        sleep(110_000).await;
+        let mut left = writes;
+        two.faults.set(move |call| match call.operation == "UpdateItem" && key_of(call).contains("#job#") {
+            true if left == 0 => Fault::LoseRequest,
+            is_write => {
+                left -= u32::from(is_write);
+                Fault::Deliver
+            }
+        });
+        let _second = start(&two, job(NEW), &log, quick);
+        sleep(5_000).await;
+        two.fail_keeper();
+        let _third = start(&one, job(last), &log, quick);
+        sleep(70_000).await;
+        let minutes: Vec<String> = runs(&log).iter().map(|run| run[2..].to_owned()).collect();
+        assert_eq!((minutes.join(" "), log.attempts()[1]), ("01 01 02 03 04".to_owned(), 2), "{writes}, {last}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_job_stays_paused_and_an_unrelated_one_begins_anew() {
+    let (locks, log) = (scheduler().await, Log::default());
+    let (schedule, _service) = run_job(&locks, minutely(OLD), log.work());
+    sleep(10_000).await;
+    schedule.admin().pause(OLD, "ada", "").await.unwrap();
+    let named = |name| Job::every(name, MINUTE).at_most_once();
+    schedule.replace_jobs(JobSet::new().job(named("backup").replaces(OLD), log.work())).unwrap();
+    sleep(120_000).await;
+    assert_eq!((log.ids().len(), schedule.admin().summary().await.unwrap().paused), (0, vec!["backup".to_owned()]));
+    schedule.replace_jobs(JobSet::new().job(named("other"), log.work())).unwrap();
+    sleep(60_000).await;
+    assert_eq!(log.ids(), ["other@1970-01-01T00:03:00Z"]);
+}
