@@ -173,17 +173,7 @@ impl JobTerm {
             _ => None,
         });
         if let Some((occurrence, outcome, at)) = ended.min_by_key(|(.., at)| *at) {
-            let mut state = state.clone();
-            state.note_held(occurrence, at);
-            if matches!(outcome, RunOutcome::Succeeded | RunOutcome::Failed) {
-                state.note_failure(self.failures.get(&occurrence).cloned());
-            }
-            if outcome == RunOutcome::Cancelled && is_aborted(occurrence) {
-                state.abort(occurrence, self.planner.policy.retries, at);
-            } else {
-                state.end(occurrence, outcome, self.planner.policy.retries, at);
-            }
-            return self.write(state);
+            return self.record_end(state, control, occurrence, outcome, at);
         }
         // S8: also while the term ends or the job is removed, since a run that hangs may be the reason for either.
         for run in state.open.iter().filter(|run| is_aborted(run.occurrence)) {
@@ -223,6 +213,27 @@ impl JobTerm {
                 _ => Step::Wait(None),
             },
         }
+    }
+
+    fn record_end(
+        &self,
+        state: &JobState,
+        control: &JobControl,
+        occurrence: Occurrence,
+        outcome: RunOutcome,
+        at: Timestamp,
+    ) -> Step {
+        let mut state = state.clone();
+        state.note_held(occurrence, at);
+        if matches!(outcome, RunOutcome::Succeeded | RunOutcome::Failed) {
+            state.note_failure(self.failures.get(&occurrence).cloned());
+        }
+        if outcome == RunOutcome::Cancelled && control.abort.hits(occurrence, state.served) {
+            state.abort(occurrence, self.planner.policy.retries, at);
+        } else {
+            state.end(occurrence, outcome, self.planner.policy.retries, at);
+        }
+        self.write(state)
     }
 
     /// The next step if no run may start.
