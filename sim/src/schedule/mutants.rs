@@ -33,7 +33,7 @@ const EXPECTED: [(Mutant, &str, &[&str]); 24] = [
     (Mutant::DrainMakesLate, "the wait for a drain makes an occurrence late", &["S6"]),
     (Mutant::EditedJobIsNew, "an edited job begins anew under its new name", &["S2", "S4", "S5", "S6"]),
     (Mutant::AbortIgnored, "runs that an operator has cancelled go on", &["S8"]),
-    (Mutant::AbortHitsLaterRuns, "a cancellation also stops later runs", &["S8"]),
+    (Mutant::AbortHitsLaterRuns, "a cancellation also stops later runs", &["S6", "S8"]),
 ];
 
 /// A table of the first seed that notices each broken rule, and whether all were noticed as expected.
