@@ -110,6 +110,18 @@ async fn release_file_that_cannot_be_written_is_refused() {
     assert_eq!(kind(elector.build()), ErrorKind::InvalidInput);
 }
 
+#[tokio::test(start_paused = true)]
+async fn release_from_file_outlasts_throttling() {
+    let [one, two] = candidate().pair().await;
+    let (leader, file) = elector(&one);
+    let leadership = leader.campaign().await.unwrap();
+    one.fail_keeper();
+    leadership.cancelled().await;
+    let until = Instant::now() + millis(500);
+    two.faults.set(move |_| if Instant::now() < until { Fault::Throttle } else { Fault::Deliver });
+    assert_eq!(two.release_from_file(&file).await.unwrap(), ReleaseOutcome::Released);
+}
+
 /// The next leader reads the largest token there.
 #[tokio::test(start_paused = true)]
 async fn release_from_file_keeps_sealed_token() {

@@ -87,6 +87,19 @@ async fn requests_and_capacity_units_match_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refused_write_counts_by_the_size_of_its_item() {
+    let recorder = DebuggingRecorder::new();
+    let _guard = metrics::set_default_local_recorder(&recorder);
+    let [one, two] = lock_user().pair().await;
+    one.acquire("job").await.unwrap().release().await.unwrap();
+    let _lock = two.acquire("job").data(vec![0; 5_000]).await.unwrap();
+    let mut meter = CostMeter::new(&one.faults, &recorder);
+    meter.next().await;
+    assert!(one.try_acquire("job").await.unwrap().is_none());
+    assert_eq!(meter.next().await, cost(&["UpdateItem"], 6.0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn expired_lock_is_claimed_with_one_request() {
     let [one, two] = lock_user().pair().await;
     let _lock = one.acquire("job").await.unwrap();
