@@ -73,3 +73,30 @@ fn two_builds_share_a_group_of_shards() {
         }
     }
 }
+
+/// The released member erases the notes of failures whenever it writes, and knows nothing of operators' checkpoints.
+#[test]
+fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
+    let fleet = Fleet::new();
+    let start = |place: &Place, id: &str, count: &str, work: &str| {
+        let options = ["--id", id, "--shards", count, "--rebalance-delay", "0", "--http", "127.0.0.1:0"];
+        place.supervise(&options, &format!("PROCESS={id}; {work}"))
+    };
+    let works = |shard: usize| !fleet.today.lines(&format!("journal-{shard}")).is_empty();
+    let _broken = start(&fleet.today, "broken", "2", "echo >> failures; exit 1");
+    wait_until("a failure", || !fleet.today.lines("failures").is_empty());
+    let mut healthy = start(&fleet.released, "healthy", "2", CONSUMER);
+    wait_until("its own share", || (0..2).any(works));
+    wait_until("the failing shard", || (0..2).all(works));
+
+    fleet.today.run("shards e pause 0 1").ok();
+    wait_until("the pause", || fleet.today.run("shards e count 3").code == 0);
+    assert_ne!(healthy.code(), 0);
+    fleet.today.run("shards e set-checkpoint 1 5000").ok();
+    fleet.released.run("shards e resume 0 1 2").ok();
+    let _next = start(&fleet.released, "next", "3", CONSUMER);
+    fleet.today.wait_for_line("journal-1", " next 5001");
+    wait_until("the added shard", || works(2));
+    let first = fleet.today.wait_for_line("journal-0", " next ");
+    assert!(!first.ends_with(" next 1"), "its checkpoint has stayed: {first}");
+}
