@@ -267,6 +267,18 @@ groups:
           summary: "No process reports that it is a member of {{ $labels.name }}."
           runbook_url: docs/runbook.md#shardswithoutmembers
 
+      # Processes that all die within a lease of their starts report members, and never get a shard.
+      - alert: ShardsNotRunning
+        expr: >-
+          max by (name) (max_over_time(leader_election_shards_owned[5m])) == 0
+          and max by (name) (max_over_time(leader_election_shards[5m])) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No process runs a shard of {{ $labels.name }}."
+          runbook_url: docs/runbook.md#shardsnotrunning
+
       - alert: ShardsUnbalanced
         expr: max by (name) (leader_election_shards_imbalance) > 0
         for: 15m

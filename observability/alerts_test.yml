@@ -765,6 +765,26 @@ tests:
             exp_annotations:
               summary: "Work keeps failing on a member of e."
               runbook_url: docs/runbook.md#shardmemberlimited
+  # The processes of `e` die before they get a shard, and every fourth scrape finds one. `calm` has a member that stands
+  # by, and `empty` has no shards yet.
+  - interval: 15s
+    input_series:
+      - {series: 'leader_election_shards{name="e", instance="a"}', values: '4 stale _ _ 4 stale _ _ 4 stale _ _ 4 stale'}
+      - {series: 'leader_election_shards_owned{name="e", instance="a"}', values: '0 stale _ _ 0 stale _ _ 0 stale _ _ 0 stale'}
+      - {series: 'leader_election_shards{name="calm", instance="a"}', values: '4+0x20'}
+      - {series: 'leader_election_shards_owned{name="calm", instance="a"}', values: '0 0 4+0x18'}
+      - {series: 'leader_election_shards_owned{name="calm", instance="b"}', values: '0+0x20'}
+      - {series: 'leader_election_shards{name="empty", instance="a"}', values: '0+0x20'}
+      - {series: 'leader_election_shards_owned{name="empty", instance="a"}', values: '0+0x20'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ShardsNotRunning}
+      - eval_time: 4m
+        alertname: ShardsNotRunning
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "No process runs a shard of e."
+              runbook_url: docs/runbook.md#shardsnotrunning
   # The map of `e` is damaged. One request of `calm` fails.
   - interval: 15s
     input_series:
