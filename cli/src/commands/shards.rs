@@ -11,8 +11,9 @@ use super::operate::confirm::is_confirmed;
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{Colour, InvalidInput, Output, ago, millis, time_until};
-use crate::view::groups::{Group, Member, verified};
+use crate::output::{Colour, InvalidInput, Output, ago, millis};
+use crate::view::groups::{Group, Member, check_life, verified};
+use crate::view::job::since;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("name", |name| name.help("The name of the group")))]
@@ -25,14 +26,15 @@ pub(crate) struct ShardsOptions {
 
 #[derive(Debug, Subcommand)]
 enum ShardsCommand {
-    /// Shows the members and their shares. Ends with 1 if a shard has no owner or fails, or if members keep crashing.
+    /// Shows the members and their shares, as soon as one of them has sent a heartbeat. Ends with 1 if none does, if a
+    /// shard has no owner or fails, or if members keep crashing.
     Status {
-        /// Also waits for the next heartbeats, for up to a lease. Without this option, a member that has crashed is
+        /// Waits for a heartbeat of every member, for up to a lease. Without this option, a member that has crashed is
         /// shown until another one evicts it.
         #[arg(long)]
         verify: bool,
     },
-    /// Shows each shard and its owner. Ends like `status`.
+    /// Shows each shard and its owner. Ends like `status`, but waits for no heartbeat.
     List {
         /// Also shows when each checkpoint was saved. That takes a read for each shard.
         #[arg(long)]
@@ -117,7 +119,11 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOpt
     };
     match options.command.unwrap_or(ShardsCommand::Status { verify: false }) {
         ShardsCommand::Status { verify: true } => show(output, &verified(&locks, name).await?, print_members),
-        ShardsCommand::Status { verify: false } => show(output, &check().await?, print_members),
+        ShardsCommand::Status { verify: false } => {
+            let mut group = check().await?;
+            check_life(&locks, &mut group).await?;
+            show(output, &group, print_members)
+        }
         ShardsCommand::List { saved: false } => show(output, &check().await?, print_shards),
         ShardsCommand::List { saved: true } => show(output, &with_ages(&admin, check().await?).await?, print_saves),
         ShardsCommand::Owner { key } => show_owner(output, &read().await?, &key),
@@ -209,7 +215,7 @@ async fn with_ages(admin: &ShardAdmin, mut group: Group) -> anyhow::Result<Group
     let reads: Vec<_> = group.shards.iter().map(|shard| admin.checkpoint_saved_at(&shard.name)).collect();
     let times: Vec<_> = futures::stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
     for (shard, time) in group.shards.iter_mut().zip(times) {
-        shard.saved_ms_ago = time.map(|time| millis((-time_until(time)).try_into().unwrap_or_default()));
+        shard.saved_ms_ago = time.map(|time| millis(since(time)));
     }
     Ok(group)
 }

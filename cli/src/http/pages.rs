@@ -5,9 +5,9 @@
 //! | What do all pages have in common? | [`layout`] |
 //! | Which elections need somebody? | [`overview`] |
 //! | What has happened in one of them? | [`election`], [`charts`] |
-//! | Who owns which shard? | [`groups`] |
+//! | Who owns which shard, and how old is its checkpoint? | [`groups`], [`shard`] |
 //! | What do scheduled jobs do? | [`jobs`] |
-//! | Who may change something, and how? | [`operate`], [`job_actions`], [`forms`] |
+//! | Who may change something, and how? | [`operate`], [`job_actions`], [`shard_actions`], [`forms`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
 
@@ -20,6 +20,8 @@ mod jobs;
 mod layout;
 mod operate;
 mod overview;
+mod shard;
+mod shard_actions;
 mod shared;
 mod stream;
 #[cfg(test)]
@@ -54,6 +56,8 @@ pub(super) fn routes(view: &Arc<View>, access: Access, app: Option<Arc<App>>, cl
         .route("/ui/", get(overview::page))
         .route("/ui/election", get(election::page))
         .route("/ui/shards", get(groups::page))
+        .route("/ui/shard", get(shard::page))
+        .route("/ui/operate-shards", get(shard_actions::form).post(shard_actions::submit))
         .route("/ui/operate", get(operate::form).post(operate::submit))
         .route("/ui/jobs", get(jobs::all))
         .route("/ui/job", get(jobs::one))

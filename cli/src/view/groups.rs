@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use dynamo_elector::shards::ShardAdmin;
 use dynamo_elector::{Error, Key, LockClient};
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use group::{Group, Member};
+pub(crate) use group::{Group, Member, Shard};
 
 /// The pause between two readings of a group. Each reads the map and all members.
 const MAX_AGE: Duration = Duration::from_millis(1_500);
@@ -58,6 +60,10 @@ impl Groups {
         self.lock().values().filter_map(|group| Some((group.name.clone(), group.latest.borrow().clone()?))).collect()
     }
 
+    pub(crate) fn admin(&self, name: &str) -> Option<ShardAdmin> {
+        self.lock().get(name).map(|group| group.admin.clone())
+    }
+
     /// Waits for the table if the last reading is old. `None` if there is no such group.
     pub(crate) async fn read(&self, name: &str) -> Option<Reading> {
         let group = self.lock().get(name).cloned()?;
@@ -100,6 +106,22 @@ pub(crate) async fn verified(locks: &LockClient, name: &str) -> Result<Group, Er
     let slots: Vec<_> = admin.status().await?.members.iter().map(|member| records::slot(name, member.slot)).collect();
     futures::future::try_join_all(slots.iter().map(|slot| super::verify::latest(locks, slot))).await?;
     Ok(Group::new(name, &admin.status().await?))
+}
+
+/// Adds a problem if no member sends a heartbeat. One is enough, since a member that lives evicts those that do not.
+pub(crate) async fn check_life(locks: &LockClient, group: &mut Group) -> Result<(), Error> {
+    if !group.problems.is_empty() || group.shards.iter().all(|shard| shard.slot.is_none()) {
+        return Ok(());
+    }
+    let slots: Vec<_> = group.members.iter().map(|member| records::slot(&group.name, member.slot)).collect();
+    let mut answers: FuturesUnordered<_> = slots.iter().map(|slot| super::verify::changes_soon(locks, slot)).collect();
+    while let Some(has_changed) = answers.try_next().await? {
+        if has_changed {
+            return Ok(());
+        }
+    }
+    group.problems.push("No member has sent a heartbeat for half a lease. Start a member.".to_owned());
+    Ok(())
 }
 
 /// What matters most, if something is wrong.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dynamo_elector::{Error, Handoff, Key, LockClient, LockRecord};
+use tokio::time::Instant;
 
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -16,6 +17,19 @@ pub(crate) async fn latest(locks: &LockClient, name: &str) -> Result<Option<Lock
         latest = locks.get(name).await?;
     }
     Ok(latest)
+}
+
+/// Whether a record gets a heartbeat or another write within half of its lease, or within two heartbeats if that is longer.
+pub(crate) async fn changes_soon(locks: &LockClient, name: &str) -> Result<bool, Error> {
+    let Some(first) = locks.get(name).await? else { return Ok(false) };
+    let (began, patience) = (Instant::now(), (first.lease() / 2).max(first.heartbeat().unwrap_or_default() * 2));
+    while began.elapsed() < patience {
+        tokio::time::sleep(PAUSE).await;
+        if locks.get(name).await?.is_some_and(|record| record.version() != first.version()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// What a leader does about a request to step down.

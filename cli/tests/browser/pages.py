@@ -151,6 +151,19 @@ def check_shards(browser: Browser, fleet: Fleet, ui: str) -> str:
     return tab
 
 
+def check_checkpoint(browser: Browser, fleet: Fleet, ui: str) -> str:
+    """The tile of a paused shard leads to its page, on which its checkpoint is set. Returns that page."""
+    tab = browser.open(f"{ui}/ui/shards?name=tenants", "window")
+    browser.go(tab, wait_for("the tile", lambda: browser.run(tab, "return document.querySelector('.tiles .paused a')?.href")))
+    fill_in(browser, tab, "set-checkpoint", value=HOSTILE, token=TOKEN)
+    facts = "return document.querySelector('#facts')?.textContent ?? ''"
+    wait_for("the checkpoint", lambda: all(text in browser.run(tab, facts) for text in (f"{len(HOSTILE)} bytes", "Saved")))
+    saved = subprocess.run([*fleet.words, "shards", "tenants", "checkpoint", HOSTILE], check=True, capture_output=True)
+    assert saved.stdout.decode() == HOSTILE, saved
+    assert browser.run(tab, "return [document.title, document.images.length]") == [f"Shard {HOSTILE} of tenants", 1]
+    return tab
+
+
 def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, str]:
     """Jobs are triggered and paused with the token alone, and open pages follow. Returns these pages."""
     def shows(tab: str, place: str, *texts: str) -> None:
@@ -259,6 +272,7 @@ def main() -> None:
         check_refusal(browser, form, urls, ui)
         check_pause(browser, form, urls, ui, pages)
         pages["shards"] = check_shards(browser, fleet, ui)
+        pages["shard"] = check_checkpoint(browser, fleet, ui)
         pages["form"] = form
         browser.go(form, f"{ui}/ui/operate?do=transfer&name=jobs")
         hosts = {urlsplit(url).netloc for url in (ui, *urls)}

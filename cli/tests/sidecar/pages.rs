@@ -176,6 +176,46 @@ fn ui_operates_elections_without_script() {
 }
 
 #[test]
+fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
+    let place = Place::new();
+    place.write("token", "secret");
+    let mut member = place.supervise(&["--shards", "2", "--rebalance-delay", "0"], "echo started >> log; sleep 1000");
+    place.wait_for_line("log", "started");
+    let (_ui, server) = ui(&place, &["--api-token-file", &place.path().join("token").display().to_string()]);
+    let here = "Sec-Fetch-Site: same-origin\r\n";
+    let send = |form: &str| server.post_form("/ui/operate-shards", here, &format!("name=e&token=secret&do={form}"));
+    let (group, shard) = ("/ui/shards?name=e", "/ui/shard?name=e&shard=1");
+    page_with(&server, group, "href=\"shard?name=e&amp;shard=1\"");
+    assert!(!page_with(&server, shard, "do=pause&amp;name=e&amp;shard=1").body.contains("do=set-checkpoint"));
+    assert_eq!(server.get("/ui/shard?name=e&shard=2").status, 404);
+
+    let largest = "é".repeat(2_048);
+    let set = format!("set-checkpoint&shard=1&value={}", "%C3%A9".repeat(2_048));
+    for (form, status) in [(&set[..], 409), ("count&count=3", 409), ("count&count=x", 400), ("count&shard=1", 404)] {
+        assert_eq!(send(form).status, status, "{form}");
+    }
+    assert_eq!(server.post_form("/ui/operate-shards", here, "name=e&token=wrong&do=pause").status, 401);
+    assert_eq!(server.post_form("/ui/operate-shards", "", "name=e&token=secret&do=pause").status, 403);
+    assert_eq!(send("pause&shard=1").header("location"), Some("shard?name=e&shard=1"));
+    page_with(&server, shard, "do=set-checkpoint");
+    assert_eq!([send(&format!("{set}x")).status, send(&set).status], [400, 303]);
+    assert_eq!(place.run("shards e checkpoint 1").stdout, largest);
+    let page = page_with(&server, shard, "4096 bytes").body;
+    assert!(page.contains("before this page was read") && !page.contains("éé"), "{page}");
+    assert_eq!(send("delete-checkpoint&shard=1").status, 303);
+    assert_eq!(place.run("shards e checkpoint 1").code, 1);
+
+    assert!(!server.get(group).body.contains("do=count"), "shard 0 runs");
+    assert_eq!(send("pause").status, 303);
+    page_with(&server, group, "do=count");
+    assert_eq!(send("count&count=3").status, 303);
+    assert_ne!(member.code(), 0);
+    page_with(&server, group, "3 shards on 0 members, 3 paused");
+    assert_eq!(send("resume").status, 303);
+    page_with(&server, group, "3 unowned");
+}
+
+#[test]
 fn ui_shows_the_whole_table_and_without_token_changes_nothing() {
     let place = Place::new();
     let replica = start(&place, "web-3", &["--name", "orders"]);

@@ -113,7 +113,10 @@ fn slot_of_killed_member_runs_out() {
     let place = Place::new();
     let member = place.supervise(&["--shards", "2", "--rebalance-delay", "0"], WORKER);
     wait_until("both commands", || place.lines("log").len() >= 2);
+    place.run("shards e status").ok();
     outlive(&descendants(member.pid()), || member.signal(Signal::KILL));
+    let Done { code, stdout, .. } = place.run("shards e status");
+    assert!(code == 1 && stdout.contains("No member has sent a heartbeat"), "{code}: {stdout}");
     let group = ask(&place, &["shards", "e", "status", "--verify"]);
     assert_eq!([&group["members"][0]["state"], &group["shards"][1]["state"]], ["lost", "unowned"]);
     assert_eq!(place.state(&format!("e#member#{}", group["members"][0]["slot"])), "held");

@@ -1,13 +1,13 @@
 //! Groups of shards: their shares in the overview, and the map of one group.
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Html;
 use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
-use super::layout::{advertised, encoded, page as layout, percent};
-use super::shared::{Problem, Shared, respond};
+use super::layout::{advertised, page as layout, percent};
+use super::shard_actions::{link, offers};
+use super::shared::{Problem, Shared, no_such_group, respond};
 use crate::http::request::Query;
 use crate::view::groups::{Group, Member, Reading, problem};
 
@@ -27,7 +27,7 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
             ul #groups {
                 @for (name, reading) in found {
                     li {
-                        a href={ "shards?name=" (encoded(name)) } { (name) }
+                        a href=(link(name, None)) { (name) }
                         @if let Ok(group) = reading { " " span.muted { (group.summary()) } (shares(group)) }
                         @if let Some(text) = problem(reading) { p.problem { (text) } }
                     }
@@ -39,8 +39,7 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
 
 pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
     let name = query.get("name").unwrap_or_default();
-    let reading = pages.view.groups.read(name).await;
-    let reading = reading.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "there is no such group here"))?;
+    let reading = pages.view.groups.read(name).await.ok_or_else(no_such_group)?;
     let content = html! {
         h1 { (name) }
         @match &reading {
@@ -52,8 +51,15 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
                 section #map {
                     h2 { "Map" }
                     @if group.shards.len() <= MAX_TILES { (tiles(group)) } @else { (rows(group)) }
+                    form.search #find action="shard" {
+                        input type="hidden" name="name" value=(name);
+                        label for="shard" { "Shard" }
+                        input #shard type="text" name="shard" autocomplete="off" required;
+                        button { "Show its checkpoint" }
+                    }
                 }
                 @if !group.members.is_empty() { section #members { h2 { "Members" } (members(group)) } }
+                section #operate { (offers(&pages, group, None)) }
                 p.muted { "Revision " (group.revision) ", " (group.map_bytes) " bytes" }
             }
         }
@@ -91,8 +97,10 @@ fn tiles(group: &Group) -> Markup {
             @for shard in &group.shards {
                 @let text = describe(group, shard.slot, shard.state);
                 li.(shard.state) title=(text) {
-                    @for (_, sign) in SIGNS.iter().filter(|(state, _)| *state == shard.state) { (sign) " " }
-                    (shard.name) span.hidden { ": " (text) }
+                    a href=(link(&group.name, Some(&shard.name))) {
+                        @for (_, sign) in SIGNS.iter().filter(|(state, _)| *state == shard.state) { (sign) " " }
+                        (shard.name) span.hidden { ": " (text) }
+                    }
                     svg aria-hidden="true" { rect.(colour(shard.slot)) width="100%" height="100%" {} }
                 }
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
+use dynamo_elector::shards::ShardAdmin;
 use maud::{Markup, html};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -13,6 +14,7 @@ use super::layout;
 use crate::http::access::Access;
 use crate::http::app::App;
 use crate::http::request::{Query, Refusal};
+use crate::view::groups::Group;
 use crate::view::schedules::Schedule;
 use crate::view::{Snapshot, View};
 
@@ -31,11 +33,23 @@ impl Pages {
         election.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
     }
 
+    /// The name of the group that the query asks for, the way to change it, and its state.
+    pub(super) async fn group<'a>(&self, query: &'a Query) -> Result<(&'a str, ShardAdmin, Arc<Group>), Problem> {
+        let (name, groups) = (query.get("name").unwrap_or_default(), &self.view.groups);
+        let (admin, reading) = groups.admin(name).zip(groups.read(name).await).ok_or_else(no_such_group)?;
+        let unread = |error| Problem::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"));
+        Ok((name, admin, reading.map_err(unread)?))
+    }
+
     pub(super) fn schedule(&self, query: &Query) -> Result<(Snapshot, Arc<Schedule>), Problem> {
         let election = self.election(query)?;
         let schedule = self.view.schedules.get(&election.name);
         Ok((election, schedule.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "this election has no jobs"))?))
     }
+}
+
+pub(super) fn no_such_group() -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "there is no such group here")
 }
 
 /// A page that says why there is no other.

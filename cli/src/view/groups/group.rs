@@ -11,7 +11,7 @@ pub(crate) struct Group {
     pub(crate) name: String,
     pub(crate) revision: u64,
     /// `None` if the shards have names.
-    count: Option<u32>,
+    pub(crate) count: Option<u32>,
     pub(crate) map_bytes: usize,
     /// What is wrong, and what helps.
     pub(crate) problems: Vec<String>,

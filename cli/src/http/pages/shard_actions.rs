@@ -1,0 +1,165 @@
+//! What operators can do with a shard or a whole group: a page that asks first, and the request that does it.
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{Html, Redirect};
+use dynamo_elector::ErrorKind;
+use dynamo_elector::shards::MAX_CHECKPOINT_BYTES;
+use maud::{Markup, html};
+
+use super::forms;
+use super::layout::{encoded, page as layout};
+use super::shared::{Pages, Problem, Shared, respond};
+use crate::http::address::Peer;
+use crate::http::request::Query;
+use crate::view::groups::{Group, Shard};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Pause,
+    Resume,
+    SetCheckpoint,
+    DeleteCheckpoint,
+    SetCount,
+}
+
+/// An action, its word in the address, its title and its effect.
+type Offer = (Action, &'static str, &'static str, &'static str);
+
+const FOR_A_SHARD: &[Offer] = &[
+    (Action::Pause, "pause", "Pause the shard", "Its work stops. Then you can change its checkpoint."),
+    (Action::Resume, "resume", "Resume the shard", "Its work goes on from its checkpoint."),
+    (
+        Action::SetCheckpoint,
+        "set-checkpoint",
+        "Set the checkpoint",
+        "The next owner starts from the value that you give.",
+    ),
+    (Action::DeleteCheckpoint, "delete-checkpoint", "Delete the checkpoint", "The next owner starts without one."),
+];
+
+const FOR_A_GROUP: &[Offer] = &[
+    (Action::Pause, "pause", "Pause all shards", "All work of the group stops, as a change of the count requires."),
+    (Action::Resume, "resume", "Resume all shards", "Each paused shard goes on from its checkpoint."),
+    (
+        Action::SetCount,
+        "count",
+        "Change the count",
+        "Most keys then belong to another shard. Checkpoints stay, and members with the old count end.",
+    ),
+];
+
+/// The page of a shard, or else that of its group.
+pub(super) fn link(group: &str, shard: Option<&str>) -> String {
+    format!("{}?{}", if shard.is_some() { "shard" } else { "shards" }, parameters(group, shard))
+}
+
+fn parameters(group: &str, shard: Option<&str>) -> String {
+    format!("name={}{}", encoded(group), shard.map(|shard| format!("&shard={}", encoded(shard))).unwrap_or_default())
+}
+
+fn offers_for(shard: Option<&str>) -> impl Iterator<Item = Offer> {
+    if shard.is_some() { FOR_A_SHARD } else { FOR_A_GROUP }.iter().copied()
+}
+
+fn asked(query: &Query) -> Result<(Offer, Option<&str>), Problem> {
+    let shard = query.get("shard");
+    let offer = offers_for(shard).find(|(_, word, ..)| query.get("do") == Some(*word));
+    Ok((offer.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "there is no such action"))?, shard))
+}
+
+/// That shard, or else all of them.
+fn chosen<'a>(group: &'a Group, shard: Option<&'a str>) -> impl Iterator<Item = &'a Shard> {
+    group.shards.iter().filter(move |it| shard.is_none_or(|shard| it.name == shard))
+}
+
+/// Only a hint for the page. The library refuses what is not safe.
+fn fits(action: Action, group: &Group, shard: Option<&str>) -> bool {
+    let has_stopped = || chosen(group, shard).all(|shard| shard.state == "paused" && shard.slot.is_none());
+    match action {
+        Action::Pause => chosen(group, shard).any(|shard| !["paused", "removing"].contains(&shard.state)),
+        Action::Resume => chosen(group, shard).any(|shard| shard.state == "paused"),
+        Action::SetCheckpoint | Action::DeleteCheckpoint => has_stopped(),
+        Action::SetCount => group.count.is_some() && has_stopped(),
+    }
+}
+
+/// The part of the page of a shard or a group that leads to the forms.
+pub(super) fn offers(pages: &Pages, group: &Group, shard: Option<&str>) -> Markup {
+    html! {
+        h2 { "Operate" }
+        @if pages.access.has_token() {
+            ul.actions #actions {
+                @for (_, word, title, effect) in offers_for(shard).filter(|(action, ..)| fits(*action, group, shard)) {
+                    li {
+                        a.button href={ "operate-shards?do=" (word) "&" (parameters(&group.name, shard)) } { (title) "…" }
+                        span { (effect) }
+                    }
+                }
+            }
+        } @else {
+            p { "Start this program with " code { "--api-token-file" } " to pause shards and change checkpoints from here." }
+        }
+    }
+}
+
+pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+    let (((action, word, button, effect), shard), (name, ..)) = (asked(&query)?, pages.group(&query).await?);
+    let title = format!("{button}: {}{name}", shard.map(|shard| format!("{shard} of ")).unwrap_or_default());
+    let content = html! {
+        h1 { (title) }
+        p { (effect) }
+        form.confirm method="post" action="operate-shards" {
+            input type="hidden" name="do" value=(word);
+            input type="hidden" name="name" value=(name);
+            @if let Some(shard) = shard { input type="hidden" name="shard" value=(shard); }
+            @if action == Action::SetCheckpoint {
+                label for="value" { "Value, as text" }
+                input #value type="text" name="value" autocomplete="off" maxlength=(MAX_CHECKPOINT_BYTES) required;
+            } @else if action == Action::SetCount {
+                (forms::text("count", "Number of shards", "off", true))
+            }
+            input type="text" name="by" autocomplete="username" hidden;
+            (forms::token())
+            button { (button) }
+            a.button href=(link(name, shard)) { "Cancel" }
+        }
+    };
+    Ok(respond(layout(&title, None, &pages.view.title, &content)))
+}
+
+pub(super) async fn submit(
+    State(pages): Shared,
+    Extension(peer): Extension<Peer>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Redirect, Problem> {
+    let form = forms::read(peer, &headers, body).await?;
+    let ((action, ..), shard) = asked(&form)?;
+    pages.access.check_token(form.get("token")).await?;
+    let (name, admin, group) = pages.group(&form).await?;
+    let all = group.shards.iter().filter(|shard| shard.state != "removing").map(|shard| shard.name.as_str());
+    let shards: Vec<&str> = shard.map_or_else(|| all.collect(), |shard| vec![shard]);
+    let lacks =
+        |what: &str| Problem::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
+    let done = match action {
+        Action::Pause => admin.pause(shards).await,
+        Action::Resume => admin.resume(shards).await,
+        Action::SetCheckpoint => {
+            admin.set_checkpoint(shards[0], form.get("value").ok_or_else(|| lacks("value"))?).await
+        }
+        Action::DeleteCheckpoint => admin.delete_checkpoint(shards[0]).await,
+        Action::SetCount => {
+            let count = form.get("count").and_then(|count| count.trim().parse().ok());
+            admin.set_count(count.ok_or_else(|| lacks("whole number of shards"))?).await
+        }
+    };
+    done.map_err(|error| match error.kind() {
+        ErrorKind::InvalidInput => Problem::new(StatusCode::BAD_REQUEST, &error.to_string()),
+        ErrorKind::Held => Problem::new(StatusCode::CONFLICT, &error.to_string()),
+        _ => Problem::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
+    })?;
+    Ok(Redirect::to(&link(name, shard)))
+}
