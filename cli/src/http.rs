@@ -24,6 +24,7 @@ mod pages;
 mod request;
 mod routes;
 mod shards;
+mod sse;
 #[cfg(test)]
 mod tests;
 mod verbs;

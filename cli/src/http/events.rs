@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::{Event, KeepAlive};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
 use serde_json::{Value, json};
@@ -134,7 +134,7 @@ pub(super) async fn events(State(app): State<Arc<App>>, query: Query, headers: H
         };
         Some((Ok::<_, Infallible>(event), (reader, next)))
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(COMMENT_INTERVAL)).into_response())
+    Ok(super::sse::respond(events, KeepAlive::new().interval(COMMENT_INTERVAL)))
 }
 
 /// `/v1/changes`

@@ -8,7 +8,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from browser import Browser, wait_for
-from fleet import TOKEN, Fleet, leads
+from fleet import TOKEN, Fleet, instruct, leads
+from proxy import Proxy
 
 program, checker = (Path(argument).resolve() for argument in sys.argv[1:3])
 place = Path(tempfile.mkdtemp())
@@ -203,6 +204,26 @@ def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, 
     return {"jobs": every, "job": one}
 
 
+def check_proxy(browser: Browser, server: str) -> None:
+    """Behind nginx a page is live. Behind a proxy that holds its stream back it polls, and without one it looks old."""
+    state = "return [document.body.dataset.state, document.getElementById('live').textContent]"
+    paused = "return !!document.querySelector('ul.paused')"
+    proxy = Proxy(place, server)
+    try:
+        live, polled = (browser.open(f"{proxy.url}{path}/ui/", "window") for path in ("", "/buffered"))
+        wait_for("a live page", lambda: browser.run(live, state) == ["live", "Live"])
+        wait_for("a page that polls", lambda: browser.run(polled, state) == ["polled", "Not live. Read every 2 s."])
+        instruct(server, "pause", "orders/eu", by="alice")
+        for tab in live, polled:
+            wait_for("the pause", lambda: browser.run(tab, paused))
+        check_looks(browser, polled)
+    finally:
+        proxy.close()
+    for tab in live, polled:
+        wait_for("an old page", lambda: browser.run(tab, state) == ["old", "No connection. What you see is old."])
+        assert browser.run(tab, "return getComputedStyle(document.querySelector('main')).filter") == "grayscale(1)"
+
+
 def check_bad_gateway(browser: Browser, tab: str) -> None:
     """The page of a proxy changes nothing, and makes no heartbeat younger."""
     found = browser.run(tab, f"return (async () => {{ {BAD_GATEWAY} }})()")
@@ -285,6 +306,7 @@ def main() -> None:
             pages[title] = tab
             check_keyboard(browser, tab)
             check_looks(browser, tab)
+        check_proxy(browser, urls[0])
         print(f"{len(pages)} pages in {time.monotonic() - start:.0f} s")
     finally:
         if browser:

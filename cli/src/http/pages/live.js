@@ -1,10 +1,17 @@
 // Keeps a page up to date. Without this script, reloading does the same.
 "use strict";
 
+/** A stream that is silent for longer is broken or held back by a proxy. The page is then read at this interval. */
+const SILENCE_MS = 5000;
+const POLL_MS = 2000;
+
 const main = document.querySelector("main");
 const live = document.getElementById("live");
 const news = document.getElementById("news");
 let loaded = performance.now();
+/** When the stream last said something, and since when it has had the chance to. */
+let heard = -Infinity;
+let listened = performance.now();
 let source = null;
 let isLoading = false;
 let isStale = false;
@@ -63,6 +70,8 @@ function patch(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
+  // The reader decides what is folded.
+  if (old.nodeName === "DETAILS") fresh.open = old.open;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   const known = new Map([...old.children].filter((child) => child.id).map((child) => [child.id, child]));
@@ -102,7 +111,7 @@ async function load() {
   while (isStale) {
     isStale = false;
     try {
-      const response = await fetch(location.href, { cache: "no-store" });
+      const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(2 * SILENCE_MS) });
       const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
       // A proxy has pages of its own, such as that of an error. They make nothing here newer.
       if (!fresh.getElementById("news")) throw new Error("another page");
@@ -119,19 +128,38 @@ async function load() {
       }
       if (changed.length) news.textContent = changed.map(([name, by]) => `${name}: ${by || "nobody"} leads`).join(". ");
     } catch {
-      // The stream fails as well, and this page is read again when it is back.
+      // `watch` says so, and tries again.
     }
   }
   isLoading = false;
 }
 
+function show(state, text) {
+  document.body.dataset.state = state;
+  if (live.textContent !== text) live.textContent = text;
+}
+
+/** Reads the page while the stream is silent, and says how far the page can be trusted. */
+function watch() {
+  const now = performance.now();
+  if (document.hidden || now - Math.max(heard, listened) < SILENCE_MS) return;
+  if (now - loaded < SILENCE_MS + POLL_MS) show("polled", `Not live. Read every ${POLL_MS / 1000} s.`);
+  else show("old", "No connection. What you see is old.");
+  if (!isLoading && now - loaded >= POLL_MS) load();
+}
+
 function follow() {
   source = new EventSource(main.dataset.events);
-  source.addEventListener("open", () => (live.textContent = "Live"));
-  source.addEventListener("changed", load);
-  source.addEventListener("leases", (event) => renew(JSON.parse(event.data)));
+  const handlers = { alive: () => {}, changed: load, leases: (event) => renew(JSON.parse(event.data)) };
+  for (const [name, handle] of Object.entries(handlers)) {
+    source.addEventListener(name, (event) => {
+      heard = performance.now();
+      show("live", "Live");
+      handle(event);
+    });
+  }
   source.addEventListener("error", () => {
-    live.textContent = "No connection. What you see is old.";
+    heard = listened = -Infinity;
     // After some errors, browsers do not try again.
     const isOver = () => source.readyState === EventSource.CLOSED && !document.hidden;
     if (isOver()) setTimeout(() => isOver() && follow(), 3000);
@@ -141,6 +169,7 @@ function follow() {
 if (main.dataset.events) {
   follow();
   setInterval(tick, 200);
+  setInterval(watch, 1000);
   // What was asked is news for some time. Then the next change removes it.
   const address = new URL(location.href);
   address.searchParams.delete("asked");
@@ -148,6 +177,7 @@ if (main.dataset.events) {
   // Browsers allow six connections to a server. A page that nobody sees needs none.
   document.addEventListener("visibilitychange", () => {
     source.close();
+    listened = performance.now();
     if (!document.hidden) follow();
   });
 }

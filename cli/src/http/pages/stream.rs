@@ -1,18 +1,19 @@
-//! The stream that keeps a page up to date: `changed` when the page has to be read again, and `leases` with those that
-//! were renewed.
+//! The stream that keeps a page up to date: `changed` when the page has to be read again, `leases` with those that were
+//! renewed, and `alive` when there is nothing else to say.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
+use axum::response::sse::{Event, KeepAlive};
 use futures::stream;
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::super::request::{Query, unavailable};
+use super::super::sse;
 use super::shared::{Problem, Shared};
 use crate::output::millis;
 use crate::view::Snapshot;
@@ -22,6 +23,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Changes that follow each other as fast as in a handoff are one.
 const SETTLE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
+/// The script takes a stream for broken if it is silent for much longer.
+const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn events(State(pages): Shared, query: Query) -> Result<Response, Problem> {
     let permit = pages.streams.clone().try_acquire_owned().map_err(|_| unavailable("too many pages follow changes"))?;
@@ -72,7 +75,8 @@ pub(super) async fn events(State(pages): Shared, query: Query) -> Result<Respons
             Some((Ok::<_, Infallible>(event), (pages, changes, ticks, sent, had_trouble, permit)))
         }
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::new()).into_response())
+    // Scripts see no comments.
+    Ok(sse::respond(events, KeepAlive::new().interval(MAX_SILENCE).event(Event::default().event("alive").data("1"))))
 }
 
 /// Browsers ignore an event without data, so it has a number.
