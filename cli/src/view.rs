@@ -112,12 +112,18 @@ impl View {
     /// Sorted by name.
     pub(crate) fn elections(&self) -> Vec<Snapshot> {
         let elections: Vec<_> = self.lock().values().cloned().collect();
-        elections.iter().map(|election| Snapshot::new(election)).collect()
+        elections.iter().map(|election| self.snapshot(election)).collect()
     }
 
     pub(crate) fn election(&self, name: &str) -> Option<Snapshot> {
         let election = self.lock().get(name).cloned();
-        election.map(|election| Snapshot::new(&election))
+        election.map(|election| self.snapshot(&election))
+    }
+
+    fn snapshot(&self, election: &Followed) -> Snapshot {
+        let mut snapshot = Snapshot::new(election);
+        snapshot.job_trouble = self.schedules.trouble(&snapshot);
+        snapshot
     }
 
     /// The terms of an election, latest first. This is the only source of the history that people see.

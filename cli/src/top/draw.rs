@@ -60,11 +60,10 @@ fn footer(screen: &Screen) -> Paragraph<'static> {
 }
 
 fn title(screen: &Screen, width: u16) -> Paragraph<'static> {
-    let has_trouble = screen.elections.iter().any(|election| election.state.is_trouble());
+    let has_trouble = screen.elections.iter().any(Snapshot::is_trouble);
     let has_trouble = has_trouble || screen.groups.iter().any(|(_, reading)| groups::problem(reading).is_some());
     let headline = groups::headline(headline(&screen.elections), !screen.elections.is_empty(), &screen.groups);
-    let has_trouble = has_trouble || !screen.job_troubles.is_empty();
-    let headline = schedules::headline(headline, &screen.job_troubles);
+    let headline = schedules::headline(headline, &screen.elections);
     let text =
         escape(&screen.error.as_ref().map_or(headline, |error| format!("New elections may be missing: {error}")));
     let text = Span::styled(text, if has_trouble || screen.error.is_some() { bad() } else { Style::new().bold() });
@@ -101,6 +100,7 @@ fn draw_table(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
 
 fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
     let (sign, style) = match election.state {
+        _ if election.job_trouble.is_some() => ("▲", bad()),
         State::Paused => ("‖", late()),
         State::Led if election.pause.is_some() => ("‖", late()),
         State::Led => ("●", Style::new().fg(Color::Green)),

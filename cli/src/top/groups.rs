@@ -10,7 +10,8 @@ use crate::view::groups::{Group, Reading, problem};
 
 const BAR: usize = 20;
 
-/// Draws at the bottom of the area, and returns what is left of it for this number of elections.
+/// Draws at the bottom of the area, or at its top if a group needs attention. Returns what is left of it for this number of
+/// elections.
 pub(super) fn draw(frame: &mut Frame<'_>, groups: &[(String, Reading)], elections: usize, area: Rect) -> Rect {
     if groups.is_empty() {
         return area;
@@ -20,7 +21,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, groups: &[(String, Reading)], election
     let lines = Some(lines(groups, true)).filter(|all| all.len() <= room).unwrap_or_else(|| lines(groups, false));
     let used = if elections == 0 { room } else { lines.len().min(room) };
     let used = Constraint::Length(used.try_into().unwrap_or(area.height));
-    let [rest, own] = Layout::vertical([Constraint::Fill(1), used]).areas(area);
+    let [own, rest] = if groups.iter().any(|(_, reading)| problem(reading).is_some()) {
+        Layout::vertical([used, Constraint::Fill(1)]).areas(area)
+    } else {
+        let [rest, own] = Layout::vertical([Constraint::Fill(1), used]).areas(area);
+        [own, rest]
+    };
     frame.render_widget(Text::from(lines), own);
     rest
 }

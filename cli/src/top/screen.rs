@@ -37,7 +37,7 @@ impl Sort {
     }
 
     fn compare(self, one: &Snapshot, other: &Snapshot) -> Ordering {
-        let state = |election: &Snapshot| (!election.state.is_trouble(), election.is_idle());
+        let state = |election: &Snapshot| (!election.is_trouble(), election.is_idle());
         let left = |election: &Snapshot| (election.lease.is_none(), election.lease.map(|lease| lease.left));
         let first = match self {
             Self::State => state(one).cmp(&state(other)),
@@ -55,8 +55,6 @@ pub(super) struct Screen {
     pub(super) sort: Sort,
     pub(super) elections: Vec<Snapshot>,
     pub(super) groups: Vec<(String, Reading)>,
-    /// The elections whose jobs need somebody.
-    pub(super) job_troubles: Vec<(String, String)>,
     /// Shown in place of all else.
     pub(super) jobs: Option<Jobs>,
     /// Of the selected election.
@@ -81,7 +79,6 @@ impl Screen {
             sort: Sort::State,
             elections: Vec::new(),
             groups: Vec::new(),
-            job_troubles: Vec::new(),
             jobs: None,
             job_summary: None,
             terms: Vec::new(),
@@ -101,7 +98,6 @@ impl Screen {
         self.view.groups.review();
         self.error = self.view.error();
         self.view.schedules.review();
-        self.job_troubles = self.view.schedules.troubles(&self.elections);
         self.select(self.index());
         if let Some(mut jobs) = self.jobs.take()
             && let Some(election) = self.view.election(&jobs.election.name)

@@ -93,6 +93,7 @@ async fn groups_show_shares_and_unowned_shards() {
     {
         assert!(text.contains(part), "{text}");
     }
+    assert!(text.lines().nth(2).is_some_and(|line| line.contains("SHARDS")), "{text}");
     assert!(shown(&mut screen, 80, 6).contains("1 unowned  3"));
     shown(&mut screen, 1, 1);
 }

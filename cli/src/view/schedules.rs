@@ -91,13 +91,10 @@ impl Schedules {
         self.lock().values().filter(is_old).for_each(Schedule::review);
     }
 
-    /// The elections whose jobs need somebody, each with its summary.
-    pub(crate) fn troubles(&self, elections: &[Snapshot]) -> Vec<(String, String)> {
-        let trouble = |election: &Snapshot| {
-            let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
-            is_trouble.then(|| (election.name.clone(), summary))
-        };
-        elections.iter().filter_map(trouble).collect()
+    /// The summary of an election's jobs, if one of them needs somebody.
+    pub(super) fn trouble(&self, election: &Snapshot) -> Option<String> {
+        let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
+        is_trouble.then_some(summary)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Schedule>>> {
@@ -180,11 +177,12 @@ impl Reading {
     }
 }
 
-/// Puts the [troubles](Schedules::troubles) of jobs before another headline.
-pub(crate) fn headline(other: String, troubles: &[(String, String)]) -> String {
-    match troubles {
+/// Puts the troubles of jobs before another headline.
+pub(crate) fn headline(other: String, elections: &[Snapshot]) -> String {
+    let troubled: Vec<_> = elections.iter().filter(|election| election.job_trouble.is_some()).collect();
+    match troubled[..] {
         [] => other,
-        [(name, _)] => format!("Jobs of {name} need attention. {other}"),
-        _ => format!("Jobs of {} elections need attention. {other}", troubles.len()),
+        [only] => format!("Jobs of {} need attention. {other}", only.name),
+        _ => format!("Jobs of {} elections need attention. {other}", troubled.len()),
     }
 }

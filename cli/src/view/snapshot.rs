@@ -65,6 +65,8 @@ pub(crate) struct Snapshot {
     asked: Option<Asked>,
     /// What is wrong, and what helps. The first one matters most.
     pub(crate) problems: Vec<String>,
+    /// The summary of its scheduled jobs, if one of them needs somebody.
+    pub(crate) job_trouble: Option<String>,
     /// When the record was read last.
     pub(crate) read: Option<Duration>,
     /// Rises with each heartbeat that is seen.
@@ -147,6 +149,7 @@ impl Snapshot {
             pause: None,
             asked: None,
             problems: Vec::new(),
+            job_trouble: None,
             read: None,
             beats: 0,
         }
@@ -198,9 +201,14 @@ impl Snapshot {
         leader.is_some_and(|leader| leader.candidate_name.is_some())
     }
 
+    /// Whether it or one of its jobs needs somebody.
+    pub(crate) fn is_trouble(&self) -> bool {
+        self.state.is_trouble() || self.job_trouble.is_some()
+    }
+
     /// Whether it belongs at the end of a list. A handoff does not move it there.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state == State::Free && self.vacant_for.is_none_or(|time| time > IDLE)
+        self.state == State::Free && !self.is_trouble() && self.vacant_for.is_none_or(|time| time > IDLE)
     }
 
     /// What this process does. `None`: it only observes.

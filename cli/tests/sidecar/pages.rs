@@ -216,6 +216,26 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
 }
 
 #[test]
+fn all_trouble_is_at_the_top_and_free_locks_are_folded() {
+    let place = Place::new();
+    place.run("lock a-lock -- true").ok();
+    let _member = place.supervise(&["--shards", "2", "--max-shards", "1", "--rebalance-delay", "0"], "sleep 1000");
+    place.write("crontab", "#: name=bill\n@every 1s exit 3\n");
+    let _cron = place.logged(place.command("cron --name nightly crontab"));
+    place.wait_for_line("output", "exit code 3");
+    wait_for("the group", || place.run("shards e list").stdout.contains("unowned").then_some(()));
+    let (_ui, server) = ui(&place, &["--scan-every", "1s"]);
+    page_with(&server, "/ui/", "Without an owner");
+    let page = page_with(&server, "/ui/", "1 failing").body;
+    let part = |from: &str, to: &str| page.split_once(from).and_then(|(_, rest)| rest.split_once(to)).expect(&page).0;
+    let troubles = part("<ul class=\"troubles\">", "</ul>");
+    assert!(troubles.contains("shards?name=e") && troubles.contains("jobs?name=nightly"), "{troubles}");
+    assert!(part("id=\"row-nightly\"", "</th>").contains("mark bad"), "{page}");
+    assert!(part("<details id=\"free\">", "</details>").contains("a-lock"), "{page}");
+    assert!(server.get("/ui/?search=lock").body.contains("<details id=\"free\" open>"));
+}
+
+#[test]
 fn ui_shows_the_whole_table_and_without_token_changes_nothing() {
     let place = Place::new();
     let replica = start(&place, "web-3", &["--name", "orders"]);

@@ -5,7 +5,7 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
-use super::layout::{advertised, page as layout, percent};
+use super::layout::{Sign, advertised, page as layout, percent, sign};
 use super::shard_actions::{link, offers};
 use super::shared::{Problem, Shared, no_such_group, respond};
 use crate::http::request::Query;
@@ -27,9 +27,9 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
             ul #groups {
                 @for (name, reading) in found {
                     li {
+                        (sign(if problem(reading).is_some() { Sign::Bad } else { Sign::Good }))
                         a href=(link(name, None)) { (name) }
                         @if let Ok(group) = reading { " " span.muted { (group.summary()) } (shares(group)) }
-                        @if let Some(text) = problem(reading) { p.problem { (text) } }
                     }
                 }
             }
@@ -98,7 +98,7 @@ fn tiles(group: &Group) -> Markup {
                 @let text = describe(group, shard.slot, shard.state);
                 li.(shard.state) title=(text) {
                     a href=(link(&group.name, Some(&shard.name))) {
-                        @for (_, sign) in SIGNS.iter().filter(|(state, _)| *state == shard.state) { (sign) " " }
+                        @for (_, symbol) in SIGNS.iter().filter(|(state, _)| *state == shard.state) { (symbol) " " }
                         (shard.name) span.hidden { ": " (text) }
                     }
                     svg aria-hidden="true" { rect.(colour(shard.slot)) width="100%" height="100%" {} }

@@ -24,19 +24,6 @@ pub(super) fn summary(pages: &Pages, election: &Snapshot) -> Option<Markup> {
     Some(html! { a href={ "jobs?name=" (encoded(&election.name)) } { (text) } })
 }
 
-/// The elections whose jobs need somebody.
-pub(super) fn troubles(troubles: &[(String, String)]) -> Markup {
-    html! {
-        @if !troubles.is_empty() {
-            ul.troubles {
-                @for (name, text) in troubles.iter().take(MANY) {
-                    li { (sign(Sign::Bad)) a href={ "jobs?name=" (encoded(name)) } { (name) } span { (text) } }
-                }
-            }
-        }
-    }
-}
-
 pub(super) async fn all(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
     let (election, schedule) = pages.schedule(&query)?;
     let (reading, name) = (schedule.fresh().await, &election.name);

@@ -114,7 +114,7 @@ pub(super) enum Sign {
 
 pub(super) fn mark(election: &Snapshot) -> Markup {
     sign(match election.state {
-        _ if election.state.is_trouble() => Sign::Bad,
+        _ if election.is_trouble() => Sign::Bad,
         _ if election.pause.is_some() || election.is_taken_out => Sign::Paused,
         State::Led => Sign::Good,
         _ => Sign::Free,

@@ -1,4 +1,4 @@
-//! All elections, and first those that need somebody.
+//! All elections, locks and groups, and first what needs somebody.
 
 use std::time::Duration;
 
@@ -6,13 +6,16 @@ use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
-use super::jobs;
-use super::layout::{advertised, encoded, lease, mark, page as layout, time_ago};
+use super::layout::{Sign, advertised, encoded, lease, mark, page as layout, sign, time_ago};
 use super::shared::{Pages, Shared, respond};
+use super::{jobs, shard_actions};
 use crate::http::request::Query;
+use crate::view::groups::Reading;
 use crate::view::{self, Snapshot};
 
-/// How many elections one page has. A search finds the others.
+/// How many troubles and how many pauses are listed.
+const MAX_LISTED: usize = 50;
+/// How many elections one table has. A search finds the others.
 const MAX_ROWS: usize = 500;
 /// With this many, there is a search.
 const MANY: usize = 15;
@@ -26,20 +29,19 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
     let all = pages.view.elections();
     let groups = pages.view.groups.latest();
     let headline = view::groups::headline(view::headline(&all), !all.is_empty(), &groups);
-    let job_troubles = pages.view.schedules.troubles(&all);
-    let headline = view::schedules::headline(headline, &job_troubles);
+    let headline = view::schedules::headline(headline, &all);
     let has_search = all.len() > MANY || !search.is_empty();
     let found = all.iter().filter(|election| election.name.contains(search));
     let (free, others): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
-    let shown: Vec<_> = others.into_iter().chain(free).collect();
+    let has_groups = groups.iter().any(|(name, _)| name.contains(search));
+    let pauses = all.iter().filter_map(|it| Some((link(it), it.name.as_str(), it.pause_text()?)));
     let content = html! {
         h1 { (headline) }
         @if let Some(error) = pages.view.error() {
             p.problem { "New elections may be missing, because the table can't be listed: " (error) }
         }
-        (list("troubles", &all, |election| election.state.is_trouble().then(|| election.problems.first().cloned())?))
-        (jobs::troubles(&job_troubles))
-        (list("troubles paused", &all, Snapshot::pause_text))
+        (list("troubles", Sign::Bad, troubles(&all, &groups)))
+        (list("troubles paused", Sign::Paused, pauses))
         @if has_search {
             form.search role="search" {
                 label for="search" { "Name contains" }
@@ -47,35 +49,48 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
                 button { "Search" }
             }
         }
-        @if !shown.is_empty() {
-            (table(&pages, &shown[..shown.len().min(MAX_ROWS)]))
-        } @else if !groups.iter().any(|(name, _)| name.contains(search)) {
+        @if !others.is_empty() { section #active { (table(&pages, &others)) } }
+        @if others.is_empty() && free.is_empty() && !has_groups {
             p {
                 @if all.is_empty() { "Elections appear here as soon as a process takes part." }
                 @else { "No name contains this." }
             }
         }
-        @if shown.len() > MAX_ROWS {
-            p { "These are " (MAX_ROWS) " of " (shown.len()) ". Search for the others." }
-        }
         (super::groups::overview(&groups, search))
+        @if !free.is_empty() {
+            details #free open[!search.is_empty() || others.is_empty() && !has_groups] {
+                summary { (free.len()) " free" }
+                (table(&pages, &free))
+            }
+        }
     };
     respond(layout(&headline, Some("events"), &pages.view.title, &content))
 }
 
-/// The elections that have such a text.
-fn list(class: &str, all: &[Snapshot], text: fn(&Snapshot) -> Option<String>) -> Markup {
-    let listed: Vec<_> = all.iter().filter_map(|election| Some((election, text(election)?))).take(MANY).collect();
+/// A link, its name, and what to say about it.
+type Item<'a> = (String, &'a str, String);
+
+/// All that needs somebody: elections, their jobs, and groups.
+fn troubles<'a>(all: &'a [Snapshot], groups: &'a [(String, Reading)]) -> impl Iterator<Item = Item<'a>> {
+    let elections = all.iter().filter(|it| it.state.is_trouble());
+    let elections = elections.filter_map(|it| Some((link(it), it.name.as_str(), it.problems.first()?.clone())));
+    let jobs = all
+        .iter()
+        .filter_map(|it| Some((format!("jobs?name={}", encoded(&it.name)), it.name.as_str(), it.job_trouble.clone()?)));
+    let groups = groups.iter().filter_map(|(name, reading)| {
+        Some((shard_actions::link(name, None), name.as_str(), view::groups::problem(reading)?.clone()))
+    });
+    // Dead locks can be many, and must not push the rest out.
+    groups.chain(jobs).chain(elections)
+}
+
+fn list<'a>(class: &str, shape: Sign, mut items: impl Iterator<Item = Item<'a>>) -> Markup {
+    let (listed, more) = (items.by_ref().take(MAX_LISTED).collect::<Vec<_>>(), items.count());
     html! {
         @if !listed.is_empty() {
             ul.(class) {
-                @for (election, text) in listed {
-                    li {
-                        (mark(election))
-                        a href=(link(election)) { (election.name) }
-                        span { (text) }
-                    }
-                }
+                @for (link, name, text) in listed { li { (sign(shape)) a href=(link) { (name) } span { (text) } } }
+                @if more > 0 { li { "And " (more) " more." } }
             }
         }
     }
@@ -98,8 +113,9 @@ fn table(pages: &Pages, elections: &[&Snapshot]) -> Markup {
                     @if takes_part { th role="columnheader" scope="col" { "This process" } }
                 }
             }
-            tbody role="rowgroup" { @for election in elections { (row(pages, election)) } }
+            tbody role="rowgroup" { @for election in elections.iter().take(MAX_ROWS) { (row(pages, election)) } }
         }
+        @if elections.len() > MAX_ROWS { p { "These are " (MAX_ROWS) " of " (elections.len()) ". Search for the others." } }
     }
 }
 
