@@ -66,6 +66,8 @@ pub(crate) struct View {
     requests: Requests,
     /// Why the table could not be listed.
     error: Mutex<Option<String>>,
+    /// How many records the last scan of the table has read, and the time until the next one.
+    scans: Mutex<Option<(usize, Duration)>>,
     /// Rises with each change that people should see at once.
     changed: watch::Sender<u64>,
     /// A record that was free is so no longer.
@@ -78,7 +80,18 @@ impl View {
         let (locks, changed, woken) = (locks.clone(), watch::Sender::new(0), Notify::new());
         let groups = groups::Groups::new(changed.clone());
         let schedules = schedules::Schedules::new(changed.clone());
-        Arc::new(Self { title, elections, groups, schedules, locks, requests, error, changed, woken })
+        Arc::new(Self {
+            title,
+            elections,
+            groups,
+            schedules,
+            locks,
+            requests,
+            error,
+            scans: Mutex::default(),
+            changed,
+            woken,
+        })
     }
 
     /// The elections that this process takes part in. The future follows them until they have stopped. Call this before
@@ -192,6 +205,16 @@ impl View {
     /// Why the list of elections may be old.
     pub(crate) fn error(&self) -> Option<String> {
         self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// What the search for new names costs. `None` if the table is not scanned.
+    pub(crate) fn scan_text(&self) -> Option<String> {
+        let (records, pause) = (*self.scans.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let a_day = (records as f64 * 86_400.0 / pause.as_secs_f64()).round();
+        let pause = crate::output::span(pause);
+        Some(format!(
+            "The table has {records} records. A scan for new names reads all of them every {pause}: {a_day} a day."
+        ))
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {

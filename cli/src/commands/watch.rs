@@ -1,6 +1,7 @@
 //! `watch`: each change of leaders, as it is seen.
 
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,11 +11,12 @@ use futures::stream::{BoxStream, SelectAll, StreamExt};
 use globset::GlobMatcher;
 use jiff::Timestamp;
 use serde::Serialize;
+use tokio::time::sleep;
 
 use crate::connect::{StoreOptions, connect};
 use crate::output::{Colour, ErrorText, Output};
 use crate::view::record::Leader;
-use crate::view::scan::{fits, glob, scan};
+use crate::view::scan::{fits, glob, pause, scan};
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchOptions {
@@ -22,7 +24,8 @@ pub(crate) struct WatchOptions {
     /// each heartbeat, or each second while it is free. So name only what you need if the table is large.
     #[arg(value_name = "GLOB|NAME")]
     names: Vec<String>,
-    /// How often to look for new names. Reads the whole table, unless only names without a pattern are watched.
+    /// How often to look for new names. Reads the whole table, unless only names without a pattern are watched. Beyond
+    /// 5,000 records the time grows with their number.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = crate::input::duration)]
     scan_every: Duration,
 }
@@ -60,8 +63,8 @@ struct Watched<'a> {
     locks: LockClient,
     store: &'a StoreOptions,
     patterns: Vec<GlobMatcher>,
-    /// The table has been read once.
-    is_scanned: bool,
+    /// How many the last complete scan has read.
+    records: Option<usize>,
     keys: HashSet<Key>,
     /// An election is watched until its observer is dropped.
     observers: Vec<Observer>,
@@ -76,9 +79,9 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOpti
     let patterns = patterns.iter().map(|text| glob(text)).collect::<Result<Vec<_>, _>>();
     let patterns = patterns.map_err(crate::output::InvalidInput)?;
     let (keys, observers, events) = (HashSet::new(), Vec::new(), SelectAll::new());
-    let mut watched = Watched { locks, store, patterns, is_scanned: false, keys, observers, events };
+    let mut watched = Watched { locks, store, patterns, records: None, keys, observers, events };
     watched.add(names.into_iter().map(Key::from).collect())?;
-    let mut scans = tokio::time::interval(options.scan_every.max(Duration::from_millis(100)));
+    let (every, mut next_scan) = (options.scan_every.max(Duration::from_millis(100)), pin!(sleep(Duration::ZERO)));
     let (mut stop, mut printed) = (Box::pin(dynamo_elector::termination()), HashMap::new());
     loop {
         tokio::select! { biased;
@@ -89,13 +92,16 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOpti
                     event.print(output)?;
                 }
             }
-            _ = scans.tick(), if !watched.patterns.is_empty() => tokio::select! { biased;
-                stopped = &mut stop => return Ok(stopped.map(|()| 0)?),
-                scanned = watched.scan() => match scanned {
-                    Err(error) if watched.is_scanned => Event::of_scan(&error).print(output)?,
-                    scanned => scanned?,
-                },
-            },
+            () = &mut next_scan, if !watched.patterns.is_empty() => {
+                tokio::select! { biased;
+                    stopped = &mut stop => return Ok(stopped.map(|()| 0)?),
+                    scanned = watched.scan() => match scanned {
+                        Err(error) if watched.records.is_some() => Event::of_scan(&error).print(output)?,
+                        scanned => scanned?,
+                    },
+                }
+                next_scan.set(sleep(pause(every, watched.records.unwrap_or_default())));
+            }
         }
     }
 }
@@ -104,11 +110,11 @@ impl Watched<'_> {
     /// Watches all new names that a pattern matches.
     async fn scan(&mut self) -> anyhow::Result<()> {
         let is_wanted = |name: &str| self.patterns.iter().any(|pattern| fits(pattern, name));
-        let found = scan(&self.locks, self.store, false, is_wanted).await?.records;
-        self.is_scanned = true;
+        let found = scan(&self.locks, self.store, false, is_wanted).await?;
+        self.records = Some(found.read);
         // Other programs may have written keys that no election can have.
         let is_valid = |key: &Key| self.locks.has_lock(key).is_ok();
-        self.add(found.into_iter().filter_map(|(key, _)| key.filter(is_valid)).collect())
+        self.add(found.records.into_iter().filter_map(|(key, _)| key.filter(is_valid)).collect())
     }
 
     fn add(&mut self, mut keys: Vec<Key>) -> anyhow::Result<()> {

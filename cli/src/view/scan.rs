@@ -1,6 +1,7 @@
 //! Finds the records of a table by their names.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use dynamo_elector::{Key, LockClient, LockRecord};
 use futures::StreamExt;
@@ -12,6 +13,14 @@ use crate::connect::StoreOptions;
 
 /// The end of the scratch key of `doctor --self-test`.
 pub(crate) const SCRATCH: &str = "#self-test";
+
+/// A table with more records is scanned less often, so that all tables beyond this size cost the same.
+const RECORDS_PER_PERIOD: u32 = 5_000;
+
+/// The time from a scan that has read this many records to the next one. `every` is that of a small table.
+pub(crate) fn pause(every: Duration, records: usize) -> Duration {
+    every.saturating_mul(u32::try_from(records).unwrap_or(u32::MAX).max(RECORDS_PER_PERIOD)) / RECORDS_PER_PERIOD
+}
 
 pub(crate) fn glob(text: &str) -> Result<GlobMatcher, String> {
     Glob::new(text).map(|glob| glob.compile_matcher()).map_err(|error| error.to_string())
@@ -30,6 +39,8 @@ pub(crate) struct Found {
     pub(crate) groups: Vec<(String, Key)>,
     /// Elections with scheduled jobs.
     pub(crate) schedules: Vec<(String, Key)>,
+    /// How many records the table has, wanted or not.
+    pub(crate) read: usize,
 }
 
 /// What has one of these names.
@@ -40,8 +51,9 @@ pub(crate) async fn scan(
     is_wanted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Found> {
     let (mut found, mut groups, mut items) = (Vec::new(), Vec::new(), locks.list());
-    let mut scheduled = HashSet::new();
+    let (mut scheduled, mut read) = (HashSet::new(), 0);
     while let Some(item) = items.next().await {
+        read += 1;
         scheduled.extend(item.as_ref().ok().and_then(election_of_schedule).map(|key| as_given(&key, store)));
         groups.extend(item.as_ref().ok().and_then(group_of_map).map(|group| as_given(&group, store)));
         let (key, record) = match item {
@@ -67,11 +79,23 @@ pub(crate) async fn scan(
     groups.sort_by(|(one, _), (other, _)| one.cmp(other));
     let schedules =
         found.iter().filter_map(|(key, record)| Some((record.name.clone()?, scheduled.take(key.as_ref()?)?)));
-    Ok(Found { schedules: schedules.collect(), records: found, groups })
+    Ok(Found { schedules: schedules.collect(), records: found, groups, read })
 }
 
 /// The election whose list of jobs this is.
 fn election_of_schedule(record: &LockRecord) -> Option<Key> {
     let election = record.key().partition().strip_suffix("#schedule").filter(|_| record.is_of_schedule())?;
     Some(beside(record.key(), election))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_tables_are_read_no_faster_than_one_of_five_thousand_records() {
+        let minutes =
+            [0, 5_000, 7_500, 1_000_000].map(|records| pause(Duration::from_secs(60), records).as_secs_f64() / 60.0);
+        assert_eq!(minutes, [1.0, 1.0, 1.5, 200.0]);
+    }
 }

@@ -11,7 +11,7 @@ use anyhow::Context;
 use clap::Args;
 use dynamo_elector::{Key, LockClient, Observer};
 use futures::stream::{self, BoxStream, StreamExt};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::followed::{Followed, Source};
 use super::record::{Record, State};
@@ -29,7 +29,7 @@ pub(crate) struct TableOptions {
     /// is read at each heartbeat.
     #[arg(value_name = "GLOB|NAME")]
     pub(super) names: Vec<String>,
-    /// How often to look for new names. Reads the whole table.
+    /// How often to look for new names, which reads the whole table. Beyond 5,000 records the time grows with their number.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = crate::input::duration)]
     pub(super) scan_every: Duration,
 }
@@ -53,17 +53,21 @@ impl<'a> TableView<'a> {
         let timing = store.timing.timing();
         let timing = timing.to_builder().poll(timing.poll().min(POLL)).build()?;
         let locks = connect::build(store, connect::builder(store).await?.timing(timing)).await?;
-        let mut interval = tokio::time::interval(options.scan_every.max(Duration::from_secs(1)));
-        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let start = (interval, locks.clone(), patterns);
-        let listings = stream::unfold(start, move |(mut interval, locks, patterns)| async move {
-            interval.tick().await;
+        let view = View::new(format!("table {}", store.table), &locks);
+        let every = options.scan_every.max(Duration::from_secs(1));
+        let start = (Duration::ZERO, Arc::clone(&view), patterns);
+        let listings = stream::unfold(start, move |(pause, view, patterns)| async move {
+            tokio::time::sleep(pause).await;
             let is_wanted =
                 |name: &str| patterns.is_empty() || patterns.iter().any(|pattern| scan::fits(pattern, name));
-            let found = scan::scan(&locks, store, false, is_wanted).await;
-            Some((found, (interval, locks, patterns)))
+            let found = scan::scan(&view.locks, store, false, is_wanted).await;
+            // A scan that has failed may have read nearly all.
+            let pause = found.as_ref().map_or(pause, |found| scan::pause(every, found.read));
+            if let Ok(found) = &found {
+                *view.scans.lock().unwrap_or_else(PoisonError::into_inner) = Some((found.read, pause));
+            }
+            Some((found, (pause, view, patterns)))
         });
-        let view = View::new(format!("table {}", store.table), &locks);
         let mut table = Self { view, locks, listings: listings.boxed(), events: Events::new() };
         if let Some(found) = table.listings.next().await {
             table.update(found?)?;

@@ -63,6 +63,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
                 (table(&pages, &free))
             }
         }
+        @if let Some(text) = pages.view.scan_text() { p.muted #scan { (text) } }
     };
     respond(layout(&headline, Some("events"), &pages.view.title, &content))
 }
