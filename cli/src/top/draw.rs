@@ -152,8 +152,13 @@ fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
     let jobs = screen.job_summary.as_ref().map(|(text, is_trouble)| {
         Line::styled(format!(" {}. Enter shows them.", escape(text)), if *is_trouble { bad() } else { Style::new() })
     });
-    let lines =
-        pause.into_iter().chain(problems).chain(asked).chain(jobs).chain(address).chain(screen.terms.iter().map(term));
+    let lines = pause
+        .into_iter()
+        .chain(problems)
+        .chain(asked)
+        .chain(jobs)
+        .chain(address)
+        .chain(screen.terms.iter().map(|it| term(it, election.is_lock)));
     frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), facts);
 
     let [text, line] = Layout::horizontal([Constraint::Length(26), Constraint::Min(1)]).areas(beats);
@@ -172,15 +177,16 @@ fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
     frame.render_widget(chart, line);
 }
 
-fn term(term: &Term) -> Line<'static> {
+fn term(term: &Term, is_lock: bool) -> Line<'static> {
+    let (leads, led) = if is_lock { ("holds it", "held it") } else { ("leads", "led") };
     let token = term.fencing_token.map(|token| format!(", token {token}")).unwrap_or_default();
     let time = term.length();
     let owner = escape(&term.owner);
     match (term.ended, term.end()) {
-        (None, _) => Line::from(format!(" {owner} leads for {time}{token}")),
+        (None, _) => Line::from(format!(" {owner} {leads} for {time}{token}")),
         (Some(ended), end) => {
-            let end = end.map(|end| format!(": {}", end.text())).unwrap_or_default();
-            Line::from(format!(" {owner} led for {time}, until {}{token}{end}", ago(ended))).dim()
+            let end = end.map(|end| format!(": {}", end.text(is_lock))).unwrap_or_default();
+            Line::from(format!(" {owner} {led} for {time}, until {}{token}{end}", ago(ended))).dim()
         }
     }
 }

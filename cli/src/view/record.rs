@@ -42,6 +42,9 @@ pub(crate) struct Record {
     /// An election that was released without a reason. Only its history tells a crash from `unlock`.
     #[serde(skip)]
     pub(crate) may_have_crashed: bool,
+    /// Its holder, or its last one, takes part in no election.
+    #[serde(skip)]
+    pub(crate) is_lock: bool,
     /// New in each write.
     #[serde(skip)]
     pub(crate) version: Option<String>,
@@ -114,6 +117,7 @@ impl Record {
             name: Some(name),
             problem: failure::find(record, &[]),
             may_have_crashed: record.is_released() && record.candidate_name().is_some() && is_unexplained,
+            is_lock: record.candidate_name().is_none() && !record.owner().is_empty(),
             leader: (state == State::Held).then(|| Leader::new(record)),
             fencing_token: record.fencing_token(),
             lease_ms: Some(millis(record.lease())),
@@ -149,6 +153,7 @@ impl Record {
             error: None,
             problem: None,
             may_have_crashed: false,
+            is_lock: false,
             version: None,
         }
     }

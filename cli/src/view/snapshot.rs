@@ -47,6 +47,8 @@ impl State {
 pub(crate) struct Snapshot {
     pub(crate) name: String,
     pub(crate) state: State,
+    /// A plain lock. It has no candidates, no history, and follows no request to stop.
+    pub(crate) is_lock: bool,
     pub(crate) leader: Option<Arc<LeaderInfo>>,
     pub(crate) lease: Option<Lease>,
     /// Of the latest term.
@@ -102,6 +104,7 @@ impl Snapshot {
                     snapshot.state = State::Free;
                 }
                 snapshot.fencing_token = snapshot.fencing_token.or(record.fencing_token);
+                snapshot.is_lock = record.is_lock;
                 snapshot
             }
             Source::Record { record, read } => {
@@ -139,6 +142,7 @@ impl Snapshot {
         Self {
             name: name.to_owned(),
             state,
+            is_lock: false,
             leader: None,
             lease: None,
             fencing_token: None,
@@ -189,6 +193,7 @@ impl Snapshot {
         Self {
             fencing_token: record.fencing_token,
             problems: record.error.iter().map(|error| error.message.clone()).collect(),
+            is_lock: record.is_lock,
             read: Some(read),
             pause: record.pause.clone().map(Arc::new),
             ..Self::blank(name, state)
@@ -243,15 +248,19 @@ impl Snapshot {
         match self.state {
             State::NoLeader => {
                 let time = self.vacancy().map(|time| format!(" for {time}")).unwrap_or_default();
-                let why = crashed.map(|owner| format!(": {owner} sends no more heartbeats")).unwrap_or_default();
-                let advice = if self.is_taken_out {
+                let why = crashed
+                    .map(|owner| format!(": {owner} sends no more heartbeats, so it has crashed or is cut off"))
+                    .unwrap_or_default();
+                let advice = if self.is_lock {
+                    ". The next process that wants the lock takes it over, or `unlock` frees it"
+                } else if self.is_taken_out {
                     ". This process was taken out, and does not take over"
                 } else if self.role.is_none() {
                     ". Start a candidate, or free the record with `unlock`"
                 } else {
                     ""
                 };
-                Some(format!("No leader{time}{why}{advice}"))
+                Some(format!("No {}{time}{why}{advice}", if self.is_lock { "holder" } else { "leader" }))
             }
             State::AtRisk => self.lease.map(|lease| format!("No heartbeat for {}", steady(lease.age()))),
             State::Unknown => Some("The record can't be read".to_owned()),
@@ -291,6 +300,7 @@ pub(crate) fn headline(all: &[Snapshot]) -> String {
             format!("{troubles} of {} elections need{} attention", all.len(), if troubles == 1 { "s" } else { "" })
         }
         [only] if only.state == State::Paused => format!("{} is paused", only.name),
+        [only] if led == 1 && only.is_lock => format!("{} is held", only.name),
         [only] if led == 1 => format!("{} has a leader", only.name),
         _ if led == all.len() => format!("All {led} elections have a leader"),
         _ => {

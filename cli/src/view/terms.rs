@@ -60,6 +60,7 @@ impl Term {
         self.ended.map(|_| match (self.end_reason, self.release) {
             (Some(reason), _) => End::Reason(reason),
             (None, Some(ReleaseOutcome::Expired)) => End::LeaseExpired,
+            (None, Some(ReleaseOutcome::Released)) => End::ReleasedByAnother,
             (None, _) => End::Released,
         })
     }
@@ -80,6 +81,8 @@ pub(super) fn age(time: Option<&str>) -> Option<Duration> {
 pub(crate) enum End {
     Reason(EndReason),
     Released,
+    /// By an operator, or by a client that records no reason.
+    ReleasedByAnother,
     /// The leader sent no more heartbeats.
     LeaseExpired,
 }
@@ -90,15 +93,18 @@ impl End {
         match self {
             Self::Reason(reason) => reason.is_forced(),
             Self::LeaseExpired => true,
-            Self::Released => false,
+            Self::Released | Self::ReleasedByAnother => false,
         }
     }
 
-    pub(crate) fn text(self) -> String {
+    /// The same in all views. The holder of a lock does not resign, and nothing records how its work has ended.
+    pub(crate) fn text(self, is_lock: bool) -> String {
         match self {
+            Self::Reason(EndReason::Resigned) if is_lock => "released".to_owned(),
             Self::Reason(reason) => reason.as_str().replace('_', " "),
-            Self::LeaseExpired => "lease expired".to_owned(),
+            Self::LeaseExpired => "crashed or cut off".to_owned(),
             Self::Released => "released".to_owned(),
+            Self::ReleasedByAnother => "released by another".to_owned(),
         }
     }
 }

@@ -52,6 +52,19 @@ fn history_of_a_crashed_service_ends_with_the_crash() {
     assert_eq!((&latest["owner"], &latest["led_ms"]), (&json!("web-1"), &json!(null)), "nobody knows when it crashed");
 }
 
+#[test]
+fn history_of_a_lock_has_its_last_holder_and_says_so() {
+    let table = Place::with_table();
+    for code in [0, 0, 3] {
+        table.run(&["lock", "deploy", "--", "sh", "-c", &format!("exit {code}")]).ends_with(code);
+    }
+    let shown = table.run("history deploy").ok();
+    let rows: Vec<&str> = shown.stdout.lines().collect();
+    assert!(rows[0].contains("HOLDER") && rows[1].starts_with('3') && rows[1].ends_with("released"), "{shown:?}");
+    assert!(shown.stderr.contains("keeps only its last holder"), "{shown:?}");
+    assert_eq!(table.run("history deploy --json").json()["is_lock"], true);
+}
+
 #[tokio::test]
 async fn unreadable_history_is_an_error() {
     let table = Place::with_table();

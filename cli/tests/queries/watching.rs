@@ -57,6 +57,23 @@ fn watch_prints_each_change_until_ctrl_c() {
     assert_eq!(watch.stop(), Some(0));
 }
 
+#[test]
+fn watch_says_why_a_term_has_ended() {
+    let table = Place::with_table();
+    let first = table.lead("billing", "web-1");
+    let (watch, json) = (Watch::start(&table, "billing"), Watch::start(&table, "billing --json"));
+    assert!(watch.line().contains("web-1 leads") && json.change().1 == "web-1");
+    first.signal(Signal::TERM);
+    assert!(watch.line().ends_with("no process leads (web-1: shut down)"));
+    let previous = json!({ "owner": "web-1", "fencing_token": 1, "end_reason": "shut_down", "is_released": true });
+    assert_eq!(stable(&json.line())["previous"], previous);
+    let second = table.lead("billing", "web-2");
+    assert!(watch.line().ends_with("web-2 leads, fencing token 2"));
+    drop(second);
+    let line = watch.line();
+    assert!(line.ends_with("no process leads (web-2: crashed or cut off)"), "{line}");
+}
+
 #[tokio::test]
 async fn watch_finds_new_elections_by_their_pattern() {
     let table = Place::with_table();

@@ -236,6 +236,23 @@ fn all_trouble_is_at_the_top_and_free_locks_are_folded() {
 }
 
 #[test]
+fn page_of_a_lock_speaks_of_holders() {
+    let place = Place::new();
+    place.write("token", "secret");
+    place.run("lock deploy -- true").ok();
+    let (_ui, server) = ui(&place, &["--api-token-file", &place.path().join("token").display().to_string()]);
+    for path in ["/ui/election?name=deploy", "/ui/operate?do=pause&name=deploy"] {
+        let page = page_with(&server, path, "A holder goes on until it is done").body;
+        assert!(["eader", "resigned", "Terms"].iter().all(|word| !text_of(&page).contains(word)), "{page}");
+    }
+}
+
+/// Without the tags.
+fn text_of(page: &str) -> String {
+    page.split('<').filter_map(|part| Some(part.split_once('>')?.1)).collect()
+}
+
+#[test]
 fn ui_shows_the_whole_table_and_without_token_changes_nothing() {
     let place = Place::new();
     let replica = start(&place, "web-3", &["--name", "orders"]);

@@ -39,7 +39,7 @@ pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
     let at = |ago: Duration| 1.0 - ago.as_secs_f64() / whole.as_secs_f64();
     let forced = terms.iter().filter_map(|term| {
         let end = term.end().filter(|end| end.is_forced())?;
-        Some((at(term.ended?), format!("{}: {}", term.owner, end.text())))
+        Some((at(term.ended?), format!("{}: {}", term.owner, end.text(false))))
     });
     html! {
         figure.timeline {

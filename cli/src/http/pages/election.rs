@@ -39,7 +39,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
             }
             (facts(&election, &terms))
             @if let Some(jobs) = jobs::summary(&pages, &election) { h2 { "Jobs" } p { (jobs) } }
-            (history(&terms))
+            @if election.is_lock { (holders(&terms)) } @else { (history(&terms)) }
             (heartbeats(&pages.view.renewals(&election.name)))
             (operate::offers(&pages, &election))
         }
@@ -57,7 +57,7 @@ fn facts(election: &Snapshot, terms: &[Term]) -> Markup {
     html! {
         dl.facts {
             div.first {
-                dt { "Leader" }
+                dt { @if election.is_lock { "Holder of this lock" } @else { "Leader" } }
                 dd {
                     @match leader {
                         Some(leader) => {
@@ -85,9 +85,7 @@ fn facts(election: &Snapshot, terms: &[Term]) -> Markup {
 
 fn history(terms: &[Term]) -> Markup {
     let Some(oldest) = terms.last() else { return html! { h2 { "Terms" } p { "No term was seen yet." } } };
-    let colours = colours(terms);
-    let gaps: Vec<_> = gaps(terms).collect();
-    let without: Duration = gaps.iter().flatten().sum();
+    let without: Duration = gaps(terms).flatten().sum();
     html! {
         h2 { "Terms" }
         p {
@@ -96,24 +94,40 @@ fn history(terms: &[Term]) -> Markup {
             @else { "Without a leader for " (span(without)) }
             " since " (clock(oldest.began)) "."
         }
-        (timeline(terms, &colours))
-        div.scroll tabindex="0" role="group" aria-label="Terms, latest first" {
+        (timeline(terms, &colours(terms)))
+        (table(terms, false))
+    }
+}
+
+/// A lock is free most of the time, and that is no gap.
+fn holders(terms: &[Term]) -> Markup {
+    html! {
+        h2 { "Holders" }
+        p { "The table keeps only the last holder of a lock. Earlier ones are here if this program has seen them." }
+        @if !terms.is_empty() { (table(terms, true)) }
+    }
+}
+
+fn table(terms: &[Term], is_lock: bool) -> Markup {
+    html! {
+        div.scroll tabindex="0" role="group" aria-label="Latest first" {
             table.terms {
                 thead { tr {
-                    @for title in ["Owner", "Token", "Began", "Lasted", "End", "Then no leader for"] {
-                        th scope="col" { (title) }
-                    }
+                    @for title in ["Owner", "Token", "Began", "Lasted", "End"] { th scope="col" { (title) } }
+                    @if !is_lock { th scope="col" { "Then no leader for" } }
                 } }
                 tbody {
-                    @for ((term, colour), gap) in terms.iter().zip(&colours).zip(&gaps) { (row(term, *colour, *gap)) }
+                    @for ((term, colour), gap) in terms.iter().zip(colours(terms)).zip(gaps(terms)) {
+                        (row(term, colour, gap, is_lock))
+                    }
                 }
             }
         }
     }
 }
 
-fn row(term: &Term, colour: usize, gap: Option<Duration>) -> Markup {
-    let end = term.end().map(|end| (end.is_forced(), end.text()));
+fn row(term: &Term, colour: usize, gap: Option<Duration>, is_lock: bool) -> Markup {
+    let end = term.end().map(|end| (end.is_forced(), end.text(is_lock)));
     html! {
         tr {
             th scope="row" {
@@ -134,10 +148,12 @@ fn row(term: &Term, colour: usize, gap: Option<Duration>) -> Markup {
                 @match (&end, term.ended) {
                     (Some((_, text)), Some(_)) => (text),
                     (None, Some(_)) => "ended",
-                    (_, None) => "leads",
+                    (_, None) => (if is_lock { "holds it" } else { "leads" }),
                 }
             }
-            td.number { @if let Some(gap) = gap { @if !term.is_end_known { "at least " } (span(gap)) } @else { "–" } }
+            @if !is_lock {
+                td.number { @if let Some(gap) = gap { @if !term.is_end_known { "at least " } (span(gap)) } @else { "–" } }
+            }
         }
     }
 }

@@ -95,6 +95,20 @@ const ACTIONS: &[Action] = &[
     },
 ];
 
+impl Action {
+    /// Its title and its effect.
+    fn texts(&self, election: &Snapshot) -> (&'static str, &'static str) {
+        match self.path {
+            "pause" if election.is_lock => (
+                "Pause the lock",
+                "A holder goes on until it is done. Then nobody gets the lock until somebody resumes it.",
+            ),
+            "resume" if election.is_lock => ("Resume the lock", "The lock can be acquired again."),
+            _ => (self.title, self.effect),
+        }
+    }
+}
+
 fn action(path: Option<&str>) -> Result<&'static Action, Problem> {
     let action = ACTIONS.iter().find(|action| Some(action.path) == path);
     action.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))
@@ -131,8 +145,9 @@ pub(super) fn offers(pages: &Pages, election: &Snapshot) -> Markup {
                 @for action in ACTIONS.iter().filter(|it| is_listed(&it.target) && (it.is_offered)(election)) {
                     li {
                         @let name = encoded(&election.name);
-                        a.button href={ "operate?do=" (action.path) "&name=" (name) } { (action.title) "…" }
-                        span { (action.effect) }
+                        @let (title, effect) = action.texts(election);
+                        a.button href={ "operate?do=" (action.path) "&name=" (name) } { (title) "…" }
+                        span { (effect) }
                     }
                 }
             }
@@ -155,15 +170,16 @@ pub(super) fn offers(pages: &Pages, election: &Snapshot) -> Markup {
 /// Asks before anything happens.
 pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
     let (action, election) = (action(query.get("do"))?, pages.election(&query)?);
-    let title = format!("{}: {}", action.title, election.name);
+    let (button, effect) = action.texts(&election);
+    let title = format!("{button}: {}", election.name);
     let leader = election.leader.as_ref().map(|leader| &leader.owner);
     let is_whole = matches!(action.target, Target::Election);
     let content = html! {
         h1 { (title) }
-        p { (action.effect) }
+        p { (effect) }
         dl.facts {
             div {
-                dt { "Leader now" }
+                dt { @if election.is_lock { "Holder now" } @else { "Leader now" } }
                 dd { @if let Some(leader) = leader { (leader) } @else { (election.without_leader()) } }
             }
             @if let Some(role) = election.role_text() { div { dt { "This process" } dd { (role) } } }
@@ -182,7 +198,7 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
                 input type="text" name="by" autocomplete="username" hidden;
             }
             (forms::token())
-            button { (action.title) }
+            button { (button) }
             a.button href=(link(&election)) { "Cancel" }
         }
     };

@@ -127,6 +127,7 @@ fn row(pages: &Pages, election: &Snapshot) -> Markup {
             data-leader=(leader.map_or("", |leader| &leader.owner)) {
             th role="rowheader" scope="row" {
                 (mark(election)) a href=(link(election)) { (election.name) }
+                @if election.is_lock { span.address.muted { "lock" } }
                 @if let Some(jobs) = jobs::summary(pages, election) { span.address { (jobs) } }
             }
             @match leader {

@@ -49,7 +49,9 @@ fn owner_keeps_its_colour() {
 fn timeline_has_terms_gaps_and_forced_ends() {
     let terms = [term("b", 25, None), term("a", 100, Some(50))];
     let svg = timeline(&terms, &colours(&terms)).into_string();
-    for part in ["x=\"0.00%\" y=\"6\" width=\"50.00%\"", "x=\"75.00%\" y=\"6\" width=\"25.00%\"", "a: lease expired"] {
+    for part in
+        ["x=\"0.00%\" y=\"6\" width=\"50.00%\"", "x=\"75.00%\" y=\"6\" width=\"25.00%\"", "a: crashed or cut off"]
+    {
         assert!(svg.contains(part), "{part}: {svg}");
     }
 }
