@@ -62,9 +62,14 @@ impl Failure {
         &self.why
     }
 
-    /// The error for the caller. Its source is the error of the work, or the message of its panic.
+    /// The error of the work, or the message of its panic.
+    pub(crate) fn take_source(&mut self) -> BoxError {
+        self.error.take().unwrap_or_else(|| self.why.as_str().into())
+    }
+
+    /// The error for the caller, with its [source](Self::take_source).
     pub(crate) fn into_error(mut self) -> Error {
-        let source = self.error.take().unwrap_or_else(|| self.why.as_str().into());
+        let source = self.take_source();
         Error::new(ErrorKind::WorkFailed, format!("the work failed: {}", self.why)).with_source(source)
     }
 }

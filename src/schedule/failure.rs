@@ -80,7 +80,7 @@ impl OnFailure {
             host: state.failed.as_ref().and_then(|failed| failed.1.clone()),
             ..JobFailure::new(job, kind, run.occurrence, reason)
         };
-        let error = if let Some(Outcome::Failed(failure)) = attempt { Some(failure.into_error()) } else { None };
+        let error = if let Some(Outcome::Failed(mut failure)) = attempt { Some(failure.take_source()) } else { None };
         catch_panic(|| callback(JobFailure { error, ..failure }));
     }
 
