@@ -189,8 +189,8 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     assert!(!page_with(&server, shard, "do=pause&amp;name=e&amp;shard=1").body.contains("do=set-checkpoint"));
     assert_eq!(server.get("/ui/shard?name=e&shard=2").status, 404);
 
-    let largest = "é".repeat(2_048);
-    let set = format!("set-checkpoint&shard=1&value={}", "%C3%A9".repeat(2_048));
+    let largest = "€".repeat(256);
+    let set = format!("set-checkpoint&shard=1&value={}", "%E2%82%AC".repeat(256));
     for (form, status) in [(&set[..], 409), ("count&count=3", 409), ("count&count=x", 400), ("count&shard=1", 404)] {
         assert_eq!(send(form).status, status, "{form}");
     }
@@ -198,10 +198,10 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     assert_eq!(server.post_form("/ui/operate-shards", "", "name=e&token=secret&do=pause").status, 403);
     assert_eq!(send("pause&shard=1").header("location"), Some("shard?name=e&shard=1"));
     page_with(&server, shard, "do=set-checkpoint");
-    assert_eq!([send(&format!("{set}x")).status, send(&set).status], [400, 303]);
+    assert_eq!(send(&set).status, 303);
     assert_eq!(place.run("shards e checkpoint 1").stdout, largest);
-    let page = page_with(&server, shard, "4096 bytes").body;
-    assert!(page.contains("before this page was read") && !page.contains("éé"), "{page}");
+    let page = page_with(&server, shard, "768 bytes").body;
+    assert!(page.contains("before this page was read") && !page.contains("€€"), "{page}");
     assert_eq!(send("delete-checkpoint&shard=1").status, 303);
     assert_eq!(place.run("shards e checkpoint 1").code, 1);
 

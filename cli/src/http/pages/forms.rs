@@ -11,8 +11,8 @@ use crate::http::access::check_host;
 use crate::http::address::Peer;
 use crate::http::request::Query;
 
-/// The size of a form, in which each byte of a checkpoint may take three, and how long a browser may take to send it.
-const MAX_FORM_BYTES: usize = 20 * 1024;
+/// The size of a form, and how long a browser may take to send it.
+const MAX_FORM_BYTES: usize = 4 * 1024;
 const FORM_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn text(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Markup {

@@ -6,7 +6,6 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, Redirect};
 use dynamo_elector::ErrorKind;
-use dynamo_elector::shards::MAX_CHECKPOINT_BYTES;
 use maud::{Markup, html};
 
 use super::forms;
@@ -117,7 +116,9 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
             @if let Some(shard) = shard { input type="hidden" name="shard" value=(shard); }
             @if action == Action::SetCheckpoint {
                 label for="value" { "Value, as text" }
-                input #value type="text" name="value" autocomplete="off" maxlength=(MAX_CHECKPOINT_BYTES) required;
+                // With `maxlength`, a browser would cut a pasted value without a word.
+                input #value type="text" name="value" autocomplete="off" pattern=".{1,256}" required aria-describedby="limit";
+                p #limit .muted { "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB." }
             } @else if action == Action::SetCount {
                 (forms::text("count", "Number of shards", "off", true))
             }
