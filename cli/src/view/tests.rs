@@ -157,7 +157,7 @@ async fn own_term_has_its_reason_and_is_there_once() {
     // It ends with the elections.
     follower.await.unwrap();
     let terms = view.terms("jobs");
-    assert_eq!(terms.iter().map(|term| term.end().unwrap().text()).collect::<Vec<_>>(), ["resigned"]);
+    assert_eq!(terms.iter().map(|term| term.end().unwrap().text(false)).collect::<Vec<_>>(), ["resigned"]);
 }
 
 #[tokio::test]
