@@ -226,21 +226,21 @@ Resources:
       PolicyDocument:
         Version: "2012-10-17"
         Statement:
-          - Sid: Map
+          - Sid: MapAndCheckpoints
             Effect: Allow
             Action: [dynamodb:GetItem, dynamodb:UpdateItem]
             Resource: !GetAtt LockTable.Arn
             Condition:
-              ForAllValues:StringEquals:
-                dynamodb:LeadingKeys: [!Sub "${Election}#shards"]
+              ForAllValues:StringLike:
+                dynamodb:LeadingKeys: [!Sub "${Election}#shards", !Sub "${Election}#shard#*"]
               "Null": { dynamodb:LeadingKeys: "false" }
-          - Sid: MembersAndCheckpoints
+          - Sid: Members
             Effect: Allow
             Action: [dynamodb:GetItem]
             Resource: !GetAtt LockTable.Arn
             Condition:
               ForAllValues:StringLike:
-                dynamodb:LeadingKeys: [!Sub "${Election}#member#*", !Sub "${Election}#shard#*"]
+                dynamodb:LeadingKeys: [!Sub "${Election}#member#*"]
               "Null": { dynamodb:LeadingKeys: "false" }
           - Sid: StartUpCheck
             Effect: Allow

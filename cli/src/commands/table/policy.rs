@@ -48,7 +48,7 @@ enum Role {
     ScheduleOperator,
     /// Runs the shards of a group.
     ShardMember,
-    /// Adds and pauses shards, and drains members.
+    /// Adds and pauses shards, changes checkpoints, and drains members.
     ShardOperator,
     /// Sends transactions that check the fence record, besides `candidate`.
     FencedWriter,
