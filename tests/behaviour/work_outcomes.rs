@@ -123,7 +123,14 @@ async fn failures(host: Host, cause: Cause, wrap: Wrap) -> Vec<String> {
         }
     }
     assert!(has_returned.try_recv().is_ok(), "{host:?}: the work has not returned");
-    traced.values("why").iter().map(|why| why.trim_start_matches("shard 0: ").to_owned()).collect()
+    let mut whys: Vec<_> =
+        traced.values("why").iter().map(|why| why.trim_start_matches("shard 0: ").to_owned()).collect();
+    if matches!(host, Host::Job) {
+        // The end of a run repeats the reason of its last attempt. A run that only had to stop is interrupted.
+        whys.dedup();
+        whys.retain(|why| why != "its leader has not finished it");
+    }
+    whys
 }
 
 #[tokio::test(start_paused = true)]

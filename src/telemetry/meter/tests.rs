@@ -203,7 +203,7 @@ fn job_event(what: JobEvent) -> Event {
 }
 
 fn recorded(next_run: f64, last_success: f64) -> Event {
-    job_event(JobEvent::Recorded(JobGauges { next_run, last_success, failures: 0 }))
+    job_event(JobEvent::Recorded(JobGauges { next_run, last_success, failures: 0, is_behind: false, is_paused: false }))
 }
 
 /// A daily job has few events, so its gauges must not wait for the next one.
