@@ -116,8 +116,11 @@ impl World {
             self.trace(|| format!("job {job} is called {}", names[job]));
             if pairs.contains(&(names[job].clone(), self.names[job].clone())) {
                 self.control.rename(&self.names[job], &names[job]);
-                let record = &mut self.records[job].state;
-                *record = record.as_ref().and_then(|old| transfer(old, None, token)?.copy);
+                // The mark on the old record refuses the late writes of earlier leaders, as a new version does here.
+                if let Some(copy) = self.records[job].state.as_ref().and_then(|old| transfer(old, None, token)?.copy) {
+                    self.flights += 1;
+                    self.records[job] = StoredJob { version: self.flights, state: Some(copy) };
+                }
             } else {
                 self.records[job] = StoredJob::default();
                 strangers.push(job);
