@@ -50,6 +50,12 @@ mod tests {
         println!("{}", super::endure(12, crate::simulator::threads()).unwrap_or_else(|text| panic!("{text}")));
     }
 
+    /// A member's limit ends while another one holds back a shard that seems to kill.
+    #[test]
+    fn rebalance_does_not_delay_a_held_shard_again() {
+        assert_eq!(super::one(116_978, false).err(), None);
+    }
+
     #[test]
     fn no_invariant_breaks_in_groups_under_faults() {
         let counts = super::search(50, crate::simulator::threads()).unwrap();

@@ -85,13 +85,16 @@ impl Shares {
     }
 
     /// Which of these ascending indices to give away. Failing shards go first. Then, for the same reasons as above,
-    /// the numbers with the fewest neighbours, or names at even distances.
+    /// the numbers with the fewest neighbours, or names at even distances. A shard that kills goes last, since its next
+    /// owner would hold it back anew (G13).
     pub(crate) fn choose(map: &Map, indices: &[usize], keep: usize) -> Vec<usize> {
         let surplus = indices.len().saturating_sub(keep);
-        let (mut chosen, sound): (Vec<usize>, Vec<usize>) =
+        let (mut chosen, others): (Vec<usize>, Vec<usize>) =
             indices.iter().partition(|index| map.cells[**index].history.fails);
+        let (killers, sound): (Vec<usize>, Vec<usize>) =
+            others.iter().partition(|index| map.cells[**index].history.kills());
         chosen.truncate(surplus);
-        let more = surplus - chosen.len();
+        let more = sound.len().min(surplus - chosen.len());
         if map.set.count().is_none() {
             chosen.extend((0..more).map(|turn| sound[(2 * turn + 1) * sound.len() / (2 * more)]));
         } else {
@@ -99,6 +102,7 @@ impl Shares {
             ranges.sort_by_key(|range| range.len());
             chosen.extend(ranges.into_iter().flatten().take(more));
         }
+        chosen.extend(killers.iter().take(surplus - chosen.len()));
         chosen
     }
 }
