@@ -166,7 +166,9 @@ impl Error {
     pub(crate) fn not_free(key: impl fmt::Display, occupant: Occupant) -> Self {
         let why = match occupant {
             Occupant::Pause => "is paused by an operator: resume it",
-            Occupant::ThisClient => "is still held by this client: by another task, or by the one that waits",
+            Occupant::ThisClient => {
+                "is still held by this client: other tasks keep it busy, or the waiting task holds it itself"
+            }
             Occupant::OtherClient => "is still held by somebody else",
             Occupant::Nobody => "was held during the wait, and has been released or has expired since: try again",
         };
