@@ -34,7 +34,7 @@ enum ShardsCommand {
         #[arg(long)]
         verify: bool,
     },
-    /// Shows each shard and its owner. Ends like `status`, but waits for no heartbeat.
+    /// Shows each shard and its owner. Ends like `status`, but waits for heartbeats only while a member is new.
     List {
         /// Also shows when each checkpoint was saved. That takes a read for each shard.
         #[arg(long)]
