@@ -62,6 +62,9 @@ enum Command {
     /// Simulates groups of shards under random combinations of faults.
     Shards {
         hours: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 0)]
+        from: u64,
         #[arg(long, default_value_t = simulator::threads())]
         threads: usize,
     },
@@ -104,8 +107,9 @@ pub fn main() -> ExitCode {
             println!("{}", result.map_or_else(|broken| format!("SEED={seed} breaks {broken}"), |counts| counts.text()));
             ExitCode::SUCCESS
         }
-        Command::Shards { hours, threads } => verdict(
-            shards::search(hours, threads).map_err(|(seed, broken)| format!("{broken}\nreplay: shards-one {seed}")),
+        Command::Shards { hours, from, threads } => verdict(
+            shards::search(hours, from, threads)
+                .map_err(|(seed, broken)| format!("{broken}\nreplay: shards-one {seed}")),
         ),
         Command::ShardsOne { seed } => verdict(shards::one(seed, true)),
         Command::ShardsTrouble { seeds, threads } => verdict(shards::endure(seeds, threads)),

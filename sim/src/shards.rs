@@ -17,8 +17,8 @@ use world::{SEEDS_AN_HOUR, World};
 use crate::simulator::search_seeds;
 
 /// Returns what happened in all seeds, or the first seed that breaks an invariant, and how.
-pub(crate) fn search(hours: u64, threads: usize) -> Result<Counts, (u64, String)> {
-    search_seeds(0..hours * SEEDS_AN_HOUR, threads, |seed| one(seed, false), Counts::add)
+pub(crate) fn search(hours: u64, from: u64, threads: usize) -> Result<Counts, (u64, String)> {
+    search_seeds(from..from + hours * SEEDS_AN_HOUR, threads, |seed| one(seed, false), Counts::add)
 }
 
 /// Runs one seed, and prints its events if asked to.
@@ -53,12 +53,12 @@ mod tests {
     /// A member's limit ends while another one holds back a shard that seems to kill.
     #[test]
     fn rebalance_does_not_delay_a_held_shard_again() {
-        assert_eq!(super::one(116_978, false).err(), None);
+        assert!(super::one(116_978, false).unwrap().slowest_recovery < 70_000);
     }
 
     #[test]
     fn no_invariant_breaks_in_groups_under_faults() {
-        let counts = super::search(50, crate::simulator::threads()).unwrap();
+        let counts = super::search(50, 0, crate::simulator::threads()).unwrap();
         println!("{counts}");
         assert!(counts.evictions > 300 && counts.late_writes > 10 && counts.starts > 10_000);
     }

@@ -14,7 +14,7 @@ use fastrand::Rng;
 
 use super::lasting::{Ledger, MAX_SHARDS, Trouble};
 use crate::protocol::{EndReason, Moment};
-use crate::shard_plan::{Act, Exit, Map, Member, Pace, Response, SLOTS, Set, ShardId, SlotTerm};
+use crate::shard_plan::{Act, Exit, Map, Member, Pace, Response, SLOTS, Set, ShardId, Slot, SlotTerm};
 use crate::simulator::{Queue, grouped};
 
 pub(super) const SEEDS_AN_HOUR: u64 = 6;
@@ -149,7 +149,7 @@ pub(crate) struct Counts {
     pub(crate) late_writes: u64,
     lost_leases: u64,
     failed_requests: u64,
-    slowest_recovery: u64,
+    pub(super) slowest_recovery: u64,
 }
 
 impl Counts {
@@ -187,6 +187,8 @@ pub(super) struct World {
     now: u64,
     end: u64,
     trouble: Option<Trouble>,
+    /// The owners of the shards that G13 delays, and since when they are these.
+    held: (Vec<Option<Slot>>, u64),
     ledger: Ledger,
     queue: Queue<Event>,
     pace: Pace,
@@ -240,6 +242,7 @@ impl World {
             now: 0,
             end: END,
             trouble: None,
+            held: (Vec::new(), 0),
             ledger: Ledger::default(),
             queue: Queue::default(),
             pace: Pace {

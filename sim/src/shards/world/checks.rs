@@ -7,6 +7,8 @@ use crate::shard_plan::{Mark, ShardId};
 const RECOVERY: u64 = 45_000;
 /// G13: a shard that seems to kill its process starts this much later.
 const HELD: u64 = 60_000;
+/// A member has read the map this soon after a write.
+const NOTICED: u64 = 2_000;
 /// O4: no shard starts this shortly before the end.
 const SETTLED: u64 = 20_000;
 /// O4: this soon after the last fault, no member or shard is blamed any more.
@@ -60,7 +62,13 @@ impl World {
         }
         self.queue.push(self.now + 1_000, Event::Check);
         let is_held = self.maps.iter().any(|map| map.cells.iter().any(|cell| cell.history.kills()));
-        let deadline = CALM + RECOVERY + if is_held { HELD } else { 0 };
+        let killers = self.map().cells.iter().filter(|cell| cell.history.kills());
+        let owners: Vec<_> = killers.map(|cell| cell.owner).collect();
+        if owners != self.held.0 {
+            self.held = (owners, self.now);
+        }
+        // A member that has only such shards must give one away for the balance, and its delay begins anew.
+        let deadline = if is_held { (CALM + RECOVERY).max(self.held.1 + NOTICED) + HELD } else { CALM + RECOVERY };
         if self.now < deadline { Ok(()) } else { Err(format!("O3: not all shards run of {:?}", self.map())) }
     }
 
