@@ -64,7 +64,8 @@ def operands(expression: str) -> list[str]:
     """The vectors that an alert compares with a number. They must exist even if nothing is wrong."""
     found, start = [], 0
     blanked = outside_brackets(expression)
-    for end in [match.span() for match in re.finditer(r"\s(?:and|or|unless)\s", blanked)] + [(len(blanked),) * 2]:
+    operators = re.finditer(r"\s(?:and|or|unless)\s(?:on \( *\)\s)?", blanked)
+    for end in [match.span() for match in operators] + [(len(blanked),) * 2]:
         part, visible = expression[start : end[0]], blanked[start : end[0]]
         compared = re.search(r"\s(?:<=|>=|==|!=|<|>)\s*-?[\d.e]+\s*$", visible)
         part = part[: compared.start()] if compared else part
