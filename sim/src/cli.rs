@@ -54,6 +54,9 @@ enum Command {
     /// Simulates three replicas with six scheduled jobs under random combinations of faults.
     Schedule {
         days: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 0)]
+        from: u64,
         #[arg(long, default_value_t = simulator::threads())]
         threads: usize,
     },
@@ -100,7 +103,7 @@ pub fn main() -> ExitCode {
             outage(followers);
             ExitCode::SUCCESS
         }
-        Command::Schedule { days, threads } => schedule_days(days, threads),
+        Command::Schedule { days, from, threads } => schedule_days(days, from, threads),
         Command::ScheduleOne { seed } => {
             let (result, log) = schedule::one(seed, true);
             println!("{}", log.join("\n"));
@@ -192,8 +195,8 @@ fn sim(hours: u64, from: u64, threads: usize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn schedule_days(days: u64, threads: usize) -> ExitCode {
-    match schedule::search(days.div_ceil(schedule::DAYS), threads) {
+fn schedule_days(days: u64, from: u64, threads: usize) -> ExitCode {
+    match schedule::search(from..from + days.div_ceil(schedule::DAYS), threads) {
         Ok(counts) => {
             println!("No violation found in {}.", counts.text());
             ExitCode::SUCCESS

@@ -21,10 +21,10 @@ use world::World;
 
 use crate::simulator::search_seeds;
 
-/// Runs all seeds until this one. Returns what happened in all of them, or the first seed that breaks an invariant, and
+/// Runs these seeds. Returns what happened in all of them, or the first seed that breaks an invariant, and
 /// how.
-pub(crate) fn search(seeds: u64, threads: usize) -> Result<Counts, (u64, String)> {
-    search_seeds(0..seeds, threads, |seed| one(seed, false).0, Counts::add)
+pub(crate) fn search(seeds: std::ops::Range<u64>, threads: usize) -> Result<Counts, (u64, String)> {
+    search_seeds(seeds, threads, |seed| one(seed, false).0, Counts::add)
 }
 
 /// Runs one seed. Returns what happened or broke, and the log if it is wanted.
@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn no_invariant_breaks_in_fleets_under_faults() {
         let counts =
-            search(40, crate::simulator::threads()).unwrap_or_else(|(seed, broken)| panic!("{seed}: {broken}"));
+            search(0..40, crate::simulator::threads()).unwrap_or_else(|(seed, broken)| panic!("{seed}: {broken}"));
         println!("{}", counts.text());
     }
 }

@@ -158,8 +158,10 @@ impl Busy {
 /// What has waited for more than a minute, although nothing is in its way.
 pub(super) fn overdue(state: &JobState, control: &JobControl, decision: &Decision) -> Option<String> {
     let recent = decision.clock() - SignedDuration::from_mins(1);
-    // What follows the end of a run may be on its way.
-    let is_moving = state.past.last().is_some_and(|run| run.ended > recent);
+    // What follows the end of a run, or of an attempt, may be on its way.
+    let failed_at = |run: &OpenRun| run.retry_at()?.checked_sub(decision.policy.retries.pause_after(run.attempt)?).ok();
+    let mut ends = state.past.last().map(|run| run.ended).into_iter().chain(state.open.iter().filter_map(failed_at));
+    let is_moving = ends.any(|ended| ended > recent);
     if is_moving || decision.calm_since > decision.now - MINUTE || !decision.is_steady(decision.now) {
         return None;
     }
