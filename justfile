@@ -115,7 +115,7 @@ bench-core *FLAGS:
 counts:
     CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}" .ci/counts
 
-# Checks every interleaving of a small election. About five minutes on two cores.
+# Checks every interleaving of a small election. Twelve minutes of processor time.
 model:
     cargo run --release -p dynamo-elector-sim -- model
 
