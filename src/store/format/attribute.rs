@@ -30,6 +30,7 @@ pub(crate) const TERMS: &str = "pastTerms";
 pub(crate) const SHARD_MAP: &str = "shardMap";
 /// In checkpoints of shards alone.
 pub(crate) const CHECKPOINT: &str = "checkpointNumber";
+#[cfg(feature = "shards")]
 pub(crate) const SAVED_AT: &str = "savedAtMillis";
 /// Reserved names: neither a key nor an additional attribute may use them.
 pub(crate) const ALL: [&str; 20] = [
