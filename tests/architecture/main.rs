@@ -224,7 +224,8 @@ fn documented_grace_periods_match_code() {
 fn documented_attributes_match_code() {
     let record = sources().into_iter().find(|(file, _)| file == "store/format/attribute.rs").unwrap().1;
     let constants = record.split("ALL:").next().unwrap();
-    let written: Vec<&str> = constants.split('"').skip(1).step_by(2).collect();
+    let constants = constants.lines().filter(|line| line.contains(" const "));
+    let written: Vec<&str> = constants.filter_map(|line| line.split('"').nth(1)).collect();
     let rows = rows("wire.md");
     // Tables with two columns describe the JSON in an attribute.
     let attributes = rows.iter().filter(|row| row.len() > 2);
