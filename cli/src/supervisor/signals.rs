@@ -38,8 +38,8 @@ fn stopping() -> impl Iterator<Item = i32> {
     named
 }
 
-/// All that this program and its guard outlive.
-pub(super) fn handled() -> impl Iterator<Item = i32> {
+/// All that this program outlives.
+fn handled() -> impl Iterator<Item = i32> {
     let ignored = ignored();
     let forwarded = FORWARDED.iter().copied().filter(move |signal| ignored >> (signal - 1) & 1 == 0);
     stopping().chain([SIGTSTP]).chain(forwarded)
@@ -51,7 +51,7 @@ pub(crate) fn hold_signals() {
     _ = SigSet::all().thread_block();
 }
 
-/// For a verb that supervises nothing.
+/// For a verb that supervises nothing, and for a command.
 pub(crate) fn release_signals() {
     _ = SigSet::all().thread_unblock();
 }

@@ -10,10 +10,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use nix::sys::signal::{SIGCHLD, SigSet};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, set_child_subreaper, setpgid,
@@ -24,7 +25,6 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 use serde::{Deserialize, Serialize};
-use signal_hook::consts::SIGCHLD;
 
 use super::kill::{kill_descendants, open_proc, signal_descendants};
 use super::message::{FromGuard, ToGuard, boot_time, line};
@@ -35,7 +35,7 @@ use super::terminal::{Job, end_leader, start_leader};
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::files::remover;
-use crate::supervisor::signals::handled;
+use crate::supervisor::signals::hold_signals;
 
 /// How many children are reaped before the deadline is read again.
 const BATCH: usize = 256;
@@ -62,6 +62,8 @@ impl Role for Guard {
     const NAME: &'static str = "__guard";
 
     fn run(mut self, command: Vec<OsString>) -> ExitCode {
+        // A service manager may signal all processes at once. The command still gets its time to stop.
+        hold_signals();
         let remove_files = remover(std::mem::take(&mut self.remove));
         let lease = OnceLock::new();
         let result = std::panic::catch_unwind(|| guard(&self, &command, &lease));
@@ -86,10 +88,9 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     // Orphans become children of this process, so that none escapes.
     set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
     open_proc().context("can't open /proc")?;
-    // A service manager may send them to all processes at once. The command still gets its time to stop.
-    handled().for_each(|signal| _ = signal_hook::flag::register(signal, Arc::default()));
     let (child_ended, wake) = UnixStream::pair()?;
-    signal_hook::low_level::pipe::register(SIGCHLD, wake)?;
+    signal_hook::low_level::pipe::register(SIGCHLD as i32, wake)?;
+    SigSet::from(SIGCHLD).thread_unblock()?;
     let address = SocketAddr::from_abstract_name(&options.socket)?;
     let mut supervisor = Supervisor::connect(&address)?;
     if let Some(options) = &options.lease {

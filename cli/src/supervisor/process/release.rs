@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use dynamo_elector::ReleaseOutcome;
-use nix::sys::signal::{SIGHUP, SIGINT, SIGTERM, SigSet};
+use nix::sys::signal::{SIGHUP, SIGINT, SIGTERM, SIGTTOU, SigSet};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::retry_on_intr;
@@ -203,8 +203,6 @@ impl InheritedLease {
             return Ok(());
         }
         std::thread::sleep(self.options.settle);
-        // A service manager may send them to all that is left of the service.
-        SigSet::from_iter([SIGTERM, SIGINT, SIGHUP]).thread_block()?;
         Release { store: self.options.store }.start().stdin(self.release).stdout(Stdio::null()).spawn()?;
         Ok(())
     }
@@ -253,6 +251,8 @@ impl Role for Release {
 impl Release {
     /// A release that comes late changes nothing, since it names only versions of the dead program.
     fn send(&self) -> anyhow::Result<ReleaseOutcome> {
+        // The guard blocks all signals. A service manager may send these to all that is left of the service.
+        SigSet::from_iter([SIGTERM, SIGINT, SIGHUP, SIGTTOU]).thread_set_mask()?;
         let store: StoreOptions = serde_json::from_str(&self.store)?;
         let file = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -6,7 +6,6 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::sync::OnceLock;
 
-use nix::sys::signal::{SIGTTOU, SigSet};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use rustix::thread::set_no_new_privs;
 use serde::{Deserialize, Serialize};
@@ -15,6 +14,7 @@ use super::role::Role;
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::command_line::CommandLine;
+use crate::supervisor::signals::release_signals;
 use crate::supervisor::user::User;
 
 /// Marks the variables that are for the command alone. Under their own names, `AWS_PROFILE` or `LD_PRELOAD` would change
@@ -73,10 +73,8 @@ impl Role for Shim {
 
 fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     let Some((program, arguments)) = command.split_first() else { return ExitCode::from(exit::FAILED) };
-    // See `StopSignals::listen`. The command must not inherit it.
-    if SigSet::from(SIGTTOU).thread_unblock().is_err() {
-        return ExitCode::from(exit::FAILED);
-    }
+    // The guard blocks them.
+    release_signals();
     // Before the next step, which a change of the user would undo.
     if let Some(user) = &options.setup.user
         && let Err(error) = user.assume()

@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{ExitCode, Stdio};
 
 use anyhow::Context;
+use nix::sys::signal::{SIGTTOU, SigSet};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, PidfdFlags, Signal, getpgid, getpgrp, kill_process, kill_process_group, pidfd_open,
@@ -118,6 +119,8 @@ fn forward_signals(job: i32) -> std::io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // The command may send the others to its whole group. This process outlives them.
     let mut signals = Signals::new(OF_TERMINAL.into_iter().chain([END, SIGTERM, SIGUSR1, SIGUSR2]))?;
+    // The guard blocks all signals.
+    SigSet::from(SIGTTOU).thread_set_mask()?;
     take_terminal()?;
     // The guard waits for it, and then starts the command.
     std::io::stdout().write_all(b"\n")?;
