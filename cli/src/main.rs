@@ -43,6 +43,11 @@ use commands::{
 };
 use output::{Log, LogFormat, LogOptions, Output, TextLog};
 
+/// musl's allocator maps and unmaps pages for most allocations, which is a large part of a short process's time.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 /// How long threads may take to end with this program.
 const LAST_THREADS: Duration = Duration::from_secs(2);
 /// After this time a thread without work ends.
