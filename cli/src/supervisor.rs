@@ -8,6 +8,7 @@
 //! | What does a command depend on, and can it start? | [`lease`], [`ancestors`], [`command_line`], [`user`] |
 //! | What else happens in a term? | [`hooks`], [`files`], [`health`] |
 //! | Where does the output of many commands go? | [`lines`] |
+//! | What is started before many jobs are due? | [`spare`] |
 //! | Which signals stop this program? | [`signals`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "no process is started"))]
@@ -25,20 +26,24 @@ mod options;
 #[cfg_attr(not(target_os = "linux"), path = "supervisor/unsupported.rs")]
 mod process;
 mod signals;
+mod spare;
 mod user;
 mod waiting;
 
 pub(crate) use ancestors::Ancestors;
 pub(crate) use command_line::{CannotRun, Shell, is_program};
-pub(crate) use decide::{Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock};
+pub(crate) use decide::{
+    BurstStep, Bursts, Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock,
+};
 pub(crate) use driver::{Background, Supervisor};
 pub(crate) use files::Files;
 pub(crate) use health::CheckOptions;
 pub(crate) use hooks::{Hook, HookOptions, Terms};
-pub(crate) use lease::{Lease, Until};
+pub(crate) use lease::{Lease, Until, either};
 pub(crate) use lines::{Label, Tail};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{GuardedLease, boot_time, check_system, raise_file_limit, reap_orphans, run_role};
 pub(crate) use signals::{StopSignals, hold_signals, release_signals};
+pub(crate) use spare::{Spare, room_for_spares};
 pub(crate) use user::User;
 pub(crate) use waiting::log_waiting;

@@ -5,6 +5,7 @@ mod dry_run;
 mod failures;
 mod reload;
 mod runner;
+mod spares;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,6 +28,8 @@ pub(crate) struct CommandLine {
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,
     pub(crate) kind: Kind,
+    /// The processes start now, but the command only when it is let go. It has no input.
+    pub(crate) is_parked: bool,
     pub(crate) user: Option<User>,
     /// The guard of the main command removes them when no process is left.
     pub(crate) files: FileOptions,

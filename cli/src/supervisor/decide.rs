@@ -1,5 +1,6 @@
 //! The decisions of the supervisor. Time is an argument here, and nothing touches a process, a clock or the table.
 
+mod bursts;
 mod campaign;
 mod checks;
 mod execution;
@@ -7,6 +8,7 @@ mod hunt;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use bursts::{BurstStep, Bursts};
 pub(crate) use campaign::{Campaign, Next, OnSuccess, Restart, RestartLimit, TermEnd, exit_of_lock};
 pub(crate) use checks::Checks;
 pub(crate) use execution::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy};

@@ -1,14 +1,14 @@
 //! Connects an [`Execution`] to its processes, its lease, the clock and the signals of this program.
 
 use std::ffi::OsString;
-use std::io::PipeWriter;
+use std::io::PipeReader;
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
 use dynamo_elector::EndReason;
 use futures::{FutureExt, StreamExt};
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::ancestors::Ancestors;
@@ -16,16 +16,19 @@ use super::command_line::{CommandLine, Kind, find_program};
 use super::decide::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy, TermEnd};
 use super::files::FileOptions;
 use super::lease::{Lease, either};
-use super::lines::{Label, Tail, with_pipes};
+use super::lines::{Label, Tail, pipes, print_lines};
 use super::options::StopOptions;
 use super::process::{GuardedLease, ProcessTree, boot_time, check_system};
 use super::signals::StopSignals;
+use super::spare::Spare;
 use super::user::User;
 use crate::connect::KILL_MARGIN;
 
 /// How many of many commands may start at a time. Each start copies all open files of this program. If a thousand began
 /// together, none would run before the last had been spawned, and each spawn would copy the files of all before it.
 static STARTING: Semaphore = Semaphore::const_new(8);
+/// A guard needs a deadline. A parked command does nothing and ends with this program, so its deadline never comes.
+const PARKED: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// The command and how it is stopped.
 #[derive(Debug, Clone)]
@@ -161,38 +164,70 @@ impl Supervisor {
         self.command.words.first().map(|word| word.display().to_string()).unwrap_or_default()
     }
 
+    /// Starts the processes of one later [`run_in`](Self::run_in). Nothing of the command runs until then, so they need no
+    /// lease.
+    pub(crate) async fn prepare(self) -> anyhow::Result<Spare> {
+        let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
+        let command = CommandLine { is_parked: true, ..self.command };
+        let tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || boot_time() + PARKED).await?;
+        Ok(Spare { tree, output, variables: command.variables.len() })
+    }
+
     /// Runs the command once, and returns when no process of it is left.
     ///
     /// Dropping the future kills all of them.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<Outcome> {
-        let is_one_of_many = matches!(self.command.kind, Kind::Job | Kind::Sibling);
-        let starting = if is_one_of_many { STARTING.acquire().await.ok() } else { None };
-        match &self.label {
-            Some((label, tail)) => {
-                let ended = either(lease.ended(), self.stop.insisted());
-                with_pipes(label, tail, ended, |pipes| self.execute(lease, Some(pipes), starting)).await?
+        self.run_in(None, lease).await
+    }
+
+    /// The same with a spare, if it is still of use. Since it was prepared, the command may only have gained variables and
+    /// changed its label.
+    pub(crate) async fn run_in(&self, spare: Option<Spare>, lease: &impl Lease) -> anyhow::Result<Outcome> {
+        let mut command = self.command.clone();
+        command
+            .variables
+            .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
+        let deadline = || self.facts(lease).first_deadline();
+        if let Some(mut spare) = spare {
+            if spare.tree.let_go(&command.variables[spare.variables..], deadline()).await {
+                return self.printing(spare.output, lease, self.execute(lease, async { Ok(spare.tree) })).await;
             }
-            None => self.execute(lease, None, starting).await,
+            spare.discard();
         }
+        let is_one_of_many = matches!(command.kind, Kind::Job | Kind::Sibling);
+        let starting = if is_one_of_many { STARTING.acquire().await.ok() } else { None };
+        let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
+        let start = async {
+            let _starting = starting;
+            ProcessTree::start(&command, pipes, self.guarded.as_ref(), deadline).await
+        };
+        self.printing(output, lease, self.execute(lease, start)).await
+    }
+
+    async fn printing(
+        &self,
+        output: Option<[PipeReader; 2]>,
+        lease: &impl Lease,
+        run: impl Future<Output = anyhow::Result<Outcome>> + Send,
+    ) -> anyhow::Result<Outcome> {
+        let Some((output, (label, tail))) = output.zip(self.label.as_ref()) else { return run.await };
+        print_lines(output, label, tail, either(lease.ended(), self.stop.insisted()), run).await?
+    }
+
+    fn facts(&self, lease: &impl Lease) -> Facts {
+        facts(lease, self.stop.signal().filter(|_| self.command.kind != Kind::Job))
     }
 
     async fn execute(
         &self,
         lease: &impl Lease,
-        pipes: Option<[PipeWriter; 2]>,
-        starting: Option<SemaphorePermit<'static>>,
+        start: impl Future<Output = anyhow::Result<ProcessTree>> + Send,
     ) -> anyhow::Result<Outcome> {
         let mut forwarded = match self.command.kind {
             Kind::Main | Kind::Sibling => self.stop.forwarded(),
             Kind::Hook | Kind::Job => futures::stream::pending().boxed(),
         };
-        let mut command = self.command.clone();
-        command
-            .variables
-            .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
-        let read = || facts(lease, self.stop.signal().filter(|_| command.kind != Kind::Job));
-        let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || read().first_deadline()).await?;
-        drop(starting);
+        let mut tree = start.await?;
         let Background { detached, kill } = self.background.clone().unwrap_or_default();
         let (mut ended, mut insisted) =
             (lease.ended().fuse(), pin!(either(self.stop.insisted(), kill.cancelled()).fuse()));
@@ -209,7 +244,7 @@ impl Supervisor {
                 Some(signal) = forwarded.next() => Event::Signal(signal),
                 () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => Event::Timer,
             };
-            let actions = execution.handle(event, &read());
+            let actions = execution.handle(event, &self.facts(lease));
             shown.0.send_if_modified(|shown| std::mem::replace(shown, execution.running()) != *shown);
             for action in actions {
                 match action {

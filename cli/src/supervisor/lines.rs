@@ -2,7 +2,7 @@
 //!
 //! A slow reader blocks the command, and never the task that supervises it.
 
-use std::io::{self, PipeWriter};
+use std::io::{self, PipeReader, PipeWriter};
 use std::pin::pin;
 use std::sync::{Arc, LazyLock, PoisonError};
 use std::time::Duration;
@@ -77,18 +77,25 @@ impl Label {
     }
 }
 
-/// Gives `run` pipes for stdout and stderr. Returns when it is done and its lines are printed, or soon after `ended` if
-/// they can't be.
-pub(super) async fn with_pipes<F: Future<Output: Send> + Send>(
+/// The pipes for stdout and stderr of a command.
+pub(super) fn pipes() -> io::Result<([PipeReader; 2], [PipeWriter; 2])> {
+    let ((out, stdout), (err, stderr)) = (io::pipe()?, io::pipe()?);
+    Ok(([out, err], [stdout, stderr]))
+}
+
+/// Prints what comes from the [`pipes`] of `run`. Returns when it is done and its lines are printed, or soon after `ended`
+/// if they can't be.
+pub(super) async fn print_lines<F: Future<Output: Send> + Send>(
+    [out, err]: [PipeReader; 2],
     label: &Label,
     tail: &Tail,
     ended: impl Future<Output = ()> + Send,
-    run: impl FnOnce([PipeWriter; 2]) -> F + Send,
+    run: F,
 ) -> io::Result<F::Output> {
-    let ((out, stdout), (err, stderr), dead) = (io::pipe()?, io::pipe()?, CancellationToken::new());
+    let dead = CancellationToken::new();
     let out = copy(Receiver::from_owned_fd(out.into())?, &STDOUT, "stdout", label, tail, &dead);
     let err = copy(Receiver::from_owned_fd(err.into())?, &STDERR, "stderr", label, tail, &dead);
-    let (mut printed, mut run) = (pin!(maybe_done(join(out, err))), pin!(run([stdout, stderr])));
+    let (mut printed, mut run) = (pin!(maybe_done(join(out, err))), pin!(run));
     let done = tokio::select! { biased;
         done = &mut run => done,
         () = &mut printed => run.await,

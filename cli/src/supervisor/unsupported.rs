@@ -45,6 +45,7 @@ impl GuardedLease {
 }
 
 /// None is ever started.
+#[derive(Debug)]
 pub(crate) struct ProcessTree(std::convert::Infallible);
 
 impl ProcessTree {
@@ -55,6 +56,10 @@ impl ProcessTree {
         _: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {
         bail!(REFUSAL)
+    }
+
+    pub(crate) async fn let_go(&mut self, _: &[(std::ffi::OsString, std::ffi::OsString)], _: Duration) -> bool {
+        false
     }
 
     pub(crate) async fn kill_at(&mut self, _: Duration) {}

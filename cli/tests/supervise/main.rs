@@ -5,6 +5,7 @@
 
 mod crash_file;
 mod cron;
+mod cron_bursts;
 mod cron_care;
 mod ends;
 mod exit_codes;

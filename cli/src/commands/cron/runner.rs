@@ -1,6 +1,5 @@
 //! Makes each run of a job a supervised command, and says when it must stop.
 
-use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,16 +14,17 @@ use tokio::time::sleep;
 
 use super::background::Crowd;
 use super::failures::{CommandError, Failures, Notice};
-use crate::crontab::{Crontab, Entry, Leftovers};
+use super::spares::{self, Slot, Slots};
+use crate::crontab::{Crontab, Leftovers};
 use crate::exit;
 use crate::output::{LogFormat, millis};
-use crate::supervisor::{Background, Label, Lease, Outcome, Supervisor, Tail};
+use crate::supervisor::{Background, Label, Lease, Outcome, Supervisor, Tail, either};
 
 /// How often the lease is read during the drain. Its token has fired already, and can't report a loss.
 const RECHECK: Duration = Duration::from_millis(20);
 
 pub(super) struct Runner {
-    supervisor: Supervisor,
+    supervisor: Arc<Supervisor>,
     /// `None`: output is passed on as it is.
     format: Option<LogFormat>,
     drain: Duration,
@@ -32,6 +32,7 @@ pub(super) struct Runner {
     is_over: watch::Sender<bool>,
     failures: Arc<Failures>,
     crowd: Crowd,
+    slots: watch::Sender<Slots>,
 }
 
 impl Runner {
@@ -41,22 +42,25 @@ impl Runner {
         drain: Duration,
         failures: Arc<Failures>,
     ) -> Self {
-        Self { supervisor, format, drain, is_over: watch::Sender::new(false), failures, crowd: Crowd::default() }
+        let (supervisor, is_over, crowd, slots) =
+            (Arc::new(supervisor), watch::Sender::new(false), Crowd::default(), watch::Sender::default());
+        Self { supervisor, format, drain, is_over, failures, crowd, slots }
     }
 
     pub(super) fn jobs(self: &Arc<Self>, crontab: &Arc<Crontab>) -> anyhow::Result<JobSet> {
-        let mut jobs = JobSet::new().digest(&crontab.digest);
+        let (mut jobs, mut slots) = (JobSet::new().digest(&crontab.digest), Slots::new());
         for (index, entry) in crontab.entries.iter().enumerate() {
-            let (runner, crontab, shell) = (Arc::clone(self), Arc::clone(crontab), crontab.shell(entry)?);
+            let slot = Arc::new(Slot::new(entry.job(), self.command_of(crontab, index)?));
+            slots.push(Arc::clone(&slot));
+            let (runner, crontab) = (Arc::clone(self), Arc::clone(crontab));
             jobs = jobs.job(entry.job(), move |run| {
                 let entry = &crontab.entries[index];
-                let tail = Tail::default();
-                let command = runner.command(shell.words(&entry.command), &crontab, entry, &run, tail.clone());
                 let stop = must_stop(run.clone(), entry.options.timeout, runner.is_over.subscribe());
                 let lease = RunLease { run, stop: stop.boxed().shared() };
-                Arc::clone(&runner).execute(entry.name.clone(), entry.options.background, command, lease, tail)
+                Arc::clone(&runner).execute(entry.name.clone(), entry.options.background, Arc::clone(&slot), lease)
             });
         }
+        self.slots.send_replace(slots);
         self.failures.define(crontab);
         Ok(jobs)
     }
@@ -65,7 +69,7 @@ impl Runner {
     pub(super) async fn lead(&self, schedule: &Schedule, term: &LeadershipView) -> anyhow::Result<()> {
         self.is_over.send_replace(false);
         let drain = async {
-            term.cancelled().await;
+            either(term.cancelled(), spares::keep(self.slots.subscribe())).await;
             let start = Instant::now();
             while term.is_valid() && start.elapsed() < self.drain {
                 sleep(RECHECK).await;
@@ -84,16 +88,17 @@ impl Runner {
         self: Arc<Self>,
         job: String,
         leftovers: Leftovers,
-        command: Supervisor,
+        slot: Arc<Slot>,
         lease: RunLease,
-        tail: Tail,
     ) -> WorkResult {
+        let ((command, spare, _running), tail) = (slot.take(), Tail::default());
+        let command = self.for_run(command, &job, &lease.run, tail.clone());
         let (run_id, attempt, start) = (lease.run.id(), lease.run.attempt(), Instant::now());
         tracing::info!(%run_id, attempt, "command started");
         let (background, own_lease) = (Background::default(), lease.clone());
         let mut detached = background.detached.subscribe();
         let command = if leftovers == Leftovers::Keep { command.with_background(background.clone()) } else { command };
-        let mut all = async move { command.run(&own_lease).await }.boxed();
+        let mut all = async move { command.run_in(spare, &own_lease).await }.boxed();
         let outcome = tokio::select! { biased;
             outcome = &mut all => outcome.map_err(|error| lease.run.own_failure(error))?,
             Ok(()) = detached.changed() => {
@@ -152,28 +157,36 @@ impl Runner {
         });
     }
 
-    fn command(&self, words: Vec<OsString>, crontab: &Crontab, entry: &Entry, run: &Run, tail: Tail) -> Supervisor {
+    /// Makes the command of an entry, without what only a run knows.
+    fn command_of(&self, crontab: &Arc<Crontab>, index: usize) -> anyhow::Result<impl Fn() -> Supervisor + use<>> {
+        let (supervisor, crontab) = (Arc::clone(&self.supervisor), Arc::clone(crontab));
+        let (shell, is_read) =
+            (crontab.shell(&crontab.entries[index])?, self.format.is_some() || self.failures.has_hook());
+        Ok(move || {
+            let entry = &crontab.entries[index];
+            let command = supervisor
+                .job(shell.words(&entry.command), entry.user.as_ref().map(|name| &crontab.users[name]))
+                .with_variables(crontab.variables(entry).iter().cloned())
+                .with_variables([("JOB_NAME", &entry.name)]);
+            if is_read { command.with_label(Label::Raw) } else { command }
+        })
+    }
+
+    /// Adds what only a run knows.
+    fn for_run(&self, command: Supervisor, job: &str, run: &Run, tail: Tail) -> Supervisor {
         let scheduled_at = Timestamp::try_from(run.scheduled_at()).unwrap_or_default();
-        let command = self
-            .supervisor
-            .job(words, entry.user.as_ref().map(|name| &crontab.users[name]))
-            .with_variables(crontab.variables(entry).iter().cloned())
-            .with_variables([
-                ("JOB_NAME", entry.name.clone()),
-                ("JOB_RUN_ID", run.id().to_owned()),
-                ("JOB_SCHEDULED_AT", format!("{scheduled_at:.0}")),
-                ("JOB_ATTEMPT", run.attempt().to_string()),
-            ]);
+        let command = command.with_variables([
+            ("JOB_RUN_ID", run.id().to_owned()),
+            ("JOB_SCHEDULED_AT", format!("{scheduled_at:.0}")),
+            ("JOB_ATTEMPT", run.attempt().to_string()),
+        ]);
         let label = match self.format {
             None if !self.failures.has_hook() => return command,
             None => Label::Raw,
-            Some(LogFormat::Text) => Label::Prefix(entry.name.clone()),
+            Some(LogFormat::Text) => Label::Prefix(job.to_owned()),
             Some(LogFormat::Json) => {
-                let fields = [
-                    ("job", Value::from(&*entry.name)),
-                    ("run_id", run.id().into()),
-                    ("attempt", run.attempt().into()),
-                ];
+                let fields =
+                    [("job", Value::from(job)), ("run_id", run.id().into()), ("attempt", run.attempt().into())];
                 let fields = fields.into_iter().map(|(key, value)| (key.to_owned(), value));
                 Label::Json(fields.collect())
             }

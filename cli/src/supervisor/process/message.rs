@@ -32,8 +32,16 @@ pub(super) enum FromGuard {
     AllDead,
 }
 
+/// What a parked shim reads from stdin before it becomes the command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Go {
+    /// The command must not start after this time of [`boot_time`].
+    pub(super) deadline: Duration,
+    pub(super) variables: Vec<(String, String)>,
+}
+
 pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
-    // Numbers and names of variants can always be written.
+    // Numbers, texts and names of variants can always be written.
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
     line

@@ -10,6 +10,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_par
 use rustix::thread::set_no_new_privs;
 use serde::{Deserialize, Serialize};
 
+use super::message::{Go, boot_time};
 use super::role::Role;
 use crate::exit;
 use crate::output::report;
@@ -49,6 +50,7 @@ pub(super) struct Shim {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Setup {
     allow_new_privileges: bool,
+    is_parked: bool,
     open_files: Option<u64>,
     user: Option<User>,
 }
@@ -57,6 +59,7 @@ impl Setup {
     pub(super) fn of(command: &CommandLine) -> Self {
         Self {
             allow_new_privileges: command.allow_new_privileges,
+            is_parked: command.is_parked,
             open_files: OPEN_FILES.get().copied().flatten(),
             user: command.user.clone(),
         }
@@ -100,7 +103,18 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
             command.env_remove(&wrapped).env(OsStr::from_bytes(name), value);
         }
     }
-    let error = command.args(arguments).exec();
+    command.args(arguments);
+    if options.setup.is_parked {
+        // Without a message, the command is no longer wanted.
+        let line = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+        let Ok(Go { deadline, variables }) = serde_json::from_str(&line) else { return ExitCode::from(exit::FAILED) };
+        if boot_time() >= deadline {
+            report("the lease ran out before the command could start");
+            return ExitCode::from(exit::FAILED);
+        }
+        command.envs(variables);
+    }
+    let error = command.exec();
     report(format_args!("can't run {}: {error}", program.display()));
     ExitCode::from(exit::of_exec(&error))
 }

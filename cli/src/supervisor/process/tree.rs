@@ -1,6 +1,7 @@
 //! A command with its guard, as the program that campaigns sees them.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io::{PipeWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
@@ -9,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use nix::libc::PIPE_BUF;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper, waitid,
@@ -24,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::guard::Guard;
 use super::kill::{children, is_in_own_group, kill_descendants_except};
-use super::message::{FromGuard, ToGuard, line};
+use super::message::{FromGuard, Go, ToGuard, boot_time, line};
 use super::release::{GuardedLease, Tree};
 use super::role::Role;
 use super::shim::{Setup, wrapped};
@@ -72,6 +74,8 @@ pub(crate) struct ProcessTree {
     messages: Lines<BufReader<OwnedReadHalf>>,
     socket: OwnedWriteHalf,
     kill_at: Duration,
+    /// The stdin of a parked command.
+    gate: Option<PipeWriter>,
     /// Children that this process had before. A shell starts some, and then replaces itself by this program.
     others: BTreeSet<i32>,
     /// Becomes readable when the guard is dead. Its orphans are children of this process then.
@@ -111,7 +115,7 @@ impl ProcessTree {
             setup: Setup::of(command),
             lease: tree.as_deref().map(Tree::options),
         };
-        let (mut guard, registered) = spawn(&guard, command, pipes).context("can't start the guard")?;
+        let (mut guard, registered, input) = spawn(&guard, command, pipes).context("can't start the guard")?;
         let guard_ended = Pid::from_raw(registered.0).context("the guard has ended")?;
         let guard_ended = Arc::new(pidfd_open(guard_ended, PidfdFlags::empty())?);
         let connected = tokio::time::timeout(START, connection_of(&listener, guard.id()));
@@ -128,6 +132,7 @@ impl ProcessTree {
             messages: BufReader::new(reader).lines(),
             socket,
             kill_at: Duration::MAX,
+            gate: input.filter(|_| command.is_parked),
             others,
             guard_ended,
             rest: None,
@@ -136,6 +141,22 @@ impl ProcessTree {
         };
         tree.kill_at(kill_at()).await;
         Ok(tree)
+    }
+
+    /// Lets a parked command start, with further variables, and kills it at `kill_at`. `false` if it has certainly not
+    /// started, and never will.
+    pub(crate) async fn let_go(&mut self, variables: &[(OsString, OsString)], kill_at: Duration) -> bool {
+        let Some(mut gate) = self.gate.take() else { return false };
+        let text = |text: &OsString| text.to_string_lossy().into_owned();
+        let variables = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
+        let go = line(&Go { deadline: kill_at, variables });
+        // Such a write is done whole or not at all, and does not wait.
+        if go.len() > PIPE_BUF || boot_time() >= kill_at || !matches!(self.guard.try_wait(), Ok(None)) {
+            return false;
+        }
+        // The deadline comes before the command.
+        self.kill_at = kill_at;
+        self.tell(ToGuard::KillAt(kill_at)).await && gate.write_all(&go).is_ok()
     }
 
     /// Moves the time at which the guard kills everything.
@@ -165,12 +186,14 @@ impl ProcessTree {
         _ = pidfd_send_signal(&*self.guard_ended, Signal::KILL);
     }
 
-    /// If the guard is gone, [`next`](Self::next) notices.
-    async fn tell(&mut self, message: ToGuard) {
+    /// Whether the message was sent. If the guard is gone, [`next`](Self::next) notices too.
+    async fn tell(&mut self, message: ToGuard) -> bool {
         // Somebody may have stopped the guard. Waiting for it would keep this program from its own deadline.
-        if tokio::time::timeout(READ, self.socket.write_all(&line(&message))).await.is_err() {
+        let sent = tokio::time::timeout(READ, self.socket.write_all(&line(&message))).await;
+        if sent.is_err() {
             self.kill_guard();
         }
+        matches!(sent, Ok(Ok(())))
     }
 
     /// The next event. After [`Event::AllDead`] there is none.
@@ -235,15 +258,21 @@ impl Drop for ProcessTree {
     }
 }
 
-fn spawn(guard: &Guard, command: &CommandLine, pipes: Option<[PipeWriter; 2]>) -> std::io::Result<(Child, Registered)> {
+/// Also returns the other end of stdin, unless the command has that of this program.
+fn spawn(
+    guard: &Guard,
+    command: &CommandLine,
+    pipes: Option<[PipeWriter; 2]>,
+) -> std::io::Result<(Child, Registered, Option<PipeWriter>)> {
     let mut guard = Command::from(guard.start());
     // Inside another command of this program, it would be the token of the outer term.
     guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE").env_remove("ELECTION_SLOT");
     guard.args(&command.words).envs(command.variables.iter().map(|(name, value)| (wrapped(name), value)));
+    let mut input = None;
     if command.kind != Kind::Main {
         // Even for an empty input, since there may be no /dev/null.
-        let (stdin, mut input) = std::io::pipe()?;
-        input.write_all(&command.input)?;
+        let (stdin, writer) = std::io::pipe()?;
+        input.insert(writer).write_all(&command.input)?;
         guard.stdin(stdin);
     }
     if let Some([stdout, stderr]) = pipes {
@@ -257,7 +286,7 @@ fn spawn(guard: &Guard, command: &CommandLine, pipes: Option<[PipeWriter; 2]>) -
     let guard = guard.spawn()?;
     let pid = guard.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
     guards.insert(pid);
-    Ok((guard, Registered(pid)))
+    Ok((guard, Registered(pid), input))
 }
 
 /// A guard in [`GUARDS`].

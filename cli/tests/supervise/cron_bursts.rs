@@ -1,0 +1,85 @@
+//! Many jobs that are due together, whose processes are started ahead of their time.
+
+use std::collections::BTreeSet;
+
+use dynamo_elector_rig::cli::{Place, Running, children, descendants, outlive, wait_for, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
+
+const JOBS: usize = 8;
+
+fn for_each_job(place: &Place, verb: &str) {
+    std::thread::scope(|threads| {
+        (0..JOBS).for_each(|job| _ = threads.spawn(move || place.run(&format!("jobs e {verb} j{job}")).ok()));
+    });
+}
+
+/// Paused jobs keep their spares. Returns the processes that wait to become commands.
+fn parked() -> (Place, Running, Vec<Pid>) {
+    let place = Place::new();
+    let command = "cat; echo $$ $JOB_RUN_ID $JOB_ATTEMPT $ELECTION_FENCING_TOKEN $A | tee -a log";
+    let write = |times: &str| {
+        let lines = (0..JOBS).map(|job| format!("A=a{job}\n#: name=j{job}\n{times} {command}\n"));
+        place.write("crontab", &lines.collect::<String>());
+    };
+    write("@manually");
+    let cron = place.cron(&[]);
+    wait_until("the jobs", || place.run("jobs e list").stdout.contains(&format!("j{}", JOBS - 1)));
+    for_each_job(&place, "pause --reason test");
+    write("@every 1s");
+    cron.signal(Signal::HUP);
+    let is_parked = |pid: &Pid| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|words| words.contains("\"is_parked\":true"))
+    };
+    let waiting = wait_for("the spares", || {
+        let waiting: Vec<Pid> = children(cron.pid()).into_iter().flat_map(children).filter(is_parked).collect();
+        (waiting.len() == JOBS).then_some(waiting)
+    });
+    assert!(place.lines("log").is_empty(), "a command has run without a run");
+    (place, cron, waiting)
+}
+
+/// Returns the process id of each job's first run.
+fn resume(place: &Place) -> BTreeSet<i32> {
+    for_each_job(place, "resume");
+    let first_run = |job| {
+        let line = place.wait_for_line("log", &format!(" j{job}@"));
+        assert!(line.ends_with(&format!("Z 1 1 a{job}")), "{line}");
+        place.wait_for_line("output", &format!("j{job}: {line}"));
+        line.split(' ').next().unwrap().parse().unwrap()
+    };
+    (0..JOBS).map(first_run).collect()
+}
+
+#[test]
+fn run_uses_its_spare_and_has_its_own_variables() {
+    let (place, _cron, waiting) = parked();
+    assert_eq!(resume(&place), waiting.iter().map(|pid| pid.as_raw_nonzero().get()).collect());
+}
+
+#[test]
+fn run_whose_spare_was_killed_starts_anew() {
+    let (place, cron, waiting) = parked();
+    let guards = children(cron.pid());
+    outlive(&guards, || waiting.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap()));
+    resume(&place);
+    assert!(!place.lines("output").concat().contains("code=137"), "{:#?}", place.lines("output"));
+}
+
+#[test]
+fn spares_end_with_the_program_and_run_nothing() {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let (place, cron, _) = parked();
+        outlive(&descendants(cron.pid()), || cron.signal(signal));
+        wait_until("the release", || place.state("e") == "released");
+        assert!(place.lines("log").is_empty());
+    }
+}
+
+#[test]
+fn spares_end_with_their_term_and_their_crontab() {
+    let (place, cron, _) = parked();
+    outlive(&descendants(cron.pid()), || cron.signal(Signal::HUP));
+    wait_until("new spares", || descendants(cron.pid()).len() == 2 * JOBS);
+    outlive(&descendants(cron.pid()), || _ = place.run(&["pause", "e", "--yes"]).ok());
+    assert!(place.lines("log").is_empty());
+}
