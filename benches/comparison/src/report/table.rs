@@ -20,19 +20,21 @@ const TABLES: [(&str, Rows); 6] = [
 ];
 
 const CONTENTION: Rows = &[
-    ("eight processes, each once: s", |client| Some(format!("{:.2}", eight(client)?.seconds.mean))),
-    ("… lock in use, %", |client| Some(format!("{:.0}", eight(client)?.in_use_percent))),
-    ("… the same without a round trip", |client| {
+    ("eight processes: seconds until all are done", |client| Some(format!("{:.2}", eight(client)?.seconds.mean))),
+    ("… % of that time with the lock in use", |client| Some(format!("{:.0}", eight(client)?.in_use_percent))),
+    ("… that share without network delay", |client| {
         Some(format!("{:.0}", client.contention.as_ref()?.eight_processes_nearby.in_use_percent))
     }),
-    ("… price, µ$", |client| Some(format!("{:.1}", eight(client)?.microdollars.mean))),
-    ("eight workers of one client: s", |client| Some(format!("{:.2}", one(client)?.seconds.mean))),
-    ("… lock in use, %", |client| Some(format!("{:.0}", one(client)?.in_use_percent))),
-    ("… the same without a round trip", |client| {
+    ("… price of all requests, µ$", |client| Some(format!("{:.1}", eight(client)?.microdollars.mean))),
+    ("eight tasks of one client: seconds until all are done", |client| {
+        Some(format!("{:.2}", one(client)?.seconds.mean))
+    }),
+    ("… % of that time with the lock in use", |client| Some(format!("{:.0}", one(client)?.in_use_percent))),
+    ("… that share without network delay", |client| {
         Some(format!("{:.0}", client.contention.as_ref()?.one_client_nearby.in_use_percent))
     }),
-    ("… price, µ$", |client| Some(format!("{:.1}", one(client)?.microdollars.mean))),
-    ("waiting from 10 to 70 s: read / write units an hour", |client| {
+    ("… price of all requests, µ$", |client| Some(format!("{:.1}", one(client)?.microdollars.mean))),
+    ("one waiter, from its 10th to its 70th second: read / write units an hour", |client| {
         let cost = client.cost.as_ref()?;
         let hours = cost.follower_seconds / 3_600.0;
         Some(format!("{:.0} / {:.0}", cost.follower.read_units / hours, cost.follower.write_units / hours))
@@ -56,15 +58,15 @@ const OVERLOAD: Rows = &[
 ];
 
 const WAITING: Rows = &[
-    ("handoff after a hold of up to 2 s, mean ms", |client| {
+    ("release to next holder after a hold of up to 2 s, mean ms", |client| {
         Some(format!("{:.0}", client.holds.as_ref()?.short_gap_ms.mean))
     }),
-    ("… of 2 to 30 s", |client| Some(format!("{:.0}", client.holds.as_ref()?.medium_gap_ms.mean))),
-    ("… of 90 to 100 s", |client| Some(format!("{:.0}", client.holds.as_ref()?.long_gap_ms.mean))),
-    ("after a minute: requests a heartbeat", |client| {
+    ("… after a hold of 2 to 30 s", |client| Some(format!("{:.0}", client.holds.as_ref()?.medium_gap_ms.mean))),
+    ("… after a hold of 90 to 100 s", |client| Some(format!("{:.0}", client.holds.as_ref()?.long_gap_ms.mean))),
+    ("a waiter after a minute: requests for each heartbeat of the holder", |client| {
         Some(format!("{:.2}", client.holds.as_ref()?.requests_per_heartbeat))
     }),
-    ("… µ$ an hour", |client| Some(format!("{:.0}", client.holds.as_ref()?.microdollars_per_hour))),
+    ("… price of an hour, µ$", |client| Some(format!("{:.0}", client.holds.as_ref()?.microdollars_per_hour))),
     ("crash: end of lease to takeover, mean ms", |client| {
         Some(format!("{:.0}", client.failover.as_ref()?.delay.mean * 1_000.0))
     }),
@@ -75,25 +77,25 @@ const WAITING: Rows = &[
 ];
 
 const FAULTS: Rows = &[
-    ("responses 1.5 s late: writes a heartbeat", |client| {
+    ("responses 1.5 s late: writes for each heartbeat", |client| {
         let slow = client.slow.as_ref()?;
         Some(if slow.lost == 0 { format!("{:.1}", slow.writes_per_heartbeat) } else { "lock lost".into() })
     }),
-    ("dead connections: locks lost", |client| {
+    ("open connections stop responding: locks lost", |client| {
         client.dead.as_ref().map(|dead| format!("{} of {}", dead.lost, dead.locks))
     }),
-    ("5 % loss: needless losses per lock and hour", |client| {
+    ("5 % of messages lost: needless losses per lock and hour", |client| {
         Some(format!("{:.1}", client.loss.as_ref()?.lost_per_lock_hour))
     }),
-    ("5 % loss: locks that expired unnoticed", |client| {
+    ("… locks that expired unnoticed", |client| {
         client.loss.as_ref().map(|loss| format!("{} of {}", loss.expired_unnoticed, loss.locks))
     }),
-    ("cut off: taken over before the holder knew", |client| client.cut.as_ref().map(overlaps)),
-    ("the same on a busy host", |client| client.cut_busy.as_ref().map(overlaps)),
-    ("cut off: deadline to cancellation, longest ms", |client| {
+    ("holder cut off: taken over before the holder knew", |client| client.cut.as_ref().map(overlaps)),
+    ("… on a busy host", |client| client.cut_busy.as_ref().map(overlaps)),
+    ("holder cut off: from its deadline to its cancellation, longest ms", |client| {
         Some(format!("{:.1}", client.cut.as_ref()?.promise.as_ref()?.token_delay_ms.max))
     }),
-    ("after a pause: trusted a lost lock", |client| {
+    ("holder suspended for two leases: still trusted its lock", |client| {
         client.pause.as_ref().map(|pause| format!("{} of {}", pause.claimed_at_first_check, pause.repetitions))
     }),
 ];
