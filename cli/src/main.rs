@@ -56,9 +56,12 @@ const IDLE_THREAD: Duration = Duration::from_secs(30);
 const OWN_HANDLER: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
-    if let Some(code) = supervisor::run_role() {
-        return code;
-    }
+    supervisor::run_role().unwrap_or_else(run_verb)
+}
+
+/// Its stack frame has hundreds of kilobytes. As a part of `main`, each guard process would touch all of them.
+#[inline(never)]
+fn run_verb() -> ExitCode {
     supervisor::hold_signals();
     LogFormat::in_arguments(&std::env::args_os().collect::<Vec<_>>()).choose();
     input::warn_of_carriage_returns();
