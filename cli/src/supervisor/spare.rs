@@ -2,19 +2,23 @@
 
 use std::io::PipeReader;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
+use tokio_util::task::TaskTracker;
 
 use super::decide::Event;
 use super::process::ProcessTree;
 
-/// What a spare takes: processes, open files of this program, and bytes. The static program needs a third of these bytes.
+/// What a spare takes: processes, open files of this program, and bytes. The static program needs far fewer bytes.
 const PROCESSES: u64 = 2;
 const FILES: u64 = 6;
 const BYTES: u64 = 2 << 20;
 /// How long a discarded spare may take to end by itself.
 const END: Duration = Duration::from_secs(5);
+
+static DISCARDED: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 
 /// A guard, and a process that waits to become the command.
 #[derive(Debug)]
@@ -30,11 +34,18 @@ impl Spare {
     /// Dropping it would end it too, but with a thread for each.
     pub(crate) fn discard(mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        runtime.spawn(async move {
+        let end = async move {
             self.tree.kill().await;
             let dead = async { while self.tree.next().await.is_ok_and(|event| event != Event::AllDead) {} };
             _ = tokio::time::timeout(END, dead).await;
-        });
+        };
+        DISCARDED.spawn_on(end, &runtime);
+    }
+
+    /// Waits for the end of those that were discarded. No process may outlive this program.
+    pub(crate) async fn all_ended() {
+        DISCARDED.close();
+        DISCARDED.wait().await;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dynamo_elector_rig::cli::{Place, Running, children, descendants, outlive, wait_for, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 const JOBS: usize = 8;
 
@@ -66,13 +66,25 @@ fn run_whose_spare_was_killed_starts_anew() {
 }
 
 #[test]
-fn spares_end_with_the_program_and_run_nothing() {
-    for signal in [Signal::TERM, Signal::KILL] {
-        let (place, cron, _) = parked();
-        outlive(&descendants(cron.pid()), || cron.signal(signal));
-        wait_until("the release", || place.state("e") == "released");
-        assert!(place.lines("log").is_empty());
-    }
+fn no_spare_outlives_a_graceful_stop() {
+    let (place, mut cron, _) = parked();
+    let spares = descendants(cron.pid());
+    // A slow guard delays the exit, but not the release.
+    kill_process(spares[0], Signal::STOP).unwrap();
+    cron.signal(Signal::TERM);
+    wait_until("the release", || place.state("e") == "released");
+    _ = kill_process(spares[0], Signal::CONT);
+    assert_eq!(cron.code(), 0);
+    assert_eq!(spares.into_iter().find(|pid| test_kill_process(*pid).is_ok()), None);
+    assert!(place.lines("log").is_empty());
+}
+
+#[test]
+fn spares_of_a_killed_program_run_nothing_and_release_its_lease() {
+    let (place, cron, _) = parked();
+    outlive(&descendants(cron.pid()), || cron.signal(Signal::KILL));
+    wait_until("the release", || place.state("e") == "released");
+    assert!(place.lines("log").is_empty());
 }
 
 #[test]
