@@ -95,11 +95,12 @@
 /// [`Elector::run`]: crate::Elector::run
 /// [`Elector::campaign`]: crate::Elector::campaign
 /// [`Elector::leadership`]: crate::Elector::leadership
-/// [`ElectorBuilder::start`]: crate::ElectorBuilder::start
+/// [`ElectorBuilder::on_demoted`]: crate::ElectorBuilder::on_demoted
 /// [`Service`]: crate::Service
 /// [`LeaderOnly`]: crate::web::LeaderOnly
 /// [`Observer`]: crate::Observer
 /// [`LockClient::acquire`]: crate::LockClient::acquire
+/// [`Acquire::run`]: crate::Acquire::run
 /// [`ElectorSet`]: crate::ElectorSet
 /// [`ScriptedElection`]: crate::testing::ScriptedElection
 /// [`Fence`]: crate::Fence

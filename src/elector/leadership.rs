@@ -122,7 +122,11 @@ impl Leadership {
     ///
     /// If the clock itself stood still, it stays `true` for that much longer. That happens with VM snapshots, CRIU, or a
     /// frozen Lambda. If the clock went back by 0.3 s or more, it returns `false`, and the term ends
-    /// ([`EndReason::ClockWentBack`]). Such a process should be restarted, because its timers may stand still.
+    /// ([`EndReason::ClockWentBack`]). Such a process should be restarted, because its timers may stand still. A
+    /// smaller step back extends the validity by the size of the step.
+    ///
+    /// After a fork without `exec`, it is also `true` in the child process until the deadline. That is not checked,
+    /// because it would add a system call to each call of this method.
     ///
     /// A voluntary end leaves it `true` while work makes its last writes. [`cancelled`](Self::cancelled) and
     /// [`ensure`](Self::ensure) report such an end.

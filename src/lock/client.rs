@@ -16,6 +16,19 @@ use crate::timing::Timing;
 /// A client of one lock table. Cheap to clone: all clones share one keeper thread, one connection pool and everything
 /// observed so far.
 ///
+/// # Many leases
+///
+/// Each lock has its own heartbeat, which needs a socket until its response comes. A client has 800 sockets for its
+/// leases. If DynamoDB is too slow for them, the client keeps as many locks as its sockets can carry, and lets the
+/// others expire. Elections and memberships in groups of shards get their sockets first.
+///
+/// A client with dozens of leases survives a slightly shorter outage than a client with one. When DynamoDB responds
+/// again, it may need one more round trip to learn which of its requests were lost.
+///
+/// While DynamoDB throttles a client's heartbeats, the client holds back its claims of locks, for up to 0.4 s at a
+/// time. If the heartbeats of an election or a membership are throttled, it holds back the heartbeats of locks too.
+/// Writes of other clients can still use up the table's capacity.
+///
 /// # Examples
 ///
 /// ```

@@ -255,7 +255,8 @@ impl Lock {
     /// Changes the lease of this lock until it ends, beginning with a heartbeat now.
     ///
     /// A longer lease counts once that heartbeat has succeeded, a shorter one from the moment at which it is sent. The
-    /// lock stays valid for [the same share](Timing::with_lease) of the lease as before.
+    /// lock stays valid for [the same share](Timing::with_lease) of the lease as before. Its deadline uses the
+    /// shortest lease among the last acknowledged write and all later writes, because the record may have any of them.
     ///
     /// # Errors
     ///
