@@ -41,7 +41,7 @@ spec:
       volumes: [{ name: tools, emptyDir: {} }]
 ---
 apiVersion: policy/v1
-kind: PodDisruptionBudget
+kind: PodDisruptionBudget   # not all ready pods are evicted at once, but the leader may still be
 metadata:
   name: nightly-billing
 spec:

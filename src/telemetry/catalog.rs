@@ -1,4 +1,15 @@
 //! All metrics: kind, name, labels, unit and meaning. A test compares them with `docs/observability.md`.
+//!
+//! Some details are too long for the help texts:
+//!
+//! - The time without a leader starts at the release, at the loss of this process' own term, or when a dead leader's
+//!   lease expires.
+//! - A claim is `refused` if another candidate was faster, and `failed` if no usable response came.
+//! - A heartbeat that counts as failed because it was slow still renews the lease when its response arrives.
+//! - The label `callback` has the name of the callback, or `run` for the work that is passed to `Elector::run`.
+//! - A run of a job counts once, when its last attempt has ended. Its duration is measured on the last attempt, and its
+//!   lateness on the first. A run that an operator requests is never late.
+//! - A run is `interrupted` if its leader crashed or lost the lease.
 
 use std::sync::Arc;
 

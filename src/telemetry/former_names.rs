@@ -1,4 +1,5 @@
 //! Deprecated names of metrics. Each value is recorded under both names, so that existing alerts go on working.
+//! The command line does not export the deprecated names.
 
 use metrics::{Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn};
 

@@ -1,6 +1,9 @@
 //! Trace events: a span for each term, an event for each transition, a warning when the store begins to fail.
 //!
-//! They never contain lock records, the data in them, or credentials. A test compares their fields with
+//! Starts and successful ends of runs are debug events. Each job logs at most one warning a minute for failed runs, and
+//! one for missed occurrences.
+//!
+//! Events never contain lock records, the data in them, or credentials. A test compares their fields with
 //! `docs/observability.md`.
 
 use std::collections::BTreeMap;
