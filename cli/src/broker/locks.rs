@@ -1,4 +1,7 @@
 //! Locks of clients.
+//!
+//! After the crash of another sidecar, this one takes a lock over when it has seen the record unchanged for a whole
+//! lease. So the first request with a short `wait` is refused, and a request one lease later succeeds.
 
 use std::sync::Arc;
 

@@ -1,4 +1,11 @@
 //! Elections of clients. This process campaigns only while a client waits, and gives each term to that one client.
+//!
+//! A term whose client stops renewing is recorded as failed. This process then lets other machines go first, so its own
+//! next client can lead only a few seconds later. Paths such as `/leader` report a `valid_for_ms` of 0 for these terms,
+//! because only the client that holds the term may act.
+//!
+//! The paths of elections serve these too, with `?name=`, except for the streams of events. A campaign lasts at least 2
+//! s with the default timing, even with `wait=0`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! `doctor`: whether this machine, the table and an election are fit for each other.
+//!
+//! It shows the credentials, Region, endpoint and replication, and checks permissions with writes that can't succeed.
 
 mod access;
 #[cfg(target_os = "linux")]

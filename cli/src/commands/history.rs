@@ -1,4 +1,6 @@
 //! `history`: who led an election, for how long, and why it ended.
+//!
+//! An election keeps its last 50 terms. Of a lock, only the last holder is known.
 
 use std::time::Duration;
 

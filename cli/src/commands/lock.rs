@@ -1,4 +1,7 @@
 //! `lock`: a command that runs once, under a lock.
+//!
+//! Unlike with `flock`, background processes do not keep the lock. Unlike with `consul lock` and `etcdctl lock`, the
+//! command dies if this program is killed.
 
 mod once;
 

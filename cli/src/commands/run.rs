@@ -1,4 +1,10 @@
 //! `run`: a command that runs whenever this process leads.
+//!
+//! If this program is killed, the guard process releases the lease. It does not if a hook or check was just starting,
+//! because it then can't be sure that all processes are dead.
+//!
+//! The stop signal also stops the other commands of a pipeline, such as `tee`. If this program was started with `&`,
+//! its command can't read from the terminal, not even after `fg`.
 
 use std::ffi::OsString;
 use std::sync::Arc;

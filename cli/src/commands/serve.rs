@@ -1,4 +1,9 @@
 //! `serve`: leads and locks for other programs, which ask over HTTP.
+//!
+//! It ends with 0 after a signal, and with 128 plus the signal's number if a second signal cuts its release short.
+//!
+//! After a handoff it keeps the lease for `--drain`. No `valid_for_ms` that it reports is longer than that time, so
+//! programs can rely on it during a handoff too.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

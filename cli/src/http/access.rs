@@ -1,4 +1,6 @@
 //! Who may change something.
+//!
+//! The API token is read from its file at each request, and compared in constant time.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

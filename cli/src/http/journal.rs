@@ -2,6 +2,9 @@
 //!
 //! Readers have a position and no queue. So a slow reader costs no memory, and delays no one. It misses what is no
 //! longer here.
+//!
+//! A position looks like `17-c926d908e5793192`. The number counts the changes that this process has seen, over all its
+//! elections, and the rest identifies the process.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! Locks and terms that each belong to one client: the paths of `serve --for-clients`.
+//!
+//! A client can renew or release only a lease whose random id it knows, so no log or page may show these ids. Each name
+//! that `--for-clients` allows also allows its slots, `NAME/0` to `NAME/63`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

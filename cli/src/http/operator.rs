@@ -1,4 +1,7 @@
 //! Requests that concern a whole election of the table, whichever process leads it.
+//!
+//! The server remembers the last 100 requests, and follows each for five minutes. If the leader's work has not stopped
+//! by then, the final outcome is `in_progress`.
 
 use std::sync::Arc;
 use std::time::Duration;

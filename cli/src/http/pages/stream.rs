@@ -1,5 +1,8 @@
 //! The stream that keeps a page up to date: `changed` when the page has to be read again, `leases` with those that were
 //! renewed, and `alive` when there is nothing else to say.
+//!
+//! If a proxy buffers the stream, the page says "Not live" and polls the server every 2 s. If polling fails too, the
+//! page turns grey to show that its data is stale.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
