@@ -1,4 +1,7 @@
 //! The history of an election: each leader records the term before its own, beside its own work.
+//!
+//! No decision depends on the history. A leader leaves an unreadable or newer item unchanged. If the leader is killed
+//! before its write, the term before its own is missing.
 
 use std::sync::{Arc, Weak};
 

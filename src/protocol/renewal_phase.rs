@@ -1,4 +1,7 @@
 //! The schedule of one holder's renewals, as a follower learns it from its reads.
+//!
+//! If the rates of the two clocks differ by more than 0.1 %, the follower reads more often than the cost model says, up
+//! to once per poll period.
 
 use std::time::Duration;
 

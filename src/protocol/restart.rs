@@ -23,7 +23,7 @@ pub(crate) struct Mark {
     pub(crate) settle: Duration,
     /// When the death of a holder was last found here.
     pub(crate) last_crash: Option<Moment>,
-    /// Until then, the candidates of other machines go first.
+    /// Until then, the candidates of other machines go first. In a crash loop, each has time to read the record twice.
     pub(crate) claims_from: Moment,
 }
 

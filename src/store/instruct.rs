@@ -2,6 +2,18 @@
 //!
 //! None of them changes the version, the lease or the release mark. Each has a condition, so that a copy that arrives
 //! late changes nothing.
+//!
+//! Each write requires that the record exists, and beyond that:
+//!
+//! - A request to step down requires the fencing token of the term, no release and no earlier request.
+//! - A nomination requires the same, and the version that was read.
+//! - A nominee's acceptance requires the `id` of the nomination that it has read, no release and no earlier request.
+//! - A pause requires that there is none, and that `pauseCount` is the number that was read, or is absent or damaged.
+//! - The end of a pause requires the `id` of the pause that was read.
+//!
+//! A leader renews on the condition that there is no `stepDownRequest`. So it learns of a request from a refused
+//! heartbeat, needs no read, and then renews without that condition. A claim requires that there is no `electionPause`,
+//! and that `pauseCount` has not risen since the candidate read the record.
 
 use aws_sdk_dynamodb::types::AttributeValue;
 
