@@ -5,6 +5,18 @@
 //! | Which jobs does a text have, and what is wrong with it? | [`parse`], with [`times`] and [`options`] |
 //! | What is the result? | [`content`] |
 //! | Can this machine read the file, and run its jobs? | [`file`](mod@file) |
+//!
+//! A step after a single value counts from that value: the minutes `5/20` are 5, 25 and 45. Commands run as `SHELL -c`,
+//! by default in `/bin/sh`, or in busybox if that is missing. If this machine lacks a shell or user that the file
+//! names, `--dry-run` only warns, whereas a real start fails with code 125.
+//!
+//! The format accepts tabs, CRLF, a byte order mark, and either case in the time fields. A variable may have spaces
+//! around its `=`, quotes around its value, or an empty value. A file has at most 1 MiB, 1,000 jobs and 1,000
+//! variables, and a line at most 64 KiB. With a user column, each command gets its user's groups, `HOME`, `USER` and
+//! `LOGNAME`.
+//!
+//! A job's default name is that of its executable plus eight hex digits of the command's SHA-256. The table stores no
+//! command, so only the log line `job defined` shows the command of each name.
 
 mod content;
 mod file;

@@ -83,6 +83,8 @@ impl ScheduleAdmin {
     /// Shows all jobs of the present leader in the order of their names. Removed ones are among them for a week, and
     /// while they are paused or have runs left. It reads one record for each job, and one more.
     ///
+    /// The schedule remembers the last 100 removed jobs.
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] if the list of jobs can't be read; otherwise the error
@@ -112,6 +114,9 @@ impl ScheduleAdmin {
     ///
     /// No run starts until the job is [resumed](Self::resume), except those that are [triggered](Self::trigger). Runs in
     /// progress go on. What is due meanwhile is left out, and counted.
+    ///
+    /// That holds also while no process leads, and a run that waits for a retry waits for the end of the pause. A
+    /// removed job can be paused too.
     ///
     /// The leader may start runs until it notices the pause: [`wait_until_paused`](Self::wait_until_paused) waits for that.
     ///
@@ -257,6 +262,10 @@ impl ScheduleAdmin {
     /// there are.
     ///
     /// Occurrences that have run before run again, with the same ids. They wait while the job is paused.
+    ///
+    /// The backfill uses the timetable that the job has at the time of this request. Regular occurrences that become
+    /// due meanwhile go first. If one must wait for a backfilled run in progress, it is missed neither as late nor as
+    /// overlapping.
     ///
     /// # Errors
     ///

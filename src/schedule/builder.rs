@@ -199,6 +199,9 @@ impl ScheduleBuilder {
     /// Adds a job. `work` is called for each of its runs, on the current tokio runtime.
     ///
     /// A run has failed if it returns an error, panics, or exceeds its [timeout](Job::timeout).
+    ///
+    /// The job's record keeps its last five runs, and 160 characters of each error with its sources. The log has 2,000
+    /// characters.
     pub fn job<F, Fut>(mut self, job: Job, work: F) -> Self
     where
         F: Fn(Run) -> Fut + Send + Sync + 'static,
@@ -217,6 +220,9 @@ impl ScheduleBuilder {
     /// How often the leader looks for requests of operators. Default: 10 s, for one read unit each.
     ///
     /// It is also the longest time until the leader notices that its clock was set.
+    ///
+    /// While a job with a short `catch_up` is paused, the leader looks as often as every 2.5 s, so that the job does
+    /// not miss its first occurrence after it is resumed.
     pub fn control_poll(mut self, period: Duration) -> Self {
         self.control_poll = period;
         self

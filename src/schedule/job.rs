@@ -15,6 +15,8 @@ const MAX_NAME: usize = 100;
 /// When a job runs, and what happens when it can't.
 ///
 /// Mistakes are reported by [`validate`](Self::validate) and [`ScheduleBuilder::build`](super::ScheduleBuilder::build).
+///
+/// A name has 1 to 100 letters, digits, `-`, `_` or `.`. An interval has whole seconds, from one second to 366 days.
 #[derive(Debug, Clone)]
 #[must_use = "a job runs only as part of a schedule"]
 pub struct Job {
@@ -142,12 +144,21 @@ impl Job {
     }
 
     /// Sets which occurrences run late. Default: the latest one.
+    ///
+    /// The chosen occurrences run one after the other, even with `Overlap::Skip`. Those that become due meanwhile
+    /// follow the overlap policy. A pause does not drop the occurrences that were waiting before it.
+    ///
+    /// If the previous leader's drain has held an occurrence back, that drain and up to one further minute do not count
+    /// as lateness.
     pub fn catch_up(mut self, catch_up: CatchUp) -> Self {
         self.catch_up = catch_up;
         self
     }
 
     /// Sets what happens while an earlier run goes on. Default: [`Overlap::Skip`].
+    ///
+    /// Runs that an operator has triggered, and runs that wait for a retry, count as running too. The default suits
+    /// most jobs, because they are written to run alone.
     pub fn overlap(mut self, overlap: Overlap) -> Self {
         self.overlap = overlap;
         self
@@ -158,6 +169,8 @@ impl Job {
     ///
     /// An interrupted attempt counts, too. With [`at_most_once`](Self::at_most_once), retry only if an error means that
     /// nothing has happened.
+    ///
+    /// If a crash interrupts a retry, the next attempt waits for the pause too.
     pub fn retry(mut self, at_most: u32, pause: Duration) -> Self {
         self.retries = Retries { at_most, pause };
         self

@@ -1,4 +1,7 @@
 //! While a long run delays a planned end of the term, no other process can lead. So this one goes on with the other jobs.
+//!
+//! It starts a job only if the run should finish at least 5 s before the drain timeout. The estimated length is twice
+//! the job's longest recent successful run, or its period if it has none, and at most its timeout.
 
 use std::sync::OnceLock;
 use std::time::Duration;

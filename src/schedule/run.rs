@@ -148,6 +148,10 @@ impl Run {
 
     /// Says that the end of the term has not caused this error. Return the result: the run then counts as failed and is
     /// retried, also during a drain.
+    ///
+    /// Any other error during a drain counts as an interruption in two cases: the run has used `cancelled`, `ensure` or
+    /// `leadership`, so it could know of the drain; or its job is `at_least_once` and has no retry left, so that the
+    /// next leader repeats the run. Otherwise the run has failed. A timeout is always a failure.
     pub fn own_failure(&self, error: impl Into<BoxError>) -> BoxError {
         self.link.has_own_failure.store(true, Relaxed);
         error.into()

@@ -21,6 +21,9 @@ use crate::store::{DataChange, Key, StoredCheckpoint};
 /// A change is one write, which has all of it or nothing, and may be repeated. Members follow it within a poll.
 /// While DynamoDB throttles a request, or other writes come first, it is repeated for up to 15 s.
 ///
+/// Do not use the operations for elections on the records of a group. Pausing a member's lease would keep its shards
+/// from moving after a crash, and unlocking it would give its shards two owners. The command line refuses both.
+///
 /// # Errors
 ///
 /// Each method fails with [`ErrorKind::NoRecord`] until the first member has created the group, with

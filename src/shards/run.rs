@@ -31,6 +31,9 @@ use crate::work::WorkResult;
 /// The members of a group share its shards evenly. When one joins, leaves or dies, shards move, and the old owner of a
 /// [`Shard`] stops before the new one starts. `docs/shards.md` of [the manual](crate#the-manual) has times and limits.
 ///
+/// Members write a large map less often, to leave capacity for their heartbeats: at 50 KB, about five times a second.
+/// Shards then take longer to move when many members are replaced at once.
+///
 /// # Examples
 ///
 /// ```
@@ -78,6 +81,9 @@ impl Shards {
     /// Work should go on until its shard is [cancelled](Shard::cancelled). If it returns `Ok` earlier, it starts again
     /// after 1 s. After errors and panics that pause doubles, up to a minute. A shard that keeps failing is tried on
     /// another member, unless work fails there too.
+    ///
+    /// A run of 10 s resets the pause. If work fails on all members, each member restarts one of its shards every 2 s
+    /// as a probe, and restarts the others when a probe succeeds.
     ///
     /// # Errors
     ///
@@ -244,6 +250,10 @@ impl ShardsBuilder {
     }
 
     /// The most shards that this member takes. Shards for which no member has room do not run. Default: no limit.
+    ///
+    /// If members start more than 3 s apart, the first one runs all shards until the others take theirs. To prevent
+    /// that, set the limit a little above the final share, with room for the shards of crashed members: for example, 32
+    /// for 256 shards on ten members.
     pub fn max_shards(mut self, max: u32) -> Self {
         self.settings.max = Some(max).filter(|max| *max as usize <= MAX_SHARDS);
         self

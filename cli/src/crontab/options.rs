@@ -1,4 +1,6 @@
 //! The options of a job: flags set them for all jobs, and `#:` for one.
+//!
+//! The default `catch-up` of one hour covers a failover, but starts no nightly job at noon.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
 //! G13: who is to blame when members keep dying, a member or a shard. The map remembers it, since no process may live
 //! long enough to. Names play no part, because a process may get a new one with each start.
+//!
+//! While members keep crashing, a new member gets no shards from the survivors until it too has survived such a crash,
+//! or until no member has crashed for 2 minutes. Many unrelated crashes may cast suspicion on a healthy shard, which
+//! then starts a minute late; a minute of work clears it.
 
 use std::time::Duration;
 
