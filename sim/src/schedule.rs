@@ -3,6 +3,10 @@
 //!
 //! What decides is the real code. The simulator keeps the time, the network and the truth about runs, and checks S1 to
 //! S8 (see `src/schedule/plan/mod.rs`).
+//!
+//! Operators pause, trigger, cancel, backfill, deploy, reload and edit jobs. Some handoffs drain for minutes. The
+//! simulator moves an edited job's record in one step; `tests/behaviour` covers a crash between the writes of that
+//! move.
 
 mod audit;
 mod checks;

@@ -2,6 +2,8 @@
 //!
 //! What decides is the real plan (`src/shards/plan`). Leases are modelled by what they promise (I1, I2, I5), which the
 //! simulator of elections checks. The invariants O1 to O5 are in `docs/rules.md`.
+//!
+//! `cargo test --test faults shards::` uses real leases, and `tests/behaviour` covers checkpoints.
 
 mod lasting;
 pub(crate) mod model;

@@ -4,6 +4,8 @@
 //!
 //! The state machines are the real ones. The simulator keeps the time, the network and the view of the users, and
 //! checks I1 to I7.
+//!
+//! Where clients share a lock, their callers queue, try, wait for a dead holder, time out or go away.
 
 mod fence;
 #[cfg(all(test, feature = "slow"))]

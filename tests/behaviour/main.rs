@@ -2,6 +2,9 @@
 //!
 //! A comment that begins with the name of another lock client, such as "Go:", describes a defect of that client. The test
 //! below it shows that this crate is free of it.
+//!
+//! A test here uses a client with an IAM role, such as `candidate()`, and fails if that role's policy in `iam/` denies
+//! a request.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]

@@ -1,5 +1,19 @@
 //! Trouble that lasts. A condition stays on for a whole run, and the work that gets done is compared with the work that
 //! was possible. That is calculated from round trips and limits alone.
+//!
+//! A *turn* is one acquisition of a lock. Each condition is followed by what must hold under it:
+//!
+//! - One to three clients ask for half to 30 times the turns that a lock can serve, and callers time out or drop their
+//!   futures; also with lost messages, throttling, or a rival in a crash loop: at least 80 % of the possible turns.
+//! - One client's round trip is four times the others': it gets at least a fifth of an even share.
+//! - 1 to 1,000 locks beside an election, with a steady delay up to the bound or steady loss: no lease is lost, a
+//!   heartbeat takes at most three requests, and sockets stay within their limit.
+//! - A delay beyond the bound, or more heartbeats than the table takes: the election is kept, and at least 80 % of the
+//!   locks that fit.
+//!
+//! To keep these runs short, the table accepts only 10 or 100 writes a second. The simulator mixes the same conditions
+//! with a partition's full 1,000 writes a second and up to 3,000 locks:
+//! `cargo test -p dynamo-elector-sim --features slow lasting`.
 
 mod leases;
 mod network;

@@ -2,6 +2,8 @@
 //! records when it believed that it led, with a clock that all of them share. So overlap is measured, not inferred.
 //!
 //! `just chaos 60` runs it for an hour. `CHAOS_SEED` repeats the faults of a run.
+//!
+//! A run fails if two leaders overlap, a stale write passes the fence, or an occurrence of a job starts twice.
 
 mod checker;
 mod evidence;

@@ -1,5 +1,5 @@
 //! A lock client in a separate process. The harness sends commands to its standard input and reads events from its
-//! standard output, see `benches/comparison/README.md`.
+//! standard output, see `driver/protocol.rs`.
 
 pub(crate) mod kind;
 mod usage;

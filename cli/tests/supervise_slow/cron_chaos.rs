@@ -1,4 +1,8 @@
 //! Three replicas of `cron` are killed, frozen, replaced and reloaded. The journal of their commands judges them.
+//!
+//! Only a crash may lose or repeat one run of a job, depending on the job's `delivery` setting. One job leaves
+//! background processes, which must finish unless their leader crashes, and must never write after the next term has
+//! begun.
 
 use std::collections::BTreeSet;
 use std::fs::File;

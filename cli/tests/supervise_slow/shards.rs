@@ -1,4 +1,7 @@
 //! `run --shards` with several members.
+//!
+//! In the test that kills and freezes members, no two executions of a shard may overlap. In the end all shards must
+//! run, evenly spread.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,7 @@
 //! What the tests and benchmarks of the library and the command line share.
+//!
+//! Use `Server` for an embedded DynamoDB engine behind a faulty network, and the `exclusion` module to check that
+//! holders never overlap.
 
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a panic is how a test fails")]
 #![allow(

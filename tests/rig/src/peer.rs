@@ -2,7 +2,7 @@
 //! standard input, and reports on its standard output, one line each.
 //!
 //! The interop tests and the comparison have different commands: see `tests/interop/PROTOCOL.md` and
-//! `benches/comparison/README.md`. The project in `tests/rig/java` serves both with Amazon's lock client.
+//! `benches/comparison/src/driver/protocol.rs`. The project in `tests/rig/java` serves both with Amazon's lock client.
 
 mod settings;
 

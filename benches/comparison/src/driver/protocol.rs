@@ -1,4 +1,54 @@
-//! The driver's side of the protocol in `benches/comparison/README.md`, for any lock client in Rust.
+//! The protocol between the harness and a driver, and the driver's side of it for any lock client in Rust.
+//!
+//! # Settings
+//!
+//! The driver gets `PEER_ENDPOINT`, `PEER_TABLE`, `PEER_OWNER`, `PEER_LEASE_MS` and `PEER_HEARTBEAT_MS` as the peers in
+//! `tests/interop/PROTOCOL.md` do. `PEER_POLL_MS` and `PEER_ATTEMPT_TIMEOUT_MS` replace the client's defaults if they
+//! are set. `PEER_CHECK_MS` is the time between two checks of what the driver holds, 5 by default.
+//!
+//! # Commands
+//!
+//! Words are separated by one space. The driver starts each command at once, whether or not earlier ones are done. The
+//! list gives each command, and the event that the driver prints when it is done.
+//!
+//! - `acquire KEY`: `acquired`, however long it takes: a follower is an acquisition that waits.
+//! - `try KEY`: `acquired` or `refused`, without waiting.
+//! - `release KEY`: `released`, in the client's default way.
+//! - `release KEY keep`: `released`, with the record kept; only sent to drivers that offer `keep`.
+//! - `hold PREFIX N`: `acquired` for each of `PREFIX0` … `PREFIX(N-1)`, at most 16 at once.
+//! - `follow KEY N`: `following`, when `N` additional clients with the same settings wait for `KEY`.
+//! - `work KEY C W MS N`: `turn` after each release: `W` workers on each of `C` clients hold `KEY` for `MS` ms, `N`
+//!   times.
+//! - `call KEY WAIT MS`: `turn` after the release, or `refused`: one caller waits up to `WAIT` ms, and holds `KEY` for
+//!   `MS` ms.
+//! - `status`: `status`.
+//! - `quit`, or the end of the input: the process ends at once and releases nothing.
+//!
+//! # Events
+//!
+//! Events are JSON objects, and each is flushed. `at` is `CLOCK_MONOTONIC` in nanoseconds (`System.nanoTime()` in
+//! Java), read at the moment when user code is informed. `received` is when the command was read. The list gives each
+//! event, its other fields, and when it is printed.
+//!
+//! - `ready`, with `name`, `version`, `offers`, `validity`, `guard`: once, when the driver accepts commands.
+//! - `acquired`, `released`, `refused`, with `key`, `received`: see the commands.
+//! - `following`, with `key`, `count`, `received`: see the commands.
+//! - `turn`, with `worker`, `from`, `until`: a worker, counted from 0, had the lock for this time.
+//! - `lost`, with `key`, `valid_until`: once for each lost lock, which the driver then forgets.
+//! - `check`, with `key`, `holds`, `pause`: at a check with a new result, or more than 200 ms late.
+//! - `status`, with `holds`: the number of locks that the client claims to hold.
+//! - `error`, with `command`, `text`: the command failed.
+//!
+//! The fields mean:
+//!
+//! - `offers` is a list. It has `keep` if the driver supports `release KEY keep`, and `notifies` if the client reports
+//!   losses by itself.
+//! - `validity` and `guard`, in nanoseconds, are for clients that promise when they report a loss. The loss is reported
+//!   `validity` after the send of the last acknowledged write, and at most `guard` later.
+//! - `lost` is sent when the client reports the loss, or else at the first check that shows it. If a client says until
+//!   when it considers its lock valid, `valid_until` has that time, as read at the last check.
+//! - `holds` in `check` is whether the client reports that it still holds the lock. `pause` is the time since the last
+//!   check, in nanoseconds.
 
 use std::collections::HashMap;
 use std::future::Future;
