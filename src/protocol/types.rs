@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::instructions::{Instruction, Instructions};
 
 /// An instant on this process's own monotonic clock, which counts suspended time (R9). It is never compared with an
-/// instant of another process.
+/// instant of another machine or boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Moment(u64);
 
