@@ -24,7 +24,7 @@ use crate::crontab::CrontabFile;
 use crate::http::Election;
 use crate::output::{InvalidInput, LogFormat, Output};
 use crate::supervisor::{
-    GuardedLease, Hook, Spare, StopSignals, Supervisor, Terms, check_system, log_waiting, raise_file_limit,
+    GuardedLease, Hook, Spare, StopSignals, Supervisor, Terms, check_system, either, log_waiting, raise_file_limit,
 };
 use failures::Failures;
 use reload::{Reloader, Source};
@@ -119,7 +119,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
     };
     let (result, ()) = tokio::join!(biased; lead, reload);
     let last_hooks = tokio::time::timeout(candidate.hooks.hook_timeout, stop.insisted());
-    tokio::join!(terms.close(stop.insisted()), failures.close(last_hooks), Spare::all_ended());
+    tokio::join!(terms.close(stop.insisted()), failures.close(last_hooks), either(Spare::all_ended(), stop.insisted()));
     if let Some(server) = server {
         server.close().await;
     }

@@ -169,8 +169,11 @@ impl Supervisor {
     pub(crate) async fn prepare(self) -> anyhow::Result<Spare> {
         let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
         let command = CommandLine { is_parked: true, ..self.command };
-        let tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || boot_time() + PARKED).await?;
-        Ok(Spare { tree, output, variables: command.variables.len() })
+        let start = async move {
+            let tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || boot_time() + PARKED).await?;
+            Ok(Spare { tree, output, variables: command.variables.len() })
+        };
+        Spare::started_by(start).await
     }
 
     /// Runs the command once, and returns when no process of it is left.

@@ -15,10 +15,17 @@ use super::process::ProcessTree;
 const PROCESSES: u64 = 2;
 const FILES: u64 = 6;
 const BYTES: u64 = 2 << 20;
+/// The files of a control group with a limit and with its use, and what a spare takes of it.
+const GROUP_LIMITS: [(&str, &str, u64); 3] = [
+    ("pids.max", "pids.current", PROCESSES),
+    ("memory.max", "memory.current", BYTES),
+    ("memory.limit_in_bytes", "memory.usage_in_bytes", BYTES),
+];
 /// How long a discarded spare may take to end by itself.
 const END: Duration = Duration::from_secs(5);
 
-static DISCARDED: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
+/// The spares that are starting or ending.
+static UNOWNED: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 
 /// A guard, and a process that waits to become the command.
 #[derive(Debug)]
@@ -31,6 +38,24 @@ pub(crate) struct Spare {
 }
 
 impl Spare {
+    /// Finishes `start` even if the caller stops waiting, and then discards the result.
+    pub(super) async fn started_by(
+        start: impl Future<Output = anyhow::Result<Self>> + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let (answer, started) = tokio::sync::oneshot::channel();
+        UNOWNED.spawn(async move {
+            if let Err(Ok(spare)) = answer.send(start.await) {
+                spare.discard();
+            }
+        });
+        started.await?
+    }
+
+    /// Whether somebody has killed it.
+    pub(crate) fn is_dead(&mut self) -> bool {
+        self.tree.has_guard_ended()
+    }
+
     /// Dropping it would end it too, but with a thread for each.
     pub(crate) fn discard(mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
@@ -39,37 +64,41 @@ impl Spare {
             let dead = async { while self.tree.next().await.is_ok_and(|event| event != Event::AllDead) {} };
             _ = tokio::time::timeout(END, dead).await;
         };
-        DISCARDED.spawn_on(end, &runtime);
+        UNOWNED.spawn_on(end, &runtime);
     }
 
-    /// Waits for the end of those that were discarded. No process may outlive this program.
+    /// Waits until none is starting or ending. No process may outlive this program.
     pub(crate) async fn all_ended() {
-        DISCARDED.close();
-        DISCARDED.wait().await;
+        UNOWNED.close();
+        UNOWNED.wait().await;
     }
 }
 
-/// How many spares take half of the tightest limit. The other half is for the commands.
+/// How many further spares take half of what is left under the tightest limit. The other half is for the commands.
 pub(crate) fn room_for_spares() -> usize {
-    let limits = [(Resource::Nofile, FILES), (Resource::Nproc, PROCESSES)];
-    let own = limits.into_iter().filter_map(|(resource, each)| Some(getrlimit(resource).current? / each));
-    own.chain(within_machine(Path::new("/"))).min().map_or(0, |most| (most / 2).try_into().unwrap_or(usize::MAX))
+    let open = std::fs::read_dir("/proc/self/fd").map_or(u64::MAX, |files| files.count() as u64);
+    let limits = [(Resource::Nofile, open, FILES), (Resource::Nproc, 0, PROCESSES)];
+    let own = limits.map(|(resource, used, each)| Some(getrlimit(resource).current?.saturating_sub(used) / each));
+    let most = own.into_iter().flatten().chain(within_machine(Path::new("/"))).min();
+    most.map_or(0, |most| (most / 2).try_into().unwrap_or(usize::MAX))
 }
 
-/// How many spares would fill the memory of the machine, and each limit of this process's control groups.
+/// How many spares would fill the available memory, and each limit of this process's control groups.
 fn within_machine(root: &Path) -> Vec<u64> {
     let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
     // A file without a limit says `max`.
-    let number = |text: &str| text.split_whitespace().find_map(|word| word.parse::<u64>().ok());
-    let mut most = Vec::from_iter(number(&text("proc/meminfo".as_ref())).map(|total_kib| total_kib * 1_024 / BYTES));
+    let number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
+    let kib = text("proc/meminfo".as_ref()).split_once("MemAvailable:").and_then(|(_, rest)| number(rest));
+    let mut most = Vec::from_iter(kib.map(|kib| kib * 1_024 / BYTES));
     // Each line is `number:controllers:path`. Version 2 names no controllers.
     for line in text("proc/self/cgroup".as_ref()).lines() {
         let Some((controllers, path)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(":/")) else {
             continue;
         };
         for group in Path::new(path).ancestors().map(|group| Path::new("sys/fs/cgroup").join(controllers).join(group)) {
-            let files = [("pids.max", PROCESSES), ("memory.max", BYTES), ("memory.limit_in_bytes", BYTES)];
-            most.extend(files.into_iter().filter_map(|(file, each)| Some(number(&text(&group.join(file)))? / each)));
+            let read = |file| number(&text(&group.join(file)));
+            let left = |(limit, used, each)| Some(read(limit)?.saturating_sub(read(used).unwrap_or(0)) / each);
+            most.extend(GROUP_LIMITS.into_iter().filter_map(left));
         }
     }
     most
@@ -80,20 +109,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_of_both_versions_and_of_outer_groups_count() {
+    fn what_is_left_in_both_versions_and_in_outer_groups_counts() {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in [
-            ("proc/meminfo", "MemTotal:        2097152 kB\nMemFree: 1 kB\n"),
+            ("proc/meminfo", "MemTotal:  9999999 kB\nMemAvailable:   2097152 kB\n"),
             ("proc/self/cgroup", "4:memory:/docker/id\n0::/slice/unit\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n"),
+            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "134217728\n"),
             ("sys/fs/cgroup/slice/unit/pids.max", "max\n"),
             ("sys/fs/cgroup/slice/unit/memory.max", "134217728\n"),
-            ("sys/fs/cgroup/slice/pids.max", "100\n"),
+            ("sys/fs/cgroup/slice/unit/memory.current", "67108864\n"),
+            ("sys/fs/cgroup/slice/pids.max", "200\n"),
+            ("sys/fs/cgroup/slice/pids.current", "110\n"),
         ] {
             let path = root.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        assert_eq!(within_machine(root.path()), [1_024, 256, 64, 50]);
+        assert_eq!(within_machine(root.path()), [1_024, 192, 32, 45]);
     }
 }

@@ -62,6 +62,10 @@ impl ProcessTree {
         false
     }
 
+    pub(crate) fn has_guard_ended(&mut self) -> bool {
+        true
+    }
+
     pub(crate) async fn kill_at(&mut self, _: Duration) {}
     pub(crate) async fn signal(&mut self, _: i32) {}
     pub(crate) async fn signal_rest(&mut self, _: i32) {}

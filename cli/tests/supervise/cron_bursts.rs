@@ -59,9 +59,12 @@ fn run_uses_its_spare_and_has_its_own_variables() {
 #[test]
 fn run_whose_spare_was_killed_starts_anew() {
     let (place, cron, waiting) = parked();
+    // The guards have no time to notice it.
     let guards = children(cron.pid());
-    outlive(&guards, || waiting.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap()));
+    guards.iter().for_each(|pid| kill_process(*pid, Signal::STOP).unwrap());
+    outlive(&waiting, || waiting.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap()));
     resume(&place);
+    guards.iter().for_each(|pid| _ = kill_process(*pid, Signal::CONT));
     assert!(!place.lines("output").concat().contains("code=137"), "{:#?}", place.lines("output"));
 }
 

@@ -79,9 +79,9 @@ impl Kept {
     }
 
     async fn prepare(&self, jobs: &[usize], due: SystemTime) -> anyhow::Result<()> {
-        let room = room_for_spares().saturating_sub(self.0.iter().filter(|slot| slot.spare().is_some()).count());
         let slots: Vec<&Slot> = jobs.iter().map(|job| &*self.0[*job]).collect();
-        let mut wanted = slots.into_iter().filter(|slot| slot.wants_spare()).take(room);
+        slots.iter().filter_map(|slot| slot.spare().take_if(Spare::is_dead)).for_each(Spare::discard);
+        let mut wanted = slots.into_iter().filter(|slot| slot.wants_spare()).take(room_for_spares());
         while now() < due
             && let Some(slot) = wanted.next()
         {

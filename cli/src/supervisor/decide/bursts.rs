@@ -40,7 +40,9 @@ impl<F: Fn(usize, SystemTime) -> Option<SystemTime>> Bursts<F> {
     }
 
     pub(crate) fn next(&mut self, now: SystemTime) -> BurstStep {
-        let expired: Vec<usize> = self.kept.extract_if(.., |_, until| *until <= now).map(|(job, _)| job).collect();
+        // If the end is further away, the clock was set back.
+        let is_kept = |end: SystemTime| now < end && end <= now + 2 * LONGEST;
+        let expired: Vec<usize> = self.kept.extract_if(.., |_, end| !is_kept(*end)).map(|(job, _)| job).collect();
         if !expired.is_empty() {
             return BurstStep::Discard(expired);
         }
@@ -113,6 +115,14 @@ mod tests {
     #[test]
     fn processes_for_a_later_time_are_not_discarded() {
         assert!(steps(&[1; 8], 0, 30).iter().all(|step| step.1 == "prepare"));
+    }
+
+    #[test]
+    fn processes_are_discarded_if_the_clock_is_set_back() {
+        let due = UNIX_EPOCH + Duration::from_secs(3_600);
+        let mut bursts = Bursts::new(CROWD, |_, after| (after < due).then_some(due), UNIX_EPOCH);
+        assert_eq!(bursts.next(due - MARGIN), BurstStep::Prepare((0..CROWD).collect(), due));
+        assert_eq!(bursts.next(UNIX_EPOCH), BurstStep::Discard((0..CROWD).collect()));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, set_child_subreaper, setpgid,
     setpriority_process, setsid, test_kill_process_group, wait,
 };
+use rustix::stdio::dup2_stdin;
 use rustix::thread::set_name;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
@@ -113,6 +114,10 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
         // Without the terminal, the command leads its own group.
         .process_group(Pid::as_raw(group))
         .spawn()?;
+    if options.setup.is_parked {
+        // Then only the shim reads that pipe, and the write that lets it go fails if it is dead.
+        dup2_stdin(&timer)?;
+    }
     let command = Pid::from_child(&command);
     let group = group.unwrap_or(command);
     leave_session(group)?;

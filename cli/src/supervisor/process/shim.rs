@@ -50,7 +50,7 @@ pub(super) struct Shim {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Setup {
     allow_new_privileges: bool,
-    is_parked: bool,
+    pub(super) is_parked: bool,
     open_files: Option<u64>,
     user: Option<User>,
 }

@@ -151,12 +151,16 @@ impl ProcessTree {
         let variables = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
         let go = line(&Go { deadline: kill_at, variables });
         // Such a write is done whole or not at all, and does not wait.
-        if go.len() > PIPE_BUF || boot_time() >= kill_at || !matches!(self.guard.try_wait(), Ok(None)) {
+        if go.len() > PIPE_BUF || boot_time() >= kill_at || self.has_guard_ended() {
             return false;
         }
         // The deadline comes before the command.
         self.kill_at = kill_at;
         self.tell(ToGuard::KillAt(kill_at)).await && gate.write_all(&go).is_ok()
+    }
+
+    pub(crate) fn has_guard_ended(&mut self) -> bool {
+        !matches!(self.guard.try_wait(), Ok(None))
     }
 
     /// Moves the time at which the guard kills everything.
