@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dynamo_elector::EndReason;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -29,6 +30,8 @@ use crate::connect::KILL_MARGIN;
 static STARTING: Semaphore = Semaphore::const_new(8);
 /// A guard needs a deadline. A parked command does nothing and ends with this program, so its deadline never comes.
 const PARKED: Duration = Duration::from_secs(u32::MAX as u64);
+
+type Start<'a> = BoxFuture<'a, anyhow::Result<ProcessTree>>;
 
 /// The command and how it is stopped.
 #[derive(Debug, Clone)]
@@ -193,7 +196,7 @@ impl Supervisor {
         let deadline = || self.facts(lease).first_deadline();
         if let Some(mut spare) = spare {
             if spare.tree.let_go(&command.variables[spare.variables..], deadline()).await {
-                return self.printing(spare.output, lease, self.execute(lease, async { Ok(spare.tree) })).await;
+                return self.printing(spare.output, lease, async { Ok(spare.tree) }.boxed()).await;
             }
             spare.discard();
         }
@@ -204,15 +207,17 @@ impl Supervisor {
             let _starting = starting;
             ProcessTree::start(&command, pipes, self.guarded.as_ref(), deadline).await
         };
-        self.printing(output, lease, self.execute(lease, start)).await
+        self.printing(output, lease, start.boxed()).await
     }
 
     async fn printing(
         &self,
         output: Option<[PipeReader; 2]>,
         lease: &impl Lease,
-        run: impl Future<Output = anyhow::Result<Outcome>> + Send,
+        start: Start<'_>,
     ) -> anyhow::Result<Outcome> {
+        // Each future that is passed on would have several copies of it on the stack.
+        let run = Box::pin(self.execute(lease, start));
         let Some((output, (label, tail))) = output.zip(self.label.as_ref()) else { return run.await };
         print_lines(output, label, tail, either(lease.ended(), self.stop.insisted()), run).await?
     }
@@ -221,11 +226,7 @@ impl Supervisor {
         facts(lease, self.stop.signal().filter(|_| self.command.kind != Kind::Job))
     }
 
-    async fn execute(
-        &self,
-        lease: &impl Lease,
-        start: impl Future<Output = anyhow::Result<ProcessTree>> + Send,
-    ) -> anyhow::Result<Outcome> {
+    async fn execute(&self, lease: &impl Lease, start: Start<'_>) -> anyhow::Result<Outcome> {
         let mut forwarded = match self.command.kind {
             Kind::Main | Kind::Sibling => self.stop.forwarded(),
             Kind::Hook | Kind::Job => futures::stream::pending().boxed(),
@@ -309,8 +310,6 @@ impl Drop for Shown<'_> {
 
 #[cfg(test)]
 mod tests {
-    use futures::future::BoxFuture;
-
     use super::*;
 
     /// Ends at this time of [`boot_time`].
