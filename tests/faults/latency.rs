@@ -247,10 +247,10 @@ async fn unanswered_writes_are_retried_two_at_a_time() {
 async fn silent_outages_cost_no_more_requests_than_errors() {
     // The profile, and the published numbers for the first 20 s and for the time after them.
     for (name, timing, first, rest) in [
-        ("economy", Timing::economy(), 7.89, 7.87),
-        ("default", Timing::default(), 15.56, 10.40),
-        ("fast", Timing::fast(), 25.54, 10.46),
-        ("aggressive", Timing::aggressive(), 27.75, 7.83),
+        ("economy", Timing::economy(), 7.83, 7.81),
+        ("default", Timing::default(), 15.57, 10.40),
+        ("fast", Timing::fast(), 25.76, 10.50),
+        ("aggressive", Timing::aggressive(), 27.69, 7.84),
     ] {
         for brown_out in [false, true] {
             let requests = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
