@@ -35,12 +35,12 @@ fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
     let mut leader = place.supervise(&["--restart", "never"], script);
     wait_until("the command", || !place.lines("alive").is_empty());
     kill_process(guard_of(&leader), Signal::STOP).unwrap();
-    for _ in 0..1_000 {
+    // Signals that arrive before the leader runs again count as one, so no fixed number is enough on a busy machine.
+    wait_until("the end", || {
         // It may have ended.
         _ = kill_process(leader.pid(), Signal::USR1);
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    wait_until("the end", || leader.0.try_wait().unwrap().is_some());
+        leader.0.try_wait().unwrap().is_some()
+    });
     place.assert_quiet("alive");
 }
 
