@@ -49,8 +49,9 @@ pub(crate) struct Contention {
     crowd: Duration,
     /// Another client has had the lock while this one wanted it.
     has_rival: bool,
-    /// Since its last turn, a whole turn of another client has fitted between a read and the claim of this one. It is so
-    /// distant that it claims only at open turns, or what it has found free twice.
+    /// A whole turn of another client has fitted between a read and the latest claim of this one. It is so distant that
+    /// it claims only at open turns, or what it has found free twice. Earlier claims do not count: one slow message
+    /// would then keep a client of a crowd, where nobody holds back, out of most races.
     is_outrun: bool,
     streak: Streak,
     /// From a release until somebody takes the lock.
@@ -134,8 +135,9 @@ impl Contention {
     pub(crate) fn lost(&mut self, known: &Observation, token: u64, claimed: Moment, now: Moment) {
         let turns_over = known.next_token().saturating_sub(token).saturating_sub(known.held_until().is_some().into());
         // A claim on what was seen long ago says nothing about distance.
-        if turns_over > 0 && claimed.since(self.last_seen) <= FIRST_PAUSE {
-            (self.is_outrun, self.round_trip) = (true, now.since(claimed));
+        self.is_outrun = turns_over > 0 && claimed.since(self.last_seen) <= FIRST_PAUSE;
+        if self.is_outrun {
+            self.round_trip = now.since(claimed);
         } else {
             self.crowd = self.crowd.saturating_add(CROWD_STEP);
         }

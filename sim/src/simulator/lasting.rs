@@ -48,9 +48,26 @@ fn distance(seed: u64) -> Result<(), String> {
     let mut round_trips = vec![near; rng.usize(1..=4)];
     round_trips.push(near * 4);
     let (turns, _) = World::new(hot_lock(round_trips, hold, Duration::from_secs(300)), rng, false).count_turns()?;
+    is_fair(&turns).then_some(()).ok_or(format!("distance: turns {turns:?}, {near:?} away, holds of {hold:?}"))
+}
+
+/// A crowd of clients at one distance loops on a lock. For 200 s some messages are slow, which makes their clients look
+/// distant.
+fn crowd(seed: u64) -> Result<(), String> {
+    let mut rng = Rng::with_seed(seed);
+    let (clients, slow, max_delay) = (rng.u32(30..=80), 0.2 * rng.f64(), millis(rng.u64(100..600)));
+    let quiet = Duration::from_secs(200);
+    let calm = hot_lock(vec![millis(20); clients as usize], millis(50), quiet + Duration::from_secs(3) * clients);
+    let (turns, _) = World::new(Scenario { slow, max_delay, quiet, ..calm }, rng, false).count_turns()?;
+    is_fair(&turns)
+        .then_some(())
+        .ok_or(format!("crowd: turns {turns:?}, {slow:.2} of messages take up to {max_delay:?}"))
+}
+
+/// Whether each client has had a fifth of an even share.
+fn is_fair(turns: &[u64]) -> bool {
     let even = turns.iter().sum::<u64>() / turns.len() as u64;
-    let is_fair = turns.iter().all(|turns| turns * 5 >= even);
-    is_fair.then_some(()).ok_or(format!("distance: turns {turns:?}, {near:?} away, holds of {hold:?}"))
+    turns.iter().all(|turns| turns * 5 >= even)
 }
 
 /// The delay that so many leases survive, as `docs/guarantees.md` states it.
@@ -114,6 +131,11 @@ fn overloaded_lock_serves_its_capacity() {
 #[test]
 fn distant_client_gets_a_fifth_of_an_even_share() {
     assert_eq!(search(distance), Ok(()));
+}
+
+#[test]
+fn slow_messages_starve_no_client_of_a_crowd() {
+    assert_eq!(search(crowd), Ok(()));
 }
 
 #[test]

@@ -126,7 +126,8 @@ impl World {
         let several = valid > 1 && stopped > 0;
         self.stats.counts.exclusion_lost_to_hypervisor += u64::from(several && !self.several_valid);
         self.several_valid = several;
-        if now >= self.quiet {
+        // Nodes that take turns have no lasting leader.
+        if now >= self.quiet && self.scenario.turn.is_none() {
             self.check_liveness(now);
         }
     }

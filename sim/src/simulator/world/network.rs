@@ -7,13 +7,15 @@ const RETRIES: u32 = 3;
 
 impl World {
     pub(super) fn network_delay(&mut self) -> u64 {
-        let slow = self.scenario.slow;
-        if self.happens(slow) {
+        self.slow_delay().unwrap_or_else(|| self.rng.u64(1_000_000..15_000_000))
+    }
+
+    /// The delay of a message, if it is one of the slow ones.
+    fn slow_delay(&mut self) -> Option<u64> {
+        self.happens(self.scenario.slow).then(|| {
             self.stats.counts.slowed += 1;
             self.rng.u64(0..nanos(self.scenario.max_delay))
-        } else {
-            self.rng.u64(1_000_000..15_000_000)
-        }
+        })
     }
 
     /// How much later responses are with a slow store.
@@ -28,10 +30,8 @@ impl World {
 
     /// When a message arrives that this node sends or gets now.
     fn delayed_for(&mut self, node: usize) -> u64 {
-        match self.scenario.round_trips.get(node) {
-            Some(round_trip) => self.now + nanos(round_trip.mul_f64(0.45 + 0.1 * self.rng.f64())),
-            None => self.delayed(),
-        }
+        let Some(&round_trip) = self.scenario.round_trips.get(node) else { return self.delayed() };
+        self.now + self.slow_delay().unwrap_or_else(|| nanos(round_trip.mul_f64(0.45 + 0.1 * self.rng.f64())))
     }
 
     pub(super) fn send(&mut self, index: usize, caller: Option<u64>, sent: SentAt, request: Request) {
