@@ -3,6 +3,7 @@
 
 mod catalog;
 mod event;
+mod facade;
 mod former_names;
 mod gauge_state;
 mod meter;
@@ -22,11 +23,13 @@ use crate::panics::catch_panic;
 use crate::store::Op;
 use crate::wake::Completion;
 pub(crate) use catalog::MetricSource;
+use catalog::Route;
 pub(crate) use event::{ElectionLabels, Event, LockEvent, Name};
 #[cfg(feature = "schedule")]
 pub(crate) use event::{JobEvent, JobGauges};
 #[cfg(feature = "shards")]
 pub(crate) use event::{ShardEvent, ShardGauges};
+use facade::Facade;
 use gauge_state::GaugeState;
 use meter::Meter;
 use progress::Progress;
@@ -156,13 +159,14 @@ async fn record_events(
     election_labels: ElectionLabels,
 ) {
     let table = Name::clone(&source.table);
-    let mut meter = Meter::new(source, gauges, election_labels);
+    let meter = |facade| Meter::new(Route { source: source.clone(), facade }, Arc::clone(&gauges), election_labels);
+    let mut meters = Facade::ALL.map(meter);
     let mut tracer = Tracer::new(table);
-    catch_panic(|| meter.register());
+    catch_panic(|| meters.iter_mut().for_each(Meter::register));
     while let Some(event) = events.recv().await {
         progress.begin();
         let lost = progress.take_unreported();
-        let reported = lost == 0 || catch_panic(|| meter.lost(lost));
+        let reported = lost == 0 || catch_panic(|| meters.iter_mut().for_each(|meter| meter.lost(lost)));
         let warned = lost == 0
             || catch_panic(|| {
                 tracing::warn!(lost, "events were dropped: a recorder or subscriber is too slow, or panicked");
@@ -170,9 +174,9 @@ async fn record_events(
         if !reported {
             progress.add_unreported(lost);
         }
-        let metered = catch_panic(|| meter.record(&event));
+        let metered = catch_panic(|| meters.iter_mut().for_each(|meter| meter.record(&event)));
         // The panic may have interrupted an update of the gauges.
-        let updated = metered || catch_panic(|| meter.update_gauges());
+        let updated = metered || catch_panic(|| meters.iter_mut().for_each(Meter::update_gauges));
         let traced = catch_panic(|| tracer.record(&event));
         if !metered || !traced {
             progress.add_lost(1);

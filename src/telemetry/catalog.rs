@@ -11,22 +11,12 @@
 //!   lateness on the first. A run that an operator requests is never late.
 //! - A run is `interrupted` if its leader crashed or lost the lease.
 
-use std::sync::Arc;
-
-use metrics::{Counter, Gauge, Histogram, Label, SharedString, Unit};
-
 use super::event::{CALLBACKS, MISSED, Name, RUN_OUTCOMES};
-use super::former_names::{self, Both};
+use super::facade::{Counter, Facade, Gauge, Histogram, Key, Kind, Series, Text, Unit};
+use super::former_names;
 use crate::error::ErrorKind;
 use crate::protocol::{EndReason, ReleaseOutcome};
 use crate::store::Op;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-}
 
 /// The possible values of a label. All are known in advance, so every series exists at 0 from the start.
 /// Otherwise Prometheus' `increase()` would miss the first event of a series.
@@ -175,22 +165,29 @@ pub(crate) struct MetricSource {
     pub(crate) former_names: bool,
 }
 
+/// Whose metrics a meter records, and through which version of `metrics`.
+#[derive(Debug, Clone)]
+pub(super) struct Route {
+    pub(super) source: MetricSource,
+    pub(super) facade: Facade,
+}
+
 /// The labels of a value. `name` is absent for metrics of the client, and where elections have no labels.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MetricLabels<'a> {
-    pub(super) source: &'a MetricSource,
+    pub(super) route: &'a Route,
     pub(super) name: Option<&'a Name>,
     pub(super) job: Option<&'a Name>,
 }
 
 impl Metric {
-    fn labels(self, labels: MetricLabels<'_>, value: Option<&'static str>) -> Vec<Label> {
-        let shared = |label, text: &Name| Label::new(label, SharedString::from_shared(Name::clone(text)));
-        let name = labels.name.filter(|_| self.scope != Scope::Client).map(|name| shared("name", name));
-        let job = labels.job.filter(|_| self.scope == Scope::Job).map(|job| shared("job_name", job));
-        let own = self.label.zip(value).map(|((label, _), value)| Label::from_static_parts(label, value));
+    fn key<'a>(self, name: &'static str, labels: MetricLabels<'a>, value: Option<&'static str>) -> Key<'a> {
+        let election = labels.name.filter(|_| self.scope != Scope::Client).map(|name| ("name", Text::Shared(name)));
+        let job = labels.job.filter(|_| self.scope == Scope::Job).map(|job| ("job_name", Text::Shared(job)));
+        let own = self.label.zip(value).map(|((label, _), value)| (label, Text::Fixed(value)));
         // Elections with the same name in two tables are unrelated.
-        name.into_iter().chain(job).chain(own).chain([shared("table", &labels.source.table)]).collect()
+        let table = Some(("table", Text::Shared(&labels.route.source.table)));
+        Key { name, labels: [election, job, own, table].into_iter().flatten().collect() }
     }
 
     fn is_of_group(self) -> bool {
@@ -198,37 +195,30 @@ impl Metric {
     }
 
     fn former_name(self, labels: MetricLabels<'_>) -> Option<&'static str> {
-        former_names::of_metric(self.name).filter(|_| labels.source.former_names)
+        former_names::of_metric(self.name).filter(|_| labels.route.source.former_names)
     }
 
-    /// Looked up at each use, since a handle taken before a recorder is installed records nothing.
-    pub(super) fn counter(self, labels: MetricLabels<'_>, value: Option<&'static str>) -> Counter {
-        let counter = metrics::counter!(self.name, self.labels(labels, value));
-        let Some(former) = self.former_name(labels) else { return counter };
-        let former = metrics::counter!(former, self.labels(labels, value.map(former_names::of_value)));
-        Counter::from_arc(Arc::new(Both([counter, former])))
+    fn series<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Series<'a> {
+        let former = self.former_name(labels).map(|name| self.key(name, labels, value.map(former_names::of_value)));
+        Series { facade: labels.route.facade, key: self.key(self.name, labels, value), former }
     }
 
-    pub(super) fn gauge(self, labels: MetricLabels<'_>, value: Option<&'static str>) -> Gauge {
-        let gauge = metrics::gauge!(self.name, self.labels(labels, value));
-        let Some(former) = self.former_name(labels) else { return gauge };
-        Gauge::from_arc(Arc::new(Both([gauge, metrics::gauge!(former, self.labels(labels, value))])))
+    pub(super) fn counter<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Counter<'a> {
+        Counter(self.series(labels, value))
     }
 
-    pub(super) fn histogram(self, labels: MetricLabels<'_>) -> Histogram {
-        let histogram = metrics::histogram!(self.name, self.labels(labels, None));
-        let Some(former) = self.former_name(labels) else { return histogram };
-        Histogram::from_arc(Arc::new(Both([histogram, metrics::histogram!(former, self.labels(labels, None))])))
+    pub(super) fn gauge<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Gauge<'a> {
+        Gauge(self.series(labels, value))
+    }
+
+    pub(super) fn histogram(self, labels: MetricLabels<'_>) -> Histogram<'_> {
+        Histogram(self.series(labels, None))
     }
 
     fn describe(self, labels: MetricLabels<'_>) {
-        let former = self.former_name(labels).map(|name| (name, format!("Deprecated: use {}", self.name).into()));
-        for (name, help) in [(self.name, SharedString::from(self.help))].into_iter().chain(former) {
-            match self.kind {
-                Kind::Counter => metrics::describe_counter!(name, self.unit, help),
-                Kind::Gauge => metrics::describe_gauge!(name, self.unit, help),
-                Kind::Histogram => metrics::describe_histogram!(name, self.unit, help),
-            }
+        let former = self.former_name(labels).map(|name| (name, format!("Deprecated: use {}", self.name)));
+        for (name, help) in [(self.name, self.help.to_owned())].into_iter().chain(former) {
+            labels.route.facade.describe(name, self.kind, self.unit, help);
         }
     }
 
@@ -242,15 +232,15 @@ impl Metric {
             match self.kind {
                 Kind::Counter => self.counter(labels, value).increment(0),
                 Kind::Gauge => self.gauge(labels, value).increment(0.0),
-                Kind::Histogram => drop(self.histogram(labels)),
+                Kind::Histogram => self.histogram(labels).create(),
             }
         }
     }
 }
 
 /// Describes all metrics, and creates the series of a client.
-pub(super) fn register_client(source: &MetricSource) {
-    let labels = MetricLabels { source, name: None, job: None };
+pub(super) fn register_client(route: &Route) {
+    let labels = MetricLabels { route, name: None, job: None };
     ALL.iter().for_each(|metric| metric.describe(labels));
     ALL.iter().filter(|metric| metric.scope == Scope::Client).for_each(|metric| metric.register(labels));
 }

@@ -1,8 +1,6 @@
 //! Deprecated names of metrics. Each value is recorded under both names, so that existing alerts go on working.
 //! The command line does not export the deprecated names.
 
-use metrics::{Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn};
-
 /// The former name of a metric, if it had one.
 pub(super) fn of_metric(name: &'static str) -> Option<&'static str> {
     Some(match name {
@@ -28,38 +26,5 @@ pub(super) fn of_value(value: &'static str) -> &'static str {
         "unresponsive" => "silent",
         "table_incompatible" => "table_unfit",
         same => same,
-    }
-}
-
-/// One series under both its names.
-pub(super) struct Both<T>(pub(super) [T; 2]);
-
-impl CounterFn for Both<Counter> {
-    fn increment(&self, value: u64) {
-        self.0.iter().for_each(|counter| counter.increment(value));
-    }
-
-    fn absolute(&self, value: u64) {
-        self.0.iter().for_each(|counter| counter.absolute(value));
-    }
-}
-
-impl GaugeFn for Both<Gauge> {
-    fn increment(&self, value: f64) {
-        self.0.iter().for_each(|gauge| gauge.increment(value));
-    }
-
-    fn decrement(&self, value: f64) {
-        self.0.iter().for_each(|gauge| gauge.decrement(value));
-    }
-
-    fn set(&self, value: f64) {
-        self.0.iter().for_each(|gauge| gauge.set(value));
-    }
-}
-
-impl HistogramFn for Both<Histogram> {
-    fn record(&self, value: f64) {
-        self.0.iter().for_each(|histogram| histogram.record(value));
     }
 }

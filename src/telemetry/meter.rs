@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::Gauge;
-
-use super::catalog::{self, MetricLabels, MetricSource};
+use super::catalog::{self, MetricLabels, Route};
 use super::event::{ElectionLabels, Event, JobEvent, JobGauges, LockEvent, Name, ShardEvent};
+use super::facade::Gauge;
 use super::gauge_state::{ElectionState, GaugeState};
 
-/// Belongs to the telemetry thread.
+/// Belongs to the telemetry thread, which has one for each version of `metrics`: their recorders change independently.
 pub(super) struct Meter {
-    source: MetricSource,
+    route: Route,
     gauges: Arc<GaugeState>,
     election_labels: ElectionLabels,
     /// The address of the recorder that has `reported` and `locks_held`.
@@ -49,9 +48,9 @@ impl WatchdogAges {
 }
 
 impl Meter {
-    pub(super) fn new(source: MetricSource, gauges: Arc<GaugeState>, election_labels: ElectionLabels) -> Self {
+    pub(super) fn new(route: Route, gauges: Arc<GaugeState>, election_labels: ElectionLabels) -> Self {
         Self {
-            source,
+            route,
             gauges,
             election_labels,
             recorder: None,
@@ -66,13 +65,13 @@ impl Meter {
     ///
     /// An application may install its recorder after it has built the client.
     pub(super) fn register(&mut self) {
-        let address = metrics::with_recorder(|recorder| std::ptr::from_ref(recorder).cast::<()>().addr());
+        let address = self.route.facade.recorder();
         if self.recorder != Some(address) {
             self.recorder = Some(address);
             self.reported.clear();
             self.jobs.clear();
             self.locks_held = 0;
-            catalog::register_client(&self.source);
+            catalog::register_client(&self.route);
             self.update_gauges();
         }
     }
@@ -80,7 +79,7 @@ impl Meter {
     /// Counts lost events. The gauges get what those events had changed.
     pub(super) fn lost(&mut self, events: u64) {
         self.register();
-        catalog::EVENTS_DROPPED.counter(client(&self.source), None).increment(events);
+        catalog::EVENTS_DROPPED.counter(client(&self.route), None).increment(events);
         self.update_gauges();
     }
 
@@ -110,8 +109,8 @@ impl Meter {
 
     fn update_election(&mut self, name: &Name) {
         let current = self.gauges.election(name);
-        let source = self.source.clone();
-        let labels = labels(&source, self.election_labels, name);
+        let route = self.route.clone();
+        let labels = labels(&route, self.election_labels, name);
         if !self.reported.contains_key(name) {
             if current.is_none() {
                 return;
@@ -137,8 +136,8 @@ impl Meter {
         }
         // A removed job must not look overdue.
         let current = known.unwrap_or_default();
-        let source = self.source.clone();
-        let labels = MetricLabels { job: Some(job), ..labels(&source, self.election_labels, name) };
+        let route = self.route.clone();
+        let labels = MetricLabels { job: Some(job), ..labels(&route, self.election_labels, name) };
         let jobs = self.jobs.entry(Name::clone(name)).or_default();
         if !jobs.contains_key(job) {
             catalog::register_job(labels);
@@ -159,22 +158,22 @@ impl Meter {
 
     fn update_locks(&mut self) {
         let current = self.gauges.locks_held();
-        update(&mut self.locks_held, current, || catalog::LOCKS_HELD.gauge(client(&self.source), None));
+        update(&mut self.locks_held, current, || catalog::LOCKS_HELD.gauge(client(&self.route), None));
     }
 
     /// Elections without labels share one gauge. It shows the highest age, so that one blocked runtime is not hidden by
     /// many others.
     fn watchdog(&mut self, name: &Name, age: Option<Duration>) {
-        let labels = labels(&self.source, self.election_labels, name);
+        let labels = labels(&self.route, self.election_labels, name);
         self.watchdog_ages.set(name, age);
         let age = if labels.name.is_some() { age.unwrap_or_default() } else { self.watchdog_ages.highest() };
         catalog::WATCHDOG_AGE.gauge(labels, None).set(age.as_secs_f64());
     }
 
     fn count(&mut self, event: &Event) {
-        let (source, election_labels) = (self.source.clone(), self.election_labels);
-        let labels = |name| labels(&source, election_labels, name);
-        let client = client(&source);
+        let (route, election_labels) = (self.route.clone(), self.election_labels);
+        let labels = |name| labels(&route, election_labels, name);
+        let client = client(&route);
         match event {
             Event::Requests { op, count, units } => {
                 catalog::REQUESTS.counter(client, Some(op.as_str())).increment(*count);
@@ -248,7 +247,7 @@ impl Meter {
     /// Locks have no label for their key: there may be as many keys as orders or files.
     fn count_lock(&mut self, what: &LockEvent) {
         self.update_locks();
-        let client = client(&self.source);
+        let client = client(&self.route);
         match what {
             LockEvent::Acquired { .. } => catalog::LOCKS_ACQUIRED.counter(client, None).increment(1),
             LockEvent::Ended { reason, .. } => {
@@ -333,19 +332,19 @@ fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
 
 /// Adds to a gauge what has changed. `reported` follows afterwards, since a recorder that panics has not taken the
 /// change.
-fn update<T: Copy + PartialEq + Into<f64>>(reported: &mut T, current: T, gauge: impl FnOnce() -> Gauge) {
+fn update<'a, T: Copy + PartialEq + Into<f64>>(reported: &mut T, current: T, gauge: impl FnOnce() -> Gauge<'a>) {
     if *reported != current {
         gauge().increment(current.into() - (*reported).into());
         *reported = current;
     }
 }
 
-fn client(source: &MetricSource) -> MetricLabels<'_> {
-    MetricLabels { source, name: None, job: None }
+fn client(route: &Route) -> MetricLabels<'_> {
+    MetricLabels { route, name: None, job: None }
 }
 
-fn labels<'a>(source: &'a MetricSource, election_labels: ElectionLabels, name: &'a Name) -> MetricLabels<'a> {
-    MetricLabels { source, name: Some(name).filter(|_| election_labels == ElectionLabels::Each), job: None }
+fn labels<'a>(route: &'a Route, election_labels: ElectionLabels, name: &'a Name) -> MetricLabels<'a> {
+    MetricLabels { route, name: Some(name).filter(|_| election_labels == ElectionLabels::Each), job: None }
 }
 
 #[cfg(test)]

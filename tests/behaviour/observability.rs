@@ -100,6 +100,35 @@ async fn all_metric_series_start_at_zero() {
     assert!(late.is_empty(), "{late:#?}");
 }
 
+/// An application has a recorder of one version of `metrics`, and may install another one later.
+#[tokio::test(start_paused = true)]
+async fn recorders_of_both_metrics_versions_get_every_series() {
+    use metrics_exporter_prometheus_018::{Matcher, PrometheusBuilder};
+    let buckets = PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".into()), scrape::BUCKETS);
+    let (older, current) = (buckets.unwrap().build_recorder(), recorder());
+    let lines = |text: String| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
+    let _older = metrics_024::set_default_local_recorder(&older);
+    let counted = metrics::set_default_local_recorder(&current);
+    let scenario = Scenario::start().await;
+    scenario.run_terms().await;
+    scenario.lose_lock().await;
+    scenario.run_jobs().await;
+    let _leadership = scenario.elector.campaign().await.unwrap();
+    sleep(1).await;
+    let of_older = lines(older.handle().render());
+    assert!(of_older.len() > 300, "{of_older:#?}");
+    assert_eq!(of_older, lines(current.handle().render()));
+
+    // A new recorder gets the gauges, and the recorder of the other version does not get them a second time.
+    drop(counted);
+    let later = recorder();
+    let _counted = metrics::set_default_local_recorder(&later);
+    sleep(5_000).await;
+    let leads = r#"leader_election_master_status{name="e",table="locks"} 1"#;
+    assert!(lines(later.handle().render()).contains(leads));
+    assert!(lines(older.handle().render()).contains(leads));
+}
+
 /// The scraped values agree with the events.
 #[tokio::test(start_paused = true)]
 async fn scraped_values_match_events() {

@@ -4,7 +4,9 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::*;
 use crate::protocol::EndReason;
+use crate::telemetry::MetricSource;
 use crate::telemetry::event::CALLBACKS;
+use crate::telemetry::facade::Facade;
 
 /// A meter with its own recorder, which gets events as from the queue.
 struct Harness {
@@ -17,7 +19,7 @@ impl Harness {
     fn new(election_labels: ElectionLabels) -> Self {
         let (recorder, gauges) = (PrometheusBuilder::new().build_recorder(), Arc::new(GaugeState::default()));
         let meter =
-            metrics::with_local_recorder(&recorder, || Meter::new(source(), Arc::clone(&gauges), election_labels));
+            metrics::with_local_recorder(&recorder, || Meter::new(route(), Arc::clone(&gauges), election_labels));
         Self { recorder, meter, gauges }
     }
 
@@ -103,7 +105,7 @@ fn gauges_add_up_across_clients_of_a_process() {
     harness.send(&registered("a"));
     harness.send(&elected("a"));
     metrics::with_local_recorder(&harness.recorder, || {
-        let mut meter = Meter::new(source(), Arc::clone(&other), ElectionLabels::Each);
+        let mut meter = Meter::new(route(), Arc::clone(&other), ElectionLabels::Each);
         other.apply(&registered("a"));
         meter.record(&registered("a"));
     });
@@ -133,7 +135,7 @@ fn gauges_recover_after_dropped_events() {
 #[test]
 fn late_recorder_receives_all_metrics() {
     let gauges = Arc::new(GaugeState::default());
-    let mut meter = Meter::new(source(), Arc::clone(&gauges), ElectionLabels::Each);
+    let mut meter = Meter::new(route(), Arc::clone(&gauges), ElectionLabels::Each);
     for event in [registered("a"), elected("a")] {
         gauges.apply(&event);
         meter.record(&event);
@@ -224,7 +226,7 @@ fn job_gauges_recover_after_dropped_events() {
 #[test]
 fn late_recorder_receives_series_of_jobs() {
     let gauges = Arc::new(GaugeState::default());
-    let mut meter = Meter::new(source(), Arc::clone(&gauges), ElectionLabels::Each);
+    let mut meter = Meter::new(route(), Arc::clone(&gauges), ElectionLabels::Each);
     for event in [registered("a"), job_event(JobEvent::Registered), recorded(60.0, 0.0)] {
         gauges.apply(&event);
         meter.record(&event);
@@ -247,6 +249,6 @@ fn jobs_of_elections_without_labels_have_no_gauges() {
     }
 }
 
-fn source() -> MetricSource {
-    MetricSource { table: "locks".into(), former_names: false }
+fn route() -> Route {
+    Route { source: MetricSource { table: "locks".into(), former_names: false }, facade: Facade::V0_25 }
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
+pub(super) const BUCKETS: &[f64] = &[0.1, 1.0, 10.0, 60.0];
+
 /// A recorder, set up as in the document.
 pub(crate) fn recorder() -> PrometheusRecorder {
     let seconds = Matcher::Suffix("_seconds".into());
-    PrometheusBuilder::new().set_buckets_for_metric(seconds, &[0.1, 1.0, 10.0, 60.0]).unwrap().build_recorder()
+    PrometheusBuilder::new().set_buckets_for_metric(seconds, BUCKETS).unwrap().build_recorder()
 }
 
 /// The parsed text of a scrape.
