@@ -108,7 +108,7 @@ capacity:
 # than 5 µs to a heartbeat or a read.
 # Times the protocol's steps, `is_valid`, and heartbeats and reads beyond the SDK. Needs a quiet machine.
 bench-core *FLAGS:
-    cargo bench -p dynamo-elector-sim --bench steps -- {{FLAGS}}
+    cargo bench -p dynamo-elector-tables --bench steps -- {{FLAGS}}
     cargo bench -p dynamo-elector --bench core -- {{FLAGS}}
 
 # Counts the instructions of the same and checks their limits; installs Debian's Valgrind if there is none.
@@ -124,7 +124,7 @@ mutants *NAMES:
     cargo run --release -p dynamo-elector-sim --features mutants -- mutants
     .ci/mutants {{NAMES}}
 
-# Changes the protocol and the timing in many small ways; the simulator's tests must notice each. An hour.
+# Changes the protocol and the timing in many small ways; the tables must notice each. An hour.
 cargo-mutants *FLAGS:
     .ci/cargo-mutants {{FLAGS}}
 

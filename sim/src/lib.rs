@@ -1,6 +1,6 @@
-//! The pure protocol of dynamo-elector under test: tables, properties, a seeded simulator, a model check and mutants.
+//! The pure protocol of dynamo-elector under test: properties, a seeded simulator, a model check and mutants.
 //!
-//! The protocol is included by path, so that this package builds in seconds, without the SDK and a runtime. With the
+//! The protocol is included by path, so that this package builds without the SDK and a runtime. With the
 //! feature `mutants` a copy of it is included instead, in which each rule can be broken: see `build.rs`.
 
 // `cargo test --doc` ignores `doctest = false`. The examples of the included modules need the published crate.
@@ -53,7 +53,3 @@ mod record;
 mod schedule;
 mod shards;
 mod simulator;
-#[cfg(test)]
-mod timing_table;
-#[cfg(test)]
-mod transitions;

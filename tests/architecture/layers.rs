@@ -414,10 +414,10 @@ fn no_files_of_test_programs_use_each_other() {
         let folders = entries.map(|entry| entry.unwrap().path()).flat_map(|folder| [folder.join("src"), folder]);
         folders.filter(|folder| folder.join("main.rs").exists() || folder.join("lib.rs").exists())
     };
-    let sim = Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/src");
+    let sim = ["sim/src", "sim/tables/src"].map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
     let parents = ["tests", "benches", "examples", "cli/tests", "cli/benches"];
     let (mut seen, mut found) = (0, Vec::new());
-    for root in parents.into_iter().flat_map(folders).chain([sim]) {
+    for root in parents.into_iter().flat_map(folders).chain(sim) {
         let uses = uses(&root);
         seen += uses.values().map(BTreeSet::len).sum::<usize>();
         found.extend(circles(&uses).into_iter().map(|circle| (root.clone(), circle)));

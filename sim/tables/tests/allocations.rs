@@ -4,7 +4,7 @@
 #[path = "../benches/common/mod.rs"]
 mod common;
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
-#[path = "../../src/protocol/mod.rs"]
+#[path = "../../../src/protocol/mod.rs"]
 mod protocol;
 
 use allocation_counter::measure;

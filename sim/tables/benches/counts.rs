@@ -8,7 +8,7 @@
 #[allow(dead_code, reason = "what only others of those that share it ask")]
 mod common;
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
-#[path = "../../src/protocol/mod.rs"]
+#[path = "../../../src/protocol/mod.rs"]
 mod protocol;
 
 use common::{Follower, Leader};
