@@ -15,6 +15,7 @@ async fn remedy_of_the_manual_lets_application_and_lock_client_use_tls() {
     rustls::crypto::ring::default_provider().install_default().expect("no provider is installed yet");
     let manual = include_str!("../../../docs/deploying.md");
     assert!(manual.contains("rustls::crypto::ring::default_provider().install_default()"));
+    #[allow(deprecated, reason = "applications still call it, and it needs the default provider")]
     drop(rustls::ClientConfig::builder());
 
     let server = Server::start();

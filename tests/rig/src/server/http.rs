@@ -11,13 +11,16 @@ use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
 /// The certificate in PEM, and the server's side of TLS with it.
 static IDENTITY: LazyLock<(String, TlsAcceptor)> = LazyLock::new(|| {
     let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned(), "dynamodb.test".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(signed.signing_key.serialize_der()).into();
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![signed.cert.der().clone()], key);
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
+    let config = builder.unwrap().with_no_client_auth().with_single_cert(vec![signed.cert.der().clone()], key);
     (signed.cert.pem(), TlsAcceptor::from(Arc::new(config.unwrap())))
 });
 
