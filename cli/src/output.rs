@@ -75,7 +75,17 @@ fn say(level: &str, mark: &str, text: impl Display) {
 
 /// The same for those who must go on: if the reader stands still, it takes for ever.
 pub(crate) fn report_aside(text: impl Display + Send + 'static) {
-    _ = std::thread::Builder::new().spawn(move || report(text));
+    report_within(text, Duration::ZERO);
+}
+
+/// The same for a process that is about to end: it waits until the line is written, but only for this time.
+pub(crate) fn report_within(text: impl Display + Send + 'static, time: Duration) {
+    let (writing, written) = sync_channel::<()>(0);
+    _ = std::thread::Builder::new().spawn(move || {
+        report(text);
+        drop(writing);
+    });
+    _ = written.recv_timeout(time);
 }
 
 /// Writes the log to stderr, in a thread: a reader that stands still blocks each write, and must not block who holds a

@@ -35,14 +35,16 @@ pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{
     BurstStep, Bursts, Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock,
 };
-pub(crate) use driver::{Background, Supervisor};
+pub(crate) use driver::{Background, Living, Supervisor};
 pub(crate) use files::Files;
 pub(crate) use health::CheckOptions;
 pub(crate) use hooks::{Hook, HookOptions, Terms};
 pub(crate) use lease::{Lease, Until, either};
 pub(crate) use lines::{Label, Tail};
 pub(crate) use options::StopOptions;
-pub(crate) use process::{GuardedLease, boot_time, check_system, raise_file_limit, reap_orphans, run_role};
+pub(crate) use process::{
+    GuardedLease, boot_time, check_right_to_kill, check_system, raise_file_limit, reap_orphans, run_role, survivors,
+};
 pub(crate) use signals::{StopSignals, hold_signals, release_signals};
 pub(crate) use spare::{Spare, room_for_spares};
 pub(crate) use user::User;

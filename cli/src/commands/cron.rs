@@ -24,7 +24,8 @@ use crate::crontab::CrontabFile;
 use crate::http::Election;
 use crate::output::{InvalidInput, LogFormat, Output};
 use crate::supervisor::{
-    GuardedLease, Hook, Spare, StopSignals, Supervisor, Terms, check_system, either, log_waiting, raise_file_limit,
+    GuardedLease, Hook, Spare, StopSignals, Supervisor, Terms, check_right_to_kill, check_system, either, log_waiting,
+    raise_file_limit,
 };
 use failures::Failures;
 use reload::{Reloader, Source};
@@ -73,6 +74,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
     let reloads = [signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?];
     let stop = StopSignals::listen(candidate.stop.stop_signal)?;
     check_system()?;
+    check_right_to_kill(candidate.stop.allow_new_privileges)?;
     raise_file_limit();
     let mut source = Source::new(file, reloads, watch);
     let start = async {

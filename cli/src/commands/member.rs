@@ -1,7 +1,8 @@
 //! `run --shards`: one command for each shard that this process owns.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -13,7 +14,7 @@ use rustix::process::{Resource, getrlimit};
 use super::candidate::{CandidateOptions, Started};
 use crate::http::Checkpoints;
 use crate::input;
-use crate::supervisor::{CheckOptions, Outcome, StopSignals, Supervisor, raise_file_limit};
+use crate::supervisor::{CheckOptions, Living, Outcome, StopSignals, Supervisor, raise_file_limit};
 
 /// The options of `run` that concern the terms of an election.
 const OF_TERMS: [&str; 10] = [
@@ -128,7 +129,8 @@ impl Member {
         let served = sidecar.map(|sidecar| sidecar.serve_shards(&locks, &self.name, &shards, Arc::clone(&metrics)));
         let (server, checkpoints) = served.transpose()?.unzip();
 
-        let work = Arc::new(Work { command, check: self.check, checkpoints, stop: stop.clone() });
+        let work =
+            Arc::new(Work { command, check: self.check, checkpoints, stop: stop.clone(), living: Mutex::default() });
         let mut running = std::pin::pin!(shards.run(move |shard| {
             let work = Arc::clone(&work);
             async move { Ok(work.run(&shard).await?) }
@@ -150,14 +152,24 @@ struct Work {
     check: CheckOptions,
     checkpoints: Option<Checkpoints>,
     stop: StopSignals,
+    /// The shards that may have a process. One whose work was dropped with its lease stays here.
+    living: Mutex<BTreeMap<String, Living>>,
 }
 
 impl Work {
+    fn living(&self) -> MutexGuard<'_, BTreeMap<String, Living>> {
+        self.living.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns when no process of the shard is left.
     async fn run(&self, shard: &Shard) -> anyhow::Result<()> {
         let must_stop = || self.stop.signal().is_some() || shard.end_reason().is_some() || !shard.is_valid();
-        if !must_stop() {
-            match self.execute(shard).await {
+        let living = self.living().entry(shard.name().to_owned()).or_default().clone();
+        living.outwait().await;
+        let done = if must_stop() { None } else { Some(self.execute(shard, living).await) };
+        self.living().remove(shard.name());
+        if let Some(done) = done {
+            match done {
                 _ if must_stop() => {}
                 Ok(Outcome::Exited(0)) => return Ok(()),
                 Ok(Outcome::Exited(code)) => bail!("the command has ended with exit code {code}"),
@@ -170,10 +182,11 @@ impl Work {
         Ok(())
     }
 
-    async fn execute(&self, shard: &Shard) -> anyhow::Result<Outcome> {
+    async fn execute(&self, shard: &Shard, living: Living) -> anyhow::Result<Outcome> {
         let grant = self.checkpoints.as_ref().map(|checkpoints| checkpoints.grant(shard));
         let url = grant.as_ref().map(|grant| ("ELECTION_CHECKPOINT_URL", grant.url()));
-        let command = self.command.sibling().with_variables([("ELECTION_SHARD", shard.name())]).with_variables(url);
+        let command = self.command.sibling().counted_in(living);
+        let command = command.with_variables([("ELECTION_SHARD", shard.name())]).with_variables(url);
         let check = self.check.hook(&command)?;
         tracing::info!(shard = shard.name(), fencing_token = shard.fencing_token(), "starting the command");
         let outcome = self.check.run(check.as_ref(), &command, shard).await;

@@ -18,6 +18,7 @@ use super::request::{Query, Refusal, unavailable};
 use super::{events, leases, operator, verbs};
 use crate::metrics::Metrics;
 use crate::output::millis;
+use crate::supervisor::survivors;
 
 pub(super) fn routes(app: Arc<App>) -> Router {
     Router::new()
@@ -26,8 +27,8 @@ pub(super) fn routes(app: Arc<App>) -> Router {
         .route("/primary", get(leader))
         .route("/follower", get(follower))
         .route("/replica", get(follower))
-        .route("/livez", get(async |State(app): State<Arc<App>>| probe(&app, |health| health.is_live)))
-        .route("/healthz", get(async |State(app): State<Arc<App>>| probe(&app, |health| health.is_live)))
+        .route("/livez", get(live))
+        .route("/healthz", get(live))
         .route("/readyz", get(ready))
         // The store has responded once.
         .route(
@@ -135,15 +136,27 @@ async fn leader_address(State(app): State<Arc<App>>, query: Query) -> Result<Res
     Ok((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, address)]).into_response())
 }
 
+async fn live(State(app): State<Arc<App>>) -> Response {
+    let (status, document) = probe(&app, |health| health.is_live);
+    unless_survivors(status, document).into_response()
+}
+
+/// The response of `/livez`. A restart of the container or service kills the processes that this one can't.
+pub(super) fn unless_survivors(status: StatusCode, Json(mut document): Json<Value>) -> (StatusCode, Json<Value>) {
+    let Some(problem) = survivors() else { return (status, Json(document)) };
+    document["error"] = problem.into();
+    (StatusCode::SERVICE_UNAVAILABLE, Json(document))
+}
+
 async fn ready(State(app): State<Arc<App>>) -> Response {
     if app.broker.as_ref().is_some_and(|broker| broker.is_closing()) {
         return unavailable("this process is stopping").into_response();
     }
-    probe(&app, |health| health.is_ready)
+    probe(&app, |health| health.is_ready).into_response()
 }
 
 /// Never depends on leadership. All elections have to pass.
-fn probe(app: &App, passes: fn(&Health) -> bool) -> Response {
+fn probe(app: &App, passes: fn(&Health) -> bool) -> (StatusCode, Json<Value>) {
     let mut all_pass = true;
     let mut elections = Map::new();
     for election in &app.elections {
@@ -152,7 +165,7 @@ fn probe(app: &App, passes: fn(&Health) -> bool) -> Response {
         elections.insert(election.name().to_owned(), json!(health));
     }
     let status = if all_pass { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(json!({ "schema": SCHEMA, "elections": Value::Object(elections) }))).into_response()
+    (status, Json(json!({ "schema": SCHEMA, "elections": Value::Object(elections) })))
 }
 
 pub(super) fn scrape(metrics: &Metrics) -> Response {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::election::SCHEMA;
 use super::request::{Query, Refusal, unavailable};
-use super::routes::scrape;
+use super::routes::{scrape, unless_survivors};
 use crate::metrics::Metrics;
 use crate::view::groups::{Group, Groups};
 
@@ -31,9 +31,8 @@ pub(super) fn routes(member: Membership) -> Router {
         .route("/v1/shards", get(own))
         .route("/v1/shards/map", get(async |State(member): Shared| member.group().await.map(|group| document(&*group))))
         .route("/v1/shards/owner", get(owner))
-        // A member that can't go on ends the process.
-        .route("/livez", get(own))
-        .route("/healthz", get(own))
+        .route("/livez", get(live))
+        .route("/healthz", get(live))
         .route("/readyz", get(async |member: Shared| probe(member.is_ready(), member).await))
         .route("/startupz", get(async |member: Shared| probe(member.shards.map().is_some(), member).await))
         .route("/metrics", get(async |State(member): Shared| scrape(&member.metrics)))
@@ -65,6 +64,11 @@ async fn own(State(member): Shared) -> Json<Value> {
         "running": status.running, "failing": status.failing,
         "last_error": status.last_error.map(|error| error.to_string()),
     }))
+}
+
+/// A member that can't go on ends the process.
+async fn live(member: Shared) -> (StatusCode, Json<Value>) {
+    unless_survivors(StatusCode::OK, own(member).await)
 }
 
 async fn probe(passes: bool, member: Shared) -> (StatusCode, Json<Value>) {

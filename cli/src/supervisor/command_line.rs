@@ -31,7 +31,7 @@ pub(crate) struct CommandLine {
     /// The processes start now, but the command only when it is let go. It has no input.
     pub(crate) is_parked: bool,
     pub(crate) user: Option<User>,
-    /// The guard of the main command removes them when no process is left.
+    /// The guard of the main command, or that of [`Kind::Files`], removes them when no process is left.
     pub(crate) files: FileOptions,
 }
 
@@ -47,6 +47,8 @@ pub(crate) enum Kind {
     Sibling,
     /// Stdout. It may finish although this program was asked to stop.
     Job,
+    /// Nothing: it stays parked, so that the files of a term without a main command have a guard.
+    Files,
 }
 
 /// Why a program can't be executed.

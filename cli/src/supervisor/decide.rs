@@ -12,4 +12,4 @@ pub(crate) use bursts::{BurstStep, Bursts};
 pub(crate) use campaign::{Campaign, Next, OnSuccess, Restart, RestartLimit, TermEnd, exit_of_lock};
 pub(crate) use checks::Checks;
 pub(crate) use execution::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy};
-pub(crate) use hunt::{Hunt, Source};
+pub(crate) use hunt::{Hunt, Source, Verdict};

@@ -6,11 +6,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
-use dynamo_elector::EndReason;
+use dynamo_elector::{EndReason, LeadershipView};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{Semaphore, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 use super::ancestors::Ancestors;
 use super::command_line::{CommandLine, Kind, find_program};
@@ -19,7 +20,7 @@ use super::files::FileOptions;
 use super::lease::{Lease, either};
 use super::lines::{Label, Tail, pipes, print_lines};
 use super::options::StopOptions;
-use super::process::{GuardedLease, ProcessTree, boot_time, check_system};
+use super::process::{GuardedLease, ProcessTree, boot_time, check_right_to_kill, check_system};
 use super::signals::StopSignals;
 use super::spare::Spare;
 use super::user::User;
@@ -45,6 +46,46 @@ pub(crate) struct Supervisor {
     settle: Duration,
     pub(crate) running: watch::Sender<Option<RunningCommand>>,
     stop: StopSignals,
+    /// Shared with all commands that are made from this one.
+    pub(crate) living: Living,
+}
+
+/// The commands of one lease that still have a process, also those whose future was dropped.
+#[derive(Debug, Clone)]
+pub(crate) struct Living(TaskTracker);
+
+impl Default for Living {
+    fn default() -> Self {
+        let commands = TaskTracker::new();
+        // Then a wait ends whenever none is left. Further ones can still be added.
+        commands.close();
+        Self(commands)
+    }
+}
+
+impl Living {
+    /// Call it before the first command of a term or shard. A process that has outlived an earlier lease still acts, so
+    /// this lease is held for it, and nothing starts beside it. Returns whether there was one.
+    pub(crate) async fn outwait(&self) -> bool {
+        let is_any_left = !self.0.is_empty();
+        if is_any_left {
+            tracing::warn!("nothing starts until the processes of an earlier lease have ended");
+            self.0.wait().await;
+        }
+        is_any_left
+    }
+
+    /// Keeps the lease from being released until the result is dropped, and then until no process is left.
+    pub(super) fn hold(&self, lease: LeadershipView) -> DropGuard {
+        let (living, dropped) = (self.0.clone(), CancellationToken::new());
+        let guard = dropped.clone().drop_guard();
+        tokio::spawn(async move {
+            dropped.cancelled().await;
+            living.wait().await;
+            drop(lease);
+        });
+        guard
+    }
 }
 
 /// The processes that a command leaves when it ends by itself, if they may go on.
@@ -79,6 +120,7 @@ impl Supervisor {
             settle: options.settle,
             running: watch::Sender::new(None),
             stop: stop.clone(),
+            living: Living::default(),
         }
         .holding(name, owner)
     }
@@ -99,6 +141,11 @@ impl Supervisor {
     pub(crate) fn with_lease(mut self, lease: Option<GuardedLease>) -> Self {
         self.guarded = lease;
         self
+    }
+
+    /// Counts its processes there. No lease waits for those of a new [`Living`].
+    pub(crate) fn counted_in(self, living: Living) -> Self {
+        Self { living, ..self }
     }
 
     /// Another command under the same lease. Each has its own guard, and is stopped without the others.
@@ -159,6 +206,7 @@ impl Supervisor {
     /// Whether this machine can run the command. Call it before campaigning.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         check_system()?;
+        check_right_to_kill(self.command.allow_new_privileges)?;
         Ok(find_program(self.command.words.first().context("there is no command")?, None)?)
     }
 
@@ -179,6 +227,23 @@ impl Supervisor {
         Spare::started_by(start).await
     }
 
+    /// If there are files and no command, gives them a guard until the lease ends. It removes them if this program is
+    /// killed or stands still.
+    pub(super) async fn guard_files(&self, lease: &impl Lease) {
+        if !self.command.words.is_empty() || self.command.files.paths().next().is_none() {
+            return;
+        }
+        let mut guard = self.beside(vec!["files".into()], StopPolicy::default());
+        (guard.command.kind, guard.command.is_parked) = (Kind::Files, true);
+        match guard.run(lease).await {
+            Ok(Outcome::Stopped(_)) => {}
+            Ok(Outcome::Exited(_)) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
+            // Other systems have no guards, and a term that is over needs none.
+            Err(_) if cfg!(not(target_os = "linux")) || !lease.is_valid() => {}
+            Err(error) => tracing::warn!("if this process is killed, --leader-file and --token-file stay: {error:#}"),
+        }
+    }
+
     /// Runs the command once, and returns when no process of it is left.
     ///
     /// Dropping the future kills all of them.
@@ -195,6 +260,7 @@ impl Supervisor {
             .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
         let deadline = || self.facts(lease).first_deadline();
         if let Some(mut spare) = spare {
+            spare.tree.keep_until_dead(self.living.0.token());
             if spare.tree.let_go(&command.variables[spare.variables..], deadline()).await {
                 return self.printing(spare.output, lease, async { Ok(spare.tree) }.boxed()).await;
             }
@@ -205,7 +271,9 @@ impl Supervisor {
         let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
         let start = async {
             let _starting = starting;
-            ProcessTree::start(&command, pipes, self.guarded.as_ref(), deadline).await
+            let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), deadline).await?;
+            tree.keep_until_dead(self.living.0.token());
+            anyhow::Ok(tree)
         };
         self.printing(output, lease, start.boxed()).await
     }
@@ -229,7 +297,7 @@ impl Supervisor {
     async fn execute(&self, lease: &impl Lease, start: Start<'_>) -> anyhow::Result<Outcome> {
         let mut forwarded = match self.command.kind {
             Kind::Main | Kind::Sibling => self.stop.forwarded(),
-            Kind::Hook | Kind::Job => futures::stream::pending().boxed(),
+            Kind::Hook | Kind::Job | Kind::Files => futures::stream::pending().boxed(),
         };
         let mut tree = start.await?;
         let Background { detached, kill } = self.background.clone().unwrap_or_default();
@@ -284,8 +352,9 @@ impl Supervisor {
         TermEnd { outcome, reason: lease.end_reason().or(ran_out), signal: self.stop.signal() }
     }
 
-    /// Call it when no process is left, and before the lease is released.
+    /// Call it before the lease is released. A run that has failed or was dropped may not have killed everything yet.
     pub(crate) async fn settle(&self, lease: &impl Lease) {
+        self.living.0.wait().await;
         if lease.is_valid() {
             either(tokio::time::sleep(self.settle), self.stop.insisted()).await;
         }

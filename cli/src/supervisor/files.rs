@@ -14,8 +14,13 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use tokio::sync::oneshot;
 
+use crate::output::{report, report_within};
+
 /// How long the file system may take. A dead network mount blocks for ever.
 const PATIENCE: Duration = Duration::from_secs(2);
+const SILENT: &str = "the file system of --token-file or --leader-file does not respond";
+/// How long a guard waits for the reader of the log before it ends.
+const LAST_LINE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Files and hooks")]
@@ -59,14 +64,17 @@ impl Files {
         thread::Builder::new().name("files".to_owned()).spawn(move || {
             let mut written = Vec::new();
             for (request, done) in requests {
-                // It may wait no longer.
-                _ = done.send(match request {
+                let result = match request {
                     Request::Check => {
                         options.paths().try_for_each(|path| check(path, &options).with_context(|| problem(path)))
                     }
                     Request::Write { token } => options.write(token, &mut written),
                     Request::Remove => remove_all(&written),
-                });
+                };
+                // Nobody may wait for it.
+                if let Err(Err(error)) = done.send(result) {
+                    tracing::error!("{error:#}");
+                }
             }
         })?;
         let files = Self(Some(sender));
@@ -93,9 +101,7 @@ impl Files {
 
     async fn request(&self, request: Request) -> anyhow::Result<()> {
         let Some(done) = self.send(request) else { return Ok(()) };
-        let Ok(done) = tokio::time::timeout(PATIENCE, done).await else {
-            bail!("the file system of --token-file or --leader-file does not respond")
-        };
+        let Ok(done) = tokio::time::timeout(PATIENCE, done).await else { bail!(SILENT) };
         done.context("the thread that writes files has failed")?
     }
 }
@@ -142,8 +148,12 @@ impl Written {
 
 fn remove_all(files: &[Written]) -> anyhow::Result<()> {
     // One that can't be removed does not save the other one.
-    let done: Vec<_> = files.iter().map(|file| file.remove().with_context(|| problem(&file.path))).collect();
+    let done: Vec<_> = files.iter().map(|file| file.remove().with_context(|| still_there(&file.path))).collect();
     done.into_iter().collect()
+}
+
+fn still_there(path: &Path) -> String {
+    format!("can't remove {}, although the term is over", path.display())
 }
 
 fn problem(path: &Path) -> String {
@@ -194,26 +204,36 @@ fn check(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
 }
 
 /// Opens the files of a term. The result removes them, for a process that must end soon.
-pub(crate) fn remover(paths: Vec<OsString>) -> impl FnOnce() {
+pub(crate) fn remover(paths: Vec<OsString>) -> anyhow::Result<impl FnOnce()> {
     let is_empty = paths.is_empty();
     let (remove, is_wanted) = mpsc::channel::<()>();
     let (removed, is_done) = mpsc::channel::<()>();
     let work = move || {
-        let paths = paths.into_iter().map(PathBuf::from);
-        let files = paths.filter_map(|path| File::open(&path).ok().map(|file| Written { path, file }));
-        let files: Vec<_> = files.collect();
+        let open = |path: PathBuf| {
+            File::open(&path).map(|file| Written { path: path.clone(), file }).map_err(|error| (path, error))
+        };
+        let files: Vec<_> = paths.into_iter().map(PathBuf::from).map(open).collect();
         _ = is_wanted.recv();
-        _ = remove_all(&files);
+        let remove = |file: Result<Written, (PathBuf, io::Error)>| match file {
+            Ok(file) => file.remove().with_context(|| still_there(&file.path)),
+            Err((_, error)) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err((path, error)) => Err(error).with_context(|| still_there(&path)),
+        };
+        // All are removed before the log can block this thread.
+        let errors: Vec<_> = files.into_iter().filter_map(|file| remove(file).err()).collect();
+        errors.iter().for_each(|error| report(format_args!("{error:#}")));
         drop(removed);
     };
     // Most commands have no files, and their guard needs no second thread.
     if !is_empty {
-        _ = thread::Builder::new().spawn(work);
+        thread::Builder::new().spawn(work).context("can't start the thread that removes files")?;
     }
-    move || {
+    Ok(move || {
         drop(remove);
-        _ = is_done.recv_timeout(PATIENCE);
-    }
+        if is_done.recv_timeout(PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
+            report_within(SILENT, LAST_LINE);
+        }
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
 use futures::FutureExt;
 use tokio::time::timeout;
@@ -11,6 +12,9 @@ use super::decide::{Checks, Outcome};
 use super::driver::Supervisor;
 use super::hooks::Hook;
 use super::lease::{Lease, Until};
+
+/// How long a check may take to die after its time.
+const DEATH: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Health checks")]
@@ -44,23 +48,41 @@ impl CheckOptions {
     }
 
     /// Checks a program that this one does not run, for ever. `changed` gets each change of its health, which is bad at first.
-    pub(crate) async fn watch(&self, check: &Hook, changed: impl Fn(bool) + Send) -> std::convert::Infallible {
+    pub(crate) async fn watch(&self, check: &Hook, changed: impl Fn(bool) + Send + Sync) -> std::convert::Infallible {
         let (mut checks, mut is_first) = (Checks::unproven(self.check_failures), true);
         loop {
-            let was_unhealthy = checks.must_stop();
-            let done = check.tell(Vec::new(), String::new()).await;
-            checks.handle(done.is_ok(), true);
-            match done {
-                Err(error) if is_first => tracing::warn!("{error:#}: this process campaigns when it passes"),
-                Err(error) if !was_unhealthy => self.log_failure(&error, &checks),
-                Ok(()) if was_unhealthy && !is_first => tracing::info!("--check passes"),
-                Ok(()) | Err(_) => {}
-            }
-            if checks.must_stop() != was_unhealthy {
-                changed(was_unhealthy);
-            }
-            is_first = false;
+            let handle = |done: anyhow::Result<()>| {
+                let was_unhealthy = checks.must_stop();
+                checks.handle(done.is_ok(), true);
+                match done {
+                    Err(error) if is_first => tracing::warn!("{error:#}: this process campaigns when it passes"),
+                    Err(error) if !was_unhealthy => self.log_failure(&error, &checks),
+                    Ok(()) if was_unhealthy && !is_first => tracing::info!("--check passes"),
+                    Ok(()) | Err(_) => {}
+                }
+                if checks.must_stop() != was_unhealthy {
+                    changed(was_unhealthy);
+                }
+                is_first = false;
+            };
+            self.check_once(check.tell(Vec::new(), String::new()), handle).await;
             tokio::time::sleep(checks.pause(self.check_every)).await;
+        }
+    }
+
+    /// Passes the result of a check on. One that can't be killed has none, and no other one starts beside it. So it counts
+    /// as failed again and again, until it ends.
+    async fn check_once(
+        &self,
+        check: impl Future<Output = anyhow::Result<()>> + Send,
+        mut handle: impl FnMut(anyhow::Result<()>) + Send,
+    ) {
+        let mut check = std::pin::pin!(check);
+        loop {
+            match timeout(self.check_timeout.saturating_add(DEATH), &mut check).await {
+                Ok(done) => return handle(done),
+                Err(_) => handle(Err(anyhow!("--check has not ended in time, and can't be killed"))),
+            }
         }
     }
 
@@ -82,32 +104,35 @@ impl CheckOptions {
             ended.cancel();
             outcome
         };
-        let watch = async {
-            if self.finds_unhealthy(command, check, &Until::new(lease, ended.clone().cancelled_owned())).await {
-                unhealthy.cancel();
-            }
-        };
-        tokio::join!(run, watch).0
+        let lease = Until::new(lease, ended.clone().cancelled_owned());
+        tokio::join!(run, self.watch_command(command, check, &lease, &unhealthy)).0
     }
 
-    /// `false`: the command has ended, or must stop for another reason.
-    async fn finds_unhealthy(&self, command: &Supervisor, check: &Hook, lease: &impl Lease) -> bool {
-        let (mut ended, mut checks) = (lease.ended(), Checks::new(self.check_failures));
-        while !checks.must_stop() {
-            if timeout(self.check_every, &mut ended).await.is_ok() {
-                return false;
-            }
-            let done = check.run(lease).await;
-            // It was killed, so its result says nothing.
-            if (&mut ended).now_or_never().is_some() {
-                return false;
-            }
-            if checks.handle(done.is_ok(), command.running.borrow().is_some())
-                && let Err(error) = done
-            {
-                self.log_failure(&error, &checks);
-            }
+    /// Checks until the command is `unhealthy`, has ended, or must stop for another reason.
+    async fn watch_command(
+        &self,
+        command: &Supervisor,
+        check: &Hook,
+        lease: &impl Lease,
+        unhealthy: &CancellationToken,
+    ) {
+        let mut checks = Checks::new(self.check_failures);
+        while !checks.must_stop() && timeout(self.check_every, lease.ended()).await.is_err() {
+            let handle = |done: anyhow::Result<()>| {
+                // The end of the lease kills a check, so its result says nothing.
+                if checks.must_stop() || lease.ended().now_or_never().is_some() {
+                    return;
+                }
+                if checks.handle(done.is_ok(), command.running.borrow().is_some())
+                    && let Err(error) = done
+                {
+                    self.log_failure(&error, &checks);
+                }
+                if checks.must_stop() {
+                    unhealthy.cancel();
+                }
+            };
+            self.check_once(check.run(lease), handle).await;
         }
-        true
     }
 }

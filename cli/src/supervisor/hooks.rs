@@ -9,10 +9,11 @@ use dynamo_elector::{EndReason, LeadershipView};
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use tokio::sync::{Mutex, oneshot};
+use tokio_util::sync::CancellationToken;
 
 use super::command_line::{CannotRun, Shell};
 use super::decide::StopPolicy;
-use super::driver::Supervisor;
+use super::driver::{Living, Supervisor};
 use super::files::{FileOptions, Files, RemoveOnDrop};
 use super::lease::{Lease, Until, either};
 
@@ -86,7 +87,13 @@ impl Hook {
     /// Runs it whether or not this process leads, with these variables and up to 4,096 bytes on stdin.
     pub(crate) async fn tell(&self, variables: Vec<(&str, String)>, input: String) -> anyhow::Result<()> {
         let supervisor = self.supervisor.clone().with_variables(variables).with_input(input.into_bytes());
-        Self { supervisor, ..*self }.run(&Over { fencing_token: None, time: self.timeout }).await
+        Self { supervisor, ..*self }.run_without_lease(None).await
+    }
+
+    /// No term waits for its processes.
+    async fn run_without_lease(self, fencing_token: Option<u64>) -> anyhow::Result<()> {
+        let hook = Self { supervisor: self.supervisor.counted_in(Living::default()), ..self };
+        hook.run(&Over { fencing_token, time: hook.timeout }).await
     }
 }
 
@@ -125,13 +132,15 @@ impl Terms {
     ) -> anyhow::Result<T> {
         let term = view.guard(Arc::clone(&self.current).lock_owned()).await?;
         // If the lease is lost, this future may be dropped before it ends. That is the end of the term too.
+        let _held = self.command.living.hold(view.clone());
         let (_ends, ended) = oneshot::channel::<()>();
         if let Some(hook) = self.on_lost.clone() {
-            let over = Over { fencing_token: Some(view.fencing_token()), time: hook.timeout };
+            let fencing_token = Some(view.fencing_token());
             tokio::spawn(async move {
                 _ = ended.await;
                 // A process that can't be killed must not keep this machine from the next term.
-                let done = tokio::time::timeout(hook.timeout.saturating_mul(2), hook.run(&over)).await;
+                let done =
+                    tokio::time::timeout(hook.timeout.saturating_mul(2), hook.run_without_lease(fencing_token)).await;
                 if let Ok(Err(error)) = done {
                     tracing::error!("{error:#}");
                 }
@@ -148,6 +157,9 @@ impl Terms {
         view: &LeadershipView,
         work: impl Future<Output = anyhow::Result<T>> + Send,
     ) -> anyhow::Result<T> {
+        if self.command.living.outwait().await {
+            view.ensure(Duration::ZERO)?;
+        }
         if let Some(hook) = &self.on_elected {
             let done = hook.run(view).await;
             // The end of a term kills the hook, which is no failure.
@@ -159,7 +171,9 @@ impl Terms {
         let _files = RemoveOnDrop(&self.files);
         let mut work = std::pin::pin!(async {
             self.files.write(view.fencing_token()).await?;
-            work.await
+            let done = CancellationToken::new();
+            let lease = Until::new(view, done.clone().cancelled_owned());
+            tokio::join!(biased; work.inspect(|_| done.cancel()), Box::pin(self.command.guard_files(&lease))).0
         });
         let mut command = self.command.running.subscribe();
         let done = tokio::select! { biased;

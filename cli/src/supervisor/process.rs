@@ -7,6 +7,8 @@
 //! The guard kills the command and all its descendants when its deadline passes, and when this program is gone. So the
 //! command is dead before another process can lead, even if this program is killed, stopped or starved.
 //!
+//! That needs [the right to kill](right_to_kill). If a process lives on all the same, see [`mod@survivors`].
+//!
 //! If this program has died, its last guard also releases the lease: see [`release`].
 //!
 //! In a terminal, the guard also starts the leader of the command's process group: see [`terminal`].
@@ -16,8 +18,11 @@ mod kill;
 mod message;
 mod orphans;
 mod release;
+mod right_to_kill;
 mod role;
+mod send;
 mod shim;
+mod survivors;
 mod terminal;
 mod tree;
 
@@ -26,8 +31,10 @@ use std::process::ExitCode;
 pub(crate) use message::boot_time;
 pub(crate) use orphans::reap_orphans;
 pub(crate) use release::GuardedLease;
+pub(crate) use right_to_kill::check_right_to_kill;
 use role::Role;
 pub(crate) use shim::raise_file_limit;
+pub(crate) use survivors::survivors;
 pub(crate) use tree::{ProcessTree, check_system};
 
 /// Runs this process if it is one beside a command.

@@ -150,7 +150,9 @@ fn stream_of(numbers: impl Iterator<Item = i32>) -> BoxStream<'static, i32> {
 fn refuse_to_stop() {
     report_aside("can't be suspended, because it may hold a lease. Press Ctrl-C to end it.");
     // The terminal may have stopped the command and others in this group.
-    _ = kill_current_process_group(Signal::CONT);
+    if let Err(error) = kill_current_process_group(Signal::CONT) {
+        report_aside(format!("can't send SIGCONT to the own process group: {error}"));
+    }
 }
 
 /// Whether a terminal controls this process. Its stdin may be a file.

@@ -17,6 +17,14 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
     bail!(REFUSAL)
 }
 
+pub(crate) fn check_right_to_kill(_: bool) -> anyhow::Result<()> {
+    bail!(REFUSAL)
+}
+
+pub(crate) fn survivors() -> Option<String> {
+    None
+}
+
 pub(crate) fn run_role() -> Option<ExitCode> {
     None
 }
@@ -66,6 +74,7 @@ impl ProcessTree {
         true
     }
 
+    pub(crate) fn keep_until_dead(&mut self, _: tokio_util::task::task_tracker::TaskTrackerToken) {}
     pub(crate) async fn kill_at(&mut self, _: Duration) {}
     pub(crate) async fn signal(&mut self, _: i32) {}
     pub(crate) async fn signal_rest(&mut self, _: i32) {}

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Done, Place, Running, WORKER, children, wait_until};
+use dynamo_elector_rig::cli::{Done, Place, Running, WORKER, children, descendants, wait_until};
 use rustix::process::Signal;
 
 /// Both files.
@@ -51,6 +51,39 @@ fn files_of_stopped_program_are_gone_before_next_term() {
     place.suspend(&leader);
     wait_until("the next term", || place.lines("found").contains(&"locks.db".to_owned()));
     assert!(!place.lines("found").iter().any(|file| file == "token" || file == "leader"), "{:?}", place.lines("found"));
+}
+
+#[test]
+fn files_of_cron_and_serve_are_gone_before_next_term() {
+    for verb in ["cron --name e crontab", "serve --name e --listen 127.0.0.1:0"] {
+        for is_killed in [true, false] {
+            let place = Place::new();
+            place.write("crontab", "@manually true\n");
+            let leader = place.logged(place.command(&format!("{verb} {}", FILES.join(" "))));
+            wait_until("the files", || files(&place) == [true; 2]);
+            wait_until("their guard", || descendants(leader.pid()).len() == 2);
+            let _next = place.supervise(&[], "ls > found; sleep 100");
+            if is_killed {
+                leader.signal(Signal::KILL)
+            } else {
+                place.suspend(&leader)
+            }
+            place.wait_for_line("found", "locks.db");
+            assert!(!place.lines("found").iter().any(|file| file == "token" || file == "leader"), "{verb}");
+        }
+    }
+}
+
+#[test]
+fn guard_tells_of_a_file_that_it_cannot_remove() {
+    let place = Place::new();
+    std::fs::create_dir(place.path().join("folder")).unwrap();
+    let script = "mv folder moved; touch folder; echo ready; sleep 100";
+    let program =
+        place.logged(place.command(&["run", "e", "--leader-file", "folder/leader", "--", "sh", "-c", script]));
+    place.wait_for_line("output", "ready");
+    program.signal(Signal::KILL);
+    place.wait_for_line("output", "folder/leader, although the term is over");
 }
 
 /// The elector drops a term whose lease was lost while this program stood still. Then the guard has no time to remove the

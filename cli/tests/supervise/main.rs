@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod crash_file;
+mod crash_file_handles;
 mod cron;
 mod cron_bursts;
 mod cron_care;

@@ -12,6 +12,7 @@ mod cron;
 mod cron_chaos;
 mod limits;
 mod mounts;
+mod privileges;
 mod recipes;
 mod release;
 mod shards;

@@ -20,6 +20,8 @@ use crate::exit;
 
 /// How long the guard may take to kill everything. Then this program does it.
 const GUARD_TIME: Duration = Duration::from_millis(25);
+/// The same for what a command has left in the background, unless something else stops it meanwhile.
+const REST_TIME: Duration = Duration::from_secs(1);
 /// How often the lease is read. The shortest one is renewed each half second.
 const PERIOD: Duration = Duration::from_millis(100);
 
@@ -177,6 +179,7 @@ impl Execution {
         let mut actions = vec![Action::KillAt(facts.deadline)];
         match event {
             Event::Timer => {}
+            Event::MustStop | Event::Insisted if matches!(self.phase, Phase::Killing { .. }) => self.hurry(facts),
             Event::MustStop => self.begin_stop(facts),
             Event::Insisted => actions.extend(self.kill(facts)),
             Event::Signal(signal) => actions.push(self.signal(signal)),
@@ -223,13 +226,23 @@ impl Execution {
         };
     }
 
+    fn hurry(&mut self, facts: &Facts) {
+        if let Phase::Killing { guard_until: Some(at) } = &mut self.phase {
+            *at = (*at).min(facts.now + GUARD_TIME);
+        }
+    }
+
     fn exited(&mut self, code: u8, has_rest: bool, facts: &Facts) -> Vec<Action> {
         let outcome = self.ended_with(code, facts);
         self.first = FirstProcess::Ended(outcome);
         match outcome {
             _ if !has_rest => Vec::new(),
             Outcome::Exited(code) if self.keeps_background => vec![Action::Detach(code)],
-            Outcome::Exited(_) => vec![Action::Kill, Action::WarnOfBackground],
+            // If the guard does not get it done, this program takes over, as after any other stop.
+            Outcome::Exited(_) => {
+                self.phase = Phase::Killing { guard_until: Some(facts.now + REST_TIME) };
+                vec![Action::Kill, Action::WarnOfBackground]
+            }
             // A wrapper such as `sh -c` or `npm start` dies of the signal, and does not pass it on.
             Outcome::Stopped(_) => {
                 self.begin_stop(facts);

@@ -26,6 +26,32 @@ pub(crate) enum Source {
     Table,
 }
 
+/// What to think of the processes that a round has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// They may only need time.
+    Dying,
+    /// They have got the signal, and hang in the kernel, as on a dead disk. The lease is held for them.
+    Stuck,
+    /// They go on acting, or no lease covers them any more.
+    Escaped,
+}
+
+impl Verdict {
+    /// `is_refused`: the kernel has refused a signal of this round. `is_overdue`: the deadline of their lease has passed.
+    pub(crate) fn of(now: Duration, is_refused: bool, is_overdue: bool) -> Self {
+        let takes_long = now > PATIENCE;
+        // While the lease lasts, a process that can't be signalled has a moment to end by itself.
+        let cannot_wait = is_refused && is_overdue;
+        match takes_long {
+            _ if cannot_wait => Self::Escaped,
+            true if is_refused || is_overdue => Self::Escaped,
+            true => Self::Stuck,
+            false => Self::Dying,
+        }
+    }
+}
+
 /// The rounds in which one process kills its descendants. Times count from the first round.
 #[derive(Debug)]
 pub(crate) struct Hunt {
@@ -35,18 +61,11 @@ pub(crate) struct Hunt {
     rounds_with_new: u32,
     /// When the table was read last, and whether that was in the last round.
     table: (Duration, bool),
-    is_reported: bool,
 }
 
 impl Hunt {
     pub(crate) fn new(has_lists: bool) -> Self {
-        Self {
-            has_lists,
-            known: BTreeSet::new(),
-            rounds_with_new: 0,
-            table: (Duration::ZERO, false),
-            is_reported: false,
-        }
+        Self { has_lists, known: BTreeSet::new(), rounds_with_new: 0, table: (Duration::ZERO, false) }
     }
 
     /// For the next round. Where both exist, the table is never read twice in a row, because it may hide processes.
@@ -56,11 +75,6 @@ impl Hunt {
         let is_table = !was_last && (is_needed || !self.has_lists);
         self.table = (if is_table { now } else { read_at }, is_table);
         if is_table { Source::Table } else { Source::Lists }
-    }
-
-    /// Returns `true` once.
-    pub(crate) fn runs_out_of_patience(&mut self, now: Duration) -> bool {
-        now > PATIENCE && !std::mem::replace(&mut self.is_reported, true)
     }
 
     /// A round has signalled these processes. Those that were signalled before only need time to die.
@@ -90,6 +104,15 @@ mod tests {
             }
         }
         reads
+    }
+
+    #[test]
+    fn only_a_refusal_after_the_deadline_gets_no_patience() {
+        use Verdict::{Dying, Escaped, Stuck};
+        let cases = [(false, false), (true, false), (false, true), (true, true)];
+        let verdicts = |now| cases.map(|(is_refused, is_overdue)| Verdict::of(now, is_refused, is_overdue));
+        assert_eq!(verdicts(Duration::ZERO), [Dying, Dying, Dying, Escaped]);
+        assert_eq!(verdicts(PATIENCE + PAUSE), [Stuck, Escaped, Escaped, Escaped]);
     }
 
     #[test]

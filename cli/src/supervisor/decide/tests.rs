@@ -77,6 +77,19 @@ fn rest_gets_signal_and_remaining_time_only_during_stop() {
 }
 
 #[test]
+fn guard_that_does_not_kill_the_background_is_replaced() {
+    assert_steps(
+        POLICY,
+        &[
+            (0, HELD, LEAVES_REST, &[Kill, WarnOfBackground]),
+            (999, HELD, Timer, &[]),
+            (1_000, HELD, Timer, &[KillGuard]),
+            (1_001, HELD, AllDead, &[Finish(Some(Exited(0)))]),
+        ],
+    );
+}
+
+#[test]
 fn stop_signal_follows_option_and_received_signal() {
     assert_steps(POLICY, &[(0, got(SIGQUIT), MustStop, &[Signal(SIGQUIT), Signal(SIGCONT)])]);
     assert_steps(StopPolicy { signal: Some(SIGTERM), ..POLICY }, &[(0, got(SIGQUIT), MustStop, ASK)]);

@@ -17,8 +17,8 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{SIGCHLD, SigSet};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, set_child_subreaper, setpgid,
-    setpriority_process, setsid, test_kill_process_group, wait,
+    Pid, Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, setpgid, setpriority_process, setsid,
+    test_kill_process_group, wait,
 };
 use rustix::stdio::dup2_stdin;
 use rustix::thread::set_name;
@@ -31,6 +31,7 @@ use super::kill::{kill_descendants, open_proc, signal_descendants};
 use super::message::{FromGuard, ToGuard, boot_time, line};
 use super::release::{InheritedLease, LeaseOptions};
 use super::role::Role;
+use super::send::Target;
 use super::shim::{Setup, Shim};
 use super::terminal::{Job, end_leader, start_leader};
 use crate::exit;
@@ -65,7 +66,13 @@ impl Role for Guard {
     fn run(mut self, command: Vec<OsString>) -> ExitCode {
         // A service manager may signal all processes at once. The command still gets its time to stop.
         hold_signals();
-        let remove_files = remover(std::mem::take(&mut self.remove));
+        let remove_files = match remover(std::mem::take(&mut self.remove)) {
+            Ok(remove_files) => remove_files,
+            Err(error) => {
+                report(format_args!("the guard has failed: {error:#}"));
+                return ExitCode::from(exit::FAILED);
+            }
+        };
         let lease = OnceLock::new();
         let result = std::panic::catch_unwind(|| guard(&self, &command, &lease));
         // Whatever has failed, nothing may go on without a guard.
@@ -122,7 +129,7 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     let group = group.unwrap_or(command);
     leave_session(group)?;
     // Ctrl-Z may have stopped it before.
-    _ = kill_process(command, Signal::CONT);
+    Target::Process(command).send_or_report(Signal::CONT);
     supervisor.tell(FromGuard::Started { pid: command.as_raw_nonzero().get() });
     // On a busy machine, this process must wake up in time, and kill faster than others fork. Only some users may do this.
     _ = setpriority_process(None, -20);
@@ -130,7 +137,7 @@ fn guard(options: &Guard, command: &[OsString], lease: &OnceLock<InheritedLease>
     let mut tree = Tree { command: Some(command), group, leader };
     tree.watch(&mut supervisor, &timer, &child_ended)?;
     // On a busy machine, it takes long to find all descendants.
-    _ = tree.group.map(|group| kill_process_group(group, Signal::KILL));
+    tree.signal_group(Signal::KILL);
     kill_descendants(|pid, status| {
         if tree.command.take_if(|command| *command == pid).is_some() {
             supervisor.tell(FromGuard::Exited { code: exit_code(status), has_rest: false });
@@ -201,9 +208,15 @@ impl Tree {
     /// All guards of a lease have the same deadline. A death takes far more processor time than a stop, so if each guard
     /// killed at once, the commands of the last ones would act until most others were dead.
     fn freeze(&self) {
-        _ = self.group.map(|group| kill_process_group(group, Signal::STOP));
+        self.signal_group(Signal::STOP);
         signal_descendants(Signal::STOP);
         std::thread::sleep(FROZEN);
+    }
+
+    fn signal_group(&self, signal: Signal) {
+        if let Some(group) = self.group {
+            Target::Group(group).send_or_report(signal);
+        }
     }
 
     /// Sets `code` if the command is among the dead.
@@ -290,16 +303,21 @@ impl Supervisor {
                 ToGuard::KillAt(time) => set(timer, time)?,
                 ToGuard::Signal(signal) => {
                     // It may have ended.
-                    _ = command
-                        .zip(Signal::from_named_raw(signal))
-                        .map(|(command, signal)| kill_process(command, signal));
+                    if let Some(command) = command {
+                        Target::Process(command).send_or_report(named(signal)?);
+                    }
                 }
-                ToGuard::SignalRest(signal) => Signal::from_named_raw(signal).into_iter().for_each(signal_descendants),
+                ToGuard::SignalRest(signal) => signal_descendants(named(signal)?),
                 ToGuard::Kill => return Ok(false),
             }
         }
         Ok(true)
     }
+}
+
+/// The other program sends only signals that have a name.
+fn named(signal: i32) -> anyhow::Result<Signal> {
+    Signal::from_named_raw(signal).with_context(|| format!("there is no signal {signal}"))
 }
 
 /// A time that is past fires at once.

@@ -8,13 +8,11 @@ use std::time::Instant;
 
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait,
-    waitid, waitpid,
-};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, wait, waitid, waitpid};
 
-use crate::output::report_aside;
-use crate::supervisor::decide::{Hunt, Source};
+use super::send::{Refusal, Target, send_to_all};
+use super::survivors::Alarm;
+use crate::supervisor::decide::{Hunt, Source, Verdict};
 
 /// In place of the id of processes that could not be read. They count as children. No process has this id, so no signal
 /// reaches anybody. It must not be 0, which is the parent of the first process of the machine.
@@ -42,14 +40,15 @@ pub(super) fn kill_descendants(mut ended: impl FnMut(Pid, WaitStatus)) {
     };
     // Most commands leave nothing.
     if !reap() {
-        kill_until(|_| false, |_| reap());
+        kill_until(|_| false, || false, |_| reap());
     }
 }
 
 /// The same for a process that has other children too. Those that are spared keep their descendants and their exit codes.
-pub(super) fn kill_descendants_except(is_spared: impl Fn(i32) -> bool) {
+/// `is_overdue` says whether the deadline of the others has passed.
+pub(super) fn kill_descendants_except(is_spared: impl Fn(i32) -> bool, is_overdue: impl Fn() -> bool) {
     let mut times_empty = 0;
-    kill_until(is_spared, |left| {
+    kill_until(is_spared, is_overdue, |left| {
         left.iter().copied().filter_map(Pid::from_raw).for_each(|pid| _ = waitpid(Some(pid), WaitOptions::NOHANG));
         times_empty = if left.is_empty() { times_empty + 1 } else { 0 };
         let any = waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
@@ -59,8 +58,13 @@ pub(super) fn kill_descendants_except(is_spared: impl Fn(i32) -> bool) {
 }
 
 /// `is_spared` is asked of the children of this process. `is_done` gets those that were found in each round.
-fn kill_until(is_spared: impl Fn(i32) -> bool, mut is_done: impl FnMut(&BTreeSet<i32>) -> bool) {
+fn kill_until(
+    is_spared: impl Fn(i32) -> bool,
+    is_overdue: impl Fn() -> bool,
+    mut is_done: impl FnMut(&BTreeSet<i32>) -> bool,
+) {
     let (start, this, mut hunt) = (Instant::now(), getpid().as_raw_nonzero().get(), Hunt::new(has_lists()));
+    let mut alarm = Alarm::new();
     loop {
         // A child is asked for after it was read, so that a guard which has just started is known.
         let spares = |process: &Process| process.parent == this && process.pid != UNKNOWN && is_spared(process.pid);
@@ -71,19 +75,18 @@ fn kill_until(is_spared: impl Fn(i32) -> bool, mut is_done: impl FnMut(&BTreeSet
                 processes().iter().map(|it| if spares(it) { Process { parent: 0, ..*it } } else { *it }).collect()
             }
         };
-        let left = kill_once(&processes);
+        let (left, sent) = kill_once(&processes);
+        sent.unwrap_or_else(|refusal| alarm.refused(refusal));
         if is_done(&left) {
             return;
         }
-        if hunt.runs_out_of_patience(start.elapsed()) {
-            report_aside(format!("waiting for processes that can't be killed: {left:?}"));
-        }
+        alarm.found(&left, Verdict::of(start.elapsed(), sent.is_err(), is_overdue()));
         std::thread::sleep(hunt.pause_after(left, start.elapsed()));
     }
 }
 
-/// Returns those that were found.
-fn kill_once(processes: &[Process]) -> BTreeSet<i32> {
+/// Returns those that were found, and whether the kernel has refused a signal.
+fn kill_once(processes: &[Process]) -> (BTreeSet<i32>, Result<(), Refusal>) {
     let descendants = descendants(processes, getpid().as_raw_nonzero().get());
     let (ours, others): (Vec<Process>, Vec<Process>) =
         processes.iter().partition(|process| descendants.contains(&process.pid));
@@ -93,15 +96,13 @@ fn kill_once(processes: &[Process]) -> BTreeSet<i32> {
     let (alone, in_shared): (Vec<Process>, Vec<Process>) =
         ours.iter().partition(|process| is_complete && process.group != 0 && !shared.contains(&process.group));
     // The kernel kills a group at one moment, so that processes that fork without end can't escape.
-    for group in alone.iter().map(|process| process.group).collect::<BTreeSet<i32>>() {
-        // One that is gone has no need of it.
-        _ = Pid::from_raw(group).map(|group| kill_process_group(group, Signal::KILL));
-    }
+    let groups: BTreeSet<i32> = alone.iter().map(|process| process.group).collect();
+    let groups = send_to_all(groups.into_iter().filter_map(Pid::from_raw).map(Target::Group), Signal::KILL);
     // Stopped processes can't fork meanwhile.
-    for signal in [Signal::STOP, Signal::KILL] {
-        in_shared.iter().for_each(|process| _ = Pid::from_raw(process.pid).map(|pid| kill_process(pid, signal)));
-    }
-    descendants
+    let [stopped, killed] = [Signal::STOP, Signal::KILL].map(|signal| {
+        send_to_all(in_shared.iter().filter_map(|process| Pid::from_raw(process.pid)).map(Target::Process), signal)
+    });
+    (descendants, killed.and(groups).and(stopped))
 }
 
 /// All processes below this one.
@@ -136,7 +137,8 @@ fn has_lists() -> bool {
 pub(super) fn signal_descendants(signal: Signal) {
     let this = getpid().as_raw_nonzero().get();
     let processes = if has_lists() { listed_descendants(|_| false) } else { processes() };
-    descendants(&processes, this).into_iter().filter_map(Pid::from_raw).for_each(|pid| _ = kill_process(pid, signal));
+    let targets = descendants(&processes, this).into_iter().filter_map(Pid::from_raw).map(Target::Process);
+    send_to_all(targets, signal).unwrap_or_else(Refusal::report);
 }
 
 /// Whether a process is in the process group of this one. In a PID namespace, the group may have no number.
@@ -237,6 +239,8 @@ fn unknown_child() -> Process {
 #[cfg(test)]
 mod tests {
     use std::process::{Command, Stdio};
+
+    use rustix::process::kill_process;
 
     use super::*;
 

@@ -86,11 +86,18 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
         return ExitCode::from(exit::FAILED);
     }
     // If somebody kills the guard, the kernel kills the command.
-    if set_parent_process_death_signal(Some(Signal::KILL)).is_err() || getppid() != Pid::from_raw(options.guard) {
+    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
+        report(format_args!("can't make the command die with its guard: {error}"));
+        return ExitCode::from(exit::FAILED);
+    }
+    if getppid() != Pid::from_raw(options.guard) {
         return ExitCode::from(exit::FAILED);
     }
     // A process of another user could not be killed.
-    if !options.setup.allow_new_privileges && set_no_new_privs(true).is_err() {
+    if !options.setup.allow_new_privileges
+        && let Err(error) = set_no_new_privs(true)
+    {
+        report(format_args!("can't keep the command from gaining privileges: {error}"));
         return ExitCode::from(exit::FAILED);
     }
     if let current @ Some(_) = options.setup.open_files {

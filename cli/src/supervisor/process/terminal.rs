@@ -13,25 +13,23 @@ use std::process::{ExitCode, Stdio};
 use anyhow::Context;
 use nix::sys::signal::{SIGTTOU, SigSet};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{
-    Pid, PidfdFlags, Signal, getpgid, getpgrp, kill_process, kill_process_group, pidfd_open,
-    set_parent_process_death_signal,
-};
+use rustix::process::{Pid, PidfdFlags, Signal, getpgid, getpgrp, pidfd_open, set_parent_process_death_signal};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use rustix::thread::set_name;
 use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGURG, SIGUSR1, SIGUSR2};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use super::kill::members;
 use super::role::Role;
+use super::send::Target;
 use crate::exit;
 use crate::output::report;
 
 /// Signals that a terminal sends to its foreground group.
 const OF_TERMINAL: [i32; 4] = [SIGINT, SIGQUIT, SIGTSTP, SIGHUP];
 /// The guard's request to end. Nobody else sends it.
-const END: i32 = SIGURG;
+const END: Signal = Signal::URG;
 /// How long that may take: somebody may have stopped the leader.
 const LAST_SIGNALS: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 
@@ -106,10 +104,9 @@ pub(super) fn start_leader(job: i32) -> anyhow::Result<Pid> {
 /// fires.
 pub(super) fn end_leader(leader: Pid, timer: &OwnedFd) {
     let Ok(ended) = pidfd_open(leader, PidfdFlags::empty()) else { return };
-    if Signal::from_named_raw(END).is_some_and(|end| kill_process(leader, end).is_ok()) {
-        let mut events = [PollFd::new(&ended, PollFlags::IN), PollFd::new(timer, PollFlags::IN)];
-        _ = rustix::io::retry_on_intr(|| poll(&mut events, Some(&LAST_SIGNALS)));
-    }
+    Target::Process(leader).send_or_report(END);
+    let mut events = [PollFd::new(&ended, PollFlags::IN), PollFd::new(timer, PollFlags::IN)];
+    _ = rustix::io::retry_on_intr(|| poll(&mut events, Some(&LAST_SIGNALS)));
 }
 
 fn forward_signals(job: i32) -> std::io::Result<()> {
@@ -118,18 +115,19 @@ fn forward_signals(job: i32) -> std::io::Result<()> {
     // If somebody kills the guard, the kernel kills this process.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // The command may send the others to its whole group. This process outlives them.
-    let mut signals = Signals::new(OF_TERMINAL.into_iter().chain([END, SIGTERM, SIGUSR1, SIGUSR2]))?;
+    let mut signals = Signals::new(OF_TERMINAL.into_iter().chain([END.as_raw(), SIGTERM, SIGUSR1, SIGUSR2]))?;
     // The guard blocks all signals.
     SigSet::from(SIGTTOU).thread_set_mask()?;
     take_terminal()?;
     // The guard waits for it, and then starts the command.
     std::io::stdout().write_all(b"\n")?;
     // Those of the terminal come before `END`, in the order above.
-    let signals = signals.forever().take_while(|signal| *signal != END);
+    let signals = signals.forever().take_while(|signal| *signal != END.as_raw());
     for signal in signals.filter(|signal| OF_TERMINAL.contains(signal)) {
-        let (job, signal) = (Pid::from_raw(job), Signal::from_named_raw(signal));
         // That group may be gone. Then the guard kills this process soon.
-        _ = job.zip(signal).map(|(job, signal)| kill_process_group(job, signal));
+        if let Some((job, signal)) = Pid::from_raw(job).zip(Signal::from_named_raw(signal)) {
+            Target::Group(job).send_or_report(signal);
+        }
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use nix::libc::PIPE_BUF;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper, waitid,
 };
@@ -21,8 +22,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::guard::Guard;
 use super::kill::{children, is_in_own_group, kill_descendants_except};
@@ -31,6 +34,7 @@ use super::release::{GuardedLease, Tree};
 use super::role::Role;
 use super::shim::{Setup, wrapped};
 use super::terminal::{Job, take_terminal_back};
+use crate::output::report_aside;
 use crate::supervisor::command_line::{CommandLine, Kind};
 use crate::supervisor::decide::Event;
 
@@ -73,7 +77,10 @@ pub(crate) struct ProcessTree {
     tree: Option<Arc<Tree>>,
     messages: Lines<BufReader<OwnedReadHalf>>,
     socket: OwnedWriteHalf,
-    kill_at: Duration,
+    /// The thread that kills what the guard has left reads it too.
+    kill_at: watch::Sender<Duration>,
+    /// Dropped when no process is left, even if this value is dropped before.
+    living: Option<TaskTrackerToken>,
     /// The stdin of a parked command.
     gate: Option<PipeWriter>,
     /// Children that this process had before. A shell starts some, and then replaces itself by this program.
@@ -105,7 +112,7 @@ impl ProcessTree {
         let others = &children() - &guards();
         // The command has the terminal for itself.
         let job = if command.kind == Kind::Main { Job::current() } else { None };
-        let files = command.files.paths().filter(|_| command.kind == Kind::Main);
+        let files = command.files.paths().filter(|_| matches!(command.kind, Kind::Main | Kind::Files));
         // Before the guard starts, so that no other one overlooks this tree.
         let tree = lease.map(GuardedLease::register).transpose()?.map(Arc::new);
         let guard = Guard {
@@ -131,7 +138,8 @@ impl ProcessTree {
             tree,
             messages: BufReader::new(reader).lines(),
             socket,
-            kill_at: Duration::MAX,
+            kill_at: watch::Sender::new(Duration::MAX),
+            living: None,
             gate: input.filter(|_| command.is_parked),
             others,
             guard_ended,
@@ -155,8 +163,12 @@ impl ProcessTree {
             return false;
         }
         // The deadline comes before the command.
-        self.kill_at = kill_at;
+        self.kill_at.send_replace(kill_at);
         self.tell(ToGuard::KillAt(kill_at)).await && gate.write_all(&go).is_ok()
+    }
+
+    pub(crate) fn keep_until_dead(&mut self, living: TaskTrackerToken) {
+        self.living = Some(living);
     }
 
     pub(crate) fn has_guard_ended(&mut self) -> bool {
@@ -166,8 +178,9 @@ impl ProcessTree {
     /// Moves the time at which the guard kills everything.
     pub(crate) async fn kill_at(&mut self, time: Duration) {
         // Two readings of the clock differ a little, without a new deadline.
-        if self.kill_at.abs_diff(time) > Duration::from_millis(1) {
-            self.kill_at = time;
+        let has_moved = self.kill_at.borrow().abs_diff(time) > Duration::from_millis(1);
+        if has_moved {
+            self.kill_at.send_replace(time);
             self.tell(ToGuard::KillAt(time)).await;
         }
     }
@@ -186,8 +199,7 @@ impl ProcessTree {
 
     /// Kills the guard. Then the kernel kills the command, and [`next`](Self::next) kills the rest.
     pub(crate) fn kill_guard(&mut self) {
-        // It may be gone.
-        _ = pidfd_send_signal(&*self.guard_ended, Signal::KILL);
+        kill_guard(&self.guard_ended);
     }
 
     /// Whether the message was sent. If the guard is gone, [`next`](Self::next) notices too.
@@ -229,21 +241,26 @@ impl ProcessTree {
         self.rest.get_or_insert_with(|| {
             let (guard, others) = (Arc::clone(&self.guard_ended), std::mem::take(&mut self.others));
             let (tree, registered) = (self.tree.clone(), self.registered.take());
+            let (kill_at, living) = (self.kill_at.subscribe(), self.living.take());
             let is_in_own_job = self.job.is_some_and(|job| job.is_shared);
             tokio::task::spawn_blocking(move || {
-                let has_ended =
-                    |limit| poll(&mut [PollFd::new(&*guard, PollFlags::IN)], limit).is_ok_and(|ready| ready > 0);
-                if !has_ended(Some(&LAST_WORK)) {
-                    // Somebody may have stopped it.
-                    _ = pidfd_send_signal(&*guard, Signal::KILL);
+                let ends_soon = || {
+                    let mut ended = [PollFd::new(&*guard, PollFlags::IN)];
+                    retry_on_intr(|| poll(&mut ended, Some(&LAST_WORK))).is_ok_and(|ready| ready > 0)
+                };
+                if !ends_soon() {
+                    // Somebody may have stopped it. If it outlasts this too, it is killed below, with its descendants.
+                    kill_guard(&guard);
+                    ends_soon();
                 }
-                while !has_ended(None) {}
                 _ = waitid(WaitId::PidFd(guard.as_fd()), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
                 drop(registered);
                 // The SDK starts `credential_process` at any time, in this program's process group.
                 let is_foreign = |child| others.contains(&child) || !is_in_own_job && is_in_own_group(child);
-                kill_descendants_except(|child| guards().contains(&child) || is_foreign(child));
+                let is_overdue = || boot_time() >= *kill_at.borrow();
+                kill_descendants_except(|child| guards().contains(&child) || is_foreign(child), is_overdue);
                 tree.iter().for_each(|tree| tree.set_dead());
+                drop(living);
             })
         })
     }
@@ -259,6 +276,13 @@ impl Drop for ProcessTree {
         if self.job.is_some_and(|job| !job.is_shared) {
             take_terminal_back();
         }
+    }
+}
+
+fn kill_guard(guard: &OwnedFd) {
+    match pidfd_send_signal(guard, Signal::KILL) {
+        Ok(()) | Err(Errno::SRCH) => {}
+        Err(error) => report_aside(format!("can't send SIGKILL to the guard: {error}")),
     }
 }
 
