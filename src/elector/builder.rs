@@ -205,7 +205,9 @@ impl ElectorBuilder {
     /// these may still act after a crash, or fence your writes.
     ///
     /// It needs Linux. The file must be in a tmpfs that outlives the process, such as `/dev/shm`, and open for reading and
-    /// writing. Do not truncate it.
+    /// writing. Do not truncate or lock it. The elector opens it again through `/proc`, and locks that handle, so it is
+    /// safe if other processes have inherited yours. Your children hold the lock only if they inherit your handle, which
+    /// those of `File::open` do not.
     ///
     /// ```
     /// # use std::{fs::File, time::Duration};

@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use super::release_file::{ReleaseFile, SIZE, StoredRelease, read_at, write_at};
@@ -16,6 +16,13 @@ use crate::timing::Timing;
 
 const NAME: &str = "crash-file ";
 const FORMAT: &str = "1";
+
+/// The locks of this process whose elector or member is gone. A lock is never given up, so the next one takes it from here.
+static UNUSED: Mutex<Vec<FileLock>> = Mutex::new(Vec::new());
+
+fn unused() -> MutexGuard<'static, Vec<FileLock>> {
+    UNUSED.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Where a holder keeps its release for the case that it dies.
 #[derive(Debug, Clone, Default)]
@@ -50,9 +57,43 @@ impl ReleaseFiles {
 pub(crate) struct CrashFile {
     release: ReleaseFile,
     settle: Duration,
+    lock: OnceLock<FileLock>,
     /// This process has locked and marked it.
     is_owned: AtomicBool,
     has_looked: AtomicBool,
+}
+
+/// The lock of a crash file. It ends with the process, and not with this value: work may outlast an elector.
+#[derive(Debug)]
+struct FileLock {
+    /// See [`identity`].
+    file: String,
+    /// A random name for the owner.
+    process: String,
+}
+
+impl FileLock {
+    /// `None` while another process has the file, or another elector or member of this one.
+    fn take(handle: &File) -> Option<Self> {
+        let file = identity(handle).ok()?;
+        if let Some(lock) = unused().extract_if(.., |lock| lock.file == file).next() {
+            return Some(lock);
+        }
+        let process = getrandom::u64().ok()?.to_string();
+        // A lock belongs to the open file, which all clones and all heirs of a handle share. Through the user's handle, a
+        // second process would get the lock of a living one.
+        let own = open_again(handle).ok()?;
+        own.try_lock().ok()?;
+        inherit_like(&own, handle).ok()?;
+        std::mem::forget(own);
+        Some(Self { file, process })
+    }
+}
+
+impl Drop for CrashFile {
+    fn drop(&mut self) {
+        unused().extend(self.lock.take());
+    }
 }
 
 /// What the last owner has left.
@@ -65,8 +106,8 @@ pub(crate) struct Left {
 
 impl CrashFile {
     pub(crate) fn new(file: File, settle: Duration) -> Self {
-        let (is_owned, has_looked) = Default::default();
-        Self { release: ReleaseFile::new(file), settle, is_owned, has_looked }
+        let (lock, is_owned, has_looked) = Default::default();
+        Self { release: ReleaseFile::new(file), settle, lock, is_owned, has_looked }
     }
 
     fn file(&self) -> &File {
@@ -75,7 +116,7 @@ impl CrashFile {
 
     /// Whether the file can serve. Changes nothing, since it may belong to a living process.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let checked = identity(self.file()).and_then(|_| {
+        let checked = identity(self.file()).and_then(|_| open_again(self.file())).and_then(|_| {
             if self.file().metadata()?.len() == 0 || self.line()?.starts_with(NAME) {
                 return Ok(());
             }
@@ -109,11 +150,12 @@ impl CrashFile {
     }
 
     fn lock(&self) -> Option<Mark> {
-        static PROCESS: LazyLock<Option<u64>> = LazyLock::new(|| getrandom::u64().ok());
-        let (file, process) = (identity(self.file()).ok()?, PROCESS.as_ref()?.to_string());
-        self.file().try_lock().ok()?;
-        // The lock must end with the process, and not with this value: work may outlast an elector.
-        std::mem::forget(self.file().try_clone().ok()?);
+        if self.lock.get().is_none() {
+            // Only one caller can take it.
+            _ = self.lock.set(FileLock::take(self.file())?);
+        }
+        let FileLock { file, process } = self.lock.get()?;
+        let (file, process) = (file.clone(), process.clone());
         Some(Mark { file, process, settle: self.settle, last_crash: None, claims_from: Moment::default() })
     }
 
@@ -167,6 +209,29 @@ fn identity(file: &File) -> io::Result<String> {
         return Ok(format!("{}/{}/{}", boot.trim(), facts.dev(), facts.ino()));
     };
     Err(io::Error::other(why))
+}
+
+/// The same file with a lock of its own, even if it has no name.
+#[cfg(target_os = "linux")]
+fn open_again(file: &File) -> io::Result<File> {
+    let path = format!("/proc/thread-self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file));
+    File::open(&path).map_err(|error| io::Error::other(format!("it can't be opened again as {path}: {error}")))
+}
+
+/// Child processes that inherit the user's handle inherit the lock too, and so count as a part of the holder.
+#[cfg(target_os = "linux")]
+fn inherit_like(own: &File, handle: &File) -> io::Result<()> {
+    Ok(rustix::io::fcntl_setfd(own, rustix::io::fcntl_getfd(handle)?)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_again(_: &File) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn inherit_like(_: &File, _: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 #[cfg(not(target_os = "linux"))]
