@@ -1,5 +1,7 @@
 //! Where the metrics of this process go: to clients of its HTTP server, or into its log.
 
+mod by_election;
+
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::{Mutex, PoisonError};
@@ -7,14 +9,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use metrics_cloudwatch_embedded::{Builder, Collector};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::Value;
 
-/// The buckets of `docs/guide.md`.
-const SECONDS: &[f64] = &[
-    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 60.0,
-    300.0, 900.0, 3_600.0, 21_600.0, 86_400.0,
-];
+use by_election::ByElection;
+
 /// CloudWatch keeps one value a minute.
 const EMF_PERIOD: Duration = Duration::from_secs(60);
 const EMF_NAMESPACE: &str = "dynamo-elector";
@@ -39,7 +37,7 @@ enum Target {
 pub(crate) enum Metrics {
     /// Nobody could read them.
     Unused,
-    Prometheus(PrometheusHandle),
+    Prometheus(ByElection),
     Emf(&'static Collector),
 }
 
@@ -58,11 +56,7 @@ impl MetricsOptions {
     pub(crate) fn record(self, has_server: bool) -> anyhow::Result<Metrics> {
         Ok(match self.metrics {
             Target::Http if !has_server => Metrics::Unused,
-            Target::Http => Metrics::Prometheus(
-                PrometheusBuilder::new()
-                    .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), SECONDS)?
-                    .install_recorder()?,
-            ),
+            Target::Http => Metrics::Prometheus(ByElection::install()?),
             Target::Emf => {
                 let collector = Builder::new().cloudwatch_namespace(EMF_NAMESPACE).init();
                 let collector = collector.map_err(anyhow::Error::from_boxed)?;
@@ -85,6 +79,13 @@ impl Metrics {
         match self {
             Self::Prometheus(metrics) => Some(metrics.render()),
             Self::Emf(_) | Self::Unused => None,
+        }
+    }
+
+    /// From now on, Prometheus gets no series of other elections.
+    pub(crate) fn keep_only(&self, is_wanted: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        if let Self::Prometheus(metrics) = self {
+            metrics.keep_only(is_wanted);
         }
     }
 
