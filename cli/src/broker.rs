@@ -9,16 +9,19 @@
 //! | What is promised to a client, and when is its lease released? | [`promise`], which is pure |
 //! | Which request is one too many? | [`limits`], which is pure |
 //! | Who performs that? | [`keep`] |
+//! | Has the process of a client ended? | [`process`] |
 //! | How is a lease won? | [`locks`], [`terms`] |
 //! | How does a request find its lease? | [`shared`] |
 
 mod keep;
 mod limits;
 mod locks;
+mod process;
 mod promise;
 mod shared;
 mod terms;
 
 pub(crate) use keep::Granted;
 pub(crate) use limits::MAX_LEASES;
-pub(crate) use shared::{Broker, Refused, Settings, Wish};
+pub(crate) use process::process_ended;
+pub(crate) use shared::{Broker, Refused, Settings, Tie, Wish};

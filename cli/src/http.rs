@@ -94,6 +94,12 @@ impl Sidecar {
         Ok(Self { listener, access, broker: None })
     }
 
+    /// For the processes of this user alone. Returns the name of the socket too.
+    pub(crate) async fn bind_private() -> anyhow::Result<(Self, PathBuf)> {
+        let (listener, socket) = Listener::bind_private().context("can't listen on a private socket")?;
+        Ok((Self { listener, access: Access::new(None).await?, broker: None }, socket))
+    }
+
     /// Also serves locks and terms for single clients.
     pub(crate) fn with_broker(self, broker: Option<Arc<Broker>>) -> Self {
         Self { broker, ..self }

@@ -6,8 +6,9 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
+use super::process::process_ended;
 use super::promise::{Promise, Renewed};
-use super::shared::{Broker, FAILURES, Message, Place};
+use super::shared::{Broker, FAILURES, Message, Place, Tie, Wish};
 use crate::output::span;
 use crate::supervisor::{Lease, boot_time};
 
@@ -20,11 +21,27 @@ pub(crate) struct Granted {
     pub(crate) promised: Renewed,
 }
 
+/// A lease on its way to the request that has asked for it. That request may be dropped until it has taken the lease.
+#[derive(Debug)]
+pub(super) struct Offer {
+    granted: Granted,
+    taken: oneshot::Sender<()>,
+}
+
+impl Offer {
+    /// `None` if the lease has ended meanwhile.
+    pub(super) fn take(self) -> Option<Granted> {
+        self.taken.send(()).ok().map(|()| self.granted)
+    }
+}
+
 /// Why the client no longer acts on its lease.
 #[derive(Debug)]
 pub(super) enum End {
     /// It has said so.
     Released { has_failed: bool, _waiting: oneshot::Sender<()> },
+    /// Its process has ended, to which it had tied the lease.
+    Exited,
     /// It has not renewed: it is dead, or hangs.
     Expired,
     /// It was told to stop and its time is over, or it has never got the lease.
@@ -69,22 +86,31 @@ impl Broker {
         &self,
         held: &impl Held,
         mut place: Place,
-        ttl: Duration,
-        answer: oneshot::Sender<Granted>,
+        wish: &Wish,
+        answer: oneshot::Sender<Offer>,
     ) -> End {
-        let mut promise = Promise::new(ttl, boot_time());
+        let mut promise = Promise::new(wish.ttl, boot_time());
         let renew = |promise: &mut Promise| {
             let remaining = if held.is_valid() { held.remaining() } else { Duration::ZERO };
             promise.renew(remaining, boot_time())
         };
         let (id, mut messages) = place.become_lease();
         let granted = |promised| Granted { id, fencing_token: held.fencing_token(), slot: None, promised };
-        if renew(&mut promise).is_none_or(|promised| answer.send(granted(promised)).is_err()) {
+        let Some(granted) = renew(&mut promise).map(granted) else { return End::Over };
+        let (taken, was_taken) = oneshot::channel();
+        // A refused offer is dropped, like one that the request leaves behind.
+        drop(answer.send(Offer { granted, taken }));
+        if was_taken.await.is_err() {
             return End::Over;
         }
+        let mut exited = std::pin::pin!(exited(wish.tie));
         let mut must_stop = std::pin::pin!(held.must_stop(self).fuse());
         while let Some(left) = promise.ends_at().checked_sub(boot_time()) {
             tokio::select! { biased;
+                settle = &mut exited => {
+                    tokio::time::sleep(settle).await;
+                    return End::Exited;
+                }
                 () = &mut must_stop => promise.stop(self.settings.drain, boot_time()),
                 Some(message) = messages.recv() => match message {
                     Message::Renew(answer) => _ = answer.send(renew(&mut promise)),
@@ -97,7 +123,14 @@ impl Broker {
             return End::Over;
         }
         metrics::counter!(FAILURES, "kind" => "expired").increment(1);
-        tracing::warn!(name = %place.name, "the client has not renewed for {}, so its lease is released", span(ttl));
+        tracing::warn!(name = %place.name, "the client has not renewed for {}, so its lease is released", span(wish.ttl));
         End::Expired
     }
+}
+
+/// Waits for the end of the process, and returns for how long its work may still have effects (R16).
+async fn exited(tie: Option<Tie>) -> Duration {
+    let Some(tie) = tie else { return std::future::pending().await };
+    process_ended(tie.process).await;
+    tie.settle
 }

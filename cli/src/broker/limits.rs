@@ -42,8 +42,12 @@ impl Limits {
         self.waiters
     }
 
+    pub(super) fn has_waiter(&self, name: &str) -> bool {
+        self.names.contains_key(name)
+    }
+
     pub(super) fn admit(&mut self, name: &str) -> Result<(), Full> {
-        let is_queued = self.names.contains_key(name);
+        let is_queued = self.has_waiter(name);
         if self.leases + self.waiters >= MAX_LEASES {
             return Err(Full::Leases);
         }

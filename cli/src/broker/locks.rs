@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::keep::{End, Granted};
+use super::keep::{End, Granted, Offer};
 use super::shared::{Broker, Refused, Wish, too_late};
 use crate::input::slot_keys;
 
@@ -20,14 +20,14 @@ impl Broker {
         let lock = self.unless_closing(acquire.into_future()).await?.map_err(|error| self.refusal(&error))?;
         let slot = wish.slots.and(keys.iter().position(|key| key == lock.key().partition()));
         let (answer, granted) = oneshot::channel();
-        let (broker, ttl) = (Arc::clone(self), wish.ttl);
+        let broker = Arc::clone(self);
         self.tasks.spawn(async move {
-            let end = broker.keep(&lock, place, ttl, answer).await;
+            let end = broker.keep(&lock, place, &wish, answer).await;
             // It has no settings that could be wrong.
             _ = lock.release().await;
             // Only now is a client's release answered, so that its next request finds the lock free on any machine.
             drop::<End>(end);
         });
-        Ok(Granted { slot, ..granted.await.map_err(|_| too_late())? })
+        Ok(Granted { slot, ..granted.await.ok().and_then(Offer::take).ok_or_else(too_late)? })
     }
 }

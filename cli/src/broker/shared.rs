@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dynamo_elector::{Elector, ErrorKind, LockClient};
 use globset::GlobMatcher;
+use rustix::process::Pid;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -61,18 +62,24 @@ pub(super) enum Message {
     },
 }
 
-/// Builds this process's candidate for the election with a name.
-pub(crate) type NewElector = Box<dyn Fn(&str) -> Result<Elector, dynamo_elector::Error> + Send + Sync>;
+/// Builds this process's candidate for the election that a client asks for.
+pub(crate) type NewElector = Box<dyn Fn(&Wish) -> Result<Elector, dynamo_elector::Error> + Send + Sync>;
 
 /// It outlasts its clients, so that a pause, and the backoff after a failure or a handoff, hold for the next ones.
 pub(super) struct Candidate {
-    pub(super) elector: Elector,
+    pub(super) elector: Mutex<Elector>,
     /// Held for the client whose campaign or term is in progress. Clients get it in the order of their arrival.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
+impl Candidate {
+    pub(super) fn elector(&self) -> Elector {
+        self.elector.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
 /// What a client asks for.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Wish {
     pub(crate) name: String,
     /// Any one of so many locks.
@@ -80,6 +87,14 @@ pub(crate) struct Wish {
     pub(crate) wait: Duration,
     /// How long the lease lasts without a renewal.
     pub(crate) ttl: Duration,
+    pub(crate) tie: Option<Tie>,
+}
+
+/// The client has said that its work ends with its process, or at most `settle` later.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tie {
+    pub(crate) process: Pid,
+    pub(crate) settle: Duration,
 }
 
 /// Why a client gets no lease.
@@ -133,6 +148,10 @@ impl Broker {
         metrics::gauge!(LEASES).set(limits.leases());
         metrics::gauge!(WAITERS).set(limits.waiters());
         result
+    }
+
+    pub(super) fn has_waiter(&self, name: &str) -> bool {
+        self.state().limits.has_waiter(name)
     }
 
     /// `None` if the lease is lost, or has never existed.

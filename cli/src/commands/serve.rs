@@ -5,6 +5,8 @@
 //! After a handoff it keeps the lease for `--drain`. No `valid_for_ms` that it reports is longer than that time, so
 //! programs can rely on it during a handoff too.
 
+mod own;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use futures::future::{OptionFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use globset::GlobMatcher;
+use rustix::process::Pid;
 use tokio::sync::watch;
 
 use super::candidate::named;
@@ -36,6 +39,9 @@ const RELEASE_MARGIN: Duration = Duration::from_secs(2);
 /// How long this process reports that it is not live, before it ends by itself.
 const LAST_PROBES: Duration = Duration::from_secs(60);
 
+/// How often the followers of a client read the record if it has asked for a release at its exit, which nothing announces.
+const POLL_FOR_EXIT: Duration = Duration::from_millis(500);
+
 const CHECK_HELP: &str = "A shell runs this again and again. This process campaigns only after it has passed, and steps \
                           down when it has failed several times in a row";
 
@@ -49,6 +55,10 @@ pub(crate) struct ServeOptions {
     /// as that client renews it.
     #[arg(long, value_name = "GLOB|NAME", num_args = 1.., value_parser = pattern)]
     for_clients: Vec<GlobMatcher>,
+    /// For the Python and the Node client, which start a sidecar for their own process.
+    #[arg(long, hide = true, value_name = "PID", value_parser = process, requires = "for_clients")]
+    #[arg(conflicts_with_all = ["names", "listen"])]
+    for_process: Option<Pid>,
     /// The address of the server. By default, only programs on this machine can reach it.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:4040")]
     listen: Address,
@@ -76,6 +86,10 @@ pub(crate) struct ServeOptions {
 
 fn pattern(text: &str) -> Result<GlobMatcher, String> {
     crate::view::scan::glob(&crate::input::word(text)?)
+}
+
+fn process(text: &str) -> Result<Pid, &'static str> {
+    text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw).ok_or("it is no process id")
 }
 
 impl ServeOptions {
@@ -108,10 +122,7 @@ impl ServeOptions {
         move |name| named(Elector::builder(&locks, name), advertise.as_deref(), id.as_deref())
     }
 
-    fn broker(&self, locks: &LockClient) -> Option<Arc<Broker>> {
-        if self.for_clients.is_empty() {
-            return None;
-        }
+    fn broker(&self, locks: &LockClient) -> Arc<Broker> {
         raise_file_limit();
         let candidate = self.candidates(locks);
         let settings = Settings {
@@ -119,14 +130,24 @@ impl ServeOptions {
             own_elections: self.names.clone(),
             drain: self.drain,
             // The broker ends the work itself, when the client has stopped or its time is over.
-            new_elector: Box::new(move |name| candidate(name).drain_timeout(Duration::MAX).build()),
+            new_elector: Box::new(move |wish| {
+                let builder = candidate(&wish.name).drain_timeout(Duration::MAX);
+                if wish.tie.is_some() { builder.followers_poll_every(POLL_FOR_EXIT) } else { builder }.build()
+            }),
         };
-        Some(Broker::new(locks, settings))
+        Broker::new(locks, settings)
     }
 }
 
 /// The caller must not drop the runtime afterwards. If this ends early, that would release leases on which clients act.
 pub(crate) async fn run(store: &StoreOptions, options: ServeOptions) -> anyhow::Result<u8> {
+    match options.for_process {
+        Some(process) => own::run(store, &options, process).await,
+        None => run_shared(store, options).await,
+    }
+}
+
+async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Result<u8> {
     options.check()?;
     let stop = StopSignals::listen(None)?;
     let start = async {
@@ -155,7 +176,10 @@ pub(crate) async fn run(store: &StoreOptions, options: ServeOptions) -> anyhow::
         Terms::new(files.clone(), &options.hooks, &supervisor(elector.name()).with_files(&options.hooks.files))
     };
     let terms: Vec<_> = electors.iter().map(|elector| terms(elector).map(Arc::new)).collect::<anyhow::Result<_>>()?;
-    let broker = options.broker(&locks);
+    let broker = (!options.for_clients.is_empty()).then(|| options.broker(&locks));
+    if let Some(broker) = broker.clone() {
+        metrics.keep_only(move |name| broker.knows_election(name));
+    }
     let server = sidecar.with_broker(broker.clone()).serve(&locks, elections.clone(), metrics);
 
     let is_healthy = watch::Sender::new(true);

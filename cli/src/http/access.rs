@@ -37,7 +37,7 @@ impl Access {
 
     pub(super) async fn authorize(&self, peer: Peer, headers: &HeaderMap) -> Result<(), Refusal> {
         match peer {
-            Peer::Local { is_same_user: true } => return Ok(()),
+            Peer::Local { is_same_user: true, .. } => return Ok(()),
             Peer::Network => check_host(headers)?,
             Peer::Local { .. } => {}
         }

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use rustix::process::Pid;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
@@ -61,6 +62,8 @@ pub(super) enum Peer {
     /// A process of this machine, on a Unix socket.
     Local {
         is_same_user: bool,
+        /// `None` if it is outside of our PID namespace.
+        process: Option<Pid>,
     },
 }
 
@@ -72,6 +75,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub(super) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener, SocketFile),
+    /// Only for processes of the same user.
+    Private(UnixListener, SocketFile),
 }
 
 /// Removes the socket when the server ends.
@@ -102,6 +107,16 @@ impl Listener {
         }
     }
 
+    /// Returns the name to connect to. On Linux it is an abstract one, which needs no writable folder, leaves no file after
+    /// a kill, and is safe from programs that clean `/tmp`.
+    pub(super) fn bind_private() -> io::Result<(Self, PathBuf)> {
+        let name = format!("dynamo-elector-{}", uuid::Uuid::new_v4().simple());
+        // It fills the whole address, because Node.js 20 pads a shorter one with zeros.
+        let path =
+            if cfg!(target_os = "linux") { format!("\0{name:-<107}").into() } else { std::env::temp_dir().join(name) };
+        Ok((Self::Private(UnixListener::bind(&path)?, SocketFile(path.clone())), path))
+    }
+
     /// How the URLs for a process of this machine begin. The client of a Unix socket needs its path too.
     pub(super) fn origin(&self) -> io::Result<String> {
         let Self::Tcp(listener) = self else { return Ok("http://localhost".to_owned()) };
@@ -120,11 +135,15 @@ impl Listener {
                 stream.set_nodelay(true)?;
                 Ok((Box::new(stream), Peer::Network))
             }
-            Self::Unix(listener, _) => {
+            Self::Unix(listener, _) | Self::Private(listener, _) => loop {
                 let (stream, _) = listener.accept().await?;
-                let is_same_user = stream.peer_cred()?.uid() == rustix::process::geteuid().as_raw();
-                Ok((Box::new(stream), Peer::Local { is_same_user }))
-            }
+                let peer = stream.peer_cred()?;
+                let is_same_user = peer.uid() == rustix::process::geteuid().as_raw();
+                let process = peer.pid().and_then(Pid::from_raw);
+                if is_same_user || matches!(self, Self::Unix(..)) {
+                    return Ok((Box::new(stream), Peer::Local { is_same_user, process }));
+                }
+            },
         }
     }
 }
@@ -164,6 +183,7 @@ impl fmt::Display for Listener {
                 Err(error) => error.fmt(f),
             },
             Self::Unix(_, SocketFile(path)) => write!(f, "unix:{}", path.display()),
+            Self::Private(_, SocketFile(path)) => write!(f, "unix:{}", path.to_string_lossy().replace('\0', "@")),
         }
     }
 }

@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use dynamo_elector::ErrorKind;
 use serde_json::json;
 
@@ -20,7 +20,7 @@ use super::address::Peer;
 use super::app::App;
 use super::election::SCHEMA;
 use super::request::{Query, Refusal, refusal};
-use crate::broker::{Broker, Granted, Refused, Wish};
+use crate::broker::{Broker, Granted, Refused, Tie, Wish};
 use crate::input;
 use crate::output::{millis, span};
 
@@ -65,13 +65,21 @@ impl IntoResponse for Wrong {
     }
 }
 
-async fn lock(Authorized(broker): Authorized, query: Query) -> Result<Response, Wrong> {
-    let wish = wish(&query, &["name", "wait", "ttl", "slots"])?;
+async fn lock(
+    Authorized(broker): Authorized,
+    Extension(peer): Extension<Peer>,
+    query: Query,
+) -> Result<Response, Wrong> {
+    let wish = wish(&query, peer, &["name", "wait", "ttl", "slots", "settle"])?;
     Ok(answer(&wish.name.clone(), broker.lock(wish).await))
 }
 
-async fn term(Authorized(broker): Authorized, query: Query) -> Result<Response, Wrong> {
-    let wish = wish(&query, &["name", "wait", "ttl"])?;
+async fn term(
+    Authorized(broker): Authorized,
+    Extension(peer): Extension<Peer>,
+    query: Query,
+) -> Result<Response, Wrong> {
+    let wish = wish(&query, peer, &["name", "wait", "ttl", "settle"])?;
     Ok(answer(&wish.name.clone(), broker.term(wish).await))
 }
 
@@ -118,7 +126,7 @@ fn check_names(query: &Query, known: &[&str]) -> Result<(), Wrong> {
     Ok(())
 }
 
-fn wish(query: &Query, known: &[&str]) -> Result<Wish, Wrong> {
+fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<Wish, Wrong> {
     check_names(query, known)?;
     let duration = |name, limits: RangeInclusive<Duration>, default| {
         let Some(text) = query.get(name) else { return Ok(default) };
@@ -132,7 +140,18 @@ fn wish(query: &Query, known: &[&str]) -> Result<Wish, Wrong> {
     if name.contains(char::REPLACEMENT_CHARACTER) {
         return Err(Wrong("the name is not UTF-8".to_owned()));
     }
+    let tie = match (query.get("settle"), peer) {
+        (None, _) => None,
+        (Some(_), Peer::Local { process: Some(process), .. }) => {
+            Some(Tie { process, settle: duration("settle", WAIT, Duration::ZERO)? })
+        }
+        (Some(_), _) => {
+            let why = "settle needs a process that the sidecar can see: use a Unix socket, and share the PID namespace";
+            return Err(Wrong(why.to_owned()));
+        }
+    };
     Ok(Wish {
+        tie,
         name: name.to_owned(),
         slots: query.get("slots").map(input::slots).transpose().map_err(|why| Wrong(format!("slots: {why}")))?,
         wait: duration("wait", WAIT, Duration::ZERO)?,

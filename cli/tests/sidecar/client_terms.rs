@@ -103,4 +103,42 @@ fn unused_elections_make_room_for_new_ones() {
     leases[7].release("");
     wait_until("the room", || one.server.post(&path(256)).status == 201);
     assert_eq!(one.server.get("/v1/status?name=e7").status, 404);
+    wait_until("the end of its series", || !one.server.get("/metrics").body.contains("name=\"e7\""));
+    assert_eq!(metric(&one.server, "leader_election_master_status{name=\"e8\",table=\"locks\"}"), 1.0);
+    let scrape = one.server.get("/metrics").body;
+    for comment in ["# HELP leader_election_master_status ", "# TYPE leader_election_master_status "] {
+        assert_eq!(scrape.matches(comment).count(), 1, "{comment}");
+    }
+}
+
+#[test]
+fn waiting_client_does_not_let_others_go_first_for_its_sibling() {
+    let place = Place::new();
+    let one = place.with_timing("economy").serve("one", &["--for-clients", "billing"]);
+    let first = Lease::take(&one.server, &format!("{WAIT}&ttl=1m"));
+    std::thread::scope(|scope| {
+        // Five pauses for other machines would be longer than their waits.
+        for _ in 0..5 {
+            scope.spawn(|| Lease::take(&one.server, WAIT).release(""));
+        }
+        wait_until("the siblings", || metric(&one.server, "sidecar_client_waiters") == 5.0);
+        first.release("");
+    });
+}
+
+#[test]
+fn release_of_a_term_is_answered_when_the_table_has_it() {
+    let place = Place::new();
+    let one = place.with_timing("economy").serve("one", &["--for-clients", "billing"]);
+    let lease = Lease::take(&one.server, WAIT);
+    let blocked = place.block_table();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            std::thread::sleep(Duration::from_millis(300));
+            drop(blocked);
+        });
+        lease.release("");
+        one.signal(Signal::KILL);
+    });
+    assert_eq!(place.state("billing"), "released");
 }
