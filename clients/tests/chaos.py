@@ -1,11 +1,13 @@
 """Kills, freezes, forks and restarts clients and sidecars, and stalls the table: chaos.py SECONDS [SEED]
 
-Three sidecars have a Python and a Node client each. By the clients' own journal, a lease lasts from its first step
-until its work ends, or else for all the time that the client believed to have left. No two of one name may overlap.
+Two shared sidecars have a client of each kind: threads, asyncio and Node. Three more clients have their own.
+By the clients' own journal, a lease lasts from its first step until its work ends, or else for all the time that the
+client believed to have left. With an own sidecar it also ends with the client. No two of one name may overlap.
 """
 
 import collections
 import itertools
+import os
 import random
 import signal
 import sys
@@ -15,17 +17,21 @@ from fleet import ROOT, Fleet
 
 #: Work counts as done in each period of this length in which a client has acted.
 PERIOD = 0.5
+WORKERS = ["worker.py", "async_worker.py", "worker.mjs"]
 
 
 class Chaos:
     def __init__(self, fleet, rng):
         self.fleet, self.rng = fleet, rng
-        self.sidecars = {replica: fleet.sidecar(replica) for replica in "abc"}
-        self.clients = {client: self.start_client(*client) for client in itertools.product("abc", ["py", "mjs"])}
+        self.sidecars = {replica: fleet.sidecar(replica) for replica in "ab"}
+        self.clients = {client: self.start_client(*client) for client in itertools.product(["a", "b", "own"], WORKERS)}
+        #: The killed processes that had an own sidecar.
+        self.released_at_death = set()
 
-    def start_client(self, replica, language):
-        program = ["env", "PYTHONPATH=.", sys.executable] if language == "py" else ["node"]
-        return self.fleet.start(replica, *program, ROOT / f"clients/tests/worker.{language}", output="../journal")
+    def start_client(self, replica, worker):
+        program = ["env", "PYTHONPATH=.", sys.executable] if worker.endswith(".py") else ["node"]
+        address = ["unix:elector.sock"] * (replica != "own")
+        return self.fleet.start(replica, *program, ROOT / "clients/tests" / worker, *address, output="../journal")
 
     def journal(self):
         lines = [line.split() for line in (self.fleet.path / "journal").read_text().split("\n")[:-1]]
@@ -39,27 +45,35 @@ class Chaos:
         leaders = [client for client, process in self.clients.items() if process.pid == leader]
         return self.rng.choice(leaders if leaders and self.rng.random() < 0.7 else sorted(self.clients))
 
-    def freeze(self, process, seconds):
-        process.send_signal(signal.SIGSTOP)
+    def freeze(self, pids, seconds):
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
         time.sleep(seconds)
-        process.send_signal(signal.SIGCONT)
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
 
     def fault(self, kind):
         (replica, _), seconds = (client := self.victim()), self.rng.uniform(0.5, 5)
+        pid = self.clients[client].pid
+        sidecars = self.fleet.own_sidecars(of=pid) if replica == "own" else [self.sidecars[replica].pid]
         if kind == "client killed":
+            self.released_at_death.update([pid] * (replica == "own"))
             self.fleet.kill(self.clients[client])
             time.sleep(seconds)
             self.clients[client] = self.start_client(*client)
         elif kind == "client frozen":
-            self.freeze(self.clients[client], seconds)
+            self.freeze([pid], seconds)
         elif kind == "client forked":
-            for replica in "abc":
-                self.clients[replica, "py"].send_signal(signal.SIGUSR1)
+            for replica in ["a", "b", "own"]:
+                self.clients[replica, "worker.py"].send_signal(signal.SIGUSR1)
         elif kind == "sidecar frozen":
-            self.freeze(self.sidecars[replica], seconds)
+            self.freeze(sidecars, seconds)
         elif kind == "table stalled":
             with self.fleet.stalled_table():
                 time.sleep(seconds)
+        elif replica == "own":
+            for sidecar in sidecars:
+                os.kill(sidecar, signal.SIGKILL)
         else:
             signals = {"sidecar killed": [9], "sidecar restarted": [15], "sidecar stopped twice": [15, 2]}[kind]
             for number in signals:
@@ -69,14 +83,14 @@ class Chaos:
             self.sidecars[replica] = self.fleet.sidecar(replica)
 
 
-def check_exclusion(journal):
+def check_exclusion(journal, released_at_death):
     """Returns the number of leases of each name."""
     begins, believes, ends = {}, collections.defaultdict(float), {}
     for name, token, pid, kind, at, left in journal:
         lease = (name, token, pid)
         if kind == "act":
             begins.setdefault(lease, at)
-            believes[lease] = max(believes[lease], at + left)
+            believes[lease] = max(believes[lease], at if pid in released_at_death else at + left)
         else:
             ends[lease] = at
     for earlier, later in itertools.pairwise(sorted(begins)):
@@ -103,7 +117,7 @@ def main(seconds, seed=1):
             calm.update(range(int(begin / PERIOD) + 1, int(time.monotonic() / PERIOD)))
         assert all(process.poll() is None for process in [*chaos.clients.values(), *chaos.sidecars.values()])
         journal = chaos.journal()
-        leases = check_exclusion(journal)
+        leases = check_exclusion(journal, chaos.released_at_death)
         print(f"{faults} faults; no overlap, and tokens rise, in these leases: {dict(leases)}")
         for wanted in ["billing", "customer/7", "export"]:
             worked = {

@@ -5,14 +5,18 @@ import os
 import shutil
 import signal
 import socket
+import socketserver
 import sqlite3
 import subprocess
 import tempfile
+import threading
 import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ["PROGRAM"]).resolve()
+# A shell lets its background jobs ignore Ctrl-C, and their children would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def wait_for(what, ask, seconds=30):
@@ -28,12 +32,24 @@ def is_listening(path):
         return connection.connect_ex(str(path)) == 0
 
 
+def metric(path, name):
+    """Of the sidecar with this socket."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(str(path))
+        connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+        lines = b"".join(iter(lambda: connection.recv(65536), b"")).decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+
 class Fleet:
     """A folder for the table. Each replica has a folder below it, with the clients' files and its socket."""
 
-    def __init__(self):
-        self.path, self.processes = Path(tempfile.mkdtemp()), []
+    def __init__(self, copies_clients=True):
+        self.path, self.processes, self.copies_clients = Path(tempfile.mkdtemp()), [], copies_clients
+        (self.path / "tmp").mkdir()
         self.variables = os.environ | {
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "TMPDIR": str(self.path / "tmp"),
             "DYNAMO_ELECTOR_EMBEDDED": str(self.path / "locks.db"),
             "DYNAMO_ELECTOR_TIMING": "aggressive",
             "PATH": f"{PROGRAM.parent}:{os.environ['PATH']}",
@@ -53,7 +69,7 @@ class Fleet:
         folder = self.path / name
         if not folder.exists():
             folder.mkdir()
-            for client in ["python/dynamo_elector.py", "node/dynamo-elector.mjs"]:
+            for client in ["python/dynamo_elector.py", "node/dynamo-elector.mjs"] * self.copies_clients:
                 shutil.copy(ROOT / "clients" / client, folder)
         return folder
 
@@ -73,6 +89,29 @@ class Fleet:
     def run(self, *words):
         return subprocess.run([PROGRAM, *words], env=self.variables, capture_output=True, text=True)
 
+    def use_endpoint(self, url):
+        """Instead of the embedded engine."""
+        del self.variables["DYNAMO_ELECTOR_EMBEDDED"]
+        self.variables |= {"DYNAMO_ELECTOR_ENDPOINT_URL": url, "AWS_REGION": "us-east-1"}
+        self.variables |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+
+    def living(self):
+        """The words of each process that this fleet has started, or that descends from one, by its id."""
+        found, mark = {}, f"TMPDIR={self.path}/tmp\0".encode()
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):  # It has ended, or belongs to another user.
+                if mark in (process / "environ").read_bytes():
+                    found[int(process.name)] = (process / "cmdline").read_text().split("\0")
+        return found
+
+    def own_sidecars(self, of=None):
+        tied = {pid: words for pid, words in self.living().items() if "--for-process" in words}
+        return [pid for pid, words in tied.items() if of in (None, int(words[words.index("--for-process") + 1]))]
+
+    def assert_nothing_is_left(self):
+        wait_for("the end of all processes", lambda: not self.living())
+        assert not (files := list((self.path / "tmp").glob("dynamo*"))), files
+
     @staticmethod
     def kill(process):
         """Kills its whole group. The id of one that was waited for may belong to a stranger by now."""
@@ -85,3 +124,26 @@ class Fleet:
         with contextlib.closing(sqlite3.connect(self.path / "locks.db", timeout=30)) as table:
             table.execute("BEGIN EXCLUSIVE")
             yield
+
+
+@contextlib.contextmanager
+def relay(listen, target, before_answer):
+    """Passes requests on to a sidecar. `before_answer` gets each request when its answer is known, and may wait."""
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.socket(socket.AF_UNIX) as sidecar, contextlib.suppress(OSError):
+                sidecar.connect(str(target))
+                sidecar.sendall(request := self.request.recv(4096))
+                answer = b"".join(iter(lambda: sidecar.recv(4096), b""))
+                before_answer(request.decode())
+                self.request.sendall(answer)
+
+    with socketserver.ThreadingUnixStreamServer(str(listen), Handler) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
+        try:
+            yield f"unix:{listen}"
+        finally:
+            server.shutdown()
+            os.unlink(listen)

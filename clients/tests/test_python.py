@@ -1,4 +1,4 @@
-"""The Python client against a real sidecar. The last test runs those of the Node client."""
+"""The Python client against a real sidecar. The last tests run those of the Node client."""
 
 import math
 import os
@@ -117,10 +117,14 @@ class Client(unittest.TestCase):
         self.assertEqual(self.fleet.start("b", "node", "--input-type=module", "-e", script).wait(), 0)
 
     def test_node_client(self):
+        self.node("node.test.mjs")
+
+    def test_node_client_at_its_edges(self):
+        self.node("edges.test.mjs")
+
+    def node(self, file):
         variables = {"SOCKET": f"{self.fleet.replica('a')}/elector.sock", "SIDECAR": str(self.sidecar.pid)}
-        subprocess.run(
-            ["node", ROOT / "clients/tests/node.test.mjs"], env=os.environ | variables, check=True, timeout=90
-        )
+        subprocess.run(["node", ROOT / "clients/tests" / file], env=os.environ | variables, check=True, timeout=120)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-// A client for chaos.py. It leads, takes locks, and writes down what it believes.
+// A client for chaos.py: worker.mjs [ADDRESS]. It leads, takes locks, and writes down what it believes.
 
 import { writeSync } from "node:fs";
 
 import { Elector } from "../node/dynamo-elector.mjs";
 
-const elector = new Elector("unix:elector.sock");
+const elector = new Elector(process.argv[2]);
 const now = () => Number(process.hrtime.bigint()) / 1e9;
 
 function note(lease, kind, at, left) {

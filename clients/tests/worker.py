@@ -1,12 +1,16 @@
-"""A client for chaos.py. It leads, takes locks, and writes down what it believes. SIGUSR1 forks it."""
+"""A client for chaos.py: worker.py [ADDRESS].
+
+It leads, takes locks, and writes down what it believes. SIGUSR1 forks it.
+"""
 
 import os
 import signal
+import sys
 import time
 
 from dynamo_elector import Elector, ElectorError
 
-elector, held = Elector("unix:elector.sock"), set()
+elector, held = Elector(*sys.argv[1:]), set()
 
 
 def note(lease, kind, left=0.0, at=None):
@@ -40,13 +44,14 @@ def fork(*_):
         os._exit(0)
 
 
-signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-signal.signal(signal.SIGUSR1, fork)
-elector.lead("billing", work, ttl=2)
-while True:
-    for name, slots in [("customer/7", None), ("export", 2)]:
-        try:
-            with elector.lock(name, wait=5, ttl=2, slots=slots) as lock:
-                work(lock, steps=6)
-        except ElectorError:
-            pass
+if __name__ == "__main__":
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    signal.signal(signal.SIGUSR1, fork)
+    elector.lead("billing", work, ttl=2)
+    while True:
+        for name, slots in [("customer/7", None), ("export", 2)]:
+            try:
+                with elector.lock(name, wait=5, ttl=2, slots=slots) as lock:
+                    work(lock, steps=6)
+            except ElectorError:
+                pass

@@ -1,0 +1,183 @@
+"""`AsyncElector` against a real sidecar. The rules that it shares with `Elector` have their tests there."""
+
+import asyncio
+import contextlib
+import os
+import resource
+import signal
+import time
+import unittest
+
+from fleet import relay, wait_for
+from test_edges import WithSidecar
+
+from dynamo_elector import AsyncElector, Busy, Lost  # isort: skip (test_edges sets the path)
+
+
+async def until(condition):
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end, "not in time"
+        await asyncio.sleep(0.01)
+
+
+class Async(WithSidecar, unittest.IsolatedAsyncioTestCase):
+    def setUp(self):
+        super().setUp()
+        self.asynchronous = AsyncElector(self.address)
+
+    async def asyncSetUp(self):
+        asyncio.get_running_loop().set_debug(False)
+
+    def history(self, name):
+        return self.fleet.run("history", name, "--json").stdout
+
+    async def test_lock_is_renewed_and_released_also_after_an_error(self):
+        with self.assertRaises(KeyError):
+            async with self.asynchronous.lock("k", ttl=2) as lock:
+                self.assertTrue(await lock.sleep(3))
+                lock.ensure(0.2)
+                with self.assertRaises(Busy):
+                    async with self.asynchronous.lock("k", wait=0.1):
+                        self.fail()
+                raise KeyError
+        self.assertEqual((lock.fencing_token, await lock.lost.wait(), self.is_free("k")), (1, True, True))
+
+    async def test_block_is_used_once(self):
+        block = self.asynchronous.lock("k")
+        async with block:
+            with self.assertRaises(Lost):
+                async with block:
+                    self.fail()
+            self.assertFalse(self.is_free("k"))
+
+    async def test_frozen_sidecar_is_a_loss(self):
+        with self.assertRaisesRegex(Lost, "before the work"):
+            async with self.asynchronous.lock("k", ttl=1) as lock:
+                self.sidecar.send_signal(signal.SIGSTOP)
+                await lock.lost.wait()
+                self.sidecar.send_signal(signal.SIGCONT)
+
+    async def test_blocked_loop_is_no_loss_within_the_ttl(self):
+        async with self.asynchronous.lock("k", ttl=60) as lock:
+            time.sleep(lock.remaining() + 0.2)
+
+    async def test_cancellation_gives_the_lease_back_in_each_phase(self):
+        loop, tasks = asyncio.get_running_loop(), []
+
+        async def take(address):
+            async with AsyncElector(address).lock("k", ttl=3600):
+                pass
+
+        for path in ["/v1/locks", "/renew", "DELETE"]:
+
+            def cancel(request, path=path):
+                if path in request:
+                    loop.call_soon_threadsafe(tasks[0].cancel)
+                time.sleep(0.4)
+
+            with self.subTest(path), relay(self.fleet.path / "relay.sock", self.socket, cancel) as address:
+                tasks[:] = [asyncio.ensure_future(take(address))]
+                await asyncio.wait(tasks)
+                self.assertTrue(tasks[0].cancelled())
+                await until(lambda: self.is_free("k"))
+
+    async def test_thousand_waiters_need_no_thread_and_leave_when_cancelled(self):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+
+        async def wait():
+            async with self.asynchronous.lock("k", wait=600):
+                self.fail()
+
+        async with self.asynchronous.lock("k", ttl=60):
+            threads = len(os.listdir("/proc/self/task"))
+            waiters = [asyncio.ensure_future(wait()) for _ in range(1000)]
+            await until(lambda: self.metric("sidecar_client_waiters") == 1000)
+            self.assertLessEqual(len(os.listdir("/proc/self/task")), threads)
+            async with self.asynchronous.lock("other"):
+                pass
+            for waiter in waiters:
+                waiter.cancel()
+            await until(lambda: self.metric("sidecar_client_waiters") == 0)
+
+    async def test_work_is_cancelled_before_its_next_step_when_the_term_is_lost(self):
+        steps, cleaned = [], []
+
+        async def work(term):
+            try:
+                while not cleaned:
+                    steps.append(term._holding.left() > 0)
+                    await asyncio.sleep(0.01)
+            except asyncio.CancelledError:
+                await asyncio.sleep(0.05)
+                cleaned.append(term.fencing_token)
+                raise
+
+        leader = self.asynchronous.lead("e", work, ttl=1)
+        await until(lambda: steps)
+        time.sleep(1.5)
+        await until(lambda: cleaned)
+        await leader.stop()
+        self.assertEqual((set(steps), cleaned), ({True}, [1]))
+
+    async def test_leader_outlasts_failures_and_stops_without_one(self):
+        errors, terms = [asyncio.CancelledError], []
+
+        async def work(term):
+            terms.append(term.fencing_token)
+            if errors:
+                raise errors.pop()
+            await term.stopping.wait()
+
+        leader = self.asynchronous.lead("e", work)
+        await until(lambda: len(terms) == 2)
+        await self.asynchronous.lead("e", work).stop()
+        await leader.stop()
+        self.assertEqual(terms, [1, 2])
+        await until(lambda: "work_ended" in self.history("e"))
+        self.assertEqual(self.history("e").count("work_failed"), 1)
+
+    async def test_stop_cancels_deaf_work_and_releases_after_its_end(self):
+        began, was_held = asyncio.Event(), []
+
+        async def work(_):
+            try:
+                began.set()
+                await asyncio.sleep(3600)
+            finally:
+                await asyncio.sleep(0.3)
+                was_held.append(self.metric("sidecar_client_leases"))
+
+        leader = self.asynchronous.lead("e", work)
+        await began.wait()
+        await leader.stop(0.1)
+        self.assertEqual((was_held, self.metric("sidecar_client_leases")), ([1], 0))
+
+    def test_end_of_the_event_loop_releases_without_a_failure(self):
+        script = """
+import asyncio
+async def main():
+    elector, began = AsyncElector("unix:elector.sock"), asyncio.Queue()
+    async def work(_):
+        began.put_nowait(1)
+        await asyncio.sleep(3600)
+    async def locked():
+        async with elector.lock("k", ttl=3600) as lock:
+            await work(lock)
+    running = elector.lead("e", work, ttl=3600), asyncio.ensure_future(locked())
+    await began.get(), await began.get()
+asyncio.run(main())
+"""
+        self.assertEqual(self.python(script).wait(30), 0)
+        self.assertTrue(self.is_free("k"))
+        wait_for("the history", lambda: "work_ended" in self.history("e"))
+
+    async def test_mistakes_are_named(self):
+        with contextlib.closing(asyncio.sleep(0)) as coroutine:
+            self.assertRaisesRegex(TypeError, "async function", self.asynchronous.lead, "e", coroutine)
+        with self.assertLogs("dynamo_elector") as logs, self.elector.lock("k", wait=1):
+            self.assertIn("use AsyncElector", logs.output[0])
+
+
+if __name__ == "__main__":
+    unittest.main()

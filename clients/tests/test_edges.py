@@ -1,0 +1,312 @@
+"""The Python client where its users do not follow the recipe: no block runs without its lock, and none stays held."""
+
+import asyncio
+import contextlib
+import copy
+import itertools
+import logging
+import math
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from fleet import ROOT, Fleet, metric, relay, wait_for
+
+sys.path.insert(0, str(ROOT / "clients/python"))
+from dynamo_elector import Busy, Elector, Lost  # noqa: E402
+
+
+class WithSidecar(unittest.TestCase):
+    def setUp(self):
+        self.stack = contextlib.ExitStack()
+        self.addCleanup(self.stack.close)
+        self.fleet = self.stack.enter_context(Fleet())
+        self.sidecar, self.socket = self.fleet.sidecar("a"), self.fleet.replica("a") / "elector.sock"
+        self.address = f"unix:{self.socket}"
+        self.elector = Elector(self.address)
+        logging.getLogger("dynamo_elector").addHandler(logging.NullHandler())
+
+    def metric(self, name):
+        return metric(self.socket, name)
+
+    def is_free(self, name):
+        with contextlib.suppress(Busy), self.elector.lock(name):
+            return True
+        return False
+
+    def python(self, script):
+        """It has an `elector`."""
+        script = f"from dynamo_elector import *\nelector = Elector('unix:elector.sock')\n{script}"
+        options = {"cwd": self.fleet.replica("a"), "stdout": subprocess.PIPE, "text": True, "start_new_session": True}
+        self.fleet.processes.append(process := subprocess.Popen([sys.executable, "-c", script], **options))
+        self.stack.callback(process.stdout.close)
+        return process
+
+
+class Blocks(WithSidecar):
+    def try_block(self, lock):
+        """Whether the block has run."""
+        has_run = False
+        with contextlib.suppress(Lost), lock:
+            has_run = True
+        return has_run
+
+    def test_used_lease_runs_no_second_block(self):
+        used, released = self.elector.lock("used"), self.elector.lock("released")
+        self.assertTrue(self.try_block(used))
+        released.release()
+        with self.elector.lock("used"), self.elector.lock("released"):
+            self.assertEqual([self.try_block(used), self.try_block(released)], [False, False])
+
+    def test_one_of_four_threads_runs_its_block(self):
+        lock, barrier, inside = self.elector.lock("k"), threading.Barrier(4), []
+
+        def enter(_):
+            barrier.wait()
+            with contextlib.suppress(Lost), lock:
+                time.sleep(0.2)
+                inside.append(self.is_free("k"))
+
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(enter, range(4)))
+        self.assertEqual((inside, self.is_free("k")), ([False], True))
+
+    def test_inner_block_and_copy_do_not_release_the_outer_one(self):
+        for name, twin in [("same", lambda lock: lock), ("copy", copy.copy)]:
+            with self.subTest(name), self.elector.lock(name) as lock:
+                self.assertEqual((self.try_block(twin(lock)), self.is_free(name)), (False, False))
+
+    def test_other_thread_does_not_release_under_a_block(self):
+        with self.elector.lock("k") as lock, ThreadPoolExecutor() as threads:
+            threads.submit(lock.release).result()
+            self.assertEqual((lock.stopping.is_set(), self.is_free("k")), (True, False))
+        self.assertTrue(self.is_free("k"))
+
+    def test_lost_lease_runs_no_block(self):
+        lock = self.elector.lock("k", ttl=1, watchdog=0.1)
+        self.assertTrue(lock.lost.wait(20))
+        self.assertFalse(self.try_block(lock))
+
+    def test_lease_does_not_travel_and_an_elector_does(self):
+        with pickle.loads(pickle.dumps(self.elector)).lock("k") as lock:
+            for travel in [pickle.dumps, copy.deepcopy]:
+                self.assertRaisesRegex(TypeError, "only in this process", travel, lock)
+
+    def test_no_number_lets_ensure_pass_for_a_lost_lease(self):
+        (lock := self.elector.lock("k")).release()
+        for seconds in [-1, math.nan, -math.inf]:
+            self.assertRaises(Lost, lock.ensure, seconds)
+        self.assertRaisesRegex(ValueError, "watchdog", self.elector.lock, "k", watchdog=math.nan)
+
+    def test_signals_read_the_clock_if_the_keeper_cannot_run(self):
+        script = """
+import ctypes, sys
+sys.setswitchinterval(60)
+lock = elector.lock("k", ttl=1)
+ctypes.PyDLL(None).usleep(1_200_000)  # keeps the interpreter's lock
+print(lock.stopping.is_set(), lock.lost.is_set())
+"""
+        self.assertEqual(self.python(script).stdout.read(), "True True\n")
+
+    def test_release_that_fails_is_logged(self):
+        with self.assertLogs("dynamo_elector") as logs, self.elector.lock("k"):
+            self.fleet.kill(self.sidecar)
+        self.assertIn("k is not released", logs.output[0])
+
+    def test_release_inside_the_block_is_no_error(self):
+        with self.elector.lock("k") as lock:
+            lock.release()
+            self.assertTrue(self.is_free("k"))
+
+    def test_lease_that_has_lasted_is_no_loss(self):
+        script = """
+import ctypes
+with elector.lock("k", ttl=60) as lock:
+    ctypes.PyDLL(None).usleep(int(lock.remaining() * 1e6) + 200_000)
+print("lasted")
+"""
+        self.assertEqual(self.python(script).stdout.read(), "lasted\n")
+
+    def test_stalled_table_leaves_time_to_finish_and_is_named(self):
+        self.fleet.variables["DYNAMO_ELECTOR_TIMING"] = "default"
+        self.fleet.sidecar("b")
+        lock = Elector(f"unix:{self.fleet.replica('b')}/elector.sock").lock("k")
+        with self.fleet.stalled_table():
+            self.assertTrue(lock.stopping.wait(30))
+            self.assertGreater(lock.remaining(), 0)
+            self.assertTrue(lock.lost.wait(30))
+        self.assertRaisesRegex(Lost, "table", lock.ensure)
+
+    def test_relative_socket_outlasts_chdir(self):
+        script = "import os\nwith elector.lock('k', ttl=1) as lock:\n    os.chdir('/')\n    print(lock.sleep(1.5))"
+        self.assertEqual(self.python(script).stdout.read(), "True\n")
+
+
+class Forks(WithSidecar):
+    def fork_at(self, kind, path, number):
+        """While the answer to that request is on its way. Returns the output."""
+        self.fleet.sidecar(replica := f"{kind}{len(path)}{number}")
+        folder, seen, is_due, has_forked = self.fleet.replica(replica), [], threading.Event(), threading.Event()
+
+        def before_answer(request):
+            if "/v1/locks" in request:
+                time.sleep(0.4)  # After such a wait, the client renews before it uses the lease.
+            if path in request:
+                seen.append(request)
+                if len(seen) == number:
+                    is_due.set()
+                    has_forked.wait(30)
+
+        with relay(folder / "relay.sock", folder / "elector.sock", before_answer) as address:
+            words, variables = [sys.executable, ROOT / "clients/tests/forks.py", kind, address], {"PYTHONPATH": folder}
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+            with subprocess.Popen(words, env=os.environ | variables, **pipes) as process:
+                self.assertTrue(is_due.wait(30))
+                process.stdin.close()
+                self.assertEqual(process.stdout.readline(), "forked\n")
+                has_forked.set()
+                return process.stdout.read()
+
+    def test_lease_is_valid_only_in_the_process_that_asked(self):
+        for kind, moment in itertools.product(["gevent", "threads"], [("/v1/locks", 1), ("/renew", 1), ("/renew", 2)]):
+            with self.subTest(kind=kind, moment=moment):
+                self.fleet.variables["DYNAMO_ELECTOR_EMBEDDED"] += "2"
+                self.assertEqual(self.fork_at(kind, *moment), "child False\nparent 1\n")
+
+    def test_fork_that_bypasses_python_has_no_lease(self):
+        script = """
+import ctypes, os
+lock = elector.lock("k")
+if not ctypes.PyDLL(None).fork():
+    print(lock.remaining(), flush=True)
+    os._exit(0)
+os.wait()
+"""
+        self.assertEqual(self.python(script).stdout.read(), "0.0\n")
+
+    def test_forked_child_of_gevent_does_not_campaign(self):
+        script = """
+from gevent import monkey; monkey.patch_all()
+import os, time
+terms = []
+def work(term):
+    terms.append(os.getpid())
+    while term.sleep(0.05): pass
+leader = elector.lead("e", work)
+while not terms: time.sleep(0.01)
+if not os.fork():
+    time.sleep(4)
+    print(os.getpid() in terms, flush=True)
+    os._exit(0)
+leader.stop()
+os.wait()
+"""
+        self.assertEqual(self.python(script).stdout.read(), "False\n")
+
+
+class Cancellations(WithSidecar):
+    def test_grant_that_crosses_an_interrupt_is_given_back(self):
+        def interrupt(request):
+            if "/v1/locks" in request:
+                os.kill(os.getpid(), signal.SIGINT)
+                time.sleep(0.3)
+
+        with relay(self.fleet.path / "relay.sock", self.socket, interrupt) as address:
+            self.assertRaises(KeyboardInterrupt, Elector(address).lock, "k", ttl=3600)
+            wait_for("the release", lambda: self.is_free("k"), 10)
+
+    def test_lease_of_a_cancelled_thread_ends(self):
+        async def give_up():
+            with self.elector.lock("k"), self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(asyncio.to_thread(self.elector.lock, "k", wait=20, ttl=3600), 0.5)
+
+        asyncio.run(give_up())
+        wait_for("the release", lambda: self.is_free("k"), 10)
+
+    def test_interrupt_before_the_first_instruction_of_exit_releases(self):
+        def interrupt(frame, *_):
+            if frame.f_code.co_name.strip("_") == "exit":
+                raise KeyboardInterrupt
+
+        with self.assertRaises(KeyboardInterrupt), self.elector.lock("k", ttl=3600) as lock:
+            sys.settrace(interrupt)
+        wait_for("the release", lambda: self.is_free("k"), 10)
+        self.assertTrue(lock.lost.is_set())
+
+    def test_signal_alone_keeps_its_lease(self):
+        stopping = self.elector.lock("k").stopping
+        self.assertEqual((stopping.wait(0.3), self.is_free("k")), (False, False))
+
+
+class Leaders(WithSidecar):
+    def test_no_exception_ends_the_campaigns(self):
+        errors = [asyncio.CancelledError, SystemExit]
+
+        def work(term):
+            if errors:
+                raise errors.pop()
+            has_led.set()
+            term.stopping.wait()
+
+        has_led = threading.Event()
+        self.stack.callback(self.elector.lead("e", work).stop)
+        self.assertTrue(has_led.wait(30))
+
+    def test_work_that_would_never_run_is_refused(self):
+        async def coroutine(_): ...
+
+        def generator(_):
+            yield
+
+        for work in [coroutine, generator]:
+            self.assertRaisesRegex(TypeError, "AsyncElector", self.elector.lead, "e", work)
+
+    def test_work_that_only_starts_something_is_told_of(self):
+        with self.assertLogs("dynamo_elector") as logs:
+            self.stack.callback(self.elector.lead("e", lambda _: None).stop)
+            wait_for("the advice", lambda: "returned at once" in str(logs.output), 15)
+
+    def test_stop_that_the_work_ignores_is_logged_and_keeps_the_term(self):
+        began, end = threading.Event(), threading.Event()
+        leader = self.elector.lead("e", lambda _: (began.set(), end.wait()))
+        self.assertTrue(began.wait(30))
+        with self.assertLogs("dynamo_elector"):
+            leader.stop(0.1)
+        self.assertRaises(Busy, self.elector.term, "e")
+        end.set()
+        leader.stop()
+
+    def test_stopped_follower_wins_no_term(self):
+        with self.elector.term("e", wait=20):
+            follower = self.elector.lead("e", lambda _: None)
+            time.sleep(0.3)
+            follower.stop()
+        with self.elector.term("e", wait=20) as term:
+            self.assertEqual(term.fencing_token, 2)
+
+    def test_clean_exit_is_no_failure(self):
+        script = """
+import multiprocessing, sys, threading
+def main():
+    has_led = threading.Event()
+    elector.lead("child", lambda term: (has_led.set(), term.stopping.wait()), ttl=3600)
+    has_led.wait()
+process = multiprocessing.get_context("fork").Process(target=main)
+process.start()
+process.join()
+with elector.term("exit", wait=20):
+    sys.exit(0)
+"""
+        self.assertEqual(self.python(script).wait(), 0)
+        for name in ["child", "exit"]:
+            wait_for(name, lambda name=name: "work_ended" in self.fleet.run("history", name, "--json").stdout, 10)
+
+
+if __name__ == "__main__":
+    unittest.main()
