@@ -53,6 +53,8 @@ jobs:
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 net.ipv4.ip_unprivileged_port_start=53
           .ci/packages busybox-static
           RELEASE_ARCHIVE="$(realpath target/archives/*.tar.gz)" cargo test --test packaging -- --ignored archive::
+      - name: Install the packages, and run the manual's first programs
+        run: PACKAGES=target/archives PROGRAM=none python3 clients/tests/packages.py --no-checks
       - name: Build the image, and run doctor in it
         run: |
           docker build --file packaging/Dockerfile --build-context archive=target/archives --tag dynamo-elector .
@@ -64,8 +66,61 @@ jobs:
           path: target/archives/
           if-no-files-found: error
 
+  macos-program:
+    name: program for macOS on ${{ matrix.processor }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    strategy:
+      matrix:
+        include:
+          - { processor: x86_64, runner: macos-15-intel }
+          - { processor: aarch64, runner: macos-15 }
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install
+      - run: cargo build --profile dist --locked --package dynamo-elector-cli --bin dynamo-elector
+      - name: Take a lock through an own sidecar
+        run: |
+          PATH="$PWD/target/dist:$PATH" PYTHONPATH=clients/python \
+            python3 -c 'from dynamo_elector import Elector; Elector(embedded="locks.db").lock("demo").release()'
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: macos-${{ matrix.processor }}
+          path: target/dist/dynamo-elector
+          if-no-files-found: error
+
+  packages:
+    name: packages for pip and npm
+    needs: [program, macos-program]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+        with:
+          path: built
+      - name: Add those for macOS to those for Linux
+        run: |
+          mkdir packages unpacked
+          cp built/archive-x86_64/*.{whl,tgz} packages
+          cp --update=none built/archive-aarch64/*.{whl,tgz} packages
+          tar -xzf built/archive-x86_64/*.tar.gz -C unpacked
+          for platform in macos-x86_64 macos-aarch64; do
+            packaging/pack packages "$platform" "built/$platform/dynamo-elector" unpacked/share/doc/dynamo-elector/*
+          done
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with:
+          name: packages
+          path: packages/
+          if-no-files-found: error
+
   publish:
-    needs: [version, ci, program]
+    needs: [version, ci, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     environment: release
@@ -88,6 +143,36 @@ jobs:
       - run: cargo publish --package dynamo-elector --package dynamo-elector-cli --locked --no-verify
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN || steps.trusted.outputs.token }}
+
+  publish-packages:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: release
+    permissions:
+      contents: read
+      id-token: write # for trusted publishing
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+        with:
+          name: packages
+          path: packages
+      - name: Publish to PyPI
+        run: '"$(.ci/tool twine)" upload --non-interactive --skip-existing packages/*.whl'
+      - name: Publish to npm, the programs before the package that needs them
+        run: |
+          # shellcheck disable=SC2016 # npm expands it
+          [ -z "$NPM_TOKEN" ] || npm config set '//registry.npmjs.org/:_authToken=${NPM_TOKEN}'
+          tag=latest
+          [[ "$GITHUB_REF_NAME" != *-* ]] || tag=next
+          for package in ./packages/dynamo-elector-{linux,darwin}-*.tgz ./packages/dynamo-elector-[0-9]*.tgz; do
+            npx --yes npm@11.19.1 publish --provenance --access public --tag "$tag" "$package"
+          done
+        env:
+          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
 
   attach:
     name: release with the archives

@@ -1,103 +1,231 @@
-"""The web applications of docs/clients.md as they are written, on two replicas each, through their second day."""
+"""The recipes of the manual as they are written, on two replicas each, through their second day: recipes.py [FILE…]
+
+This Python must have the frameworks, NODE_MODULES must have Express, and PATH must have redis-server.
+PACKAGES is the folder that packaging/build has filled.
+"""
 
 import json
 import os
-import re
 import signal
 import socket
+import subprocess
+import sys
+import tempfile
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from fleet import ROOT, Fleet, wait_for
+from fleet import Fleet, is_listening, wait_for
+from manual import SOURCES, install, line_with
 
-BLOCKS = re.findall(r"^```\w+\n(.*?)^```", (ROOT / "docs/clients.md").read_text(), re.DOTALL | re.MULTILINE)
+#: The files of the recipes, and how their command begins.
+SERVICES = {
+    "api.py": "uvicorn",
+    "app.py": "gunicorn",
+    "server.mjs": "node server.mjs",
+    "tasks.py": "celery --app",
+    "scheduler.py": "python scheduler.py",
+}
+CELERY_CONFIG = """
+broker_url = result_backend = "redis+socket://{socket}"
+worker_redirect_stdouts = False
+"""
 
 
-def line_with(text):
-    return next(line for block in BLOCKS for line in block.splitlines() if text in line).removesuffix(" &")
+def new_fleet(installed):
+    """Its programs find the client and the program only in the packages."""
+    fleet = Fleet(copies_clients=False)
+    (fleet.path / "node_modules").symlink_to(installed / "node_modules")
+    fleet.variables |= {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONPATH": str(installed / "python"),
+        "CELERY_CONFIG_MODULE": "celeryconfig",
+        "DYNAMO_ELECTOR_TIMING": "fast",
+    }
+    return fleet
 
 
 class Application:
-    def __init__(self, fleet, file, command):
-        self.fleet, self.file, self.command = fleet, file, command
+    def __init__(self, fleet, file, is_shared):
+        self.fleet, self.file, self.is_shared = fleet, file, is_shared
+        self.name = file + " with a shared sidecar" * is_shared
         self.sidecars, self.servers, self.ports = {}, {}, {}
+        self.brokers, broker = [], fleet.path / "redis.sock"
+        if file == "tasks.py":
+            self.brokers.append(fleet.start("redis", "redis-server", "--port", "0", "--unixsocket", broker))
+            wait_for("Redis", lambda: is_listening(broker))
         for replica in "ab":
-            self.start_sidecar(replica)
+            (fleet.replica(replica) / "celeryconfig.py").write_text(CELERY_CONFIG.format(socket=broker))
+            if is_shared:
+                self.start_sidecar(replica)
             self.start_server(replica)
 
     def start_sidecar(self, replica):
-        self.sidecars[replica] = self.fleet.sidecar(replica, line_with("dynamo-elector serve"))
+        line = line_with("dynamo-elector serve").replace("dynamo-elector", '"$PYTHONPATH/bin/dynamo-elector"')
+        self.sidecars[replica] = self.fleet.sidecar(replica, line)
 
     def start_server(self, replica):
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.ports[replica] = port = str(free.getsockname()[1])
-        source = next(block for block in BLOCKS if block.splitlines()[0].endswith(self.file))
-        (self.fleet.replica(replica) / self.file).write_text(source.replace("8000", port))
-        line = line_with(self.command).replace("8000", port)
+        # The loop is ten times as quick, so that the times below are those of the election.
+        changes = {"8000": port, "sleep(1)": "sleep(0.1)", "sleep(1000)": "sleep(100)", "seconds=1": "seconds=0.1"}
+        changes |= {"Elector()": 'Elector("unix:elector.sock")'} if self.is_shared else {}
+        source, line = SOURCES[self.file], line_with(SERVICES[self.file]).replace("8000", port)
+        for old, new in changes.items():
+            source = source.replace(old, new)
+        (self.fleet.replica(replica) / self.file).write_text(source)
         self.servers[replica] = self.fleet.start(replica, "sh", "-c", f"exec {line}", output="../work")
 
     def bills(self):
         """Process and fencing token of each step of the loop, in their order."""
-        found = re.findall(r"billing in process (\d+) with token (\d+)\n", (self.fleet.path / "work").read_text())
-        return [(int(pid), int(token)) for pid, token in found]
+        lines = [line.split() for line in (self.fleet.path / "work").read_text().split("\n")[:-1]]
+        return [(int(words[3]), int(words[6])) for words in lines if words[:1] == ["billing"] and len(words) == 7]
 
     def leader(self):
         """The process that runs the loop, and its replica."""
-        pid, _ = self.bills()[-1]
+        steps = len(self.bills())
+        pid, _ = wait_for("a step of the loop", lambda: self.bills()[steps:])[-1]
         return pid, next(replica for replica, server in self.servers.items() if os.getpgid(pid) == server.pid)
 
     def moves(self, what, fault):
-        """Returns the result of the fault."""
+        """Applies the fault to the leader, and returns that."""
+        leader = self.leader()
         (_, token), start = self.bills()[-1], time.monotonic()
-        result = fault(*self.leader())
-        wait_for(f"the loop after {what}", lambda: self.bills()[-1][1] > token)
-        print(f"{self.file}: {what}: the loop runs again after {time.monotonic() - start:.1f} s")
-        return result
+        fault(*leader)
+        wait_for(f"{self.name}: the loop after {what}", lambda: self.bills()[-1][1] > token, 60)
+        print(f"{self.name}: {what}: the loop runs again after {time.monotonic() - start:.1f} s")
+        return leader
+
+    def replace(self, what, fault):
+        """The fault ends a whole replica."""
+        _, replica = self.moves(what, fault)
+        self.servers[replica].wait(60)
+        self.start_server(replica)
+        wait_for(f"{self.name}: the new server", lambda: self.is_serving(replica), 60)
+
+    def hit_worker(self, what, number):
+        if self.file in ("server.mjs", "scheduler.py"):  # They have no master that would start another one.
+            self.replace(what, lambda pid, _: os.kill(pid, number))
+        else:
+            self.moves(what, lambda pid, _: os.kill(pid, number))
+
+    def kill_sidecar(self, pid, replica):
+        if self.is_shared:
+            self.fleet.kill(self.sidecars[replica])
+            self.start_sidecar(replica)
+        else:
+            os.kill(*self.fleet.own_sidecars(of=pid), signal.SIGKILL)
+
+    def stop_service(self, pid, replica):
+        """As systemd does."""
+        for sidecar in self.fleet.own_sidecars(of=pid):
+            os.kill(sidecar, signal.SIGTERM)
+        os.killpg(self.servers[replica].pid, signal.SIGTERM)
 
     def charge(self, replica):
         request = urllib.request.Request(f"http://127.0.0.1:{self.ports[replica]}/customers/7/charge", method="POST")
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=20) as response:
             return json.load(response)["fencing_token"]
 
+    def charge_often(self, replica):
+        if self.file != "tasks.py":
+            return list(ThreadPoolExecutor(3).map(self.charge, replica * 15))
+        script = "from tasks import charge; print([it.get(60, interval=0.05) for it in [*map(charge.delay, [7] * 15)]])"
+        options = {"cwd": self.fleet.replica(replica), "env": self.fleet.variables}
+        return json.loads(subprocess.check_output([sys.executable, "-c", script], **options))
+
     def is_serving(self, replica):
+        if self.file in ("tasks.py", "scheduler.py"):
+            group = self.servers[replica].pid
+            return any(self.fleet.own_sidecars(of=pid) for pid in self.fleet.living() if group_of(pid) == group)
         try:
             return self.charge(replica)
         except OSError:
             return False
 
 
-def second_day(file, command):
-    with Fleet() as fleet:
-        app = Application(fleet, file, command)
-        wait_for("the loop", app.bills)
-        wait_for("both replicas", lambda: app.is_serving("a") and app.is_serving("b"))
-        tokens = list(ThreadPoolExecutor(6).map(app.charge, "ab" * 15))
-        assert len(set(tokens)) == 30, tokens
+def group_of(pid):
+    try:
+        return os.getpgid(pid)
+    except ProcessLookupError:
+        return None
 
-        replica = app.moves("a killed worker", lambda pid, replica: os.kill(pid, signal.SIGKILL) or replica)
-        if app.servers[replica].poll() is not None:
-            app.start_server(replica)
-        pid = app.moves("a hung worker", lambda pid, _: os.kill(pid, signal.SIGSTOP) or pid)
-        os.kill(pid, signal.SIGCONT)
-        app.start_sidecar(
-            app.moves("a killed sidecar", lambda _, replica: fleet.kill(app.sidecars[replica]) or replica)
-        )
+
+def second_day(installed, file, is_shared=False):
+    with new_fleet(installed) as fleet:
+        app = Application(fleet, file, is_shared)
+        wait_for(f"{file}: both replicas", lambda: app.is_serving("a") and app.is_serving("b"), 90)
+        if file != "scheduler.py":
+            tokens = sum(ThreadPoolExecutor().map(app.charge_often, "ab"), [])
+            assert len(set(tokens)) == 30, tokens
+
+        app.hit_worker("a recycled worker", signal.SIGTERM)
+        app.replace("Ctrl-C", lambda _, replica: os.killpg(app.servers[replica].pid, signal.SIGINT))
+        app.replace("SIGTERM for the whole service", app.stop_service)
+        history = fleet.run("history", "billing", "--json").stdout
+        assert is_shared or "work_failed" not in history, history
+        app.hit_worker("a killed worker", signal.SIGKILL)
+        pid, _ = app.moves("a hung worker", lambda pid, _: os.kill(pid, signal.SIGSTOP))
+        if group_of(pid):  # unless its master has killed it
+            os.kill(pid, signal.SIGCONT)
+        app.moves("a killed sidecar", app.kill_sidecar)
         app.moves("a handoff", lambda *_: fleet.run("hand-off", "billing"))
-        replica = app.moves("a deploy", lambda _, replica: app.servers[replica].terminate() or replica)
-        assert app.servers[replica].wait(20) == 0
-        app.start_server(replica)
-        wait_for("the new server", lambda: app.is_serving(replica))
+        _, killed = app.moves("kill -9 for a replica", lambda _, replica: fleet.kill(app.servers[replica]))
 
-        for processes in [app.servers.values(), app.sidecars.values()]:
+        del app.servers[killed]
+        for processes in [app.servers.values(), app.sidecars.values(), app.brokers]:
             for process in processes:
                 process.terminate()
-            assert [process.wait(20) for process in processes] == [0, 0]
+            assert {process.wait(60) for process in processes} <= {0}
+        fleet.assert_nothing_is_left()
         assert json.loads(fleet.run("status", "billing", "--json").stdout)["state"] == "released"
-        tokens = [token for _, token in app.bills()]
-        assert tokens == sorted(tokens), f"two loops at a time: {app.bills()}"
-        assert len(set(app.bills())) == len(set(tokens)), f"two processes in one term: {app.bills()}"
+        # The hung worker may have been stopped between its check and its step.
+        bills = app.bills()
+        late = [bill for before, bill in zip(bills, bills[1:], strict=False) if bill[1] < before[1]]
+        assert [process for process, _ in late] in ([], [pid]), f"two loops at a time: {late}"
+        assert len(set(bills)) == len({token for _, token in bills}), f"two processes in one term: {set(bills)}"
+
+
+def frozen_function(installed):
+    """Lambda freezes all processes of a function between its invocations. Here it is for longer than a lease."""
+    with new_fleet(installed) as fleet:
+        (fleet.replica("a") / "handler.py").write_text(SOURCES["handler.py"])
+        script = "import sys, handler\nfor _ in sys.stdin: print(handler.handler({'customer': 7}, None), flush=True)"
+        options = {"cwd": fleet.replica("a"), "env": fleet.variables, "text": True}
+        with subprocess.Popen([sys.executable, "-c", script], stdin=-1, stdout=-1, **options) as function:
+            for token, seconds in [(1, 12), (3, 0)]:
+                print(file=function.stdin, flush=True)
+                assert function.stdout.readline() == f"{{'fencing_token': {token}}}\n"
+                frozen = [function.pid, *fleet.own_sidecars()]
+                try:
+                    for pid in frozen:
+                        os.kill(pid, signal.SIGSTOP)
+                    assert fleet.run("lock", "customer/7", "--try", "--", "true").returncode == 0
+                    time.sleep(seconds)
+                finally:
+                    for pid in frozen:
+                        os.kill(pid, signal.SIGCONT)
+        print("handler.py: it has its lock after a freeze")
+
+
+def unit_test(installed):
+    with new_fleet(installed) as fleet:
+        (fleet.replica("a") / "test_locks.py").write_text(SOURCES["test_locks.py"])
+        assert fleet.start("a", "pytest", "-W", "error").wait(60) == 0
+        fleet.assert_nothing_is_left()
+        print("test_locks.py: it passes")
+
+
+def main(files):
+    runs = [(file, second_day, [file]) for file in SERVICES] + [("app.py", second_day, ["app.py", True])]
+    runs += [("handler.py", frozen_function, []), ("test_locks.py", unit_test, [])]
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(3) as threads:
+        installed = install(Path(folder))
+        (installed / "node_modules/express").symlink_to(Path(os.environ["NODE_MODULES"]) / "express")
+        for done in [threads.submit(run, installed, *rest) for file, run, rest in runs if file in (files or [file])]:
+            done.result()
 
 
 if __name__ == "__main__":
-    list(ThreadPoolExecutor().map(second_day, ["app.py", "server.mjs"], ["gunicorn --workers 3", "node server.mjs"]))
+    main(sys.argv[1:])

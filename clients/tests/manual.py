@@ -1,0 +1,35 @@
+"""The programs and commands of the manual, and the packages that they need."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from fleet import ROOT
+
+PAGES = "".join((ROOT / "docs" / page).read_text() for page in ["clients.md", "client-recipes.md"])
+BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGES, re.DOTALL | re.MULTILINE)
+#: The programs, by the names in their first lines.
+SOURCES = {match[1]: block for block in BLOCKS if (match := re.match(r"(?:#|//) (\w+\.\w+)\n", block))}
+
+
+def line_with(beginning):
+    return next(line for block in BLOCKS for line in block.splitlines() if line.startswith(beginning)).removesuffix(
+        " &"
+    )
+
+
+def shell(line, folder, variables=os.environ):
+    """Returns its output. `$packages` is what the manual calls so."""
+    variables = dict(variables) | {"packages": str(Path(os.environ["PACKAGES"]).resolve())}
+    done = subprocess.run(["sh", "-ec", line], cwd=folder, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def install(folder):
+    """Into `python`, as for a Lambda, and `node_modules`."""
+    (folder / "package.json").write_text("{}")
+    shell(f"{sys.executable} -m {line_with('pip install')} --target python\n{line_with('npm install')}", folder)
+    return folder

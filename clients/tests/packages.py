@@ -1,0 +1,118 @@
+"""Installs the packages of the folder PACKAGES in an empty folder, and uses them as the manual says.
+
+packages.py [--no-checks]: `python3` and `node` come from PATH. The checks of the ecosystems need the tools of .ci/tool.
+"""
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+from fleet import ROOT, Fleet, wait_for
+from manual import SOURCES, line_with, shell
+
+JEST = """
+const { Busy, Elector } = require("dynamo-elector");
+test("lock", async () => {
+  const elector = new Elector({ embedded: "jest.db" });
+  await elector.withLock("k", {}, () => expect(elector.withLock("k", {}, () => {})).rejects.toBeInstanceOf(Busy));
+}, 60000);
+"""
+TYPED = """
+import { Elector, type Lease } from "dynamo-elector";
+export const token: Promise<number | null> = new Elector().withLock("k", { waitMs: 1 }, (it: Lease) => it.fencingToken);
+// @ts-expect-error
+void new Elector().withLock("k", { wait: 1 }, () => {});
+"""
+
+
+def tool(*name):
+    return subprocess.check_output([ROOT / ".ci/tool", *name], text=True).strip()
+
+
+def use(fleet, folder):
+    """The environment is not activated, and PATH has no other dynamo-elector."""
+
+    def run(line):
+        return shell(line, folder, fleet.variables)
+
+    run("venv/bin/dynamo-elector table create")
+    assert run("venv/bin/python first.py") == "fencing token 1\n"
+    assert run("node first.mjs") == "fencing token 2\n"
+    for token, program in enumerate(["venv/bin/dynamo-elector", "npx --offline dynamo-elector"], 3):
+        assert run(f"{program} lock customer/7 -- printenv ELECTION_FENCING_TOKEN") == f"{token}\n"
+    fleet.assert_nothing_is_left()
+
+
+def check(fleet, folder):
+    def run(line):
+        return shell(line, folder, fleet.variables)
+
+    npm_tools, tsc = Path(tool("publint")).parent, Path(tool("tsc"))
+    run(f'{tool("twine")} check --strict "$packages"/*.whl')
+    run(f'for file in "$packages"/*.tgz; do {npm_tools}/publint --strict "$file"; done')
+    run(f'{npm_tools}/attw --no-definitely-typed "$packages"/dynamo-elector-[0-9]*.tgz')
+    (folder / "lock.test.js").write_text(JEST)
+    run(f"{npm_tools}/jest lock.test.js")
+    same = "import('dynamo-elector').then((it) => assert(it.Busy === require('dynamo-elector').Busy && it.Busy))"
+    run(f'node -e "{same}"')
+    for file in ["typed.mts", "typed.cts"]:
+        (folder / file).write_text(TYPED)
+    types = f"--typeRoots {tsc.parents[1]}/node_modules/@types --types node --lib es2022"
+    run(f"{tsc} --noEmit --strict --allowJs --checkJs --module nodenext {types} first.mjs typed.mts typed.cts")
+    # This Python has the frameworks. Celery and APScheduler have no types.
+    mypy = f"PYTHONPATH=$(echo venv/lib/*/site-packages) {tool('mypy')} --strict --python-executable {sys.executable}"
+    lenient = "".join(f"[mypy-{name}.*]\nignore_missing_imports = true\n" for name in ["celery", "apscheduler"])
+    (folder / "mypy.ini").write_text(f"[mypy]\n{lenient}[mypy-tasks]\ndisallow_untyped_decorators = false\n")
+    run(f"{mypy} *.py")
+    print("packages: twine, publint, attw, Jest, tsc and mypy pass")
+
+
+def without_program(fleet):
+    """As on a platform for which there is no build."""
+    folder = fleet.replica("elsewhere")
+    (folder / "package.json").write_text("{}")
+    shell(f'{sys.executable} -m pip install --no-index --target . "$packages"/*-any.whl', folder)
+    shell('npm install --offline "$packages"/dynamo-elector-[0-9]*.tgz', folder)
+    for file, program in [("first.py", sys.executable), ("first.mjs", "node")]:
+        (folder / file).write_text(SOURCES[file])
+        # As under `npm run`, which puts the package's own command first.
+        line = f'PATH="$PWD/node_modules/.bin:$PATH" {program} {file}'
+        assert "dynamo-elector" in shell(f"! {line} 2>errors; grep ElectorError: errors", folder, fleet.variables)
+        assert "fencing token" in shell(f'PATH="$PATH:$PWD/../user/venv/bin"; {line}', folder, fleet.variables)
+
+
+def main(has_checks):
+    assert not shutil.which("dynamo-elector"), "the program on PATH would hide that of the packages"
+    with Fleet(copies_clients=False) as fleet:
+        fleet.variables["PATH"] = os.environ["PATH"]
+        folder = fleet.replica("user")
+        for file, source in SOURCES.items():
+            (folder / file).write_text(source)
+        (folder / "package.json").write_text("{}")
+        shell(f"python3 -m venv venv; . venv/bin/activate; {line_with('pip install')}", folder)
+        shell(line_with("npm install"), folder)
+        manifest = json.loads((folder / "node_modules/dynamo-elector/package.json").read_text())
+        assert "scripts" not in manifest and "dependencies" not in manifest
+        use(fleet, folder)
+        without_program(fleet)
+        if has_checks:
+            check(fleet, folder)
+
+        with Fleet() as store, socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+            free.close()
+            store.variables |= {"BIND_HOST": "127.0.0.1", "GATEWAY_PORT": str(port), "SERVICES": "dynamodb"}
+            store.start("store", tool("ministack", "1.5.33"))
+            wait_for("MiniStack", lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0, 90)
+            fleet.use_endpoint(f"http://127.0.0.1:{port}")
+            use(fleet, folder)
+        versions = shell("venv/bin/python --version; node --version", folder).replace("\n", " ")
+        print(f"packages: the first programs and the command line run on a file and on MiniStack: {versions}")
+
+
+if __name__ == "__main__":
+    main(has_checks="--no-checks" not in sys.argv)

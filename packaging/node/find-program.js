@@ -1,0 +1,16 @@
+// Prints the path of the program: that of this platform's package, or else one on PATH that does not belong to npm.
+
+const fs = require("node:fs");
+const path = require("node:path");
+
+const name = `dynamo-elector-${process.platform}-${process.arch}`;
+try {
+  process.stdout.write(require.resolve(`${name}/dynamo-elector`));
+} catch {
+  const files = (process.env.PATH ?? "").split(path.delimiter).map((folder) => path.resolve(folder, "dynamo-elector"));
+  const isOurs = (/** @type {string} */ file) => file.includes("/node_modules/") || path.dirname(file) === __dirname;
+  const found = files.find((file) => fs.existsSync(file) && !isOurs(fs.realpathSync(file)));
+  if (found) process.stdout.write(found);
+  else console.error(`dynamo-elector: the package ${name} is not installed, and the program is not on PATH`);
+  process.exitCode = found ? 0 : 1;
+}
