@@ -699,11 +699,11 @@ def _perform(steps: _Steps[None], holding: _Holding, pause: Callable[[float], ob
 def _exchange(request: _Request, holding: _Holding) -> Any:
     deadline, peer, response = _now() + request.timeout, request.sidecar.peer() or "", b""
     try:
-        head, is_unix = request.encode(), isinstance(peer, str)
-        opened = socket.socket(socket.AF_UNIX) if isinstance(peer, str) else socket.create_connection(peer, 5)
+        head, timeout = request.encode(), min(request.timeout, 15)
+        opened = socket.socket(socket.AF_UNIX) if isinstance(peer, str) else socket.create_connection(peer, timeout)
         with opened as connection:
-            connection.settimeout(request.timeout)
-            if is_unix:
+            connection.settimeout(timeout)
+            if isinstance(peer, str):
                 connection.connect(peer)
             if _process() != holding.process:
                 raise ConnectionAbortedError("this process was forked meanwhile")

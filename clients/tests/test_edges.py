@@ -221,6 +221,19 @@ class Cancellations(WithSidecar):
             self.assertRaises(KeyboardInterrupt, Elector(address).lock, "k", ttl=3600)
             wait_for("the release", lambda: self.is_free("k"), 10)
 
+    def test_timeouts_of_gevent_leave_nothing_held(self):
+        script = """
+from gevent import monkey; monkey.patch_all()
+import gevent, random, time
+for number in range(200):
+    with gevent.Timeout(random.uniform(0, 0.01), False), elector.lock(f"k{number}", ttl=3600):
+        pass
+print(flush=True)
+time.sleep(3600)
+"""
+        self.assertEqual(self.python(script).stdout.readline(), "\n")
+        wait_for("the last release", lambda: self.metric("sidecar_client_leases") == 0)
+
     def test_lease_of_a_cancelled_thread_ends(self):
         async def give_up():
             with self.elector.lock("k"), self.assertRaises(asyncio.TimeoutError):
