@@ -20,7 +20,7 @@ impl CrashFileOptions {
         self.crash_file.is_some()
     }
 
-    /// All children inherit the file, and with it the lock. So the next process releases nothing while a guard or a
+    /// Without `CLOEXEC`, all children inherit the file lock. So the next process releases nothing while a guard or a
     /// command lives, unless that has closed the file.
     pub(super) fn open(&self) -> anyhow::Result<Option<File>> {
         let Some(path) = &self.crash_file else { return Ok(None) };

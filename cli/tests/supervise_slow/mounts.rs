@@ -103,6 +103,20 @@ fn lease_is_released_when_the_process_is_dead_after_all() {
 }
 
 #[test]
+#[ignore = "needs root and /dev/fuse"]
+fn sidecar_steps_down_if_its_check_cannot_be_killed() {
+    let script = r#"
+        touch healthy
+        "$@" serve --name e --listen 127.0.0.1:0 --leader-file leads \
+            --check 'test -e healthy || cat mount/x' --check-every 100ms --check-timeout 2s --check-failures 1 &
+        until test -e leads; do sleep 0.05; done
+        rm healthy
+        while test -e leads; do sleep 0.05; done
+        test -s requests; code=$?; kill -9 $!; exit $code"#;
+    assert_code_beside_dead_mount(script, 0);
+}
+
+#[test]
 fn full_file_system_keeps_no_partial_file() {
     let place = Place::new();
     std::fs::create_dir(place.path().join("full")).unwrap();

@@ -112,8 +112,6 @@ fn assert_survivor_is_told_and_waited_for(verb: &str, command: &str) {
     place.wait_for_line("output", "can't send SIGTERM to process");
     place.wait_for_line("output", "waiting for processes that can't be killed");
     place.wait_for_line("output", "--allow-new-privileges without the capability CAP_KILL");
-    // The work is dropped a moment after the deadline.
-    std::thread::sleep(std::time::Duration::from_secs(1));
     drop(blocked);
     place.wait_for_line("output", "nothing starts until the processes of an earlier lease have ended");
     assert_eq!((place.lines("starts").len(), server.get("/healthz").status), (1, 503));
@@ -147,7 +145,7 @@ fn job_that_outlives_its_lease_fails_livez_and_gets_no_twin() {
 fn container_ends_with_a_command_that_cannot_be_killed() {
     for (verb, is_cut_off) in [("run e", true), ("lock e", true), ("run e --max-term 3s --stop-timeout 100ms", false)] {
         let place = place();
-        let launcher = format!("unshare --pid --kill-child --mount-proc {NOBODY}");
+        let launcher = format!("unshare --pid --kill-child --mount-proc {NOBODY} --pdeathsig=keep");
         let mut container = start(&place, &launcher, &format!("{verb} --allow-new-privileges -- {ESCAPE}"));
         place.wait_for_line("journal", "");
         let blocked = is_cut_off.then(|| place.block_table());

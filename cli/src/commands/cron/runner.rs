@@ -106,7 +106,9 @@ impl Runner {
                 let (this, lease, tail, lingering) = (Arc::clone(&self), lease.clone(), tail.clone(), lease.run.linger());
                 tokio::spawn(async move {
                     let _gone = background.kill.drop_guard_ref();
-                    _ = all.await;
+                    if let Err(error) = all.await {
+                        tracing::error!(run_id = %lease.run.id(), "the background processes are killed: {error:#}");
+                    }
                     this.report_background(job, &lease, background.kill.is_cancelled(), tail);
                     drop(lingering);
                 });
