@@ -64,7 +64,7 @@ msrv:
 # Compares the public API with the last release by cargo-semver-checks. It also knows which additions break programs.
 semver:
     "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector --all-features \
-      --baseline-rev 894a76c --release-type minor
+      --baseline-rev c69a586 --release-type minor
 
 # Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.
 release-check $VERSION:

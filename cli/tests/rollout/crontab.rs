@@ -72,7 +72,7 @@ fn two_builds_share_a_crontab() {
     }
 }
 
-/// Today's build fails, cancels, misses and moves a record, and so writes the fields that the released one lacks.
+/// Runs fail, are cancelled and are missed, and a record moves, so that the optional fields are written too.
 #[test]
 fn each_build_goes_on_with_the_records_of_the_other() {
     let fleet = Fleet::new();

@@ -74,7 +74,7 @@ fn two_builds_share_a_group_of_shards() {
     }
 }
 
-/// The released member erases the notes of failures whenever it writes, and knows nothing of operators' checkpoints.
+/// The released member reads the notes of failures that today's member writes.
 #[test]
 fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     let fleet = Fleet::new();

@@ -1,9 +1,12 @@
 //! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
 //!
 //! Each test uses the program and lists what it finds. The lists in `cli/tests/fixtures` are what these tests found in
-//! 1c65297 and 894a76c. A new release adds its lists from `target/tmp`, without the lines that depend on timing.
+//! 1c65297, 894a76c and c69a586. A new release adds its lists from `target/tmp`, without the lines that depend on
+//! timing.
 
+mod clients;
 mod cron;
+mod locks;
 mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,10 +127,10 @@ fn command(folder: &Path, line: &str) -> Command {
     command
 }
 
-/// A folder with the table of 894a76c, and with the script `variables`.
-fn stored_table() -> Place {
+/// A folder with the table of a release, and with the script `variables`.
+fn stored_table(release: &str) -> Place {
     let place = Place::new();
-    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/894a76c.db");
+    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/fixtures/{release}.db"));
     std::fs::copy(table, place.file()).unwrap();
     place.write("variables", "env > $1.$$ && mv $1.$$ $1.env");
     place
@@ -170,6 +173,7 @@ fn released_commands_work_on_released_data() {
         "list",
         "history election",
         "doctor --name released",
+        "doctor --name released --role lock-user",
         "table check",
         "table create",
         "table policy candidate --name e --account 123456789012",
@@ -187,7 +191,8 @@ fn released_commands_work_on_released_data() {
     ] {
         found.command(folder.path(), line);
     }
-    for line in ["lock k -- env", "run --name e --on-success exit --token-file token -- env"] {
+    for line in ["lock k -- env", "lock k --slots 2 -- env", "run --name e --on-success exit --token-file token -- env"]
+    {
         let output = String::from_utf8(command(folder.path(), line).output().unwrap().stdout).unwrap();
         let variables = output.lines().filter_map(|line| line.strip_prefix("ELECTION_")?.split_once('='));
         found.0.extend(variables.map(|(name, _)| format!("{line}: ELECTION_{name}")));
@@ -200,10 +205,10 @@ fn hooks_get_released_variables() {
     let mut found = Found::default();
     for (verb, options, hooks) in [
         ("run", "--http unix:socket --check-every 100ms", &["on-elected", "check", "on-lost"][..]),
-        ("serve", "--listen unix:socket --drain 100ms", &["on-elected", "on-lost"]),
+        ("serve", "--listen unix:socket --drain 100ms --check-every 100ms", &["on-elected", "check", "on-lost"]),
         ("cron", "--http unix:socket crontab", &["on-elected", "on-lost"]),
     ] {
-        let place = stored_table();
+        let place = stored_table("894a76c");
         let folder = place.path();
         place.write("crontab", "@yearly true");
         let mut line = command(folder, &format!("{verb} --name e --timing aggressive --token-file token {options}"));
@@ -245,8 +250,9 @@ fn released_routes_work() {
     }
     found.json("changes: ", &one.server.get(&format!("/v1/changes?after={}&wait=1s", snapshot.id)).json());
     let mut watch = Running(command(folder, "watch e").stdout(Stdio::piped()).spawn().unwrap());
-    let change = BufReader::new(watch.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-    found.json("watch: ", &serde_json::from_str(&change).unwrap());
+    let changes = BufReader::new(watch.0.stdout.take().unwrap()).lines();
+    let mut changes = changes.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    found.json("watch: ", &changes.next().unwrap());
 
     two.wait_for_status("/leader", 200);
     let paths = "/ /leader /primary /follower /replica /livez /healthz /readyz /startupz /metrics /v1/status /v1/elections \
@@ -262,6 +268,7 @@ fn released_routes_work() {
         let ended = wait_for(action, || request().filter(|request| request["ended_ms_ago"].is_number()));
         found.json("operator's request: ", &ended);
     }
+    found.json("watch: ", &changes.find(|change| !change["previous"].is_null()).unwrap());
     found.request(&one.server, "POST /v1/pause");
     for path in ["/v1/hand-off", "/v1/resign", "/v1/resume"] {
         wait_until(path, || two.server.post(path).status == 202);

@@ -13,7 +13,7 @@ use super::write;
 use crate::schedule::Log;
 use crate::support::{delete, drop_after, sleep, text, within};
 
-const RELEASES: [&str; 3] = ["9c778bd", "1c65297", "894a76c"];
+const RELEASES: [&str; 4] = ["9c778bd", "1c65297", "894a76c", "c69a586"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
@@ -44,7 +44,7 @@ pub(super) async fn items_of(release: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    for (release, records) in RELEASES.into_iter().zip([4, 7, 33]) {
+    for (release, records) in RELEASES.into_iter().zip([4, 7, 33, 56]) {
         let (engine, _folder) = open(release);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
         let listed: Vec<_> = locks.list().try_collect().await.unwrap();
@@ -133,6 +133,52 @@ async fn jobs_go_on_where_they_stood() {
     assert_eq!(runs, expected);
 }
 
+#[tokio::test(start_paused = true)]
+async fn jobs_keep_hosts_reasons_cancellations_and_former_names() {
+    let (_, locks, _) = clients(items_of("c69a586").await).await;
+    let admin = ScheduleAdmin::new(&locks, "cared").unwrap();
+    let mut lines = Vec::new();
+    for job in admin.jobs().await.unwrap() {
+        let missed: Vec<_> =
+            job.missed_by_reason.iter().map(|it| (it.reason, it.number, it.latest.is_some())).collect();
+        let failed = job.last_failed_run.map(|run| (run.host, run.reason));
+        lines.push(format!(
+            "{}: {} runs, host {:?}, missed {missed:?}, failed {failed:?}",
+            job.name, job.runs, job.host
+        ));
+        lines.extend(job.past.iter().chain(&job.open).map(|run| format!("{} {} {:?}", run.run, run.state, run.reason)));
+    }
+    let expected = [
+        "backup-00000002: 5 runs, host None, missed [], failed None",
+        "1970-01-01T00:01:00Z succeeded None",
+        "1970-01-01T00:02:00Z succeeded None",
+        "1970-01-01T00:03:00Z succeeded None",
+        "1970-01-01T00:04:00Z succeeded None",
+        "1970-01-01T00:05:00Z succeeded None",
+        r#"fails: 5 runs, host None, missed [], failed Some((Some("web-1"), Some("fails@1970-01-01T00:05:00Z fails")))"#,
+        r#"1970-01-01T00:01:00Z failed Some("fails@1970-01-01T00:01:00Z fails")"#,
+        r#"1970-01-01T00:02:00Z failed Some("fails@1970-01-01T00:02:00Z fails")"#,
+        r#"1970-01-01T00:03:00Z failed Some("fails@1970-01-01T00:03:00Z fails")"#,
+        r#"1970-01-01T00:04:00Z failed Some("fails@1970-01-01T00:04:00Z fails")"#,
+        r#"1970-01-01T00:05:00Z failed Some("fails@1970-01-01T00:05:00Z fails")"#,
+        r#"hangs: 1 runs, host Some("web-1"), missed [("overlap", 3, true)], failed None"#,
+        r#"1970-01-01T00:01:00Z cancelled Some("an operator cancelled it")"#,
+        "1970-01-01T00:04:00Z running None",
+    ];
+    assert_eq!(lines, expected);
+
+    // The writer crashed at 00:05:00.
+    sleep(310_000).await;
+    let (elector, log) = (Elector::builder(&locks, "cared").build().unwrap(), Log::default());
+    let jobs = write::cared_jobs("backup-00000002").into_iter();
+    let schedule = jobs.fold(Schedule::builder(&elector), |all, job| all.job(job, log.work()));
+    let _service = schedule.build().unwrap().start().unwrap();
+    sleep(60_000).await;
+    assert!(!log.ids().is_empty() && log.attempts().iter().all(|attempt| *attempt == 1), "{:?}", log.ids());
+    let hangs = admin.jobs().await.unwrap().pop().unwrap();
+    assert_eq!(hangs.past.iter().filter(|run| run.state == RunState::Cancelled).count(), 2, "{hangs:?}");
+}
+
 /// The key of an item, without the number of a slot, which is no part of the format.
 pub(super) fn kind_of(item: &Value) -> String {
     let key = item["key"]["S"].as_str().unwrap();
@@ -160,8 +206,9 @@ fn describe(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 async fn records_are_written_with_all_released_fields() {
     let fields = |items: Vec<Value>| {
         let mut found = BTreeSet::new();
-        // `shards.rs` compares the maps, and the tests of the command line the jobs of the crontab.
-        for mut item in items.into_iter().filter(|item| !kind_of(item).starts_with("crontab")) {
+        // `shards.rs` compares the maps, and the tests of the command line the records that it has written.
+        let is_of_commands = |item: &Value| ["crontab", "command/"].iter().any(|name| kind_of(item).starts_with(name));
+        for mut item in items.into_iter().filter(|item| !is_of_commands(item)) {
             item.pointer_mut("/shardMap/S").map(Value::take);
             describe(&kind_of(&item), &item, &mut found);
         }
@@ -174,6 +221,8 @@ async fn records_are_written_with_all_released_fields() {
     write::jobs_and_instructions(&locks, tempfile::tempfile().unwrap()).await;
     let mut items = write::items(&engine).await;
     items.extend(write::shards().await);
+    items.extend(write::troubled_shards().await);
+    items.extend(write::cared_schedule().await);
     write::save(items.clone());
     let today = fields(items);
     for release in RELEASES {

@@ -1,4 +1,4 @@
-//! The groups of shards that 894a76c has written: see `write::shards`.
+//! The groups of shards that releases have written: see `write::shards` and `write::troubled_shards`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,13 @@ use super::data::{clients, items_of, kind_of};
 use super::write;
 use crate::support::{drop_after, within};
 
-const RELEASE: &str = "894a76c";
+const RELEASES: [&str; 2] = ["894a76c", "c69a586"];
 
-#[tokio::test(start_paused = true)]
-async fn groups_are_read_whole() {
-    let (_, locks, _) = clients(items_of(RELEASE).await).await;
+/// A line for each group, member and shard.
+async fn describe(release: &str, groups: &[&str]) -> Vec<String> {
+    let (_, locks, _) = clients(items_of(release).await).await;
     let mut lines = Vec::new();
-    for group in ["numbered", "named", "failing"] {
+    for group in groups.iter().copied() {
         let admin = ShardAdmin::new(&locks, group).unwrap();
         let status = admin.status().await.unwrap();
         lines.push(format!("{group}: revision {}, count {:?}", status.map.revision(), status.map.count()));
@@ -30,6 +30,11 @@ async fn groups_are_read_whole() {
             lines.push(format!("shard {}: {:?} {:?}", shard.name, shard.state, shard.owner));
         }
     }
+    lines
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_are_read_whole() {
     let expected = [
         "numbered: revision 8, count Some(6)",
         r"slot 1: large Active 2 None '10.0.0.1:80\n\x00' (0, [])",
@@ -52,17 +57,72 @@ async fn groups_are_read_whole() {
         "shard fails: Owned Some(0)",
         "shard works: Owned Some(0)",
     ];
-    assert_eq!(lines, expected);
+    assert_eq!(describe("894a76c", &["numbered", "named", "failing"]).await, expected);
+    let expected = [
+        "numbered: revision 9, count Some(6)",
+        r"slot 1: large Active 2 None '10.0.0.1:80\n\x00' (0, [])",
+        "slot 2: small Active 1 Some(1) '' (0, [])",
+        "shard 0: Owned Some(2)",
+        "shard 1: Owned Some(1)",
+        "shard 2: Paused None",
+        "shard 3: Owned Some(1)",
+        "shard 4: Owned Some(1)",
+        "shard 5: Owned Some(1)",
+        "named: revision 11, count None",
+        "slot 0: new New 1 None '' (0, [])",
+        "slot 1: leaving Leaving 1 None '' (0, [])",
+        "slot 2: drained Drained 1 None '' (0, [])",
+        "shard stuck/São Paulo: Moving Some(1)",
+        "shard stuck/paused: Paused Some(1)",
+        "shard stuck/removed: Removing Some(1)",
+        "failing: revision 4, count None",
+        r#"slot 0: unlucky Active 1 None '' (1, ["fails"])"#,
+        "shard fails: Owned Some(0)",
+        "shard works: Owned Some(0)",
+        "crashing: revision 14, count Some(4)",
+        "slot 1: survivor Active 1 None '' (0, [])",
+        "shard 0: Owned Some(1)",
+        "shard 1: Owned Some(1)",
+        "shard 2: Owned Some(1)",
+        "shard 3: Owned Some(1)",
+        "limited: revision 10, count Some(4)",
+        "slot 0: healthy Active 1 None '' (0, [])",
+        "slot 1: broken Active 1 Some(0) '' (0, [])",
+        "shard 0: Owned Some(0)",
+        "shard 1: Owned Some(0)",
+        "shard 2: Owned Some(0)",
+        "shard 3: Owned Some(0)",
+    ];
+    assert_eq!(describe("c69a586", &["numbered", "named", "failing", "crashing", "limited"]).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn notes_of_trouble_are_read() {
+    let (_, locks, _) = clients(items_of("c69a586").await).await;
+    let [crashing, limited] = ["crashing", "limited"].map(|group| ShardAdmin::new(&locks, group).unwrap());
+    assert!(crashing.map().await.unwrap().has_crash_loop() && !limited.map().await.unwrap().has_crash_loop());
+    let members = limited.status().await.unwrap().members;
+    assert_eq!(
+        members.iter().filter(|it| it.is_limited).map(|it| it.name.as_deref()).collect::<Vec<_>>(),
+        [Some("broken")]
+    );
+    assert!(crashing.checkpoint_saved_at("0").await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn shards_go_on_from_their_checkpoints() {
-    for (group, running) in [("numbered", &["0", "1", "3", "4", "5"][..]), ("named", &["stuck/São Paulo"])] {
-        let (_, locks, _) = clients(items_of(RELEASE).await).await;
+    let groups = [("numbered", &["0", "1", "3", "4", "5"][..]), ("named", &["stuck/São Paulo"])];
+    let troubled = ["crashing", "limited"].map(|group| ("c69a586", (group, &["0", "1", "2", "3"][..])));
+    let plain = RELEASES.into_iter().flat_map(|release| groups.map(|group| (release, group)));
+    for (release, (group, running)) in plain.chain(troubled) {
+        let (_, locks, _) = clients(items_of(release).await).await;
         let admin = ShardAdmin::new(&locks, group).unwrap();
         let stored = admin.map().await.unwrap();
         let member = Shards::builder(&locks, group);
-        let member = if group == "numbered" { member.count(6) } else { member.initial_names(["unused"]) };
+        let member = match stored.count() {
+            Some(count) => member.count(count),
+            None => member.initial_names(["unused"]),
+        };
         let member = member.build().unwrap();
         let (sender, mut starts) = mpsc::unbounded_channel();
         let work = move |shard: Shard| {
@@ -108,17 +168,19 @@ fn maps(items: &[Value]) -> BTreeMap<String, Value> {
 /// In a rolling deploy, earlier releases read what this one writes.
 #[tokio::test(start_paused = true)]
 async fn maps_are_written_as_released() {
-    let stored = items_of(RELEASE).await;
-    let (engine, locks, _) = clients(stored.clone()).await;
-    for (group, shard) in [("numbered", "0"), ("named", "stuck/São Paulo"), ("failing", "works")] {
-        let admin = ShardAdmin::new(&locks, group).unwrap();
-        let revision = admin.map().await.unwrap().revision();
-        admin.pause([shard]).await.unwrap();
-        admin.resume([shard]).await.unwrap();
-        assert_eq!(admin.map().await.unwrap().revision(), revision + 2);
+    for (release, groups) in RELEASES.into_iter().zip([3, 5]) {
+        let stored = items_of(release).await;
+        let (engine, locks, _) = clients(stored.clone()).await;
+        assert_eq!(maps(&stored).len(), groups);
+        for (key, _) in maps(&stored) {
+            // It writes the whole map, and changes nothing but the revision.
+            let admin = ShardAdmin::new(&locks, key.strip_suffix("#shards").unwrap()).unwrap();
+            let revision = admin.map().await.unwrap().revision();
+            admin.delete_checkpoint("absent").await.unwrap();
+            assert!(admin.map().await.unwrap().revision() > revision);
+        }
+        assert_eq!(maps(&write::items(&engine).await), maps(&stored), "{release}");
     }
-    assert_eq!(maps(&stored).len(), 3);
-    assert_eq!(maps(&write::items(&engine).await), maps(&stored));
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,7 +189,8 @@ async fn slots_and_checkpoints_have_released_data() {
         let items = items.iter().map(|item| (kind_of(item), item["data"].to_string()));
         items.filter(|(kind, _)| kind.contains("#member#") || kind.contains("#shard#")).collect()
     };
-    let stored = data(items_of(RELEASE).await);
+    let stored = data(items_of("894a76c").await);
     assert_eq!(stored.len(), 6 + 11);
     assert_eq!(data(write::shards().await), stored);
+    assert!(data(items_of("c69a586").await).is_superset(&stored));
 }

@@ -2,7 +2,7 @@
 //! names them, in simulated time. What is forgotten here stands for a crash.
 //!
 //! `records_are_written_with_all_released_fields` leaves the table for a new release in `target/tmp/released`.
-//! `cli/tests/fixtures/add-crontab` completes it.
+//! `cli/tests/fixtures/add-commands` completes it.
 
 use std::fs::File;
 use std::mem::forget;
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::schedule::{Job, Run, Schedule};
+use dynamo_elector::schedule::{Job, JobSet, Run, Schedule};
 use dynamo_elector::shards::{Shard, ShardAdmin, Shards, ShardsBuilder};
 use dynamo_elector::{Elector, Embedded, LockClient, LockClientBuilder, WorkResult};
 
@@ -136,6 +136,62 @@ pub(super) async fn shards() -> Vec<serde_json::Value> {
     named.remove(["stuck/removed"]).await.unwrap();
     tokio::spawn(async move { leaving.shutdown().await });
     tokio::time::sleep(MINUTE / 2).await;
+    items(&engine).await
+}
+
+/// What c69a586 has added to groups: the notes of crashes and failures, and a member that has lowered its limit.
+pub(super) async fn troubled_shards() -> Vec<serde_json::Value> {
+    let engine = Embedded::in_memory().unwrap();
+    let join = async |seed, group: &str, name: &str| {
+        let locks = client(&engine, seed).build().await.unwrap();
+        let member = Shards::builder(&locks, group).member_name(name).count(4).rebalance_delay(Duration::ZERO);
+        let (member, is_broken) = (member.build().unwrap(), name == "broken");
+        let work = move |shard| async move { if is_broken { Err("no disk".into()) } else { shard_work(shard).await } };
+        tokio::spawn(async move { member.run(work).await });
+        tokio::time::sleep(MINUTE / 4).await;
+        locks
+    };
+    join(30, "crashing", "survivor").await;
+    for seed in 31..34 {
+        join(seed, "crashing", "victim").await.fail_keeper();
+        tokio::time::sleep(MINUTE / 4).await;
+    }
+    join(34, "limited", "healthy").await;
+    join(35, "limited", "broken").await;
+    tokio::time::sleep(MINUTE / 4).await;
+    items(&engine).await
+}
+
+/// The jobs of the election `cared`. `edited` is the derived name of one of them.
+pub(super) fn cared_jobs(edited: &str) -> [Job; 3] {
+    [
+        Job::every(edited, MINUTE).at_most_once().derived_name(),
+        Job::every("fails", MINUTE).at_most_once(),
+        Job::every("hangs", MINUTE).at_least_once(),
+    ]
+}
+
+/// What c69a586 has added to schedules: hosts and reasons, cancelled runs, and a job that has replaced another one.
+pub(super) async fn cared_schedule() -> Vec<serde_json::Value> {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = client(&engine, 40).build().await.unwrap();
+    let elector = Elector::builder(&locks, "cared").candidate_name("web-1").build().unwrap();
+    let work = async |run: Run| match run.id() {
+        id if id.contains("fails") => Err(format!("{id} fails").into()),
+        id if id.contains("hangs") => std::future::pending().await,
+        _ => Ok(()),
+    };
+    let jobs = cared_jobs("backup-00000001").into_iter();
+    let schedule = jobs.fold(Schedule::builder(&elector), |schedule, job| schedule.job(job, work)).build().unwrap();
+    forget(schedule.start().unwrap());
+    tokio::time::sleep(MINUTE * 2).await;
+    let jobs = cared_jobs("backup-00000002").into_iter();
+    schedule.replace_jobs(jobs.fold(JobSet::new(), |set, job| set.job(job, work))).unwrap();
+    tokio::time::sleep(MINUTE).await;
+    schedule.admin().cancel("hangs").await.unwrap();
+    tokio::time::sleep(MINUTE * 2).await;
+    // The leader has not read this.
+    schedule.admin().cancel("hangs").await.unwrap();
     items(&engine).await
 }
 

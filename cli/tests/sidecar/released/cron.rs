@@ -56,7 +56,11 @@ fn add_records(found: &mut Found, folder: &Path) {
 
 #[test]
 fn stored_crontab_goes_on_where_it_stood() {
-    let (place, mut found) = (stored_table(), Found::default());
+    ["c69a586", "894a76c"].into_iter().for_each(continue_stored_crontab);
+}
+
+fn continue_stored_crontab(release: &str) {
+    let (place, mut found) = (stored_table(release), Found::default());
     let folder = place.path();
     place.write("crontab", include_str!("../../fixtures/stored.crontab"));
     found.command(folder, "jobs crontab list");
@@ -90,4 +94,30 @@ fn stored_crontab_goes_on_where_it_stood() {
     found.metrics(&server);
     found.command(folder, "jobs crontab cancel-backfill bill");
     found.assert_has_released("cron.txt");
+}
+
+#[test]
+fn failures_are_told_and_runs_are_stopped_as_released() {
+    let (place, mut found) = (stored_table("c69a586"), Found::default());
+    let folder = place.path();
+    found.command(folder, "jobs cared list");
+    place.write(
+        "crontab",
+        "#: name=fails background=kill\n@manually exit 3\n#: name=hangs\n@manually echo >> began; sleep 1000",
+    );
+    let mut cron = command(folder, "cron crontab --name e --timing aggressive --http unix:socket");
+    cron.args(["--on-failure", "sh variables on-failure"]);
+    let (_cron, server) = start(folder, cron);
+    wait_until("the jobs", || place.run("jobs e list").stdout.contains("hangs"));
+    found.command(folder, "jobs e trigger fails --wait");
+    let told = found.variables(folder, "on-failure");
+    found.0.extend(["JOB_FAILURE", "JOB_EXIT_CODE", "JOB_COMMAND"].map(|name| format!("{name} is {}", told[name])));
+    place.run("jobs e trigger hangs").ok();
+    place.wait_for_line("began", "");
+    for line in ["jobs e cancel hangs", "jobs e cancel fails", "jobs e pause hangs --reason test"] {
+        found.command(folder, line);
+    }
+    found.request(&server, "GET /ui/operate-job?name=e&job=hangs&do=cancel");
+    found.metrics(&server);
+    found.assert_has_released("failures.txt");
 }

@@ -6,7 +6,7 @@ use super::{Found, answer, command, start, stored_table};
 
 #[test]
 fn released_verbs_work_on_stored_groups() {
-    let (place, mut found) = (stored_table(), Found::default());
+    let (place, mut found) = (stored_table("894a76c"), Found::default());
     for line in [
         "list",
         "list --all",
@@ -37,8 +37,25 @@ fn released_verbs_work_on_stored_groups() {
 }
 
 #[test]
+fn released_verbs_work_on_groups_in_trouble() {
+    let (place, mut found) = (stored_table("c69a586"), Found::default());
+    for line in [
+        "shards crashing list --saved",
+        "shards limited list",
+        "shards numbered set-checkpoint 2 17",
+        "shards numbered checkpoint 2",
+        "shards numbered delete-checkpoint 2",
+        "shards numbered set-checkpoint 7 17",
+        "shards numbered count 6",
+    ] {
+        found.command(place.path(), line);
+    }
+    found.assert_has_released("trouble.txt");
+}
+
+#[test]
 fn member_has_released_variables_and_routes() {
-    let (place, mut found) = (stored_table(), Found::default());
+    let (place, mut found) = (stored_table("894a76c"), Found::default());
     let folder = place.path();
     let options = "--shards 1 --rebalance-delay 0 --max-shards 1 --advertise here --check-every 100ms";
     let mut member = command(folder, &format!("run --name g --http unix:socket {options}"));
@@ -57,7 +74,8 @@ fn member_has_released_variables_and_routes() {
     wait_until("the status", || server.get("/v1/shards").json()["running"][0] == "0");
     wait_until("the map", || server.get("/v1/shards/map").json()["shards"][0]["state"] == "owned");
     let paths = "/v1/shards /v1/shards/map /v1/shards/owner?key=k /v1/shards/owner /v1/checkpoints/ended /livez /healthz \
-        /readyz /startupz /metrics /ui/ /ui/shards?name=g";
+        /readyz /startupz /metrics /ui/ /ui/shards?name=g /ui/shard?name=g&shard=0 \
+        /ui/operate-shards?name=g&do=pause";
     paths.split(' ').for_each(|path| found.request(&server, &format!("GET {path}")));
     found.metrics(&server);
     found.assert_has_released("member.txt");
