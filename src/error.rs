@@ -36,7 +36,7 @@ pub enum ErrorKind {
     Timeout,
     /// There is no record under this key, and the call needs one.
     NoRecord,
-    /// The lock is held, and the call needs a released one. Release it first, by force if you must.
+    /// The lock is held, and the call needs a released one. Wait for its release, or stop its holder.
     Held,
     /// There are no fencing tokens with these settings: they are disabled, records are deleted on release, or
     /// third-party clients that drop them use the same table. See [`FencingTokens`](crate::FencingTokens). Or the fence

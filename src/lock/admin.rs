@@ -156,9 +156,12 @@ impl LockClient {
 impl LockClient {
     /// Marks a lock released, whoever holds it. Returns the record as it is then; `None` if there is none.
     ///
-    /// A live holder notices the loss at its next heartbeat, so **it may act until then**. A lock that is already
-    /// released is not changed. A client that acquires the lock meanwhile keeps it, because the term that was to end is
-    /// then over.
+    /// A live holder notices the loss at its next heartbeat, so **it may act until then**, and until its work has
+    /// stopped. One that is cut off may act for the rest of its lease. A lock that is already released is not changed. A
+    /// client that acquires the lock during this call keeps it, because the term that was to end is then over.
+    ///
+    /// If you have decided by an earlier look at the record, use [`force_release_term`](Self::force_release_term). A
+    /// healthy successor may hold the lock by now, and this call would depose it.
     ///
     /// # Errors
     ///
@@ -170,13 +173,34 @@ impl LockClient {
     ///
     /// Dropping the future drops the request in flight, which may have been applied.
     pub async fn force_release(&self, key: impl Into<Key>) -> Result<Option<LockRecord>, Error> {
-        let key = self.key(key.into())?;
-        let (mut tries, mut first) = (self.tries(OPERATOR_PATIENCE), None);
+        self.end_term(self.key(key.into())?, None).await
+    }
+
+    /// As [`force_release`](Self::force_release), but only while the term lasts that `seen` shows. A later term is left
+    /// alone, even one of the same owner. So the result is released, or else it shows that later term.
+    ///
+    /// The write requires a version of that term, so it can't end another one however late it arrives. The record of a
+    /// third-party client has no fencing token, and only its owner name tells its terms apart.
+    ///
+    /// # Errors
+    ///
+    /// As [`force_release`](Self::force_release).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`force_release`](Self::force_release).
+    pub async fn force_release_term(&self, seen: &LockRecord) -> Result<Option<LockRecord>, Error> {
+        self.end_term(self.key(seen.key().clone())?, Some(term_of(seen))).await
+    }
+
+    /// Releases this term, or else the first one that a read shows.
+    async fn end_term(&self, key: Key, mut term: Option<Term>) -> Result<Option<LockRecord>, Error> {
+        let mut tries = self.tries(OPERATOR_PATIENCE);
         loop {
             let Some(record) = tries.send(|| self.get(key.clone())).await? else { return Ok(None) };
             refuse_newer(&record)?;
             // An unanswered attempt may have released the lock, and the next holder must keep it.
-            let is_next = *first.get_or_insert_with(|| term_of(&record)) != term_of(&record);
+            let is_next = *term.get_or_insert_with(|| term_of(&record)) != term_of(&record);
             if record.is_released() || is_next {
                 return Ok(Some(record));
             }
@@ -231,7 +255,7 @@ impl LockClient {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Held`] unless the lock is released: [release it](Self::force_release) first.
+    /// - [`ErrorKind::Held`] unless the lock is released: stop its holder, and [release that term](Self::force_release_term).
     /// - [`ErrorKind::NoRecord`], [`ErrorKind::MalformedRecord`], [`ErrorKind::NewerFormat`].
     /// - Otherwise the error of the request.
     ///
@@ -258,7 +282,9 @@ impl LockClient {
     }
 }
 
-/// Identifies a term: these values stay the same while one client holds the lock.
-fn term_of(record: &LockRecord) -> (String, Option<u64>, Option<String>) {
+/// Identifies a term: its owner, fencing token and beginning stay the same while one client holds the lock.
+type Term = (String, Option<u64>, Option<String>);
+
+fn term_of(record: &LockRecord) -> Term {
     (record.owner().to_owned(), record.fencing_token(), record.acquired_at().map(str::to_owned))
 }

@@ -19,7 +19,7 @@ const WAIT: Duration = Duration::from_secs(30);
 /// Instructs elections as an operator; see [`LockClient::operator`].
 ///
 /// The instructions are written into the record of the election. They need the permissions that candidates have, and no
-/// connection to the leader. Plain locks hear no requests: see [`LockClient::force_release`].
+/// connection to the leader. Plain locks hear no requests: see [`LockClient::force_release_term`].
 ///
 /// While DynamoDB throttles an instruction, or the record changes before it is written, it is repeated for up to 15 s.
 ///
@@ -41,6 +41,7 @@ pub struct Operator {
     locks: LockClient,
     instruction: Instruction,
     wait: Duration,
+    term: Option<u64>,
 }
 
 /// How far a leader has followed a request.
@@ -63,7 +64,7 @@ impl LockClient {
     /// Instructs elections in the name of `by`, which the record and the leader's log show.
     pub fn operator(&self, by: impl Into<String>) -> Operator {
         let instruction = Instruction { by: by.into(), ..Instruction::default() };
-        Operator { locks: self.clone(), instruction, wait: WAIT }
+        Operator { locks: self.clone(), instruction, wait: WAIT, term: None }
     }
 }
 
@@ -81,6 +82,14 @@ impl Operator {
         self
     }
 
+    /// Binds [`hand_off`](Self::hand_off), [`resign`](Self::resign) and [`transfer`](Self::transfer) to the term with this
+    /// fencing token. If another term has begun, they fail with [`ErrorKind::Refused`], and its leader stays. Default: they
+    /// concern whichever process leads when they are called. A pause always concerns the whole election.
+    pub fn only_term(mut self, fencing_token: u64) -> Self {
+        self.term = Some(fencing_token);
+        self
+    }
+
     /// Asks the leader to hand off, as [`Elector::hand_off`](crate::Elector::hand_off) does: it announces its end, stops
     /// its work, and lets another candidate lead. If there is no other candidate, it leads again after one lease.
     ///
@@ -89,7 +98,8 @@ impl Operator {
     /// # Errors
     ///
     /// - [`ErrorKind::NotHeld`] if nobody leads, and [`ErrorKind::NoRecord`] if nobody ever has.
-    /// - [`ErrorKind::Refused`] if the holder has a plain lock, or is a third-party client.
+    /// - [`ErrorKind::Refused`] if the holder has a plain lock, or is a third-party client; see also
+    ///   [`only_term`](Self::only_term).
     /// - [`ErrorKind::InvalidInput`] for texts that are too long, or that have control characters.
     /// - Otherwise the error of the request.
     ///
@@ -237,10 +247,14 @@ impl Operator {
             return Err(Error::new(ErrorKind::NotHeld, format!("nobody leads {key}: {why}")));
         }
         match record.fencing_token().filter(|_| record.candidate_name().is_some()) {
+            Some(token) if self.term.is_some_and(|term| term != token) => Err(refused(format!(
+                "that term of {key} is over: {} leads with the fencing token {token}, and stays",
+                record.owner()
+            ))),
             Some(token) => Ok((record, token)),
             None => Err(refused(format!(
                 "{} holds {key} as a plain lock, with an older version or with a third-party client, and hears no \
-                 requests: stop it, or release the record by force",
+                 requests: stop that process, and another one takes over after its lease",
                 record.owner()
             ))),
         }

@@ -41,7 +41,7 @@ fn public_futures_are_send() {
         Lock: at_risk(any()), extend(any(), any()), guard(any(), async {}), guard_blocking(any(), |_| ()),
             set_lease(any(), any()), restore_fence(any());
         LockClient: try_acquire(any(), ""), shutdown(any()), force_release(any(), ""), retire(any(), ""), get(any(), ""),
-            past_terms(any(), ""), release(any(), ""), release_from_file(any(), any());
+            force_release_term(any(), any()), past_terms(any(), ""), release(any(), ""), release_from_file(any(), any());
         LockClientBuilder: build(any());
         LockTable: check(any()), ensure(any(), any()), exists(any());
         Observer: wait_for_leader(any(), "");

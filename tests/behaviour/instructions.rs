@@ -397,3 +397,17 @@ async fn candidate_that_waits_after_failures_accepts_no_nomination() {
     assert_eq!(kind(one.operator("alice").transfer("e", "node-2").await), ErrorKind::Refused);
     assert!(leadership.is_valid(), "it has not stepped down for a candidate that claims nothing");
 }
+
+#[tokio::test(start_paused = true)]
+async fn request_for_one_term_spares_the_next_one() {
+    let replicas = Replicas::start(2).await;
+    let (client, operator) = replicas.operator().await;
+    let operator = operator.only_term(1);
+    assert!(matches!(operator.hand_off("e").await.unwrap(), Handoff::Done(_)));
+    assert_eq!(kind(operator.hand_off("e").await), ErrorKind::Refused);
+    assert_eq!(kind(operator.resign("e").await), ErrorKind::Refused);
+    assert_eq!(kind(operator.transfer("e", "host-1").await), ErrorKind::Refused);
+    sleep(20_000).await;
+    let record = client.get("e").await.unwrap().unwrap();
+    assert_eq!((record.is_released(), record.fencing_token()), (false, Some(2)));
+}

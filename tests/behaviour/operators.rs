@@ -142,6 +142,39 @@ async fn repeated_force_release_does_not_end_next_term() {
     assert!(next.is_valid() && !first.is_valid());
 }
 
+#[tokio::test(start_paused = true)]
+async fn force_release_of_a_term_follows_its_heartbeats_and_spares_the_next_term() {
+    let [holder, operator] = admin().pair().await;
+    let first = holder.acquire("job").await.unwrap();
+    let seen = operator.get("job").await.unwrap().unwrap();
+    sleep(20_000).await;
+    assert!(operator.force_release_term(&seen).await.unwrap().unwrap().is_released());
+    within(5_000, first.cancelled()).await;
+    drop(first);
+    let next = within(15_000, holder.acquire("job")).await.unwrap();
+    let now = operator.force_release_term(&seen).await.unwrap().unwrap();
+    assert_eq!((now.is_released(), now.fencing_token()), (false, Some(2)));
+    sleep(5_000).await;
+    assert!(next.is_valid());
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_release_of_a_term_that_arrives_late_spares_the_next_term() {
+    let [holder, operator] = admin().pair().await;
+    let first = holder.acquire("job").await.unwrap();
+    let seen = operator.get("job").await.unwrap().unwrap();
+    crate::support::on_updates(&operator.faults, |_| crate::support::slow(500, 0));
+    let succeed = async {
+        sleep(100).await;
+        first.release().await.unwrap();
+        holder.acquire("job").await.unwrap()
+    };
+    let (now, next) = tokio::join!(operator.force_release_term(&seen), succeed);
+    assert!(!now.unwrap().unwrap().is_released());
+    sleep(5_000).await;
+    assert!(next.is_valid());
+}
+
 fn damage() -> Vec<(&'static str, Option<AttributeValue>)> {
     vec![
         ("recordVersionNumber", None),

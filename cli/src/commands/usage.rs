@@ -28,7 +28,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("transfer", "transfer nightly-billing --to web-3"),
     ("pause", "pause nightly-billing --reason maintenance"),
     ("resume", "resume nightly-billing"),
-    ("unlock", "unlock deploy"),
+    ("unlock", "unlock deploy --fencing-token 7"),
     ("repair", "repair deploy"),
     ("retire", "retire old-billing"),
     ("jobs", "jobs nightly-billing trigger invoices"),

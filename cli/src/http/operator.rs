@@ -72,7 +72,7 @@ async fn instruct(
     let name = query.get("name").ok_or(bad("name the election: add ?name="))?;
     let by = query.get("by").ok_or(bad("say who you are, for the people who wonder: add &by="))?.to_owned();
     let needs_leader = change.needs_leader();
-    let order = Order { change, by, reason: query.get("reason").map(str::to_owned) };
+    let order = Order { change, by, reason: query.get("reason").map(str::to_owned), term: None };
     match timeout(MAX_READ, app.view.is_led(name)).await.map_err(|_| unavailable("the table does not respond"))? {
         Ok(None) => return Err(Refusal(StatusCode::NOT_FOUND, "no process has ever led such an election")),
         Ok(Some(false)) if needs_leader => return Err(Refusal(StatusCode::CONFLICT, "no process leads this election")),

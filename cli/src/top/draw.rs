@@ -43,8 +43,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen) {
 /// What keys do now.
 fn footer(screen: &Screen) -> Paragraph<'static> {
     let text = match (&screen.question, screen.failure) {
-        (Some((name, change)), _) => {
-            let what = match change {
+        (Some((name, order)), _) => {
+            let what = match order.change {
                 Change::HandOff | Change::Transfer { .. } => "hands off",
                 Change::Pause => "pauses",
                 Change::Resume => "resumes",

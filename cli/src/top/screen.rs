@@ -63,7 +63,7 @@ pub(super) struct Screen {
     pub(super) renewals: Vec<Renewal>,
     pub(super) request: Option<Request>,
     /// What is done with an election after a `y`.
-    pub(super) question: Option<(String, Change)>,
+    pub(super) question: Option<(String, Order)>,
     /// Why it was not even tried.
     pub(super) failure: Option<&'static str>,
     /// By name, so that it stays selected when the order changes.
@@ -141,8 +141,8 @@ impl Screen {
                 _ => {}
             },
             code if question.is_some() => {
-                if let Some((name, change)) = question.filter(|_| matches!(code, KeyCode::Char('y' | 'Y'))) {
-                    self.instruct(&name, change);
+                if let Some((name, order)) = question.filter(|_| matches!(code, KeyCode::Char('y' | 'Y'))) {
+                    self.instruct(&name, order);
                 }
             }
             KeyCode::Char('h') => self.ask(Change::HandOff),
@@ -167,11 +167,12 @@ impl Screen {
             Change::Resume => election.pause.is_some(),
             Change::HandOff | Change::Transfer { .. } => election.can_hand_off(),
         };
-        self.question = is_possible.then(|| (election.name.clone(), change));
+        let term = election.leader.as_ref().and_then(|leader| leader.fencing_token);
+        let order = Order { change, by: default_name(), reason: None, term };
+        self.question = is_possible.then(|| (election.name.clone(), order));
     }
 
-    fn instruct(&mut self, name: &str, change: Change) {
-        let order = Order { change, by: default_name(), reason: None };
+    fn instruct(&mut self, name: &str, order: Order) {
         self.failure = self.view.instruct(name, order).err().map(|why| match why {
             Unacceptable::Invalid(_) => "nothing was done: $USER and the name of this machine are too long",
             Unacceptable::Busy => "nothing was done: too many requests are in progress",

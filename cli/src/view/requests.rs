@@ -55,6 +55,9 @@ pub(crate) struct Order {
     /// Who asks. The record and the leader's log show it.
     pub(crate) by: String,
     pub(crate) reason: Option<String>,
+    /// The fencing token of the term that the operator has seen. A later leader is not asked to hand off.
+    #[serde(skip)]
+    pub(crate) term: Option<u64>,
 }
 
 /// An order that was accepted.
@@ -101,6 +104,9 @@ impl Order {
         let mut operator = locks.operator(self.by).wait(WAIT);
         if let Some(reason) = self.reason {
             operator = operator.reason(reason);
+        }
+        if let Some(term) = self.term {
+            operator = operator.only_term(term);
         }
         let leader = |record: LockRecord| (!record.is_released()).then(|| record.owner().to_owned());
         let refused = |message| Outcome::Refused { error: ErrorText { kind: ErrorKind::Refused.as_str(), message } };
@@ -211,7 +217,7 @@ mod tests {
     use super::*;
 
     fn request(number: usize) -> Request {
-        let order = Order { change: Change::HandOff, by: "alice".to_owned(), reason: None };
+        let order = Order { change: Change::HandOff, by: "alice".to_owned(), reason: None, term: None };
         let (id, began, outcome) = (Uuid::new_v4(), Instant::now(), Outcome::InProgress);
         Request { id, name: number.to_string(), order, began, ended: None, outcome }
     }

@@ -252,11 +252,11 @@ impl Snapshot {
                     .map(|owner| format!(": {owner} sends no more heartbeats, so it has crashed or is cut off"))
                     .unwrap_or_default();
                 let advice = if self.is_lock {
-                    ". The next process that wants the lock takes it over, or `unlock` frees it"
+                    ". The next process that wants the lock takes it over"
                 } else if self.is_taken_out {
                     ". This process was taken out, and does not take over"
                 } else if self.role.is_none() {
-                    ". Start a candidate, or free the record with `unlock`"
+                    ". Start a candidate"
                 } else {
                     ""
                 };

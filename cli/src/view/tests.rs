@@ -200,7 +200,7 @@ async fn paused_election_is_no_trouble_and_is_followed() {
             let text = paused.pause_text().unwrap();
             assert!(text.starts_with("Paused by alice ") && text.ends_with(" ago: new kernel"), "{text}");
             assert_eq!((headline(&view.elections()).as_str(), paused.problems.len()), ("jobs is paused", 0));
-            let order = Order { change: Change::Resume, by: "bob".to_owned(), reason: None };
+            let order = Order { change: Change::Resume, by: "bob".to_owned(), reason: None, term: None };
             view.instruct("jobs", order).unwrap();
             until(&view, "jobs", |election| election.pause.is_none()).await;
         } => {}

@@ -75,7 +75,8 @@ const WITHOUT_TABLE: [&str; 4] = ["table policy admin", "cron --dry-run crontab"
 const OTHER_FLAGS: &str = "
     --account --advertise --allow-new-privileges --api-token-file --background --by --catch-up --check --check-every
     --check-failures --check-timeout --conflict-exit-code --crash-file --delivery --drain --embedded --endpoint-url
-    --followers-poll --from --grace --help --hook-timeout --id --json --leader-file --log-format --max-shards --metrics
+    --fencing-token --followers-poll --from --grace --help --holder --hook-timeout --id --json --leader-file --log-format
+    --max-shards --metrics
     --on-failure --on-lost --on-success --overlap --partition-key --profile --quiet --raw-output --rebalance-delay
     --region --restart --restart-limit --retry --role --scan-every --self-test --settle --sort-key --sort-value
     --stall-timeout --stop-signal --stop-timeout --table --timeout --timing --token-file --user-column --verbose

@@ -10,6 +10,7 @@ mod history;
 mod hostile;
 mod instructions;
 mod jobs;
+mod later_terms;
 mod manual;
 mod reading;
 mod self_test;

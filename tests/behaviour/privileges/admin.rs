@@ -45,7 +45,8 @@ pub(super) async fn releases_repairs_and_retires_locks() -> Faults {
     sleep(1_500).await; // The client asks for the table's TTL after a second.
     let lock = holder.acquire("job").data("payload").await.unwrap();
     let from = faults.calls().len();
-    assert!(admin.force_release("job").await.unwrap().unwrap().is_released());
+    let released = admin.force_release("job").await.unwrap().unwrap();
+    assert!(admin.force_release_term(&released).await.unwrap().unwrap().is_released());
     lock.cancelled().await;
     let retired = admin.retire("job").await.unwrap();
     assert_eq!((retired.is_released(), retired.data(), retired.fencing_token()), (true, None, Some(1)));

@@ -252,7 +252,9 @@ fn act(pages: &Pages, action: &Action, election: &Snapshot, form: &Query) -> Res
     let change = Change::named(action.path, form.get("to"));
     let change = change.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))?;
     let text = |name| form.get(name).map(str::trim).unwrap_or_default().to_owned();
-    let order = Order { change, by: text("by"), reason: Some(text("reason")).filter(|reason| !reason.is_empty()) };
+    let reason = Some(text("reason")).filter(|reason| !reason.is_empty());
+    // What this process knows of the leader may be a poll old, so the write requires the term too.
+    let order = Order { change, by: text("by"), reason, term: form.get("term").and_then(|term| term.parse().ok()) };
     match pages.view.instruct(&election.name, order) {
         Ok(_) => Ok(()),
         Err(Unacceptable::Invalid(error)) => Err(Problem::new(StatusCode::BAD_REQUEST, &error.message)),

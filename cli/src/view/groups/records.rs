@@ -23,6 +23,14 @@ pub(crate) fn group_of_slot(key: &Key) -> Option<Key> {
     slot.parse::<u32>().ok().map(|_| beside(key, group))
 }
 
+/// Whether this is the lease of a member, by its key and by the note that is the first line of its data.
+pub(crate) fn is_held_slot(record: &LockRecord) -> bool {
+    let line = record.data().and_then(|data| data.split(|byte| *byte == b'\n').next());
+    let note = line.and_then(|line| serde_json::from_slice::<serde_json::Value>(line).ok());
+    let has_note = note.is_some_and(|note| note.get("failingCount").is_some());
+    has_note && !record.is_released() && group_of_slot(record.key()).is_some()
+}
+
 pub(crate) fn beside(key: &Key, partition: &str) -> Key {
     key.sort_value().into_iter().fold(Key::new(partition), Key::sort)
 }

@@ -1,0 +1,169 @@
+//! `repair` and `retire`, and how a change of a record is shown before and after.
+
+use clap::Args;
+use dynamo_elector::{ErrorKind, LockClient};
+
+use super::confirm::is_confirmed;
+use crate::connect::StoreOptions;
+use crate::exit;
+use crate::input::Name;
+use crate::output::{InvalidInput, Output, quoted};
+use crate::view::record::{Record, State};
+
+#[derive(Debug, Args)]
+pub(crate) struct ChangeOptions {
+    #[command(flatten)]
+    pub(super) key: Name,
+    /// Does not ask. Required without a terminal, and with `--json`.
+    #[arg(long, short)]
+    pub(super) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RepairOptions {
+    #[command(flatten)]
+    change: ChangeOptions,
+    /// The largest fencing token that was ever given out, or 0 if nothing checks them. Needed for a damaged record.
+    #[arg(long, value_name = "TOKEN")]
+    above: Option<u64>,
+    /// Also repairs a record that a newer version of this program wrote.
+    #[arg(long)]
+    newer_format: bool,
+}
+
+/// The result of a change.
+#[derive(serde::Serialize)]
+struct Changed {
+    is_record_changed: bool,
+    #[serde(flatten)]
+    record: Record,
+}
+
+/// The arguments that release this term alone. Each advice to unlock has this form, since it is followed later.
+pub(super) fn bound_command(name: &str, owner: &str, fencing_token: Option<u64>) -> String {
+    match fencing_token {
+        Some(token) => format!("unlock {} --fencing-token {token}", quoted(name)),
+        None => format!("unlock {} --holder={}", quoted(name), quoted(owner)),
+    }
+}
+
+pub(super) struct Operator<'a> {
+    pub(super) locks: LockClient,
+    pub(super) store: &'a StoreOptions,
+    pub(super) output: Output,
+}
+
+impl Operator<'_> {
+    pub(super) async fn repair(&self, options: &RepairOptions) -> anyhow::Result<u8> {
+        let key = options.change.key.as_str();
+        let before = self.read(key).await?;
+        // Without a lock record, there may still be a fence record.
+        if before.state == State::Absent && !self.store.fence_record {
+            return self.report(&before, before.clone());
+        }
+        if before.state == State::Damaged && options.above.is_none() {
+            let advice = "add --above with the largest fencing token that was ever given out, or 0 if nothing checks \
+                          them. A larger one in the record stays";
+            return Err(InvalidInput(format!("{key} is damaged, and may have lost its fencing token: {advice}")).into());
+        }
+        let breaks = "If the record is sound, it is not changed. Otherwise it is released, and a holder that is alive \
+                      may act beside the next holder. So stop that process first.";
+        if !self.confirm(&options.change, &before, breaks, "Repair it?")? {
+            return Ok(exit::UNCHANGED);
+        }
+        self.ensure_unchanged(key, &before).await?;
+        let mut repair = self.locks.repair(key);
+        if let Some(token) = options.above {
+            repair = repair.above(token);
+        }
+        if options.newer_format {
+            repair = repair.newer_format();
+        }
+        let after = match repair.await {
+            Ok(record) => Record::new(&record, self.store),
+            // Its fence record is repaired.
+            Err(error) if error.kind() == ErrorKind::NoRecord => Record::absent(key),
+            Err(error) => return Err(error.into()),
+        };
+        self.report(&before, after)
+    }
+
+    pub(super) async fn retire(&self, options: &ChangeOptions) -> anyhow::Result<u8> {
+        let before = self.read(options.key.as_str()).await?;
+        if before.state == State::Absent {
+            return self.report(&before, before.clone());
+        }
+        if let Some(leader) = &before.leader {
+            let (name, owner) = (options.key.as_str(), &leader.owner);
+            let unlock = bound_command(name, owner, leader.fencing_token);
+            let message = format!("{owner} holds {name}: stop that process. If it is gone for certain, run `{unlock}`");
+            return Err(InvalidInput(message).into());
+        }
+        let breaks = if before.is_lock {
+            "Its data, its additional attributes and any pause are deleted, and so are the keys of --once: their commands \
+             would run again. Its fencing token stays."
+        } else {
+            "Its address, its additional attributes and any pause are deleted. Its fencing token stays, and so does what \
+             a lock of this name keeps."
+        };
+        if !self.confirm(options, &before, breaks, "Empty it?")? {
+            return Ok(exit::UNCHANGED);
+        }
+        self.ensure_unchanged(options.key.as_str(), &before).await?;
+        self.report(&before, Record::new(&self.locks.retire(options.key.as_str()).await?, self.store))
+    }
+
+    async fn read(&self, key: &str) -> anyhow::Result<Record> {
+        match self.locks.get(key).await {
+            Ok(Some(record)) => Ok(Record::new(&record, self.store)),
+            Ok(None) => Ok(Record::absent(key)),
+            Err(error) => Ok(Record::damaged(&error, self.store).ok_or(error)?),
+        }
+    }
+
+    fn confirm(&self, options: &ChangeOptions, record: &Record, breaks: &str, question: &str) -> anyhow::Result<bool> {
+        self.show(record);
+        self.output.note(breaks);
+        Ok(options.yes || is_confirmed(self.output, question)?)
+    }
+
+    pub(super) fn show(&self, record: &Record) {
+        for [title, text] in record.details() {
+            self.output.note(&format!("{title:14} {text}"));
+        }
+        if let Some(error) = &record.error {
+            self.output.note(&error.message);
+        }
+    }
+
+    /// People need time to decide, and another process may lead by then.
+    async fn ensure_unchanged(&self, key: &str, before: &Record) -> anyhow::Result<()> {
+        let now = self.read(key).await?;
+        let owner = |record: &Record| record.leader.as_ref().map(|leader| leader.owner.clone());
+        // Heartbeats change the version within a term. Without a holder, a new version shows another term.
+        let is_same_term = now.version == before.version
+            || (now.leader.is_some() && (now.fencing_token, owner(&now)) == (before.fencing_token, owner(before)));
+        if !is_same_term || now.pause != before.pause {
+            let message = format!("{key} has changed since it was shown, and nothing was done: start again");
+            return Err(InvalidInput(message).into());
+        }
+        Ok(())
+    }
+
+    /// Prints what has become of the record.
+    pub(super) fn report(&self, before: &Record, record: Record) -> anyhow::Result<u8> {
+        let code = if record.state == State::Absent { exit::UNCHANGED } else { 0 };
+        // A change leaves a released record. The version alone also changes by a heartbeat.
+        let term = |record: &Record| (record.state, record.version.clone());
+        let is_record_changed = record.leader.is_none() && term(before) != term(&record);
+        if self.output.json {
+            self.output.document(&Changed { is_record_changed, record })?;
+            return Ok(code);
+        }
+        let name = record.name.as_deref().unwrap_or_default();
+        let end = if is_record_changed { "" } else { " (the record was not changed)" };
+        let token = record.fencing_token.map(|token| format!(", fencing token {token}")).unwrap_or_default();
+        self.output.line(&format!("{name}: {}{token}{end}", record.state_text()))?;
+        Ok(code)
+    }
+}
