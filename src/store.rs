@@ -36,6 +36,7 @@ mod format {
     pub(super) mod instructions;
     pub(super) mod key;
     pub(super) mod lease_format;
+    pub(super) mod lock_data;
     pub(super) mod record;
     pub(super) mod recorded_end;
     pub(super) mod schema;
@@ -63,6 +64,7 @@ pub(crate) use format::instructions::{check_instruction, check_text};
 pub use format::key::Key;
 pub(crate) use format::key::check_partition;
 pub use format::lease_format::LeaseFormat;
+pub(crate) use format::lock_data::Use;
 pub use format::record::LockRecord;
 pub(crate) use format::record::StoredItem;
 pub(crate) use format::recorded_end::RecordedEnd;

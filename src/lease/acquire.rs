@@ -13,7 +13,7 @@ use super::event::LeaseEvent;
 use super::fencing;
 use super::hold::{UnconfirmedRelease, Unreleased, hold};
 use super::random::no_randomness;
-use super::record_cache::CachedRecord;
+use super::record_cache::{CachedRecord, Movers};
 use super::registry::HeldLease;
 use super::request::{AcquireRequest, AcquireResult};
 use super::seal::seal;
@@ -26,7 +26,7 @@ use crate::protocol::{
     Campaign, CampaignStep, Choice, ClaimFailure, ClaimStep, Client, Conditions, Consistency, Failure, Holder,
     Instruction, Moment, Rank, Reentry, RequestError, SentAt, Setback, Urgency, Version, Write, WriteKind,
 };
-use crate::store::{Instruct, LeaseFormat, LockRecord, PastTerm, RecordFields, StoredItem};
+use crate::store::{Instruct, LeaseFormat, LockRecord, PastTerm, RecordFields, StoredItem, Use};
 
 /// Acquires the lock, answers the caller, and holds the lease until its release is over.
 ///
@@ -118,10 +118,18 @@ struct Acquisition<'a> {
     campaign: Campaign<Error>,
     /// Ends a wait when the queue has news for this campaign.
     woken: Option<Arc<Notify>>,
-    /// The version that was read last, with its additional attributes. Needed to replace them.
-    last_read: Option<(Version, Vec<String>)>,
+    last_read: Option<Box<LastRead>>,
     /// The term that the claim ends, for the history of the election.
     last_term: Option<PastTerm>,
+}
+
+/// What a claim must know of the version that it replaces.
+struct LastRead {
+    version: Version,
+    /// The additional attributes, if the caller replaces them.
+    replaced: Vec<String>,
+    /// The data of a lock, if the claim sets it aside or puts it back.
+    moved: Option<Vec<u8>>,
 }
 
 impl Drop for Acquisition<'_> {
@@ -230,7 +238,7 @@ impl<'a> Acquisition<'a> {
 
     fn conditions(&self, cached: &CachedRecord, can_reenter: bool) -> Conditions<Error> {
         let (request, latest) = (&self.request, cached.known.observation.version());
-        let was_read = latest.is_none() || latest == self.last_read.as_ref().map(|(version, _)| version);
+        let was_read = latest.is_none() || latest == self.last_read.as_ref().map(|read| &read.version);
         let collision = || {
             let key = &request.key;
             let message = format!("{key} has the shards, schedule or history of another election: choose another name");
@@ -244,11 +252,33 @@ impl<'a> Acquisition<'a> {
             is_paused: request.election().is_some_and(|election| election.candidacy.is_paused()),
             is_held_back: false,
             can_reenter,
-            lacks_attributes: request.lock().replaces_attributes && !was_read,
+            lacks_attributes: !was_read && self.needs_content(cached.movers),
             table: self.context.table_state.verdict(cached.has_attributes),
             collision: cached.is_side_record.then(collision),
             no_token: request.election().and_then(no_token),
         }
+    }
+
+    fn candidate_name(&self) -> Option<&Arc<str>> {
+        self.request.election()?.names.as_ref().map(|names| &names.id)
+    }
+
+    fn own_use(&self) -> Use {
+        Use::of(self.candidate_name().is_some())
+    }
+
+    /// Whether the claim depends on the record's content, which the cache does not have.
+    fn needs_content(&self, movers: Movers) -> bool {
+        self.request.lock().replaces_attributes || movers.contains(self.own_use())
+    }
+
+    fn remember(&mut self, record: &LockRecord) {
+        let to_move = record.data_to_move();
+        self.last_read = self.needs_content(Movers::of(record)).then(|| {
+            let replaced = record.attributes().keys().filter(|_| self.request.lock().replaces_attributes);
+            let moved = to_move.filter(|(mover, _)| *mover == self.own_use()).map(|(_, data)| data.to_vec());
+            Box::new(LastRead { version: record.observed().version, replaced: replaced.cloned().collect(), moved })
+        });
     }
 
     /// The format that a claim on this version writes, and whether its token is guaranteed to be new (R6).
@@ -339,9 +369,7 @@ impl<'a> Acquisition<'a> {
             campaign.nomination(client, || context.table_state.verdict(false)).map(|names| names.owner.to_string())
         });
         let StoredItem::Record(record) = &found else { return };
-        if self.request.lock().replaces_attributes {
-            self.last_read = Some((record.observed().version, record.attributes().keys().cloned().collect()));
-        }
+        self.remember(record);
         if let Some(owner) = nominee {
             Box::pin(self.accept(owner, record)).await;
         }
@@ -406,7 +434,7 @@ impl<'a> Acquisition<'a> {
     /// What a claim writes besides the lease.
     fn fields(&self, lease_format: LeaseFormat, token_trusted: bool) -> RecordFields {
         let (settings, request) = (&self.context.settings, &self.request);
-        let others = self.last_read.iter().flat_map(|(_, names)| names);
+        let others = self.last_read.iter().flat_map(|read| &read.replaced);
         let replaced = others.filter(|name| !request.lock().attributes.iter().any(|(kept, _)| kept == *name));
         let mut removed: Vec<_> = request.lock().removed.iter().chain(replaced).cloned().collect();
         // With the expiry of an earlier holder, DynamoDB would delete the held record. No attribute may be named twice.
@@ -418,10 +446,7 @@ impl<'a> Acquisition<'a> {
             owner: settings.owner.clone(),
             lease_format,
             data: request.data.clone(),
-            candidate: request
-                .election()
-                .and_then(|election| election.names.as_ref())
-                .map(|names| Arc::clone(&names.id)),
+            candidate: self.candidate_name().cloned(),
             attributes: request.lock().attributes.clone(),
             removed,
             acquired_at: self.context.clock.wall_text(),
@@ -440,7 +465,11 @@ impl<'a> Acquisition<'a> {
             let last_term = election.and_then(|_| cached.seen.as_ref()?.replaced_by_claim_on(expected?));
             (self.claim_format(cached, expected), last_term)
         });
-        let (fields, observer) = (self.fields(format, token_trusted), Arc::clone(&self.request.observer));
+        let (mut fields, observer) = (self.fields(format, token_trusted), Arc::clone(&self.request.observer));
+        let read = self.last_read.as_ref().filter(|read| Some(&read.version) == expected);
+        if let Some(data) = read.and_then(|read| read.moved.clone()) {
+            fields.move_data(data);
+        }
         let driver = LeaseDriver::new(Arc::clone(&self.context), key.clone(), holder, token_trusted, fields, observer)
             .with_rank(self.request.rank())
             .with_release_files(self.request.limits.as_ref().map(|limits| &limits.release_files));

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::event::{LeaseEvent, LeaseObserver};
 use super::fencing::FencingTokens;
 use super::random::Random;
-use super::record_cache::{CachedRecord, RecordCache, SeenTerm};
+use super::record_cache::{CachedRecord, Movers, RecordCache, SeenTerm};
 use super::registry::Registry;
 use super::table_state::TableState;
 use crate::clock::Clock;
@@ -21,7 +21,7 @@ use crate::protocol::{
     AllKeys, Client, Consistency, HeartbeatGroups, HolderTiming, Jitter, Moment, ObserveOutcome, ReadResult,
     ReceivedAt, ReleaseOutcome, Renewal, RightOfWay, SentAt, Sweep, Ticket, lease_to_wait,
 };
-use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem};
+use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem, Use};
 use crate::telemetry::Telemetry;
 use crate::timing::Timing;
 
@@ -235,6 +235,7 @@ impl Context {
             cached.is_side_record = matches!(found, StoredItem::Record(record) if record.is_side_record());
             let outcome = cached.known.observation.observe(cached.understand(found), sent, ReceivedAt(now), by);
             if let (StoredItem::Record(record), true) = (found, outcome != ObserveOutcome::Stale) {
+                cached.movers = Movers::of(record);
                 SeenTerm::update(&mut cached.seen, record, || self.clock.wall_text());
             }
             (outcome, cached.known.observation.held_until())
@@ -247,8 +248,11 @@ impl Context {
     }
 
     /// Caches the record as a write of this client has left it.
-    pub(super) fn observe_write(&self, key: &Key, result: ReadResult, sent: SentAt, received: ReceivedAt) {
-        self.with_cached(key, |cached| cached.known.observation.observe(result, sent, received, Consistency::Strong));
+    pub(super) fn observe_write(&self, key: &Key, writer: Use, result: ReadResult, sent: SentAt, received: ReceivedAt) {
+        self.with_cached(key, |cached| {
+            cached.movers.after_write(writer);
+            cached.known.observation.observe(result, sent, received, Consistency::Strong)
+        });
     }
 
     /// Adds a lock to the report of the shutdown. Returns its index there; `None` if the client is not shut down.

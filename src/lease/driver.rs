@@ -25,7 +25,9 @@ use crate::protocol::{
     ReceivedAt, ReleaseOutcome, ReleasePolicy, Response, Sealing, SentAt, Step, Urgency, Version, Write, WriteKind,
     Writer,
 };
-use crate::store::{DataChange, Key, PastTerm, Permit, RecordFields, RecordedEnd, StoredItem, TokenChange, Written};
+use crate::store::{
+    DataChange, Key, PastTerm, Permit, RecordFields, RecordedEnd, StoredItem, TokenChange, Use, Written,
+};
 
 /// Randomness is missing only for moments at boot. The lease may expire meanwhile, which is safe.
 const NO_RANDOMNESS_PAUSE: Duration = Duration::from_millis(100);
@@ -531,7 +533,7 @@ impl LeaseDriver {
                 own_record(write, (fields.token == TokenChange::Set).then(|| self.holder.token()), true)
             }
         };
-        self.context.observe_write(&self.key, result, sent, ReceivedAt(now));
+        self.context.observe_write(&self.key, Use::of(fields.candidate.is_some()), result, sent, ReceivedAt(now));
     }
 }
 

@@ -10,7 +10,7 @@ use super::fencing::FencingTokens;
 use crate::clock::Clock;
 use crate::error::{Error, Occupant};
 use crate::protocol::{Absence, KnownKey, Moment, ReadResult, Verdict, Version};
-use crate::store::{Key, LeaseFormat, LockRecord, PastTerm, StoredItem};
+use crate::store::{Key, LeaseFormat, LockRecord, PastTerm, StoredItem, Use};
 
 /// How many records a client caches by default that no acquisition follows. An evicted record costs a read. If its
 /// holder is dead, the full lease must be waited out again, as by a process that has just started.
@@ -37,6 +37,8 @@ pub(crate) struct CachedRecord {
     pub(super) is_side_record: bool,
     /// The record has additional attributes.
     pub(super) has_attributes: bool,
+    /// Whose claim may have to move the data of a lock, and so must read the latest version itself.
+    pub(super) movers: Movers,
     /// The last term in the record, for the history of its election.
     pub(super) seen: Option<Box<SeenTerm>>,
     /// For those who wait for a release of this client.
@@ -48,6 +50,36 @@ pub(crate) struct CachedRecord {
     last_used: Moment,
     /// By how much the clock had gone back in total at the last use.
     clock_set_back: u64,
+}
+
+/// A set of uses.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Movers {
+    lock: bool,
+    election: bool,
+}
+
+impl Movers {
+    pub(super) fn of(record: &LockRecord) -> Self {
+        let mover = record.data_to_move().map(|(mover, _)| mover);
+        Self { lock: mover == Some(Use::Lock), election: mover == Some(Use::Election) }
+    }
+
+    /// A write of this client may leave data for the other use that no read has shown. What was left for its own use may
+    /// still be there, since a release can take back a claim that was never applied.
+    pub(super) fn after_write(&mut self, writer: Use) {
+        match writer {
+            Use::Lock => self.election = true,
+            Use::Election => self.lock = true,
+        }
+    }
+
+    pub(super) fn contains(self, mover: Use) -> bool {
+        match mover {
+            Use::Lock => self.lock,
+            Use::Election => self.election,
+        }
+    }
 }
 
 impl RecordCache {

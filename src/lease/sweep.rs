@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::context::Context;
 use crate::protocol::{Consistency, CreatingWrites, ReadResult, ReceivedAt, SentAt, Sweep, Urgency, Write};
-use crate::store::{Key, RecordFields, Written};
+use crate::store::{Key, RecordFields, Use, Written};
 
 /// While a client searches under so many keys, it leaves further ones alone: its store is in trouble already.
 const MAX_KEYS: usize = 1_024;
@@ -59,7 +59,7 @@ async fn remove(context: &Context, key: &Key) -> Option<()> {
     let fields = RecordFields { delete_on_release: true, ..RecordFields::default() };
     let (permit, sent) = (context.store.permit(Urgency::Low).await.ok()?, SentAt(context.clock.now()));
     if let Written::Applied(_) = context.store.write(permit, key, &write, &fields).await.ok()? {
-        context.observe_write(key, ReadResult::Absent, sent, ReceivedAt(context.clock.now()));
+        context.observe_write(key, Use::Lock, ReadResult::Absent, sent, ReceivedAt(context.clock.now()));
         context.wake_queue(key);
     }
     Some(())

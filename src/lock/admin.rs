@@ -253,9 +253,12 @@ impl LockClient {
     /// Empties the record of a lock that is no longer used. It keeps only what lets fencing tokens continue to rise if
     /// the lock is ever used again. If you deleted the record instead, they would start again at the beginning.
     ///
+    /// If the last holder was the leader of an election, the data of a lock with the same name stays too.
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::Held`] unless the lock is released: stop its holder, and [release that term](Self::force_release_term).
+    /// - [`ErrorKind::InvalidInput`] for the map or a checkpoint of a group of shards, which only look like locks.
     /// - [`ErrorKind::NoRecord`], [`ErrorKind::MalformedRecord`], [`ErrorKind::NewerFormat`].
     /// - Otherwise the error of the request.
     ///
@@ -267,6 +270,10 @@ impl LockClient {
         let retire = |context: Arc<Context>, key: Key| async move {
             let record = context.read_record(&key).await?.ok_or_else(|| no_record(&key))?;
             refuse_newer(&record)?;
+            if record.is_of_shards() {
+                let message = format!("{key} is the map or a checkpoint of a group of shards, which would lose it");
+                return Err(Error::new(ErrorKind::InvalidInput, message));
+            }
             let held =
                 || Error::new(ErrorKind::Held, format!("{key} is not released: release it before it is retired"));
             if !record.is_released() {

@@ -177,7 +177,10 @@ pub(super) fn retired_attributes(seen: &LockRecord) -> Vec<String> {
     ];
     // An unreadable token sets no lower bound for the next one. Behind our stamp, it would make the record malformed.
     let unreadable = seen.observed().token.is_none().then_some(attribute::TOKEN);
-    own.into_iter().chain(unreadable).map(str::to_owned).chain(seen.attributes().keys().cloned()).collect()
+    // An election is retired without what a lock of the same name keeps here.
+    let is_of_lock = |name: &str| [attribute::LOCK_DATA, attribute::ONCE_KEYS].contains(&name);
+    let additional = seen.attributes().keys().filter(|name| seen.candidate_name().is_none() || !is_of_lock(name));
+    own.into_iter().chain(unreadable).map(str::to_owned).chain(additional.cloned()).collect()
 }
 
 /// What must change so that `item` is a lock record again. `lease_text` replaces an unreadable lease.

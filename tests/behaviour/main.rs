@@ -57,6 +57,7 @@ mod scoped;
 mod scripted;
 mod services;
 mod shards;
+mod shared_names;
 mod shutdown;
 mod slots;
 mod starts;

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use dynamo_elector::{ErrorKind, Lock, LockClient, LockRecord, ReleaseOutcome};
+use dynamo_elector::{ErrorKind, Lock, LockClient, LockRecord};
 
 use crate::connect::StoreOptions;
-use crate::output::{escape, ms_since, quoted, span};
+use crate::output::{InvalidInput, escape, ms_since, quoted, span};
 use crate::supervisor::{Ancestors, Outcome, StopOptions, StopSignals, Supervisor, Until, exit_of_lock};
 use crate::{exit, input};
 use once::Done;
@@ -61,10 +61,10 @@ impl LockOptions {
         self.wait.or(self.try_now.then_some(Duration::ZERO))
     }
 
-    /// Whether the data of the lock's record shows that the command need not run.
-    fn is_done(&self, data: Option<&[u8]>) -> anyhow::Result<bool> {
+    /// Whether the lock's record shows that the command need not run.
+    fn is_done(&self, read: impl FnOnce() -> Result<Done, InvalidInput>) -> anyhow::Result<bool> {
         let Some(key) = &self.once else { return Ok(false) };
-        let is_done = Done::read(data)?.contains(key);
+        let is_done = read()?.contains(key);
         if is_done {
             tracing::info!(name = self.key.as_str(), "the command has already succeeded for {}", escape(key));
         }
@@ -100,7 +100,7 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
         Waited::Ends(code) => return Ok(code),
     };
     // Another process may have done it while this one waited.
-    let is_done = options.is_done(lock.data().as_deref());
+    let is_done = options.is_done(|| Done::of_lock(&lock));
     if !matches!(is_done, Ok(false)) {
         lock.release().await.ok();
         return is_done.map(|_| 0);
@@ -114,7 +114,7 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     let end = supervisor.term_end(&lock, done.map_err(|error| format!("{error:#}")));
     // All processes are dead.
     match options.once.as_deref().filter(|_| end.outcome == Ok(Outcome::Exited(0))) {
-        Some(key) => release_as_done(lock, key).await?,
+        Some(key) => once::release_as_done(store, lock, key).await?,
         None => _ = lock.release().await,
     }
     let exit = exit_of_lock(end).map_err(anyhow::Error::msg)?;
@@ -122,24 +122,12 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     Ok(exit.code)
 }
 
-/// One write releases the lock and stores the key, so the next holder can't miss it.
-async fn release_as_done(lock: Lock, key: &str) -> anyhow::Result<()> {
-    let data = Done::read(lock.data().as_deref())?.with(key).write()?;
-    if lock.release().data(data).await? != ReleaseOutcome::Released {
-        tracing::error!(
-            "the command has succeeded, but the table may not know that: it may run again for {}",
-            escape(key)
-        );
-    }
-    Ok(())
-}
-
 async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> anyhow::Result<Waited> {
     let name = options.key.as_str();
     // A process of an old release must not wait for the migration of a new one. If the read fails, the claim finds out.
     if options.once.is_some()
         && let Some(record) = read(locks, name).await
-        && options.is_done(record.data())?
+        && options.is_done(|| Done::of_record(&record))?
     {
         return Ok(Waited::Ends(0));
     }

@@ -16,6 +16,20 @@ fn each_build_knows_the_keys_of_the_other() {
     assert_eq!(fleet.today.lines("runs"), ["v1", "v2", "v3", "v4"]);
 }
 
+#[test]
+fn keys_outlast_a_term_of_the_other_build() {
+    let fleet = Fleet::new();
+    let (today, released) = (&fleet.today, &fleet.released);
+    for (name, locker, leader) in [("new", today, released), ("old", released, today)] {
+        locker.run(&format!("lock {name} --once v1 -- true")).ok();
+        leader.run(&format!("run {name} --on-success exit --advertise http://here -- true")).ok();
+        today.run(&format!("lock {name} --once v1 -- false")).ok();
+        today.run(&format!("lock {name} --once v2 -- true")).ok();
+        today.run(&format!("lock {name} --once v2 -- false")).ok();
+    }
+    released.run("lock old --once v1 -- false").ok();
+}
+
 /// No test can wait for a lease of an hour.
 #[test]
 fn each_build_releases_the_lease_in_the_crash_file_of_the_other() {

@@ -14,4 +14,5 @@ mod operator;
 mod pages;
 mod paths;
 mod released;
+mod shared_names;
 mod verbs;

@@ -32,6 +32,10 @@ pub(crate) const SHARD_MAP: &str = "shardMap";
 pub(crate) const CHECKPOINT: &str = "checkpointNumber";
 #[cfg(feature = "shards")]
 pub(crate) const SAVED_AT: &str = "savedAtMillis";
+/// The data of a lock, while an election uses its record. This name and the next one are not reserved either.
+pub(crate) const LOCK_DATA: &str = "dataOfLock";
+/// The command line's copy of the keys of `lock --once`.
+pub(crate) const ONCE_KEYS: &str = "onceKeys";
 /// Reserved names: neither a key nor an additional attribute may use them.
 pub(crate) const ALL: [&str; 20] = [
     OWNER,
