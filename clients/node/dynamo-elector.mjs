@@ -611,7 +611,8 @@ export class Lease {
     } catch (error) {
       const { message } = /** @type {Error} */ (error);
       if (error instanceof Lost) return this.#end(this.#trouble || message);
-      this.#trouble = message;
+      // The first trouble is the cause. The last attempts may only lack the time for an answer.
+      this.#trouble ||= message;
     }
     // If the silence was ours, the next attempt decides.
     const hasStoodStill = sinceAsked() > timeoutMs + 500;

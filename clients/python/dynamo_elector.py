@@ -567,7 +567,8 @@ class _Holding:
         except ElectorError as error:
             if self._sidecar.failure:
                 return self.end(str(self._sidecar.failure))
-            self._trouble = str(error)
+            # The first trouble is the cause. The last attempts may only lack the time for an answer.
+            self._trouble = self._trouble or str(error)
         has_stood_still = _now() - asked_at > timeout + 0.5
         if has_stood_still:
             return  # The silence was ours, so the next attempt decides.

@@ -10,9 +10,9 @@ if sys.argv[1] == "gevent":
 
     monkey.patch_all()
 
+import _thread
 import os
 import select
-import threading
 import time
 
 from dynamo_elector import Elector, ElectorError
@@ -32,7 +32,7 @@ def believes():
     return any(lease.remaining() or not stopping.is_set() or not lost.is_set() for lease, stopping, lost in leases)
 
 
-threading.Thread(target=take, daemon=True).start()
+_thread.start_new_thread(take, ())
 select.select([0], [], [])
 if child := os.fork():
     print("forked", flush=True)
