@@ -63,6 +63,8 @@ class Fleet:
             self.kill(process)
         for log in sorted(self.path.glob("*/log")) if kind else []:
             print(f"--- {log}", *log.read_text().splitlines()[-30:], sep="\n")
+        # Without the table they would try to release for a whole lease.
+        wait_for("the end of the own sidecars", lambda: not self.own_sidecars())
         shutil.rmtree(self.path)
 
     def replica(self, name):
