@@ -267,7 +267,7 @@ impl LeaseDriver {
             }
             match step {
                 Step::Send => {
-                    let urgency = self.holder.urgency(self.rank, now);
+                    let urgency = Urgency::of_next_write(&self.holder, self.rank, now);
                     let allowed_from = self.context.right_of_way.lock().allows_from(urgency);
                     if now < allowed_from {
                         break Some(self.holder.held_up(now).min(allowed_from));

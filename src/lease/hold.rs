@@ -18,7 +18,7 @@ use super::request::{AcquireRequest, AcquireResult, Purpose};
 use super::sleep::sleep_until;
 use super::state::LeaseState;
 use crate::panics::catch_panic;
-use crate::protocol::{Act, EndReason, Moment, Phase, Release, ReleaseOutcome, SentAt, Term, Work};
+use crate::protocol::{Act, EndReason, LockRelease, Moment, Phase, ReleaseOutcome, SentAt, Term, Work};
 use crate::store::{DataChange, Key};
 
 struct Hold<'a> {
@@ -29,7 +29,7 @@ struct Hold<'a> {
     /// A user may still act on a handle of this lock. (A leadership counts as work instead.)
     handle_exists: bool,
     waiters: HeartbeatWaiters,
-    release: &'a mut Option<Box<Release>>,
+    release: &'a mut Option<Box<LockRelease>>,
 }
 
 /// A lease that has ended, and may still be released.
@@ -106,7 +106,7 @@ impl Hold<'_> {
             let (state, now) = (Arc::clone(&self.state), self.state.clock().now());
             let wake_at = self.term.wake_at(self.driver.holder(), self.request.watchdog_fed(), now);
             let (ending, draining) = (self.term.is_ending(), Term::is_draining(self.driver.holder()));
-            let awaits_news = self.release.as_deref().is_some_and(Release::awaits_news);
+            let awaits_news = self.release.as_deref().is_some_and(LockRelease::awaits_news);
             let news = awaits_news.then(|| Box::pin(context.news(&self.request.key)));
             tokio::select! { biased;
                 Some(()) = OptionFuture::from(news) => {}
@@ -135,7 +135,7 @@ impl Hold<'_> {
             context.as_client(key, |client| release.step(self.driver.holder(), client));
         } else if self.driver.phase() == Phase::Releasing && !self.request.is_election() {
             let policy = self.driver.release_policy();
-            let release = context.as_client(key, |client| Release::begin(self.driver.holder(), policy, client));
+            let release = context.as_client(key, |client| LockRelease::begin(self.driver.holder(), policy, client));
             *self.release = Some(Box::new(release));
         }
     }
@@ -273,7 +273,7 @@ struct EndGuard {
     state: Arc<LeaseState>,
     observer: Arc<dyn LeaseObserver>,
     /// Once the release of a lock has begun. Boxed: every held lock would reserve its size.
-    release: Option<Box<Release>>,
+    release: Option<Box<LockRelease>>,
     outcome: Option<ReleaseOutcome>,
 }
 

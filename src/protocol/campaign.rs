@@ -16,236 +16,23 @@
 //! A campaign only chooses when to read and when to claim. Whether a claim is safe is decided by
 //! [`Observation`](super::Observation), and whether it is won by [`Holder`].
 
-use std::time::Duration;
+mod policy;
+mod steps;
 
-use super::candidate::{CLAIM_TRIES, Candidate, ClaimBackoff, ClaimFailure, Next, SLOWDOWN};
-use super::client::{Client, Failure, KnownKey, Offer, RequestError};
-use super::contention::read_rarity;
+pub(crate) use self::policy::{CampaignPolicy, Creation, Goal, LockGoal, Reentry, Tokens};
+pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Setback, Table};
+use super::candidate::{CLAIM_TRIES, Candidate, Next, SLOWDOWN};
+use super::client::{Client, KnownKey};
 use super::end_reason::ReleaseOutcome;
-use super::follower::{Absence, MAX_TOKEN, ObserveOutcome};
+use super::failure::{ClaimFailure, Failure, RequestError};
+use super::follower::{MAX_TOKEN, ObserveOutcome};
 use super::holder::{Holder, Phase};
 use super::instructions::CandidateNames;
-use super::patience::{Patience, WaitPolicy};
-use super::poll_schedule::MOST_PAUSE;
-use super::queue::{Progress, Ticket};
-use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
+use super::pacing::{MOST_PAUSE, Patience, Progress, Ticket, WaitPolicy, read_rarity};
+use super::releases::Offer;
+use super::types::{Consistency, Moment, SentAt, Version};
 
-/// Where fencing tokens come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Tokens {
-    Disabled,
-    LockRecord,
-    FenceRecord,
-}
-
-/// Whether a record that does not exist is created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Creation {
-    Allowed,
-    Refused,
-}
-
-/// Whether the caller gets another handle of a lock that this client already holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Reentry {
-    Refused,
-    Allowed,
-}
-
-/// The settings of one campaign.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct CampaignPolicy {
-    pub(crate) timing: HolderTiming,
-    pub(crate) poll: Duration,
-    /// A request without a response for this long is overdue.
-    pub(crate) attempt_timeout: Duration,
-    /// The caller's own period between reads. Without one, reads follow the heartbeats of the holder.
-    pub(crate) refresh: Option<Duration>,
-    pub(crate) wait: WaitPolicy,
-    pub(crate) tokens: Tokens,
-    /// The client deletes records on release, so a free lock has none.
-    pub(crate) deletes: bool,
-    pub(crate) goal: Goal,
-}
-
-/// What a campaign is for.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Goal {
-    Lock(LockGoal),
-    /// An election outlasts every error, and its holder steps down for an operator (R15).
-    Election {
-        /// The names under which operators can nominate it. An observer has none.
-        names: Option<CandidateNames>,
-        claim_backoff: ClaimBackoff,
-        /// How often followers are to read the record during its term, at least.
-        polled_every: Option<Duration>,
-        /// `false` for an observer.
-        may_lead: bool,
-    },
-}
-
-/// The settings of a campaign for a lock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct LockGoal {
-    /// The lock may change hands often. The slots of shards do not, so a queue and early reads would only cost.
-    pub(crate) takes_turns: bool,
-    /// The wait is extended for as long as the holder is silent.
-    pub(crate) takes_over_if_dead: bool,
-    pub(crate) reentry: Reentry,
-    pub(crate) creation: Creation,
-    /// For how many locks the caller has a campaign at once.
-    pub(crate) choices: u8,
-}
-
-impl CampaignPolicy {
-    /// An election treats its record as a slot does.
-    fn lock(&self) -> LockGoal {
-        match self.goal {
-            Goal::Lock(lock) => lock,
-            Goal::Election { .. } => LockGoal {
-                takes_turns: false,
-                takes_over_if_dead: false,
-                reentry: Reentry::Refused,
-                creation: Creation::Allowed,
-                choices: 1,
-            },
-        }
-    }
-
-    fn is_election(&self) -> bool {
-        matches!(self.goal, Goal::Election { .. })
-    }
-
-    /// R6: without tokens an absent record was released. With tokens it was lost, and its lease may last.
-    fn absence(&self) -> Absence {
-        match self.tokens {
-            Tokens::Disabled => Absence::Free,
-            Tokens::LockRecord | Tokens::FenceRecord => Absence::WaitsOutLease,
-        }
-    }
-
-    fn period(&self) -> Duration {
-        self.refresh.unwrap_or(self.poll)
-    }
-
-    fn candidate(&self, create_first: bool) -> Candidate {
-        let candidate = Candidate::new(self.period(), self.absence(), create_first);
-        // A caller that sets a period gets exactly that.
-        let candidate = if self.refresh.is_none() { candidate.phase_locked() } else { candidate };
-        match &self.goal {
-            Goal::Election { names, claim_backoff, .. } => {
-                candidate.with_claim_backoff(*claim_backoff).with_names(names.clone())
-            }
-            Goal::Lock(_) => candidate,
-        }
-    }
-}
-
-/// What the driver knows besides the record, for [`Campaign::step`].
-#[derive(Debug, Clone)]
-pub(crate) struct Conditions<E> {
-    /// The candidate is paused in this process: it reads, and claims nothing.
-    pub(crate) is_paused: bool,
-    /// The caller's campaign for another lock has a claim in progress (I13): this one reads, and claims nothing.
-    pub(crate) is_held_back: bool,
-    /// The client holds the lock, and the caller could get another handle of it.
-    pub(crate) can_reenter: bool,
-    /// The claim must name the attributes that it removes, and this campaign has not read those of the latest version.
-    pub(crate) lacks_attributes: bool,
-    pub(crate) table: Table<E>,
-    /// The item under this key is a side record of another election.
-    pub(crate) collision: Option<E>,
-    /// A claim on the latest version would get no fencing token.
-    pub(crate) no_token: Option<E>,
-}
-
-impl<E> Conditions<E> {
-    /// Nothing stands in the way of a claim.
-    #[allow(dead_code, reason = "the simulator starts from it")]
-    pub(crate) const CLEAR: Self = Self {
-        is_paused: false,
-        is_held_back: false,
-        can_reenter: false,
-        lacks_attributes: false,
-        table: Table::Usable,
-        collision: None,
-        no_token: None,
-    };
-}
-
-/// R14: whether the table guarantees mutual exclusion.
-#[derive(Debug, Clone)]
-pub(crate) enum Table<E> {
-    Unchecked,
-    Usable,
-    Unusable(E),
-}
-
-/// What the driver does next while there is no claim.
-///
-/// Waits and requests are given up at [`Campaign::deadline`], and when the client is shut down. The driver then steps
-/// again.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CampaignStep<E> {
-    /// Step again at this moment, or earlier when the [ticket](Campaign::ticket) is woken or a condition changes.
-    Wait(Option<Moment>),
-    /// Read the record, observe it, and call [`Campaign::read_answered`] or [`Campaign::read_failed`]. The read has
-    /// failed if it takes longer than `within`.
-    Read { consistency: Consistency, within: Option<Duration> },
-    /// Check the table. Call [`Campaign::preparation_failed`] if the claim must wait for another check.
-    CheckTable { is_try: bool },
-    /// Read the fence record, and call [`Campaign::fence_answered`] or [`Campaign::preparation_failed`].
-    ReadFence,
-    /// Wait until this moment. Meanwhile send a claim that cannot succeed, and call [`Campaign::probe_answered`].
-    Probe(Moment),
-    /// Report that only an operator can make a claim possible, and step again.
-    Obstructed(Failure<E>),
-    /// Drive this holder, and continue with [`Campaign::step_claim`].
-    Claim { expected: Option<Version>, holder: Box<Holder> },
-    /// Give the caller another handle of the lock that the client holds. The campaign is over.
-    Reenter,
-    /// Tell the caller that another client holds the lock. The campaign is over.
-    Held,
-    /// Give the caller this error. The campaign is over.
-    Fail(Failure<E>),
-}
-
-/// What the driver does next with a claim.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ClaimStep<E> {
-    /// Drive the holder for one turn, or until [`Campaign::deadline`], a shutdown or [`Campaign::withdraw`]. Give its
-    /// errors to [`Campaign::claim_failed`].
-    Drive,
-    /// Drive the holder until it is over. Nothing interrupts that.
-    Finish,
-    /// Seal the token above `seen`, and call [`Campaign::sealed`]. It is interrupted as `Drive` is.
-    Seal { seen: Option<u64> },
-    /// The holder has begun to take its claim back. Step again.
-    TakeBack(Setback),
-    /// Give the caller this error, and step again: the claim is still being taken back.
-    Fail(Failure<E>),
-    /// Give the caller the lease. The campaign is over.
-    HandOut,
-    /// Another client was faster. Drop the holder, and continue with [`Campaign::step`].
-    Refused,
-    /// The claim was taken back. Drop the holder, and continue with [`Campaign::step`].
-    TryAgain,
-    /// The claim was taken back, and nobody waits. The campaign is over.
-    Over,
-}
-
-/// Why a claim is taken back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Setback {
-    /// Its writes have failed.
-    Failed,
-    /// It was applied, but its token could not be sealed.
-    NotSealed,
-    /// Its answer came when its validity was over, or the clock went back.
-    Outdated,
-    /// There is no time left for it: the caller has gone or is out of time, or the client is shut down.
-    CutShort,
-}
+use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Stage {
@@ -315,7 +102,7 @@ pub(crate) struct Campaign<E> {
     place: Option<Place>,
     /// A read or a claim has ended, with or without an answer. Until then the client's knowledge may be outdated.
     has_read: bool,
-    /// The client knows nothing of this lock, so the first response counts for [`NewKeys`](super::bulk::NewKeys).
+    /// The client knows nothing of this lock, so the first response counts for [`NewKeys`](super::pacing::NewKeys).
     is_new_key: bool,
     /// Of the latest request.
     last_failure: Option<Failure<E>>,
@@ -375,7 +162,7 @@ impl<E: RequestError> Campaign<E> {
         }
     }
 
-    /// By which [`Tickets::woken`](super::queue::Tickets::woken) names this campaign.
+    /// By which [`Tickets::woken`](super::pacing::Tickets::woken) names this campaign.
     pub(crate) fn ticket(&self) -> Option<Ticket> {
         self.place.map(|place| place.ticket)
     }

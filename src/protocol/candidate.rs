@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::contention::EarlyReads;
 use super::end_reason::EndReason;
+use super::failure::ClaimFailure;
 use super::follower::{Absence, Observation, ObserveOutcome, Verdict};
 use super::instructions::{CandidateNames, yields_for};
-use super::poll_schedule::{PollSchedule, all_poll_within};
+use super::pacing::{EarlyReads, PollSchedule, all_poll_within};
 use super::retry::Backoff;
 use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
 
@@ -116,19 +116,6 @@ pub(crate) struct Candidate {
     failed_claims: u32,
     /// No claim before this moment, after one that failed.
     claim_not_before: Moment,
-}
-
-/// Why a claim failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum ClaimFailure {
-    /// The store did not answer, or failed. An outage ends for all requests, so the claim is retried once per poll.
-    NoAnswer,
-    /// The store throttles writes. The holder needs the remaining capacity.
-    Throttled,
-    /// Only an operator can repair it.
-    NeedsOperator,
-    /// The claim was applied, but its token could not be sealed. Other candidates go first.
-    NotSealed,
 }
 
 /// How many times slower a candidate polls a record that it must not take over, or a table that it can't use.

@@ -5,7 +5,8 @@
 //! each of those writes would keep another caller from a lock.
 
 use super::campaign::{Campaign, CampaignStep, ClaimStep, Conditions};
-use super::client::{Client, RequestError};
+use super::client::Client;
+use super::failure::RequestError;
 
 /// The most locks among which one caller can choose. It reads all of them at its start.
 pub(crate) const MAX_CHOICES: u8 = 64;

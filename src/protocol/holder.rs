@@ -11,8 +11,6 @@ use smallvec::SmallVec;
 use super::end_reason::ReleaseOutcome;
 use super::instructions::{Instruction, Instructions};
 use super::pending_writes::PendingWrites;
-use super::poll_schedule::MIN_CLOSE_POLL;
-use super::resends::{Rank, Urgency};
 use super::retry::Backoff;
 use super::types::{
     Deadlines, HolderTiming, Loss, Moment, ObservedRecord, Plan, ReadResult, Renewal, Response, SentAt, Version, Write,
@@ -179,9 +177,23 @@ impl Holder {
     /// Until when this clock may believe in the lease; `None` once it is over, for good (R8).
     pub(crate) fn held_until(&self) -> Option<Moment> {
         match self.phase {
-            Phase::Holding | Phase::Draining => self.deadlines.map(|until| until.held.moment()),
+            Phase::Holding | Phase::Draining => self.deadline(),
             Phase::Claiming | Phase::Refused | Phase::Lost(_) | Phase::Releasing | Phase::Ended(_) => None,
         }
+    }
+
+    /// The deadline of the lease, also once it is over. `None` if it was never held.
+    pub(super) fn deadline(&self) -> Option<Moment> {
+        self.deadlines.map(|until| until.held.moment())
+    }
+
+    /// The deadline that the latest claim or renewal would give. Nothing may be believed until then.
+    pub(super) fn deadline_if_applied(&self) -> Option<Moment> {
+        self.last_sent.map(|sent| sent.0.after(self.timing.validity))
+    }
+
+    pub(super) fn has_write_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// The last moment at which work may still run after a forced end (R7).
@@ -239,24 +251,6 @@ impl Holder {
             WriteKind::Claim { .. } | WriteKind::Renew => validity,
             // A release that is sent when the lease is already over may be answered too.
             WriteKind::Release => validity.min(self.lease_over.max(sent.0.after(self.timing.late))),
-        }
-    }
-
-    /// What depends on the next write. A write in flight is expected to renew the lease, and has its own attempts.
-    pub(crate) fn urgency(&self, rank: Rank, now: Moment) -> Urgency {
-        let if_applied = self.last_sent.map_or(now, |sent| sent.0.after(self.timing.validity));
-        let (rank, ends) = match (rank, self.deadlines) {
-            (_, Some(until)) if self.in_flight.is_empty() => (rank, until.held.moment()),
-            (Rank::Lock, _) if !self.in_flight.is_empty() => (Rank::SecondWrite, if_applied),
-            _ => (rank, if_applied),
-        };
-        match self.phase {
-            Phase::Claiming if rank == Rank::Leader => Urgency::Candidate,
-            Phase::Claiming => Urgency::Normal,
-            Phase::Holding | Phase::Draining => Urgency::Heartbeat(rank, ends.since(now)),
-            Phase::Releasing | Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => {
-                Urgency::Lease(rank, ends.since(now))
-            }
         }
     }
 
@@ -688,7 +682,7 @@ impl Holder {
             // A heartbeat in flight does not carry the announcement yet.
             Renewal::Scheduled => self.scheduled.next_after(now, self.timing.heartbeat),
         };
-        let all_have_read = match self.poll.map(|asked| asked.max(MIN_CLOSE_POLL)).filter(|asked| *asked < poll) {
+        let all_have_read = match self.poll.map(|asked| asked.max(Plan::MIN_POLL)).filter(|asked| *asked < poll) {
             Some(asked) => now.after(asked),
             None => scheduled.max(now.after(poll)),
         };

@@ -13,77 +13,72 @@
 //!   Refused                           Lost ──────────work ended────────────┘
 //! ```
 //!
+//! The files are of three kinds. These decide **safety**, and are all that an argument for mutual exclusion needs:
+//!
+//! | question | answered by |
+//! | --- | --- |
+//! | May a record be claimed, and with which fencing token? | [`Observation`] |
+//! | When is a lease held, until when, and when is it lost? | [`Holder`] |
+//! | When must work stop, and when is the lease released? | [`Term`] |
+//! | Which fencing token may a term use? | [`Sealing`], where tokens come from a fence record |
+//! | What can operators ask for? | [`Instructions`], which change no lease |
+//! | May a restarted process release the lease of its predecessor? | [`Mark`] |
+//! | When is a record removed that has come back after its deletion? | [`Sweep`] |
+//!
+//! Those in [`pacing`] decide only **when** requests are sent, and the safety files may not use them. The rest **combine**
+//! the two:
+//!
 //! | question | answered by |
 //! | --- | --- |
 //! | What does an acquisition do next, until it is won or given up? | [`Campaign`] |
-//! | When is a record read, when claimed? | [`Candidate`], with what [`Observation`] knows |
-//! | How do the clients of a lock take turns? | [`Contention`](contention::Contention); the callers of one client: `queue.rs` |
+//! | Is the record read now, or claimed? | [`Candidate`], which claims only what [`Observation`] calls free |
 //! | Which of several locks does one caller claim? | [`Choice`] |
-//! | When is a lease held, until when, and when is it lost? | [`Holder`] |
-//! | When is a failed request repeated? | [`Retry`], with the pauses of a [`Backoff`] |
-//! | When is a request without a response sent again? | [`Resends`] |
-//! | Which requests go first on a slow or throttled store? | [`Sockets`], [`RightOfWay`] |
-//! | What can operators ask for? | [`Instructions`], which change no lease |
-//! | When must work stop, and when is the lease released? | [`Term`] |
-//! | May a restarted process release the lease of its predecessor? | [`Mark`] |
-//! | When is a record removed that has come back after its deletion? | [`Sweep`] |
-//! | Which fencing token may a term use? | [`Sealing`], where tokens come from a fence record |
+//! | Is a lock released, or passed on to the next caller? | [`LockRelease`] |
+//!
+//! All three kinds repeat a failed request by [`Retry`], with the pauses of a [`Backoff`].
 //!
 //! Comments name rules (R1 …) and invariants (I1 …) by their numbers in `docs/rules.md`.
 //!
 //! The two rules for clocks have two types: [`HeldUntil`] is made only from a send time, [`FirstSeen`] only from a
 //! response time.
 
-mod bulk;
 mod campaign;
 mod candidate;
 mod choice;
 mod client;
-mod contention;
 mod cut;
 mod end_reason;
+mod failure;
 mod follower;
 mod holder;
 mod instructions;
 mod leftovers;
-mod open_turns;
-mod patience;
+mod lock_release;
+mod pacing;
 mod pending_writes;
-mod poll_schedule;
-mod queue;
-mod recent;
-mod renewal_phase;
-mod resends;
+mod releases;
 mod restart;
 mod retry;
 mod seal;
-mod sockets;
 mod term;
 mod types;
 
-pub(crate) use bulk::HeartbeatGroups;
 pub(crate) use campaign::*;
 pub(crate) use candidate::*;
 pub(crate) use choice::{Choice, MAX_CHOICES};
 pub(crate) use client::*;
-#[allow(unused_imports, reason = "the simulator bounds early reads by it")]
-pub(crate) use contention::SETTLED;
 pub(crate) use cut::Cut;
 pub use end_reason::{EndReason, ReleaseOutcome};
+pub(crate) use failure::{ClaimFailure, Failure, RequestError};
 pub(crate) use follower::*;
 pub(crate) use holder::*;
 pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
 pub(crate) use leftovers::{CreatingWrites, Sweep};
-pub(crate) use patience::WaitPolicy;
-pub(crate) use poll_schedule::MOST_PAUSE;
-#[allow(unused_imports, reason = "the simulator checks the order of a queue by it")]
-pub(crate) use queue::OVERLOADED_AFTER;
-pub(crate) use queue::Ticket;
-pub(crate) use resends::*;
+pub(crate) use lock_release::{LockRelease, ReleasePolicy};
+pub(crate) use pacing::*;
 pub(crate) use restart::Mark;
-pub(crate) use retry::{Backoff, Retry};
+pub(crate) use retry::{Backoff, Jitter, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
-pub(crate) use sockets::{Limits, RightOfWay, Socket, SocketState, Sockets};
 pub(crate) use term::{Act, OnDrainTimeout, Term, TermPolicy, Work};
 pub(crate) use types::*;

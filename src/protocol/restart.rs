@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::poll_schedule::all_poll_within;
+use super::pacing::all_poll_within;
 use super::types::Moment;
 
 /// Crashes of a holder that follow each other within this time are a crash loop.

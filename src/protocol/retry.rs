@@ -66,3 +66,20 @@ impl Retry {
         (next < self.deadline).then_some(next)
     }
 }
+
+/// Random numbers in `0.0..1.0`. They are asked for only where one is needed.
+pub(crate) trait Jitter {
+    /// For the pause after a failure.
+    fn backoff(&self) -> f64;
+    /// For the early reads of a waiter for a lock.
+    fn turn(&self) -> f64 {
+        self.backoff()
+    }
+}
+
+/// The same number for all, where one input needs no more.
+impl Jitter for f64 {
+    fn backoff(&self) -> f64 {
+        *self
+    }
+}

@@ -178,6 +178,11 @@ pub(crate) struct Plan {
     pub(crate) poll: Option<Duration>,
 }
 
+impl Plan {
+    /// Followers do not read more often than this, whatever a record asks for.
+    pub(super) const MIN_POLL: Duration = Duration::from_millis(100);
+}
+
 /// What the protocol needs of a well-formed record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ObservedRecord {

@@ -8,7 +8,7 @@ use super::state::{Activity, Answer, Event, Held, InFlight, Leasing, Node, Reque
 use crate::client::{Failed, LOCK, Memory, policy};
 use crate::protocol::{
     Act, Campaign, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, EndReason, EndedTerm, Goal, Holder,
-    HolderTiming, Loss, Moment, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, Release, ReleaseOutcome,
+    HolderTiming, LockRelease, Loss, Moment, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReleaseOutcome,
     ReleasePolicy, Renewal, Response, SentAt, Step as Do, Term, TermPolicy, Write, WriteKind,
 };
 use crate::record::{Instruct, holds, is_instructed, own_write};
@@ -398,7 +398,7 @@ impl Step<'_> {
         let client = &mut after.client(now, &JITTER);
         let mut waiter = Campaign::new(policy(timing, holder_timing(timing), Goal::Lock(LOCK)), client);
         let (poll, heartbeat, token) = (timing.poll(), timing.heartbeat(), Some(holder.token()));
-        let release = Release::begin(&mut holder, ReleasePolicy { poll, heartbeat, is_plain: true, token }, client);
+        let release = LockRelease::begin(&mut holder, ReleasePolicy { poll, heartbeat, is_plain: true, token }, client);
         if !release.awaits_news() {
             return;
         }

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use super::Queue;
 use crate::protocol::{
     Holder, Limits, Moment, ObservedRecord, Phase, Plan, Rank, ReadResult, Renewal, Resends, Response, RightOfWay,
-    SentAt, Socket, SocketState, Sockets, Step, Version, Write, Writer,
+    SentAt, Socket, SocketState, Sockets, Step, Urgency, Version, Write, Writer,
 };
 use crate::timing::Timing;
 
@@ -182,7 +182,7 @@ impl ManyLeases {
         let now = self.now;
         loop {
             let lease = &mut self.leases[index];
-            let (step, urgency) = (lease.holder.poll(now), lease.holder.urgency(rank(index), now));
+            let (step, urgency) = (lease.holder.poll(now), Urgency::of_next_write(&lease.holder, rank(index), now));
             let allowed_from = self.right_of_way.allows_from(urgency);
             let until = match step {
                 Step::Wait(until) => Some(until),

@@ -8,8 +8,8 @@ use crate::client::{Failed, Memory};
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Campaign, Consistency, EndReason, Holder, Moment, ObserveOutcome, Release, Sealing, SentAt, Term, Version, Work,
-    Write,
+    Campaign, Consistency, EndReason, Holder, LockRelease, Moment, ObserveOutcome, Sealing, SentAt, Term, Version,
+    Work, Write,
 };
 use crate::timing::Timing;
 
@@ -167,7 +167,7 @@ pub(crate) struct Leasing {
     /// Once the lease was handed out.
     pub(crate) held: Option<Held>,
     /// Once the release of a lock has begun.
-    pub(crate) release: Option<Release>,
+    pub(crate) release: Option<LockRelease>,
     /// What releases the lease if the process dies.
     pub(crate) will: Option<Rc<Write>>,
     /// Versions that this acquisition sent, oldest first.

@@ -1,9 +1,9 @@
-//! The release of a lock, which the real [`Release`] may leave to the claim of the next caller. As in `lease/hold.rs`.
+//! The release of a lock, which the real [`LockRelease`] may leave to the claim of the next caller. As in `lease/hold.rs`.
 
 use std::rc::Rc;
 
 use super::{Event, World};
-use crate::protocol::{Moment, Phase, Release, ReleaseOutcome, ReleasePolicy, SentAt, Step, Version};
+use crate::protocol::{LockRelease, Moment, Phase, ReleaseOutcome, ReleasePolicy, SentAt, Step, Version};
 use crate::simulator::node::{Awaits, Request};
 
 impl World {
@@ -23,7 +23,7 @@ impl World {
         } else if leasing.holder.phase() == Phase::Releasing && leasing.held.as_ref().is_some_and(|held| held.is_lock) {
             let (poll, heartbeat, is_plain) = (node.timing.poll(), node.timing.heartbeat(), !self.scenario.deletes);
             let policy = ReleasePolicy { poll, heartbeat, is_plain, token: is_plain.then(|| leasing.holder.token()) };
-            leasing.release = Some(Release::begin(&mut leasing.holder, policy, client));
+            leasing.release = Some(LockRelease::begin(&mut leasing.holder, policy, client));
         }
     }
 
@@ -31,7 +31,8 @@ impl World {
     pub(super) fn make_way(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         let has_sent = node.in_flight.iter().any(|flight| flight.caller.is_none());
-        let is_offered = node.leasing().and_then(|leasing| leasing.release.as_ref()).is_some_and(Release::awaits_news);
+        let is_offered =
+            node.leasing().and_then(|leasing| leasing.release.as_ref()).is_some_and(LockRelease::awaits_news);
         if !is_offered || has_sent || node.passed_on.is_some() {
             return;
         }

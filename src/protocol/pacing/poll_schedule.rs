@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::renewal_phase::Schedule;
-use super::types::{Moment, ObservedRecord, Plan, SentAt};
+use crate::protocol::types::{Moment, ObservedRecord, Plan, SentAt};
 
 /// The longest pause between two reads, or a poll period if that is longer, however rarely the holder renews. Followers
 /// read an announced release within this time.
@@ -26,14 +26,12 @@ const URGENT_SHARE: u32 = 10;
 /// Maximum extra reads while the announced release time is uncertain.
 const URGENT_READS: u32 = 32;
 
-/// Followers do not read more often than this, whatever a record asks for.
-pub(super) const MIN_CLOSE_POLL: Duration = Duration::from_millis(100);
 /// A holder whose heartbeat is overdue by this time has crashed with its machine. No release will follow, so followers
 /// wait for the end of the lease and read no more often than usual.
 const CLOSE_POLLS_AFTER: Duration = Duration::from_secs(1);
 
 /// All followers of a holder with this heartbeat read the record at least once within this time.
-pub(super) fn all_poll_within(poll: Duration, heartbeat: Duration) -> Duration {
+pub(crate) fn all_poll_within(poll: Duration, heartbeat: Duration) -> Duration {
     poll.max(heartbeat.min(MOST_PAUSE))
 }
 
@@ -67,7 +65,7 @@ struct AnnouncedRelease {
 }
 
 impl PollSchedule {
-    pub(super) fn new(poll: Duration, phase_locked: bool) -> Self {
+    pub(crate) fn new(poll: Duration, phase_locked: bool) -> Self {
         Self {
             poll,
             read_budget: phase_locked.then(|| ReadBudget::new(poll)),
@@ -77,21 +75,21 @@ impl PollSchedule {
         }
     }
 
-    pub(super) fn poll(&self) -> Duration {
+    pub(crate) fn poll(&self) -> Duration {
         self.poll
     }
 
-    pub(super) fn next_is_early(&mut self) {
+    pub(crate) fn next_is_early(&mut self) {
         self.urgent = true;
     }
 
-    pub(super) fn is_early(&self) -> bool {
+    pub(crate) fn is_early(&self) -> bool {
         self.urgent
     }
 
     /// A read was answered; returns when to read next. `held`: the record, if this crate holds it, and since when its
     /// version is known. `is_new`: the version had not been seen before.
-    pub(super) fn polled(
+    pub(crate) fn polled(
         &mut self,
         sent: SentAt,
         now: Moment,
@@ -144,15 +142,15 @@ impl PollSchedule {
 
     /// When to read a record again that has been free since `since`, while others may claim it first. Usually one of them
     /// does so at once. The longer nobody does, the rarer the reads.
-    pub(super) fn free(&self, since: Moment, now: Moment) -> Moment {
-        if self.read_budget.is_some() { now.after(now.since(since).max(MIN_CLOSE_POLL)) } else { Moment::NEVER }
+    pub(crate) fn free(&self, since: Moment, now: Moment) -> Moment {
+        if self.read_budget.is_some() { now.after(now.since(since).max(Plan::MIN_POLL)) } else { Moment::NEVER }
     }
 }
 
 /// How often to read, if the holder has asked for that and still renews.
 fn close_poll((found, since): (&ObservedRecord, Moment), now: Moment) -> Option<Duration> {
     let overdue = since.after(found.plan.heartbeat?).after(CLOSE_POLLS_AFTER);
-    found.plan.poll.filter(|_| now < overdue).map(|poll| poll.max(MIN_CLOSE_POLL))
+    found.plan.poll.filter(|_| now < overdue).map(|poll| poll.max(Plan::MIN_POLL))
 }
 
 impl ReadBudget {

@@ -1,13 +1,13 @@
-//! For how long the caller of a [`Campaign`](super::Campaign) waits.
+//! For how long the caller of a [`Campaign`](crate::protocol::Campaign) waits.
 //!
 //! A new client has no earlier reads (R12), so a short wait could never take over from a dead holder. On request the
 //! wait is therefore extended while the holder is silent. Only its end moves: the takeover is decided as always (R2).
 
 use std::time::Duration;
 
-use super::follower::Observation;
-use super::retry::Retry;
-use super::types::{Moment, Version};
+use crate::protocol::follower::Observation;
+use crate::protocol::retry::Retry;
+use crate::protocol::types::{Moment, Version};
 
 /// How long an acquisition waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -21,7 +21,7 @@ pub(crate) enum WaitPolicy {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Patience {
+pub(crate) struct Patience {
     /// Only a try has one.
     retry: Option<Retry>,
     /// A try that DynamoDB has refused begins again at this moment.
@@ -45,7 +45,7 @@ enum Watch {
 
 impl Patience {
     /// A try is repeated until `retries_until` at most.
-    pub(super) fn new(wait: WaitPolicy, takes_over_if_dead: bool, retries_until: Moment) -> Self {
+    pub(crate) fn new(wait: WaitPolicy, takes_over_if_dead: bool, retries_until: Moment) -> Self {
         Self {
             retry: (wait == WaitPolicy::Try).then(|| Retry::until(retries_until)),
             resumes_at: Moment::default(),
@@ -55,47 +55,47 @@ impl Patience {
     }
 
     /// Whether the caller waits for one read and one claim only.
-    pub(super) fn is_try(&self) -> bool {
+    pub(crate) fn is_try(&self) -> bool {
         self.retry.is_some()
     }
 
     /// Plans the repetition of a try. Returns `false` if there is no time for one.
-    pub(super) fn plan_retry(&mut self, now: Moment, jitter: f64) -> bool {
+    pub(crate) fn plan_retry(&mut self, now: Moment, jitter: f64) -> bool {
         let next = self.retry.as_mut().and_then(|retry| retry.after_failure(now, jitter));
         self.resumes_at = next.unwrap_or_default();
         next.is_some()
     }
 
     /// The end of the pause before the repetition of a try, while it lasts.
-    pub(super) fn pauses_until(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn pauses_until(&self, now: Moment) -> Option<Moment> {
         Some(self.resumes_at).filter(|at| now < *at)
     }
 
     /// When the caller's time is over.
-    pub(super) fn end(&self) -> Option<Moment> {
+    pub(crate) fn end(&self) -> Option<Moment> {
         self.end
     }
 
-    pub(super) fn is_over(&self, now: Moment) -> bool {
+    pub(crate) fn is_over(&self, now: Moment) -> bool {
         self.end.is_some_and(|end| now >= end)
     }
 
     /// A try has no end of its own, but does not wait for a request beyond this moment.
-    pub(super) fn limit_try(&mut self, end: Moment) {
+    pub(crate) fn limit_try(&mut self, end: Moment) {
         if self.is_try() {
             self.end = Some(end);
         }
     }
 
     /// Whether each read of the record concerns this caller, even if another one has sent it.
-    pub(super) fn watches(&self) -> bool {
+    pub(crate) fn watches(&self) -> bool {
         self.watch != Watch::Off
     }
 
     /// Follows the holder. `is_current`: `known` was read during this wait.
     ///
     /// Returns whether the holder has shown life after the caller's own time was over.
-    pub(super) fn watch(&mut self, known: &Observation, is_current: bool, validity: Duration, now: Moment) -> bool {
+    pub(crate) fn watch(&mut self, known: &Observation, is_current: bool, validity: Duration, now: Moment) -> bool {
         match &self.watch {
             Watch::Off => {}
             Watch::Wanted if !is_current => {}

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::types::Moment;
+use crate::protocol::types::Moment;
 
 /// A wrong guess wastes a write, which costs as much as ten reads. So guessing pays if nine keys in ten are new.
 const NEW_IN_A_ROW: u32 = 32;

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::recent::Longest;
-use super::types::Moment;
+use crate::protocol::types::Moment;
 
 /// A queue is overloaded once so many callers have given up.
 pub(crate) const OVERLOADED_AFTER: u8 = 3;
@@ -38,14 +38,14 @@ impl Tickets {
 
 /// How the latest request of a waiter has ended. It tells the others why their time was not enough.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Progress<F> {
+pub(crate) enum Progress<F> {
     Answered(Moment),
     Failed(F),
 }
 
 /// The queue of one key. `F` describes a failure.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Queue<F>(
+pub(crate) struct Queue<F>(
     /// `None` while nobody waits, which is the case for nearly all records that a client caches.
     Option<Box<Waiters<F>>>,
 );
@@ -65,13 +65,13 @@ struct Waiters<F> {
 }
 
 impl<F> Queue<F> {
-    pub(super) const EMPTY: Self = Self(None);
+    pub(crate) const EMPTY: Self = Self(None);
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    pub(super) fn join(&mut self, tickets: &mut Tickets, now: Moment) -> Ticket {
+    pub(crate) fn join(&mut self, tickets: &mut Tickets, now: Moment) -> Ticket {
         tickets.issued = tickets.issued.saturating_add(1);
         let turn = Ticket(tickets.issued);
         let empty = || {
@@ -83,7 +83,7 @@ impl<F> Queue<F> {
     }
 
     /// If this waiter had the turn, the earliest one gets it and is woken.
-    pub(super) fn leave(&mut self, ticket: Ticket, is_served: bool, tickets: &mut Tickets, now: Moment) {
+    pub(crate) fn leave(&mut self, ticket: Ticket, is_served: bool, tickets: &mut Tickets, now: Moment) {
         let Some(waiters) = &mut self.0 else { return };
         let Some(arrived) = waiters.all.remove(&ticket) else { return };
         waiters.listening.remove(&ticket);
@@ -102,13 +102,13 @@ impl<F> Queue<F> {
         }
     }
 
-    pub(super) fn has_turn(&self, ticket: Ticket) -> bool {
+    pub(crate) fn has_turn(&self, ticket: Ticket) -> bool {
         self.0.as_ref().is_some_and(|waiters| waiters.turn == ticket)
     }
 
     /// The waiter with the turn is about to send a request. Returns whether another one gets the turn instead, because
     /// this one is likely to give up soon.
-    pub(super) fn passes_turn(&mut self, tickets: &mut Tickets, now: Moment) -> bool {
+    pub(crate) fn passes_turn(&mut self, tickets: &mut Tickets, now: Moment) -> bool {
         let Some(waiters) = self.0.as_mut().filter(|waiters| waiters.gave_up >= OVERLOADED_AFTER) else { return false };
         let waited = |(ticket, arrived): (&Ticket, &Moment)| (*ticket, now.since(*arrived));
         let [own, first, last] =
@@ -127,18 +127,18 @@ impl<F> Queue<F> {
     }
 
     /// The next news wake this waiter.
-    pub(super) fn listen(&mut self, ticket: Ticket) {
+    pub(crate) fn listen(&mut self, ticket: Ticket) {
         if let Some(waiters) = &mut self.0 {
             waiters.listening.insert(ticket);
         }
     }
 
-    pub(super) fn progress(&self) -> Option<&Progress<F>> {
+    pub(crate) fn progress(&self) -> Option<&Progress<F>> {
         self.0.as_ref()?.progress.as_ref()
     }
 
     /// News from the waiter with the turn.
-    pub(super) fn report(&mut self, progress: Progress<F>, tickets: &mut Tickets) {
+    pub(crate) fn report(&mut self, progress: Progress<F>, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.progress = Some(progress);
             tickets.woken.extend(std::mem::take(&mut waiters.listening));
@@ -146,7 +146,7 @@ impl<F> Queue<F> {
     }
 
     /// News for that waiter too: the client has acquired the lock, or holds it no longer.
-    pub(super) fn wake(&mut self, tickets: &mut Tickets) {
+    pub(crate) fn wake(&mut self, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.listening.insert(waiters.turn);
             tickets.woken.extend(std::mem::take(&mut waiters.listening));

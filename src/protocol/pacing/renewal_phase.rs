@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::types::Moment;
+use crate::protocol::types::Moment;
 
 /// The pause after a read that came too early. It grows fourfold up to the poll period, because all followers of a
 /// crashed holder retry at the same time.

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use super::follower::Observation;
-use super::types::Moment;
+use crate::protocol::follower::Observation;
+use crate::protocol::types::Moment;
 
 /// One turn in so many is open.
 const EVERY: u64 = 6;

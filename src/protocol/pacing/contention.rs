@@ -11,10 +11,10 @@
 
 use std::time::Duration;
 
-use super::follower::Observation;
 use super::open_turns::OpenTurns;
 use super::poll_schedule::all_poll_within;
-use super::types::{Moment, Version};
+use crate::protocol::follower::Observation;
+use crate::protocol::types::{Moment, Version};
 
 /// The time for which a lock was kept, divided by this, is the pause between reads and the time left to others.
 const SHARE: u32 = 10;
@@ -166,12 +166,12 @@ impl Contention {
     }
 
     /// For how long the release of a lock may wait for the claim of the next caller.
-    pub(super) fn claim_time(&self) -> Duration {
+    pub(crate) fn claim_time(&self) -> Duration {
         self.round_trip.saturating_mul(4).saturating_add(FIRST_PAUSE)
     }
 
     /// Whether other clients get a chance after the present turn of this one. `has_waiters`: its own callers do.
-    pub(super) fn yields(&self, has_waiters: bool, now: Moment, poll: Duration) -> bool {
+    pub(crate) fn yields(&self, has_waiters: bool, now: Moment, poll: Duration) -> bool {
         let (kept, factor) = (now.since(self.streak.since), 1.0 + f64::from(self.streak.jitter) / 100.0);
         if self.has_rival {
             !has_waiters || kept >= self.first_pause(poll).saturating_add(self.round_trip).saturating_mul(SLICE)
@@ -181,12 +181,12 @@ impl Contention {
     }
 
     /// Whether this client holds back at the turn with this token.
-    pub(super) fn holds_back(&self, token: u64, now: Moment) -> bool {
+    pub(crate) fn holds_back(&self, token: u64, now: Moment) -> bool {
         self.open_turns.holds_back(token, now)
     }
 
     /// This client has released the lock, and `known` shows that. `yields`: see [`yields`](Self::yields).
-    pub(super) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration, beat: Duration) {
+    pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration, beat: Duration) {
         let (kept, longest) = (now.since(self.streak.since), all_poll_within(poll, beat));
         // Rivals may have lost more races, and their reads take time.
         let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
@@ -207,7 +207,7 @@ impl Contention {
     }
 
     /// The next caller of this client follows without a release.
-    pub(super) fn passed_on(&mut self, known: &Observation, now: Moment) {
+    pub(crate) fn passed_on(&mut self, known: &Observation, now: Moment) {
         let version = known.version().cloned();
         self.opening = Some(Opening { version, from: now, until: Moment::NEVER, yields: false, is_open_turn: false });
     }
@@ -234,7 +234,7 @@ impl Contention {
 ///
 /// It then reads about as often in all as the waiter for one lock. Their number alone would not be enough for that,
 /// because the pauses begin anew whenever any of the locks changes hands.
-pub(super) fn read_rarity(choices: u8) -> u32 {
+pub(crate) fn read_rarity(choices: u8) -> u32 {
     1 + 4 * u32::from(choices.saturating_sub(1))
 }
 
@@ -250,7 +250,7 @@ pub(crate) struct EarlyReads {
 
 impl EarlyReads {
     /// When a read may be sent that is `wanted` at that moment. `None` if the `scheduled` one comes first.
-    pub(super) fn book(&mut self, wanted: Moment, scheduled: Moment, now: Moment) -> Option<Moment> {
+    pub(crate) fn book(&mut self, wanted: Moment, scheduled: Moment, now: Moment) -> Option<Moment> {
         let slot = self.booked_until.max(now).after(EARLY_READ_SPACING);
         let at = Some(wanted.max(slot)).filter(|at| *at < scheduled)?;
         self.booked_until = slot;

@@ -6,50 +6,8 @@
 
 use std::time::Duration;
 
-use super::types::Moment;
-
-/// Which requests go first when a client can't send all of them at once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Rank {
-    /// For an election, or for the slot of a member of a group of shards.
-    Leader,
-    /// For a lock, or for nothing that is held.
-    Lock,
-    /// For a lock that has another write in flight.
-    SecondWrite,
-}
-
-/// What depends on the response to a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    /// It renews a lease, which ends after this time unless the response has come.
-    Heartbeat(Rank, Duration),
-    /// It reads, seals or releases a lease that ends after this time.
-    Lease(Rank, Duration),
-    /// It reads or claims the record of an election or a slot.
-    Candidate,
-    Normal,
-    /// The request can be repeated later, so one attempt is enough.
-    Low,
-}
-
-impl Urgency {
-    pub(crate) fn rank(self) -> Rank {
-        match self {
-            Self::Heartbeat(rank, _) | Self::Lease(rank, _) => rank,
-            Self::Candidate => Rank::Leader,
-            Self::Normal | Self::Low => Rank::Lock,
-        }
-    }
-
-    /// The time that is left of the lease, if the request serves one.
-    pub(crate) fn left(self) -> Option<Duration> {
-        match self {
-            Self::Heartbeat(_, left) | Self::Lease(_, left) => Some(left),
-            Self::Candidate | Self::Normal | Self::Low => None,
-        }
-    }
-}
+use super::urgency::Urgency;
+use crate::protocol::types::Moment;
 
 /// For how long a lost attempt makes further losses likely.
 const LOSS_MEMORY: Duration = Duration::from_secs(60);

@@ -1,0 +1,40 @@
+//! Pacing: *when* a client reads, claims and sends again, and which of its callers and requests go first.
+//!
+//! Nothing here decides whether a lease is held or may be claimed. These rules only delay requests, drop them, repeat
+//! them or add reads, and the network may do all that too. So a mistake here costs time, requests or fairness, and never
+//! mutual exclusion. The files that decide exclusion may not use this module, which the layer test checks.
+//!
+//! `docs/pacing.md` lists each rule with its gain, its limit and its test.
+
+mod bulk;
+mod contention;
+mod open_turns;
+mod patience;
+mod poll_schedule;
+mod queue;
+mod recent;
+mod renewal_phase;
+mod resends;
+mod right_of_way;
+mod sockets;
+mod urgency;
+
+pub(crate) use bulk::HeartbeatGroups;
+pub(super) use bulk::NewKeys;
+#[allow(unused_imports, reason = "the simulator bounds early reads by it")]
+pub(crate) use contention::SETTLED;
+pub(super) use contention::{Contention, EarlyReads, read_rarity};
+pub(super) use patience::Patience;
+pub(crate) use patience::WaitPolicy;
+pub(crate) use poll_schedule::MOST_PAUSE;
+pub(super) use poll_schedule::{PollSchedule, all_poll_within};
+#[allow(unused_imports, reason = "the simulator checks the order of a queue by it")]
+pub(crate) use queue::OVERLOADED_AFTER;
+pub(crate) use queue::Ticket;
+pub(super) use queue::{Progress, Queue, Tickets};
+#[allow(unused_imports, reason = "the simulator measures delays itself")]
+pub(crate) use resends::Delays;
+pub(crate) use resends::Resends;
+pub(crate) use right_of_way::RightOfWay;
+pub(crate) use sockets::{Limits, Socket, SocketState, Sockets};
+pub(crate) use urgency::{Rank, Urgency};
