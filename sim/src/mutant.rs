@@ -54,7 +54,7 @@ pub(crate) enum Mutant {
     NextCallerNotWoken,
     /// R13 broken: all callers of a client read and claim at once.
     QueueIgnored,
-    /// R13 broken: the earliest caller has the turn, however many give up.
+    /// R13 broken: the earliest caller is the head, however many give up.
     EarliestCallerAlways,
     /// R13 broken: near clients never hold back for a distant one.
     NoOpenTurns,

@@ -490,7 +490,7 @@ impl<'a> Acquisition<'a> {
                 step
             });
             match step {
-                ClaimStep::Drive => _ = self.unless_interrupted(caller, driver.turn()).await,
+                ClaimStep::Drive => _ = self.unless_interrupted(caller, driver.advance()).await,
                 ClaimStep::Finish => _ = driver.finish().await,
                 ClaimStep::Seal { seen } => self.seal(driver, seen, caller).await,
                 ClaimStep::TakeBack(setback) => {

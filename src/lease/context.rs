@@ -85,7 +85,7 @@ impl Jitter for Context {
         self.random.jitter()
     }
 
-    fn turn(&self) -> f64 {
+    fn contention(&self) -> f64 {
         self.background_random.jitter()
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct LeaseDriver {
     observer: Arc<dyn LeaseObserver>,
     in_flight: RequestsInFlight,
     rank: Rank,
-    /// For the write that is due, from the end of one turn to the beginning of the next. Boxed: few writes must wait.
+    /// For the write that is due, from one call of `advance` to the next. Boxed: few writes must wait.
     granted: Option<Box<Permit>>,
     /// By how much the clock had gone back in total at the last check.
     clock_set_back: u64,
@@ -240,7 +240,7 @@ impl LeaseDriver {
         loop {
             match self.outcome() {
                 Some(outcome) => return outcome,
-                None => self.turn().await,
+                None => self.advance().await,
             }
         }
     }
@@ -248,7 +248,7 @@ impl LeaseDriver {
     /// Runs until an answer was processed, the deadline or the next heartbeat is due, or the clock jumped.
     ///
     /// Cancel safe: requests in flight stay in flight.
-    pub(super) async fn turn(&mut self) {
+    pub(super) async fn advance(&mut self) {
         self.in_flight.drop_settled(&self.holder);
         let before = self.phase();
         let set_back = self.context.clock.total_set_back();
@@ -283,7 +283,7 @@ impl LeaseDriver {
                     }
                     if self.holder.held_until() < before.0 || self.holder.hard_deadline() < before.1 {
                         // R1: this write shortens the lease, so the earlier deadline is published before it leaves.
-                        // Its future is polled for the first time in the next turn.
+                        // Its future is polled for the first time in the next call.
                         return;
                     }
                 }

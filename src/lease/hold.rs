@@ -120,7 +120,7 @@ impl Hold<'_> {
                 () = sleep_until(state.clock(), wake_at) => {}
                 _ = jumped.changed() => self.term.clock_jumped(),
                 () = state.work_ended(), if draining && !served_user => served_user = true,
-                () = self.driver.turn() => served_user = false,
+                () = self.driver.advance() => served_user = false,
                 () = std::future::ready(()), if served_user => served_user = false,
             }
             self.act();
@@ -160,7 +160,7 @@ impl Hold<'_> {
         self.handle_exists &= match request {
             Some(ControlRequest::Heartbeat(_)) => true,
             // A member of a group resigns through its handle. A user's lock is resigned by its key, without the handle.
-            Some(ControlRequest::Resign(_)) => self.request.limits.is_none(),
+            Some(ControlRequest::Resign(_)) => self.request.is_user_lock(),
             Some(ControlRequest::Release { .. }) | None => false,
         };
         match request {

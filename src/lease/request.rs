@@ -189,6 +189,11 @@ impl AcquireRequest {
         self.election().is_some()
     }
 
+    /// Whether this is a lock that a user has asked for, and not an election or the slot of a member of a group of shards.
+    pub(super) fn is_user_lock(&self) -> bool {
+        matches!(self.purpose, Purpose::Lock(_)) && self.limits.is_none()
+    }
+
     /// R11: the work of a whole process depends on an election or a slot, so their requests go before those of locks.
     pub(super) fn rank(&self) -> Rank {
         if self.limits.is_some() { Rank::Leader } else { Rank::Lock }
@@ -216,10 +221,11 @@ impl AcquireRequest {
     pub(super) fn campaign_policy(&self, settings: &ClientSettings) -> CampaignPolicy {
         let LockRequest { takes_over_if_dead, reentry, creation, .. } = *self.lock();
         let choices = self.lock().choice.as_ref().map_or(1, |choice| choice.locks);
-        let lock = |takes_turns| Goal::Lock(LockGoal { takes_turns, takes_over_if_dead, reentry, creation, choices });
+        let takes_turns = self.is_user_lock();
         let goal = match &self.purpose {
-            Purpose::Lock(_) => lock(self.limits.is_none()),
-            Purpose::Eviction => lock(false),
+            Purpose::Lock(_) | Purpose::Eviction => {
+                Goal::Lock(LockGoal { takes_turns, takes_over_if_dead, reentry, creation, choices })
+            }
             Purpose::Election(election) => Goal::Election {
                 names: election.names.clone(),
                 claim_backoff: election.claim_backoff,

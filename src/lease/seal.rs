@@ -86,7 +86,7 @@ async fn renew(driver: &mut LeaseDriver, retry_at: Moment) -> Result<(), Error> 
     }
     let clock = driver.clock();
     tokio::select! { biased;
-        turned = turn(driver) => turned,
+        advanced = advance(driver) => advanced,
         () = clock.sleep_until(retry_at) => Ok(()),
     }
 }
@@ -98,14 +98,14 @@ async fn renewing<T>(driver: &mut LeaseDriver, work: impl Future<Output = T>) ->
         check_held(driver)?;
         tokio::select! { biased;
             done = &mut work => return Ok(done),
-            () = driver.turn() => {}
+            () = driver.advance() => {}
         }
     }
 }
 
-async fn turn(driver: &mut LeaseDriver) -> Result<(), Error> {
+async fn advance(driver: &mut LeaseDriver) -> Result<(), Error> {
     check_held(driver)?;
-    driver.turn().await;
+    driver.advance().await;
     check_held(driver)
 }
 

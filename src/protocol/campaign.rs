@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Without a claim, the driver asks [`Campaign::step`] what to do, and reports how each request has ended. A claim is a
-//! [`Holder`], which the driver owns and drives. It then asks [`Campaign::step_claim`] after each turn of that holder.
+//! [`Holder`], which the driver owns and drives. It then asks [`Campaign::step_claim`] whenever that holder has advanced.
 //!
 //! A campaign only chooses when to read and when to claim. Whether a claim is safe is decided by
 //! [`Observation`](super::Observation), and whether it is won by [`Holder`].
@@ -28,11 +28,9 @@ use super::failure::{ClaimFailure, Failure, RequestError};
 use super::follower::{MAX_TOKEN, ObserveOutcome};
 use super::holder::{Holder, Phase};
 use super::instructions::CandidateNames;
-use super::pacing::{MOST_PAUSE, Patience, Progress, Ticket, WaitPolicy, read_rarity};
+use super::pacing::{Patience, Position, Ticket, WaitPolicy, Waiter};
 use super::releases::Offer;
 use super::types::{Consistency, Moment, SentAt, Version};
-
-use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Stage {
@@ -74,15 +72,6 @@ enum Stage {
     Leaving,
 }
 
-/// A place in the queue of the client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Place {
-    ticket: Ticket,
-    /// The lock was not to be had at once.
-    has_waited: bool,
-    is_served: bool,
-}
-
 /// What a try has done so that it says "held" only of a lock that is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Certainty {
@@ -99,7 +88,7 @@ pub(crate) struct Campaign<E> {
     candidate: Candidate,
     patience: Patience,
     /// Only callers that wait for their turn at a lock have one.
-    place: Option<Place>,
+    waiter: Option<Waiter>,
     /// A read or a claim has ended, with or without an answer. Until then the client's knowledge may be outdated.
     has_read: bool,
     /// The client knows nothing of this lock, so the first response counts for [`NewKeys`](super::pacing::NewKeys).
@@ -109,8 +98,6 @@ pub(crate) struct Campaign<E> {
     /// Of the latest claim, until the record shows a lease that is not over. Other reads do not explain it.
     claim_failure: Option<Failure<E>>,
     certainty: Certainty,
-    /// How many releases of this client were over at the last step.
-    releases_over: u32,
     /// The version that the latest claim replaces.
     claimed: Option<Version>,
     /// Its claim is being released, which [`KnownKey`] counts.
@@ -132,18 +119,16 @@ impl<E: RequestError> Campaign<E> {
         // The SDK repeats a throttled request too. With its pauses, a try still fails within one operation timeout.
         let retries_until = client.now.after(policy.timing.late / 2);
         let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
-        let ticket = queues.then(|| client.key.queue.join(&mut client.all_keys.tickets, client.now));
         Self {
             stage: Stage::Following,
             candidate: policy.candidate(create_first),
             patience: Patience::new(policy.wait, lock.takes_over_if_dead, retries_until),
-            place: ticket.map(|ticket| Place { ticket, has_waited: false, is_served: false }),
+            waiter: queues.then(|| Waiter::join(client)),
             has_read: false,
             is_new_key,
             last_failure: None,
             claim_failure: None,
             certainty: Certainty::default(),
-            releases_over: client.key.releases.over,
             claimed: None,
             is_releasing: false,
             probe_at: if probes { Moment::default() } else { Moment::NEVER },
@@ -154,17 +139,14 @@ impl<E: RequestError> Campaign<E> {
     /// The campaign is over, or its driver is dropped. The next caller of the queue goes on.
     pub(crate) fn leave(&mut self, client: &mut Client<'_, E>) {
         self.note_releasing(false, client);
-        if let Some(place) = self.place.take() {
-            client.key.queue.leave(place.ticket, place.is_served, &mut client.all_keys.tickets, client.now);
-            if client.key.queue.is_empty() {
-                client.key.releases.decline();
-            }
+        if let Some(waiter) = self.waiter.take() {
+            waiter.leave(client);
         }
     }
 
     /// By which [`Tickets::woken`](super::pacing::Tickets::woken) names this campaign.
     pub(crate) fn ticket(&self) -> Option<Ticket> {
-        self.place.map(|place| place.ticket)
+        self.waiter.as_ref().map(Waiter::ticket)
     }
 
     /// Whether the key's [news](KnownKey::take_news) end its wait.
@@ -183,38 +165,52 @@ impl<E: RequestError> Campaign<E> {
         !matches!(self.stage, Following | HeldBack | Preparing | ReadingFence { .. } | Prepared { .. })
     }
 
+    /// What to do next, while there is no claim. The checks go from what ends the campaign to what only delays it.
     pub(crate) fn step(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
+        // The fence record was read for this very claim. Deciding anew would need another read.
         if let Stage::Prepared { expected, token, seen } = &self.stage
             && !conditions.is_held_back
         {
             return self.claim(expected.clone(), *token, *seen, client);
         }
+        // Before every wait, so that a caller whose time is over is answered wherever it stands in the queue.
         if let Some(answer) = self.answer(client, &conditions) {
             return answer;
         }
+        // These two concern tries, which have no place in the queue.
         if let Some(wait) = self.awaits_own_release(client) {
             return wait;
         }
         if let Some(until) = self.patience.pauses_until(client.now) {
             return CampaignStep::Wait(Some(until));
         }
-        if let Some(until) = self.waits_behind_others(client) {
-            if !self.note_wait() {
-                // From now on the reads of others count for this caller, which looks at the latest one first.
-                return self.step(client, conditions);
-            }
-            return CampaignStep::Wait(until);
+        let wakes_at = match self.position(client) {
+            Position::Head => return self.step_as_head(client, conditions),
+            Position::Behind => None,
+            Position::BehindOwnHolder(until) => Some(until),
+        };
+        if self.begin_wait() {
+            // From now on the reads of others count for this caller, and the latest one may answer it already.
+            return self.step(client, conditions);
         }
+        CampaignStep::Wait(wakes_at)
+    }
+
+    /// No other caller of this client goes first, so the candidate decides by the record.
+    fn step_as_head(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
         self.candidate.set_paused(conditions.is_paused);
         self.yield_to_others(client);
         let next = self.candidate.next(&client.key.observation, client.now);
-        let sends = self.place.is_some() && !matches!(next, Next::Wait(_));
-        if sends && client.key.queue.passes_turn(&mut client.all_keys.tickets, client.now) {
+        // Only a request is worth giving away: in an overloaded queue it would be answered when this caller has gone.
+        let sends_request = !matches!(next, Next::Wait(_));
+        if sends_request && self.waiter.as_ref().is_some_and(|waiter| waiter.gives_way(client)) {
             self.stage = Stage::Following;
             return self.step(client, conditions);
         }
         let step = self.follow(next, client, conditions);
-        if self.place.is_some() && !matches!(step, CampaignStep::Claim { .. } | CampaignStep::ReadFence) {
+        // A lock that is being passed on waits for the claim of the head. If none follows now, it is released instead.
+        let is_claiming = matches!(step, CampaignStep::Claim { .. } | CampaignStep::ReadFence);
+        if self.waiter.is_some() && !is_claiming {
             client.key.releases.decline();
         }
         step
@@ -253,7 +249,7 @@ impl<E: RequestError> Campaign<E> {
                 CampaignStep::Probe(until)
             }
             Next::Wait(until) => {
-                self.note_wait();
+                self.begin_wait();
                 CampaignStep::Wait(Some(until))
             }
         }
@@ -283,7 +279,9 @@ impl<E: RequestError> Campaign<E> {
         if again {
             // The retry sets the pace, so the backoff of the last candidate must not count too.
             self.candidate = self.policy.candidate(false);
-            (self.has_read, self.last_failure, self.claim_failure) = (false, None, None);
+            self.has_read = false;
+            self.last_failure = None;
+            self.claim_failure = None;
         }
         again
     }
@@ -328,7 +326,7 @@ impl<E: RequestError> Campaign<E> {
         if self.has_read {
             self.last_failure.is_none()
         } else {
-            self.place.is_some_and(|place| place.has_waited) && self.failure_ahead(client).is_none()
+            self.has_waited() && self.failure_ahead(client).is_none()
         }
     }
 
@@ -399,91 +397,60 @@ impl<E: RequestError> Campaign<E> {
     }
 }
 
-/// Taking turns: with callers of this client by its queue, and with other clients as `contention.rs` decides.
+/// What a campaign asks of its [`Waiter`]. A campaign without one stands behind nobody, and yields to nobody.
 impl<E: RequestError> Campaign<E> {
-    /// Whether another caller of this client goes first, and until when at most.
-    fn waits_behind_others(&self, client: &mut Client<'_, E>) -> Option<Option<Moment>> {
-        let (ticket, queue) = (self.ticket()?, &mut client.key.queue);
-        if !queue.has_turn(ticket) {
-            if self.policy.lock().reentry == Reentry::Allowed || self.patience.watches() {
-                queue.listen(ticket);
-            }
-            return Some(None);
-        }
-        // A local release wakes this waiter. It reads during longer holds, since that lease may expire too.
-        let since = client.held_since.filter(|_| client.key.releases.offer() != Some(Offer::Open))?;
-        let until = Some(since.after(self.policy.period())).filter(|until| client.now < *until)?;
-        if !matches!(queue.progress(), Some(Progress::Answered(at)) if *at >= since) {
-            queue.report(Progress::Answered(since), &mut client.all_keys.tickets);
-        }
-        Some(Some(until))
+    fn position(&self, client: &mut Client<'_, E>) -> Position {
+        let wants_news = self.policy.lock().reentry == Reentry::Allowed || self.patience.watches();
+        self.waiter.as_ref().map_or(Position::Head, |waiter| waiter.position(self.policy.period(), wants_news, client))
+    }
+
+    fn has_waited(&self) -> bool {
+        self.waiter.as_ref().is_some_and(Waiter::has_waited)
+    }
+
+    /// Returns whether a waiter waits for the first time.
+    fn begin_wait(&mut self) -> bool {
+        self.waiter.as_mut().is_some_and(Waiter::begin_wait)
+    }
+
+    pub(super) fn note_served(&mut self) {
+        self.waiter.iter_mut().for_each(Waiter::served);
     }
 
     /// Tells the candidate how the latest turns at the lock bear on its next claim.
     fn yield_to_others(&mut self, client: &Client<'_, E>) {
-        if self.place.is_none() {
-            return;
-        }
-        self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
-        let releases = &client.key.releases;
-        let has_released = std::mem::replace(&mut self.releases_over, releases.over) != releases.over;
-        if (has_released || releases.offer() == Some(Offer::Open)) && self.last_failure.is_none() {
+        let end = self.deadline().unwrap_or(Moment::NEVER);
+        let Some(waiter) = &mut self.waiter else { return };
+        self.candidate.yield_until(client.key.contention.yields_until(end));
+        if waiter.take_own_release(client) && self.last_failure.is_none() {
             self.candidate.released_here();
         }
-    }
-
-    pub(super) fn note_served(&mut self) {
-        self.place = self.place.map(|place| Place { is_served: true, ..place });
-    }
-
-    /// Returns whether this caller has waited in the queue before.
-    fn note_wait(&mut self) -> bool {
-        self.place.as_mut().is_some_and(|place| std::mem::replace(&mut place.has_waited, true))
     }
 
     /// A read or a refused claim has shown the record.
     fn note_demand(&mut self, client: &mut Client<'_, E>) {
         self.report_progress(client);
-        if self.place.is_none() || client.held_since.is_some() {
-            return;
-        }
-        let KnownKey { observation, contention, .. } = client.key;
-        let wanted = contention.observed(observation, client.now, self.policy.poll, client.random.turn());
-        self.candidate.yield_until(contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
+        let Some(waiter) = self.waiter.as_ref().filter(|_| client.held_since.is_none()) else { return };
+        let early_read = waiter.observed(self.policy.poll, self.policy.lock().choices, client);
+        self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
         // A caller that sets a period gets exactly that.
-        if let Some(wanted) = wanted.filter(|_| self.policy.refresh.is_none()) {
-            let wanted = client.now.after(wanted.since(client.now) * read_rarity(self.policy.lock().choices));
-            self.candidate.read_early(observation, wanted, &mut client.all_keys.early_reads, client.now);
+        if let Some(wanted) = early_read.filter(|_| self.policy.refresh.is_none()) {
+            self.candidate.read_early(&client.key.observation, wanted, &mut client.all_keys.early_reads, client.now);
         }
     }
 
     /// Tells the waiters behind this one how its latest request has ended.
     fn report_progress(&self, client: &mut Client<'_, E>) {
+        let Some(waiter) = &self.waiter else { return };
         match self.last_failure.as_ref().or(self.claim_failure.as_ref()) {
-            Some(failure) => self.report_failure(failure, client),
-            None if self.place.is_some() => {
-                client.key.queue.report(Progress::Answered(client.now), &mut client.all_keys.tickets);
-            }
-            None => {}
-        }
-    }
-
-    fn report_failure(&self, failure: &Failure<E>, client: &mut Client<'_, E>) {
-        // Other failures may be about the settings of this caller. The next one finds out for itself.
-        if self.place.is_some() && failure.is_transient() && !matches!(failure, Failure::NotFree) {
-            client.key.queue.report(Progress::Failed(failure.clone()), &mut client.all_keys.tickets);
+            Some(failure) => waiter.report_failure(failure, client),
+            None => waiter.report_answer(client),
         }
     }
 
     /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.
     fn failure_ahead(&self, client: &Client<'_, E>) -> Option<Failure<E>> {
-        // No waiter pauses for longer between two reads.
-        let lately = MOST_PAUSE.max(self.policy.timing.lease).saturating_add(self.policy.timing.late);
-        match client.key.queue.progress().filter(|_| self.place.is_some()) {
-            Some(Progress::Answered(at)) if client.now.since(*at) <= lately => None,
-            Some(Progress::Failed(failure)) => Some(failure.clone()),
-            Some(Progress::Answered(_)) | None => Some(Failure::TooSlow),
-        }
+        self.waiter.as_ref().map_or(Some(Failure::TooSlow), |waiter| waiter.failure_ahead(self.policy.timing, client))
     }
 }
 
@@ -608,12 +575,19 @@ impl<E: RequestError> Campaign<E> {
 
     /// Only the tries of locks wait for releases.
     fn note_releasing(&mut self, is_releasing: bool, client: &mut Client<'_, E>) {
-        match (self.is_releasing, is_releasing && !self.policy.is_election()) {
-            (false, true) => client.key.releases.begin(),
-            (true, false) => client.key.releases.end(),
-            _ => return,
+        let is_releasing = is_releasing && !self.policy.is_election();
+        if is_releasing == self.is_releasing {
+            return;
         }
-        (self.is_releasing, self.releases_over) = (!self.is_releasing, client.key.releases.over);
+        self.is_releasing = is_releasing;
+        if is_releasing {
+            client.key.releases.begin();
+        } else {
+            client.key.releases.end();
+        }
+        if let Some(waiter) = &mut self.waiter {
+            waiter.ignore_releases(client);
+        }
     }
 
     fn next_of_claim(
@@ -683,9 +657,7 @@ impl<E: RequestError> Campaign<E> {
         let is_overdue = client.now.since(began) >= self.policy.attempt_timeout;
         match self.claim_failure.take() {
             Some(failure) => failure,
-            None if self.place.is_some_and(|place| place.has_waited) && !is_overdue => {
-                self.failure_ahead(client).unwrap_or(Failure::NotFree)
-            }
+            None if self.has_waited() && !is_overdue => self.failure_ahead(client).unwrap_or(Failure::NotFree),
             None => Failure::TooSlow,
         }
     }
@@ -701,7 +673,9 @@ impl<E: RequestError> Campaign<E> {
         // A claim that the store has rejected is not repeated by its holder: the next one follows after the backoff.
         let is_spent = error.is_rejection() || holder.misses() >= tries;
         let failure = Failure::Request(error);
-        self.report_failure(&failure, client);
+        if let Some(waiter) = &self.waiter {
+            waiter.report_failure(&failure, client);
+        }
         if is_spent || !failure.is_transient() {
             self.note_setback(failure, client);
             self.stage = Stage::GivenUp(Setback::Failed);
@@ -731,7 +705,7 @@ impl<E: RequestError> Campaign<E> {
         client.key.may_claim = true;
         if !self.policy.is_election() {
             let KnownKey { observation, contention, .. } = client.key;
-            contention.won(observation, began, client.now, self.policy.poll, client.random.turn());
+            contention.won(observation, began, client.now, self.policy.poll, client.random.contention());
         }
         self.note_served();
         ClaimStep::HandOut
@@ -745,26 +719,42 @@ impl<E: RequestError> Campaign<E> {
         began: Moment,
         client: &mut Client<'_, E>,
     ) -> ClaimStep<E> {
-        let (is_refused, has_guessed) = (holder.phase() == Phase::Refused, self.is_new_key);
+        // Otherwise the claim was applied, but its validity was over when the response came.
+        let is_refused = holder.phase() == Phase::Refused;
+        // It was sent without a read, on the guess that a new key has no record. `note_response` forgets that.
+        let was_guess = self.is_new_key;
         self.stage = Stage::Following;
         self.note_response(false, client);
-        if is_refused && has_guessed {
+        if is_refused && was_guess {
             // A wrong guess is no lost race: the campaign begins as for any record that the client has seen.
             self.has_read = false;
             return ClaimStep::Refused;
         }
-        (self.last_failure, self.claim_failure) = (None, None);
-        // Another caller of this client may have brought the news first.
-        let is_news = !self.policy.is_election() && client.key.observation.version() != self.claimed.as_ref();
-        let observed = if is_news { ObserveOutcome::Changed } else { observed };
-        self.candidate.refused(if is_refused { observed } else { ObserveOutcome::Same }, client.now);
-        if !self.policy.is_election() {
+        // The store has answered, so earlier failures no longer explain why the caller waits.
+        self.last_failure = None;
+        self.claim_failure = None;
+
+        // The candidate claims again at once only if the refusal has shown a new version. For a lock, a request of another
+        // caller may have shown that version first, and it is news for this campaign all the same.
+        let is_lock = !self.policy.is_election();
+        let has_new_version = client.key.observation.version() != self.claimed.as_ref();
+        let learnt = if !is_refused {
+            ObserveOutcome::Same
+        } else if is_lock && has_new_version {
+            ObserveOutcome::Changed
+        } else {
+            observed
+        };
+        self.candidate.refused(learnt, client.now);
+        // In this order: the lost race lengthens the pause between the early reads that `note_demand` plans.
+        if is_lock {
             client.key.contention.lost(&client.key.observation, holder.token(), began, client.now);
         }
         self.note_demand(client);
         if is_refused {
             return ClaimStep::Refused;
         }
+        // The record now names this client, and would keep all others out for a lease.
         self.note_setback(Failure::TooSlow, client);
         self.take_back(Setback::Outdated, holder, client.now)
     }
@@ -782,29 +772,39 @@ impl<E: RequestError> Campaign<E> {
         ClaimStep::TakeBack(setback)
     }
 
-    /// In an outage a release takes as long as a lease. So the caller of a lock gets its answer as soon as no time is
-    /// left for another claim.
+    /// A claim is being taken back. Decides whether another one follows, and how long the caller waits for that.
+    ///
+    /// In an outage a release takes as long as a lease. So the caller of a lock gets its answer as soon as no time is left
+    /// for another claim. For example, a caller with a limit of 3 s whose claim got no response is told so after 3 s,
+    /// and the release goes on without it.
     fn await_release(&mut self, setback: Setback, is_released: bool, client: &Client<'_, E>) -> ClaimStep<E> {
-        let is_election = self.policy.is_election();
+        if self.policy.is_election() {
+            // R7: a candidate always claims again, and only when nothing of the last claim is left.
+            return if is_released { self.try_again(setback, client) } else { ClaimStep::Finish };
+        }
+        // Before `tries_again`, which forgets the failure.
         let needs_operator = self.last_failure.as_ref().is_some_and(|failure| !failure.is_transient());
+        // A try has one claim. It gets another only if the first was throttled, and is known to have left nothing behind.
         let is_try_over = self.patience.is_try() && !(is_released && self.tries_again(client));
-        let was_last_claim = !is_election && (is_try_over || needs_operator);
-        if is_released && !was_last_claim {
-            if setback == Setback::NotSealed {
-                // The lock is free only now, so the backoff that lets others claim it begins now.
-                self.candidate.claim_failed(ClaimFailure::NotSealed, client.now, client.random.backoff());
-            }
-            self.stage = Stage::Following;
-            return ClaimStep::TryAgain;
+        let may_claim_again = !is_try_over && !needs_operator;
+        if may_claim_again && is_released {
+            return self.try_again(setback, client);
         }
-        if is_election {
-            return ClaimStep::Finish;
-        }
-        if !was_last_claim && !client.is_closing && !self.patience.is_over(client.now) {
+        let caller_has_time = !client.is_closing && !self.patience.is_over(client.now);
+        if may_claim_again && caller_has_time {
             return ClaimStep::Drive;
         }
         self.stage = Stage::Leaving;
         let failure = self.last_failure.take().unwrap_or(Failure::TooSlow);
         ClaimStep::Fail(if client.is_closing { Failure::ShutDown } else { failure })
+    }
+
+    fn try_again(&mut self, setback: Setback, client: &Client<'_, E>) -> ClaimStep<E> {
+        if setback == Setback::NotSealed {
+            // The lock is free only now, so the backoff that lets others claim it begins now.
+            self.candidate.claim_failed(ClaimFailure::NotSealed, client.now, client.random.backoff());
+        }
+        self.stage = Stage::Following;
+        ClaimStep::TryAgain
     }
 }

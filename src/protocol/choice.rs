@@ -1,7 +1,7 @@
 //! One caller that wants any one of several locks.
 //!
 //! It has a [`Campaign`] for each of them, so all holders are watched at once, and every wait is the usual one. The
-//! campaigns only take turns at claiming (I13). Otherwise the caller would win several locks and release all but one, and
+//! campaigns only claim one at a time (I13). Otherwise the caller would win several locks and release all but one, and
 //! each of those writes would keep another caller from a lock.
 
 use super::campaign::{Campaign, CampaignStep, ClaimStep, Conditions};

@@ -35,7 +35,8 @@ pub(crate) struct LockRelease {
 impl LockRelease {
     /// `holder` has begun to release, and has sent nothing for that yet. The driver must call [`end`](Self::end).
     pub(crate) fn begin<E>(holder: &mut Holder, policy: ReleasePolicy, client: &mut Client<'_, E>) -> Self {
-        let (KnownKey { observation, contention, queue, releases, .. }, now) = (&mut *client.key, client.now);
+        let KnownKey { observation, contention, queue, releases, .. } = &mut *client.key;
+        let now = client.now;
         releases.begin();
         let yields = contention.yields(!queue.is_empty(), now, policy.poll);
         let is_open_turn = policy.token.is_some_and(|token| contention.holds_back(token.saturating_add(1), now));
@@ -64,7 +65,7 @@ impl LockRelease {
         self.is_offered
     }
 
-    /// Call it after each turn of the holder, and when the key has news.
+    /// Call it whenever the holder has advanced, and when the key has news.
     pub(crate) fn step<E>(&self, holder: &mut Holder, client: &Client<'_, E>) {
         match client.key.releases.offer().filter(|_| self.is_offered) {
             Some(Offer::Taken) => holder.replaced(),

@@ -18,12 +18,13 @@ mod resends;
 mod right_of_way;
 mod sockets;
 mod urgency;
+mod waiter;
 
 pub(crate) use bulk::HeartbeatGroups;
 pub(super) use bulk::NewKeys;
 #[allow(unused_imports, reason = "the simulator bounds early reads by it")]
 pub(crate) use contention::SETTLED;
-pub(super) use contention::{Contention, EarlyReads, read_rarity};
+pub(super) use contention::{Contention, EarlyReads};
 pub(super) use patience::Patience;
 pub(crate) use patience::WaitPolicy;
 pub(crate) use poll_schedule::MOST_PAUSE;
@@ -31,10 +32,11 @@ pub(super) use poll_schedule::{PollSchedule, all_poll_within};
 #[allow(unused_imports, reason = "the simulator checks the order of a queue by it")]
 pub(crate) use queue::OVERLOADED_AFTER;
 pub(crate) use queue::Ticket;
-pub(super) use queue::{Progress, Queue, Tickets};
+pub(super) use queue::{Queue, Tickets};
 #[allow(unused_imports, reason = "the simulator measures delays itself")]
 pub(crate) use resends::Delays;
 pub(crate) use resends::Resends;
 pub(crate) use right_of_way::RightOfWay;
 pub(crate) use sockets::{Limits, Socket, SocketState, Sockets};
 pub(crate) use urgency::{Rank, Urgency};
+pub(super) use waiter::{Position, Waiter};

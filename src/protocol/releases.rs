@@ -29,7 +29,9 @@ impl Releases {
     }
 
     pub(super) fn end(&mut self) {
-        (self.running, self.over, self.has_news) = (self.running.saturating_sub(1), self.over.wrapping_add(1), true);
+        self.running = self.running.saturating_sub(1);
+        self.over = self.over.wrapping_add(1);
+        self.has_news = true;
     }
 
     pub(super) fn offer(&self) -> Option<Offer> {
@@ -42,7 +44,8 @@ impl Releases {
             && Some(&*version) == expected
             && *offer != Offer::Taken
         {
-            (*offer, self.has_news) = (state, true);
+            *offer = state;
+            self.has_news = true;
         }
     }
 
@@ -68,7 +71,8 @@ impl Releases {
     /// The caller that was to claim does something else, or has gone.
     pub(super) fn decline(&mut self) {
         if let Some((_, offer @ Offer::Open)) = &mut self.offer {
-            (*offer, self.has_news) = (Offer::Declined, true);
+            *offer = Offer::Declined;
+            self.has_news = true;
         }
     }
 }

@@ -72,7 +72,7 @@ pub(crate) trait Jitter {
     /// For the pause after a failure.
     fn backoff(&self) -> f64;
     /// For the early reads of a waiter for a lock.
-    fn turn(&self) -> f64 {
+    fn contention(&self) -> f64 {
         self.backoff()
     }
 }

@@ -78,7 +78,7 @@ pub(crate) enum CampaignStep<E> {
 /// What the driver does next with a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClaimStep<E> {
-    /// Drive the holder for one turn, or until [`Campaign::deadline`](super::Campaign::deadline), a shutdown or [`Campaign::withdraw`](super::Campaign::withdraw). Give its
+    /// Drive the holder until it has advanced, or until [`Campaign::deadline`](super::Campaign::deadline), a shutdown or [`Campaign::withdraw`](super::Campaign::withdraw). Give its
     /// errors to [`Campaign::claim_failed`](super::Campaign::claim_failed).
     Drive,
     /// Drive the holder until it is over. Nothing interrupts that.

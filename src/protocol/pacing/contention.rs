@@ -22,9 +22,12 @@ const SHARE: u32 = 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 /// When one holder has kept the lock for this long, waiters only follow its heartbeats.
 pub(crate) const SETTLED: Duration = Duration::from_secs(35);
-/// Each lost race adds this to the pause, and each won race takes off an eighth. All who read within a round trip of a
-/// release claim, so a crowd must read more rarely. Doubling would favour the last winner.
+/// Each lost race adds this to the pause. All who read within a round trip of a release claim, so a crowd must read more
+/// rarely. Doubling would favour the last winner.
 const CROWD_STEP: Duration = Duration::from_millis(8);
+/// Each won race takes the pause, divided by this, off it. A won open turn takes off more.
+const RELIEF: u32 = 8;
+const RELIEF_OF_OPEN_TURN: u32 = 3;
 /// A client that knows of no rival leaves the lock free after this many turns and this time, or up to twice as much.
 /// The jitter keeps a rival with a fixed period from missing every pause.
 const STREAK_TURNS: u32 = 3;
@@ -81,38 +84,76 @@ struct Opening {
     is_open_turn: bool,
 }
 
+impl Opening {
+    /// One that is no open turn.
+    fn usual(known: &Observation, from: Moment, until: Moment, yields: bool) -> Self {
+        Self { version: known.version().cloned(), from, until, yields, is_open_turn: false }
+    }
+}
+
 impl Contention {
     /// A read or a refusal has shown the record, which this client does not hold. Returns when to read it early.
+    ///
+    /// For example, a lock that changed hands 2 s ago is read again after 100 to 200 ms, and one that has just changed
+    /// hands after 10 to 20 ms.
     pub(crate) fn observed(&mut self, known: &Observation, now: Moment, poll: Duration, jitter: f64) -> Option<Moment> {
-        let unseen = now.since(std::mem::replace(&mut self.last_seen, now));
+        let unseen = now.since(self.last_seen);
+        self.last_seen = now;
         if unseen > MEMORY.max(poll.saturating_mul(2)) {
-            (self.hands, self.crowd) = (None, Duration::ZERO);
-        }
-        let is_held = known.held_until().is_some();
-        let taken = self.opening.take_if(|opening| opening.version.as_ref() != known.version());
-        if let Some(open) = taken.as_ref().filter(|opening| opening.is_open_turn) {
-            // At the very end, the taker may be a client that has held back too.
-            let is_used = now.after(shortest_pause(poll)) < open.until;
-            self.open_turns.held_back(is_used, open.until.since(open.from), now);
-        }
-        self.has_rival |= is_held || taken.is_some_and(|opening| opening.yields);
-        if self.is_new_holder_without_token(known) {
             self.hands = None;
+            self.crowd = Duration::ZERO;
         }
-        let before = self.hands.replace((known.next_token(), is_held));
-        if before != self.hands {
+        // First, because a new opening begins only when the last one is over.
+        self.close_taken_opening(known, now, poll);
+        let is_held = known.held_until().is_some();
+        self.has_rival |= is_held;
+
+        let hands = Some((known.next_token(), is_held));
+        // Called in any case, because it notes when each version was seen.
+        let has_new_holder_without_token = self.is_new_holder_without_token(known);
+        let has_changed_hands = has_new_holder_without_token || hands != self.hands;
+        self.hands = hands;
+        if has_changed_hands {
             self.changed_hands = now;
             if is_held {
                 self.open_turns.count_turn(known);
-            } else if self.open_turns.released(known, now) && self.opening.is_none() && unseen <= poll {
-                self.opening = Some(self.open_turn(known, now, poll));
-            } else if self.is_outrun && !self.open_turns.is_open() && self.opening.is_none() {
-                let until = now.after(self.first_pause(poll).saturating_add(self.round_trip / 2));
-                self.opening = Some(Opening { until, is_open_turn: false, ..self.open_turn(known, now, poll) });
+            } else {
+                self.found_free(known, unseen, now, poll);
             }
         }
         let pause = self.pause(now.since(self.changed_hands), poll)?;
+        // Between half of it and all of it, so that the waiters of a crowd do not read, and then claim, together.
         Some(now.after(pause.mul_f64(0.5 + 0.5 * jitter)))
+    }
+
+    /// Another version in the record shows that somebody has taken the lock during the opening.
+    fn close_taken_opening(&mut self, known: &Observation, now: Moment, poll: Duration) {
+        let Some(taken) = self.opening.take_if(|opening| opening.version.as_ref() != known.version()) else { return };
+        if taken.is_open_turn {
+            // At the very end, the taker may be a client that has held back too.
+            let is_used = now.after(shortest_pause(poll)) < taken.until;
+            self.open_turns.held_back(is_used, taken.until.since(taken.from), now);
+        }
+        // This client has claimed nothing in that time, so another one has.
+        self.has_rival |= taken.yields;
+    }
+
+    /// Another client has released the lock. Decides whether this one lets others go first. `unseen`: the time since it
+    /// has last seen the record.
+    fn found_free(&mut self, known: &Observation, unseen: Duration, now: Moment, poll: Duration) {
+        let holds_back = self.open_turns.released(known, now);
+        if self.opening.is_some() {
+            return;
+        }
+        // A release that it has not watched may be long ago, and distant clients have then had their chance.
+        let is_fresh = unseen <= poll;
+        if holds_back && is_fresh {
+            self.opening = Some(self.open_turn(known, now, poll));
+        } else if self.is_outrun && !self.open_turns.is_open() {
+            // Its claim would come too late again. It reads once more, and claims only if the lock is still free.
+            let until = now.after(self.first_pause(poll).saturating_add(self.round_trip / 2));
+            self.opening = Some(Opening::usual(known, now, until, true));
+        }
     }
 
     /// Without tokens, a new holder shows by a new version that comes too soon for a heartbeat.
@@ -147,22 +188,29 @@ impl Contention {
     /// The claim that began at `claimed` has succeeded, and `known` shows that.
     pub(crate) fn won(&mut self, known: &Observation, claimed: Moment, now: Moment, poll: Duration, jitter: f64) {
         let opening = self.opening.take();
-        if let Some(open) = opening.as_ref().filter(|opening| opening.is_open_turn && claimed >= opening.until) {
-            self.open_turns.held_back(false, open.until.since(open.from), now);
+        let has_waited_out = |opening: &Opening| claimed >= opening.until;
+        if let Some(unused) = opening.as_ref().filter(|opening| opening.is_open_turn && has_waited_out(opening)) {
+            self.open_turns.held_back(false, unused.until.since(unused.from), now);
         }
-        if opening.is_none_or(|opening| opening.yields || claimed >= opening.until) {
+        // A streak goes on only if this client has followed itself before anybody else could notice the release.
+        let others_had_chance = opening.is_none_or(|opening| opening.yields || has_waited_out(&opening));
+        if others_had_chance {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "less than 100")]
             let jitter = (jitter * 100.0) as u8;
             self.streak = Streak { since: now, turns: 0, jitter };
         }
         self.streak.turns = self.streak.turns.saturating_add(1);
-        (self.hands, self.round_trip) = (None, now.since(claimed));
+        // Whatever it sees next is a change of hands.
+        self.hands = None;
+        // Before the length of an open turn is calculated, which depends on it.
+        self.round_trip = now.since(claimed);
         if std::mem::take(&mut self.is_outrun) {
             self.open_turns.forget_wins();
         }
+        let was_open_turn = self.open_turns.won(known, self.open_turn_length(poll), now);
         // A client that wins only open turns has lost its races by its distance, and not to a crowd.
-        let is_open = self.open_turns.won(known, self.open_turn_length(poll), now);
-        self.crowd -= self.crowd / if is_open { 3 } else { 8 };
+        let relief = if was_open_turn { self.crowd / RELIEF_OF_OPEN_TURN } else { self.crowd / RELIEF };
+        self.crowd -= relief;
     }
 
     /// For how long the release of a lock may wait for the claim of the next caller.
@@ -187,29 +235,39 @@ impl Contention {
 
     /// This client has released the lock, and `known` shows that. `yields`: see [`yields`](Self::yields).
     pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration, beat: Duration) {
-        let (kept, longest) = (now.since(self.streak.since), all_poll_within(poll, beat));
-        // Rivals may have lost more races, and their reads take time.
-        let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
-        let length = if self.has_rival {
-            self.pause(kept, poll).unwrap_or(longest) + margin
-        } else {
-            (kept / SHARE).clamp(margin, longest + margin)
-        };
-        self.has_rival &= !yields;
-        let usual =
-            Opening { until: now.after(length), yields, is_open_turn: false, ..self.open_turn(known, now, poll) };
-        self.opening = Some(if self.open_turns.released(known, now) {
+        let noticed_by = now.after(self.time_to_notice(now.since(self.streak.since), poll, beat));
+        if yields {
+            // A rival that is still there shows itself by taking the lock.
+            self.has_rival = false;
+        }
+        let holds_back = self.open_turns.released(known, now);
+        self.opening = Some(if holds_back {
             let open = self.open_turn(known, now, poll);
-            Opening { until: if yields { open.until.max(usual.until) } else { open.until }, ..open }
+            // The open turn is for distant clients. It must not cut short the chance that near ones were to get.
+            Opening { until: if yields { open.until.max(noticed_by) } else { open.until }, ..open }
         } else {
-            usual
+            Opening::usual(known, now, noticed_by, yields)
         });
+    }
+
+    /// How long other clients need to notice the release of a lock that this one has `kept` for so long, and to claim it.
+    ///
+    /// For example, after 2 s a rival reads every 200 ms at most. With a round trip of 10 ms it gets 260 ms.
+    fn time_to_notice(&self, kept: Duration, poll: Duration, heartbeat: Duration) -> Duration {
+        let settled_pause = all_poll_within(poll, heartbeat);
+        // Rivals may have lost more races than this client, and their reads take time.
+        let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
+        if self.has_rival {
+            self.pause(kept, poll).unwrap_or(settled_pause) + margin
+        } else {
+            // There may be nobody, so the pause takes no more than its share of the time.
+            (kept / SHARE).clamp(margin, settled_pause + margin)
+        }
     }
 
     /// The next caller of this client follows without a release.
     pub(crate) fn passed_on(&mut self, known: &Observation, now: Moment) {
-        let version = known.version().cloned();
-        self.opening = Some(Opening { version, from: now, until: Moment::NEVER, yields: false, is_open_turn: false });
+        self.opening = Some(Opening::usual(known, now, Moment::NEVER, false));
     }
 
     fn open_turn(&self, known: &Observation, from: Moment, poll: Duration) -> Opening {

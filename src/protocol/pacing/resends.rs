@@ -53,30 +53,46 @@ pub(crate) struct Resends {
 
 impl Resends {
     /// `period` is `p`, the time after which the response of a quick store is overdue. `lease_ends`: for a heartbeat.
+    ///
+    /// For example, with `p` = 0.8 s, a store that always takes 3 s, and 5.5 s left of the lease: a read is sent again
+    /// after 3.75 s. For a heartbeat that would be too late, so it is also sent again after 2.4 s.
     pub(crate) fn new(urgency: Urgency, sent: Moment, lease_ends: Moment, period: Duration, delays: &Delays) -> Self {
         let lease_ends = matches!(urgency, Urgency::Heartbeat(..)).then_some(lease_ends);
-        let mut this = Self { period, lease_ends, next: sent.after(period), spare: [Moment::NEVER; 2] };
+        let after_period = Self { period, lease_ends, next: sent.after(period), spare: [Moment::NEVER; 2] };
         if urgency == Urgency::Low {
-            return Self { next: Moment::NEVER, ..this };
+            return Self { next: Moment::NEVER, ..after_period };
         }
-        let Some(usual) = delays.steady() else { return this };
-        let mut overdue = usual.saturating_add(usual / 4);
-        if let Some(left) = lease_ends.map(|ends| ends.since(sent)).filter(|left| usual < *left) {
-            // The last moment at which an attempt can save the lease if the store stays as slow as it is.
-            let margin = (usual - delays.shortest()).saturating_add(period / 8);
-            let last_chance = (left - usual).saturating_sub(margin).max(period / 8);
-            if usual >= period || last_chance >= period {
-                this.spare[1] = sent.after(last_chance);
-            }
-            if usual >= period && last_chance < overdue {
-                if sent < delays.loses_until {
-                    this.spare[0] = sent.after(last_chance / 2);
-                }
-                // Later attempts help only if the store is quick again after a silence. For that the last one is best.
-                overdue = left.saturating_sub(period / 16).max(usual.saturating_add(left) / 2);
-            }
+        // While delays differ much, an early attempt may well overtake the first one.
+        let Some(usual) = delays.steady() else { return after_period };
+        let overdue = usual.saturating_add(usual / 4);
+        let when_overdue = Self { next: sent.after(overdue.max(period)), ..after_period };
+        // Only a lease is worth more attempts than that, and only if a response at the usual speed would save it.
+        let Some(left) = lease_ends.map(|ends| ends.since(sent)).filter(|left| usual < *left) else {
+            return when_overdue;
+        };
+
+        // The last moment at which an attempt can save the lease if the store stays as slow as it is.
+        let shortest_gap = period / 8;
+        let spread = usual - delays.shortest();
+        let last_chance = (left - usual).saturating_sub(spread.saturating_add(shortest_gap)).max(shortest_gap);
+        let is_store_slow = usual >= period;
+        if !is_store_slow && last_chance < period {
+            // On a quick store, no attempt follows the first one sooner than a period.
+            return when_overdue;
         }
-        Self { next: sent.after(overdue.max(period)), ..this }
+        let mut spare = [Moment::NEVER, sent.after(last_chance)];
+        let overdue_comes_too_late = is_store_slow && last_chance < overdue;
+        if !overdue_comes_too_late {
+            return Self { spare, ..when_overdue };
+        }
+
+        // The attempt at the last chance is then the only one that counts. If attempts get lost, it needs a second.
+        if sent < delays.loses_until {
+            spare[0] = sent.after(last_chance / 2);
+        }
+        // Later attempts help only if the store is quick again after a silence. For that the last one is best.
+        let just_before_end = left.saturating_sub(period / 16).max(usual.saturating_add(left) / 2);
+        Self { spare, next: sent.after(just_before_end.max(period)), ..after_period }
     }
 
     /// When the next attempt is due.

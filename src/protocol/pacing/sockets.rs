@@ -223,23 +223,31 @@ impl Sockets {
     /// Opens sockets for the requests that wait, while there is room or room can be made.
     fn serve(&mut self, now: Moment) {
         while !self.waiting.is_empty() {
-            // Serving a lease that can't be saved any more would make the next one late too, and so on until all are.
-            let in_time = now.after(self.delays.shortest());
-            let [leader, lock, second] = self.most_urgent(in_time);
-            let in_order = if lock.map(Socket::lease_ends) <= second.map(Socket::lease_ends) {
-                [leader, lock, second]
-            } else {
-                [leader, second, lock]
-            };
-            let mut next = in_order.into_iter().flatten().find(|socket| self.makes_room(socket.rank, now));
-            if in_order == [None; 3] {
-                next = self.most_urgent(Moment::default()).into_iter().flatten().find(|late| self.has_room(late.rank));
-            }
-            let Some(next) = next else { return };
+            let Some(next) = self.next_to_open(now) else { return };
             self.waiting.remove(&next);
             self.open(next, now);
             self.changed.push(next);
         }
+    }
+
+    /// The waiting request that gets a socket now, if any does. It may displace an attempt in flight for that.
+    ///
+    /// For example, if responses take 2 s, a lock with 3 s left goes before one with 1 s left, and a leader before both.
+    fn next_to_open(&mut self, now: Moment) -> Option<Socket> {
+        // Serving a lease that can't be saved any more would make the next one late too, and so on until all are.
+        let earliest_response = now.after(self.delays.shortest());
+        let [leader, lock, second_write] = self.most_urgent(earliest_response);
+        let can_save_any = leader.is_some() || lock.is_some() || second_write.is_some();
+        if !can_save_any {
+            // The store may have become quicker, so late requests get sockets that are free. They displace nothing.
+            let late = self.most_urgent(Moment::default());
+            return late.into_iter().flatten().find(|late| self.has_room(late.rank));
+        }
+        // A leader goes first, because a whole process depends on it. Between locks, the end of the lease decides.
+        let is_lock_first = lock.map(Socket::lease_ends) <= second_write.map(Socket::lease_ends);
+        let in_order = if is_lock_first { [leader, lock, second_write] } else { [leader, second_write, lock] };
+        // The ranks have different limits, so a later one may find room where an earlier one does not.
+        in_order.into_iter().flatten().find(|socket| self.makes_room(socket.rank, now))
     }
 
     /// For each rank, the waiting request whose lease ends first, at `from` or later.

@@ -66,33 +66,55 @@ impl Blame {
         self.limit.as_ref().map(|limit| limit.max).or(self.max)
     }
 
-    /// Called with each map that is read.
+    /// Called with each map that is read. Decides what this member should write into it, and whether it limits its share.
+    ///
+    /// For example, four of its ten shards keep failing, and none does elsewhere. It marks the four, and 10 s later lowers
+    /// its limit to six. If three of them fail on their next owners too, it was not the cause, and lifts the limit.
     pub(super) fn review(&mut self, own: &Ownership, runs: &mut Runs, now: Moment) {
-        let (Some(rank), map) = (own.rank(), own.map()) else { return };
-        if self.crashes.0 != map.crashes {
-            self.crashes = (map.crashes, now);
-        }
-        // Members take turns, and the first write serves all.
-        let memory = crashes::MEMORY + Duration::from_millis(100) * u32::from(map.entries[rank].term.slot);
-        self.forgets_crashes = map.crashes.is_some() && now.since(self.crashes.1) >= memory;
+        let Some(rank) = own.rank() else { return };
+        self.review_crashes(own.map(), rank, now);
         self.changes = changes(own, runs, now);
-        let (shares, failing) = (own.shares(), own.shares().failing.iter().sum::<usize>());
-        let is_shared = failing > 1 && failing * 2 > shares.loads.iter().sum();
+
+        let shares = own.shares();
+        let failing: usize = shares.failing.iter().sum();
+        let owned: usize = shares.loads.iter().sum();
+        // If most shards of the whole group fail, they depend on something that is down, and will recover together.
+        let is_shared = failing > 1 && failing * 2 > owned;
         runs.expect_recovery(is_shared, now);
 
-        let fails = |shard: &&ShardId| map.index(shard).is_some_and(|index| map.cells[index].history.fails);
-        let is_over = |limit: &mut Limit| {
-            let elsewhere = limit.failed.iter().filter(|shard| !own.running().contains(shard));
-            let (moved, fail_again) = (elsewhere.clone().count(), elsewhere.filter(fails).count());
-            (shares.surplus(rank) == 0 && !own.is_draining() && fail_again * 2 > moved)
-                || (shares.unowned > 0 && !shares.can_assign())
-                || now.since(limit.since) >= REST.pause(self.lifted.0, 1.0)
-        };
-        if self.limit.take_if(is_over).is_some() {
+        // Never both in one review: a limit that was just lifted must first show its effect in the map.
+        if self.limit.as_ref().is_some_and(|limit| self.is_over(limit, own, rank, now)) {
+            self.limit = None;
             self.lifted = (self.lifted.0.saturating_add(1), now);
         } else if shares.failing[rank] > 0 {
             self.limit_if_due(own, rank, runs, is_shared, now);
         }
+    }
+
+    /// G13: the map forgets crashes when its note about them has not changed for a while, by the clock of this member.
+    fn review_crashes(&mut self, map: &Map, rank: usize, now: Moment) {
+        if self.crashes.0 != map.crashes {
+            self.crashes = (map.crashes, now);
+        }
+        let unchanged_for = now.since(self.crashes.1);
+        // Each slot waits a little longer than the one before, so that the first write serves all.
+        let memory = crashes::MEMORY + Duration::from_millis(100) * u32::from(map.entries[rank].term.slot);
+        self.forgets_crashes = map.crashes.is_some() && unchanged_for >= memory;
+    }
+
+    /// Whether this member takes its full share again.
+    fn is_over(&self, limit: &Limit, own: &Ownership, rank: usize, now: Moment) -> bool {
+        let (map, shares) = (own.map(), own.shares());
+        let fails = |shard: &&ShardId| map.index(shard).is_some_and(|index| map.cells[index].history.fails);
+        let moved = limit.failed.iter().filter(|shard| !own.running().contains(shard));
+        // Shards that are still on their way carry the mark that this member has set, which proves nothing.
+        let have_arrived = shares.surplus(rank) == 0 && !own.is_draining();
+        let most_fail_elsewhere = moved.clone().filter(fails).count() * 2 > moved.count();
+        let is_acquitted = have_arrived && most_fail_elsewhere;
+        // A shard that may fail here is better than one that runs nowhere.
+        let is_needed = shares.unowned > 0 && !shares.can_assign();
+        let has_rested = now.since(limit.since) >= REST.pause(self.lifted.0, 1.0);
+        is_acquitted || is_needed || has_rested
     }
 
     fn limit_if_due(&mut self, own: &Ownership, rank: usize, runs: &Runs, is_shared: bool, now: Moment) {

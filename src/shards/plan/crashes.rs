@@ -39,28 +39,46 @@ pub(super) fn evict(map: &mut Map, slot: Slot) {
     map.vacate(slot);
 }
 
+/// Counts the crash of `victim`, and looks for a shard that causes such crashes.
+///
+/// A *generation* is the members that joined between two crashes. For example, A and B die together: that is one
+/// generation, and no loop. If C then joins and dies too, that is the second, and each shard of C gets a strike.
 fn note_crash(map: &mut Map, victim: Entry) {
     let mut crashes = Crashes { latest: map.revision, ..map.crashes.unwrap_or_default() };
-    if victim.joined >= crashes.current {
+    let joined_after_last_generation = victim.joined >= crashes.current;
+    if joined_after_last_generation {
         crashes.generations = crashes.generations.saturating_add(1);
-        (crashes.previous, crashes.current) = (crashes.current, map.revision);
+        crashes.previous = crashes.current;
+        crashes.current = map.revision;
     }
     let owned = map.cells.iter_mut().filter(|cell| cell.owner == Some(victim.term.slot));
     let mut orphans: Vec<&mut History> = owned.map(|cell| &mut cell.history).collect();
-    if crashes.generations > 1 && !orphans.iter().any(|history| history.kills()) {
-        orphans.iter_mut().for_each(|history| history.strikes = (history.strikes + 1).min(History::KILLS - 1));
-        orphans.sort_by_key(|history| std::cmp::Reverse(history.strikes));
-        if let [first, rest @ ..] = &mut orphans[..]
-            && first.strikes >= STRIKES_OF_A_KILLER
-            && rest.first().is_none_or(|second| second.strikes < first.strikes)
-        {
-            first.strikes = History::KILLS;
-        }
+    let has_killer = |orphans: &[&mut History]| orphans.iter().any(|history| history.kills());
+    // A known killer explains this crash, so the shards beside it get no strike.
+    let is_loop = crashes.generations > 1;
+    if is_loop && !has_killer(&orphans) {
+        strike(&mut orphans);
     }
-    if orphans.iter().any(|history| history.kills()) {
+    // If a shard is the cause, the members are not, and none of them is put on probation.
+    if has_killer(&orphans) {
         crashes.generations = 1;
     }
     map.crashes = Some(crashes);
+}
+
+/// Gives each shard of a crashed member a strike. One that has several, and more than all the others, is a killer.
+fn strike(orphans: &mut [&mut History]) {
+    for history in orphans.iter_mut() {
+        // The largest number means a conviction, which strikes alone do not reach.
+        history.strikes = (history.strikes + 1).min(History::KILLS - 1);
+    }
+    orphans.sort_by_key(|history| std::cmp::Reverse(history.strikes));
+    let [suspect, others @ ..] = orphans else { return };
+    // Shards that have always moved together can't be told apart.
+    let stands_out = others.first().is_none_or(|next| next.strikes < suspect.strikes);
+    if suspect.strikes >= STRIKES_OF_A_KILLER && stands_out {
+        suspect.strikes = History::KILLS;
+    }
 }
 
 /// Gives free shards to the members that are not on probation, as far as they have room.

@@ -134,13 +134,13 @@ impl Member {
         if state == MemberState::Leaving {
             self.close_at = self.close_at.min(noticed);
         }
-        // Donors take turns, so that their writes do not refuse each other.
-        let turn = (0..rank).filter(|other| shares.surplus(*other) > 0).map(|_| spacing(map)).sum();
+        // Donors write one after the other, so that their writes do not refuse each other.
+        let delay = (0..rank).filter(|other| shares.surplus(*other) > 0).map(|_| spacing(map)).sum();
         self.balance_at = match state {
             _ if shares.surplus(rank) == 0 => Moment::NEVER,
             MemberState::Leaving => Moment::NEVER,
             MemberState::Drained => self.balance_at.min(noticed),
-            MemberState::New | MemberState::Active => self.balance_at.min(now.after(turn)),
+            MemberState::New | MemberState::Active => self.balance_at.min(now.after(delay)),
         };
     }
 

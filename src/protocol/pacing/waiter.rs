@@ -1,0 +1,144 @@
+//! One caller that waits for a lock: behind other callers of its client, and beside other clients.
+//!
+//! The campaign of such a caller asks its [`Waiter`] whether it may send a request, and tells it how each request has
+//! ended. The waiter passes that on to the [queue](super::queue) and to [`Contention`](super::Contention). Tries,
+//! elections and the slots of shards have no waiter.
+
+use std::time::Duration;
+
+use super::contention::read_rarity;
+use super::poll_schedule::MOST_PAUSE;
+use super::queue::{Progress, Ticket};
+use crate::protocol::client::{Client, KnownKey};
+use crate::protocol::failure::{Failure, RequestError};
+use crate::protocol::releases::Offer;
+use crate::protocol::types::{HolderTiming, Moment};
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Waiter {
+    ticket: Ticket,
+    /// The lock was not to be had at once.
+    has_waited: bool,
+    /// The caller has got what it waited for, so its leaving is no sign of overload.
+    is_served: bool,
+    /// How many releases of this client were over when the waiter last looked.
+    releases_over: u32,
+}
+
+/// Where a waiter stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Position {
+    /// It reads and claims for the queue.
+    Head,
+    /// Another caller of this client does that.
+    Behind,
+    /// It is the head, but this client holds the lock. There is nothing to read before this moment.
+    BehindOwnHolder(Moment),
+}
+
+impl Waiter {
+    pub(crate) fn join<E>(client: &mut Client<'_, E>) -> Self {
+        let ticket = client.key.queue.join(&mut client.all_keys.tickets, client.now);
+        Self { ticket, has_waited: false, is_served: false, releases_over: client.key.releases.over }
+    }
+
+    /// The next caller of the queue goes on. If there is none, a lock that waited for this one is released.
+    pub(crate) fn leave<E>(self, client: &mut Client<'_, E>) {
+        client.key.queue.leave(self.ticket, self.is_served, &mut client.all_keys.tickets, client.now);
+        if client.key.queue.is_empty() {
+            client.key.releases.decline();
+        }
+    }
+
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.ticket
+    }
+
+    pub(crate) fn has_waited(&self) -> bool {
+        self.has_waited
+    }
+
+    /// Returns whether this is its first wait.
+    pub(crate) fn begin_wait(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_waited, true)
+    }
+
+    pub(crate) fn served(&mut self) {
+        self.is_served = true;
+    }
+
+    /// `period`: the caller's time between two reads. `wants_news`: it may get its answer from a request of the head, so
+    /// it is woken after each one. All others sleep until they are the head.
+    pub(crate) fn position<E>(&self, period: Duration, wants_news: bool, client: &mut Client<'_, E>) -> Position {
+        let queue = &mut client.key.queue;
+        if !queue.is_head(self.ticket) {
+            if wants_news {
+                queue.listen(self.ticket);
+            }
+            return Position::Behind;
+        }
+        let is_passed_on = client.key.releases.offer() == Some(Offer::Open);
+        let Some(held_since) = client.held_since.filter(|_| !is_passed_on) else { return Position::Head };
+        // The release of the own holder wakes this waiter, so a read would show nothing new. But that holder may also lose
+        // its lease, so the waiter does read during a hold that is longer than a period.
+        let reads_from = held_since.after(period);
+        if client.now >= reads_from {
+            return Position::Head;
+        }
+        // The holder's claim was answered, which shows those behind that the store works and the lock is held.
+        let is_reported = matches!(queue.progress(), Some(Progress::Answered(at)) if *at >= held_since);
+        if !is_reported {
+            queue.report(Progress::Answered(held_since), &mut client.all_keys.tickets);
+        }
+        Position::BehindOwnHolder(reads_from)
+    }
+
+    /// The head is about to send a request. Returns whether another caller has become the head instead.
+    pub(crate) fn gives_way<E>(&self, client: &mut Client<'_, E>) -> bool {
+        client.key.queue.replace_head(&mut client.all_keys.tickets, client.now)
+    }
+
+    /// Whether this client has released the lock since the last call, or is passing it on.
+    pub(crate) fn take_own_release<E>(&mut self, client: &Client<'_, E>) -> bool {
+        let releases = &client.key.releases;
+        let has_released = std::mem::replace(&mut self.releases_over, releases.over) != releases.over;
+        has_released || releases.offer() == Some(Offer::Open)
+    }
+
+    /// The releases so far are no news, because the last one has taken back a claim of this very caller.
+    pub(crate) fn ignore_releases<E>(&mut self, client: &Client<'_, E>) {
+        self.releases_over = client.key.releases.over;
+    }
+
+    /// A response has shown the record, which this client does not hold. Returns when to read it early. `choices`: for how
+    /// many locks the caller waits.
+    pub(crate) fn observed<E>(&self, poll: Duration, choices: u8, client: &mut Client<'_, E>) -> Option<Moment> {
+        let KnownKey { observation, contention, .. } = client.key;
+        let wanted = contention.observed(observation, client.now, poll, client.random.contention())?;
+        Some(client.now.after(wanted.since(client.now) * read_rarity(choices)))
+    }
+
+    /// Tells the waiters behind this one that the store has answered.
+    pub(crate) fn report_answer<E>(&self, client: &mut Client<'_, E>) {
+        client.key.queue.report(Progress::Answered(client.now), &mut client.all_keys.tickets);
+    }
+
+    /// Tells the waiters behind this one why the store is of no use at present.
+    pub(crate) fn report_failure<E: RequestError>(&self, failure: &Failure<E>, client: &mut Client<'_, E>) {
+        // Other failures may be about the settings of this caller. The next one finds out for itself.
+        if failure.is_transient() && !matches!(failure, Failure::NotFree) {
+            client.key.queue.report(Progress::Failed(failure.clone()), &mut client.all_keys.tickets);
+        }
+    }
+
+    /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.
+    pub(crate) fn failure_ahead<E: Clone>(&self, timing: HolderTiming, client: &Client<'_, E>) -> Option<Failure<E>> {
+        // No waiter pauses for longer between two reads.
+        let lately = MOST_PAUSE.max(timing.lease).saturating_add(timing.late);
+        match client.key.queue.progress() {
+            Some(Progress::Answered(at)) if client.now.since(*at) <= lately => None,
+            Some(Progress::Failed(failure)) => Some(failure.clone()),
+            Some(Progress::Answered(_)) | None => Some(Failure::TooSlow),
+        }
+    }
+}
