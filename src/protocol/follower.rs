@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::types::{Consistency, FirstSeen, Moment, ObservedRecord, ReadResult, ReceivedAt, SentAt, Version, Writer};
+use super::types::{
+    Consistency, FirstSeen, Moment, ObservedRecord, Plan, ReadResult, ReceivedAt, SentAt, Version, Writer,
+};
 
 /// How many versions before the latest are remembered, to recognise stale reads.
 const MAX_OLDER: usize = 16;
@@ -36,7 +38,18 @@ enum Latest {
     Record {
         observed: ObservedRecord,
         first_seen: FirstSeen,
+        /// The record shows a lease of this very client, which has ended for good. See [`Observation::pass_on`].
+        is_passed_on: bool,
     },
+}
+
+/// A lease of this client, as its latest acknowledged write has left it in the record.
+#[derive(Debug, Clone)]
+pub(super) struct OwnLease {
+    pub(super) version: Version,
+    pub(super) lease: Duration,
+    /// `None` if the record has no token of this lease.
+    pub(super) token: Option<u64>,
 }
 
 /// A lease that was seen held: since when its version is known, and how long followers wait for its holder.
@@ -122,6 +135,28 @@ impl Observation {
         }
     }
 
+    /// R7: the work under this lease has ended, and its holder will not renew it. The record still shows it as held, and
+    /// other clients must go by that. But this client knows better, and may claim that very version at once.
+    pub(super) fn pass_on(&mut self, own: OwnLease, now: Moment) {
+        let first_seen = FirstSeen::at_response(ReceivedAt(self.known_since(&own.version).unwrap_or(now)));
+        let OwnLease { version, lease, token } = own;
+        // No further write is planned. An instruction may have come since the last one, and would refuse the claim.
+        let (plan, instructions) = (Plan::default(), None);
+        let observed =
+            ObservedRecord { version, lease, released: false, writer: Writer::Ours, token, plan, instructions };
+        self.replace(Latest::Record { observed, first_seen, is_passed_on: true });
+    }
+
+    /// The record, if its lease may be in use, and since when its version is known.
+    fn in_use(&self) -> Option<(&ObservedRecord, Moment)> {
+        match &self.latest {
+            Some(Latest::Record { observed, first_seen, is_passed_on: false }) if !observed.released => {
+                Some((observed, first_seen.moment()))
+            }
+            Some(Latest::Record { .. } | Latest::Absent(_) | Latest::Malformed(_)) | None => None,
+        }
+    }
+
     /// The clock went back, so nobody knows how long the record has been unchanged. The wait for its lease starts again
     /// (R2).
     pub(crate) fn restart_wait(&mut self, now: Moment) {
@@ -142,11 +177,10 @@ impl Observation {
     /// The lease that was last seen held, as far as it is known.
     fn last_lease(&self) -> Lease {
         match &self.latest {
-            Some(Latest::Record { observed, first_seen }) if !observed.released => {
-                Lease { seen: first_seen.moment(), wait: lease_to_wait(observed) }
-            }
             Some(Latest::Absent(lease) | Latest::Malformed(lease)) => *lease,
-            Some(Latest::Record { .. }) | None => Lease::default(),
+            Some(Latest::Record { .. }) | None => self
+                .in_use()
+                .map_or_else(Lease::default, |(observed, seen)| Lease { seen, wait: lease_to_wait(observed) }),
         }
     }
 
@@ -171,20 +205,21 @@ impl Observation {
     }
 
     fn observe_record(&mut self, observed: ObservedRecord, received: ReceivedAt, settles: bool) -> ObserveOutcome {
-        if let Some(Latest::Record { observed: known, first_seen }) = &mut self.latest
+        if let Some(Latest::Record { observed: known, first_seen, is_passed_on }) = &mut self.latest
             && known.version == observed.version
         {
             // R2: for the same version the wait goes on. Third-party clients and operators release without a new
             // version.
-            if *known == observed {
+            if *known == observed && !*is_passed_on {
                 self.doubtful = false;
                 return ObserveOutcome::Same;
             }
-            if known.released && !observed.released && !settles {
+            let was_free = known.released || *is_passed_on;
+            if was_free && !observed.released && !settles {
                 return self.doubt();
             }
             let first_seen = *first_seen;
-            return self.replace(Latest::Record { observed, first_seen });
+            return self.replace(Latest::Record { observed, first_seen, is_passed_on: false });
         }
         let regressed = trusted_token(&observed).filter(|found| *found < self.token_floor);
         // Versions never recur and tokens never fall, so such an answer is stale. If a strong read confirms it, the
@@ -194,7 +229,8 @@ impl Observation {
             return self.doubt();
         }
         let floor = self.token_floor;
-        let outcome = self.replace(Latest::Record { observed, first_seen: FirstSeen::at_response(received) });
+        let first_seen = FirstSeen::at_response(received);
+        let outcome = self.replace(Latest::Record { observed, first_seen, is_passed_on: false });
         regressed.map_or(outcome, |found| ObserveOutcome::TokenRegressed { floor, found })
     }
 
@@ -238,9 +274,9 @@ impl Observation {
             Some(Latest::Record { observed, .. }) if observed.writer == Writer::Newer => {
                 Verdict::Blocked(Obstacle::NewerFormat)
             }
-            Some(Latest::Record { observed, first_seen }) => {
+            Some(Latest::Record { observed, first_seen, .. }) => {
                 let expires = first_seen.moment().after(lease_to_wait(observed));
-                if !observed.released && now < expires {
+                if self.in_use().is_some() && now < expires {
                     Verdict::HeldUntil(expires)
                 } else if observed.is_paused() {
                     Verdict::Paused
@@ -268,18 +304,12 @@ impl Observation {
 
     /// When the observed lease is over, if the record was held.
     pub(crate) fn held_until(&self) -> Option<Moment> {
-        match &self.latest {
-            Some(Latest::Record { observed, .. }) if !observed.released => Some(self.last_lease().end()),
-            Some(Latest::Record { .. } | Latest::Absent(_) | Latest::Malformed(_)) | None => None,
-        }
+        self.in_use().map(|_| self.last_lease().end())
     }
 
     /// How long a follower waits for the holder, if the record was held.
     pub(crate) fn wait(&self) -> Option<Duration> {
-        match &self.latest {
-            Some(Latest::Record { observed, .. }) if !observed.released => Some(lease_to_wait(observed)),
-            Some(Latest::Record { .. } | Latest::Absent(_) | Latest::Malformed(_)) | None => None,
-        }
+        self.in_use().map(|(observed, _)| lease_to_wait(observed))
     }
 
     /// Whether the next read must be strongly consistent, since an answer contradicted what is known.
@@ -322,12 +352,7 @@ impl Observation {
 
     /// The record, if this crate holds it, and since when this version is known.
     pub(super) fn held(&self) -> Option<(&ObservedRecord, Moment)> {
-        match &self.latest {
-            Some(Latest::Record { observed, first_seen }) if !observed.released && observed.writer == Writer::Ours => {
-                Some((observed, first_seen.moment()))
-            }
-            Some(Latest::Record { .. } | Latest::Absent(_) | Latest::Malformed(_)) | None => None,
-        }
+        self.in_use().filter(|(observed, _)| observed.writer == Writer::Ours)
     }
 
     /// The owner name of the candidate that was to lead next, once the term before is released. After an expired lease
@@ -344,7 +369,9 @@ impl Observation {
     /// Since when this version is known, if it is the latest.
     pub(crate) fn known_since(&self, version: &Version) -> Option<Moment> {
         match &self.latest {
-            Some(Latest::Record { observed, first_seen }) if observed.version == *version => Some(first_seen.moment()),
+            Some(Latest::Record { observed, first_seen, .. }) if observed.version == *version => {
+                Some(first_seen.moment())
+            }
             Some(Latest::Record { .. } | Latest::Absent(_) | Latest::Malformed(_)) | None => None,
         }
     }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::client::{Client, KnownKey};
 use super::end_reason::ReleaseOutcome;
+use super::follower::OwnLease;
 use super::holder::{Holder, Phase};
 use super::releases::Offer;
-use super::types::{Consistency, ObservedRecord, Plan, ReadResult, ReceivedAt, SentAt, Writer};
 
 /// What the release of a lock needs to know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -43,16 +43,8 @@ impl LockRelease {
         let is_wanted = !queue.is_empty() && !client.is_closing && !yields && !is_open_turn;
         let replaceable = holder.replaceable(now).filter(|_| is_wanted && policy.is_plain && !releases.has_offer());
         let Some(version) = replaceable.cloned() else { return Self { policy, yields, is_offered: false } };
-        let as_released = ObservedRecord {
-            version: version.clone(),
-            lease: holder.timing().lease,
-            released: true,
-            writer: Writer::Ours,
-            token: policy.token,
-            plan: Plan::default(),
-            instructions: None,
-        };
-        observation.observe(ReadResult::Record(as_released), SentAt(now), ReceivedAt(now), Consistency::Strong);
+        observation
+            .pass_on(OwnLease { version: version.clone(), lease: holder.timing().lease, token: policy.token }, now);
         contention.passed_on(observation, now);
         holder.release_at(now.after(contention.claim_time().min(holder.timing().late)));
         releases.open_offer(version);
