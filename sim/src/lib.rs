@@ -6,6 +6,10 @@
 // `cargo test --doc` ignores `doctest = false`. The examples of the included modules need the published crate.
 #![cfg(not(doctest))]
 
+// `.cargo/config.toml` switches them on for this package in every profile.
+#[cfg(not(debug_assertions))]
+compile_error!("the state machines check their invariants only with debug assertions");
+
 #[cfg(not(feature = "mutants"))]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../src/protocol/mod.rs"]

@@ -205,8 +205,10 @@ pub(crate) const fn on(_: Mutant) -> bool {
     false
 }
 
+#[cfg(all(test, feature = "mutants"))]
+pub(crate) use switch::run_asserted;
 #[cfg(feature = "mutants")]
-pub(crate) use switch::{on, run_with};
+pub(crate) use switch::{asserts, on, run_with};
 
 #[cfg(feature = "mutants")]
 mod switch {
@@ -216,18 +218,32 @@ mod switch {
 
     thread_local! {
         static ACTIVE: Cell<Option<Mutant>> = const { Cell::new(None) };
+        static ASSERTS: Cell<bool> = const { Cell::new(true) };
+    }
+
+    /// Whether the core panics at a broken invariant. `sim/mutants/Unasserted.diff` makes it ask.
+    pub(crate) fn asserts() -> bool {
+        ASSERTS.get()
     }
 
     pub(crate) fn on(mutant: Mutant) -> bool {
         ACTIVE.get() == Some(mutant)
     }
 
-    /// Runs `work` on this thread with one rule broken.
+    /// Runs `work` on this thread with one rule broken. The core does not check itself meanwhile, so that the checks of
+    /// the simulators show what they find without its help.
     pub(crate) fn run_with<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
+        ASSERTS.set(false);
+        run_asserted(mutant, work)
+    }
+
+    /// The same, but the core checks its invariants.
+    pub(crate) fn run_asserted<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
         struct Restore;
         impl Drop for Restore {
             fn drop(&mut self) {
                 ACTIVE.set(None);
+                ASSERTS.set(true);
             }
         }
         ACTIVE.set(Some(mutant));

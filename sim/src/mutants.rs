@@ -123,6 +123,7 @@ pub(crate) fn text(detections: &[Detection]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mutant::run_asserted;
 
     #[test]
     fn simulator_detects_every_broken_rule() {
@@ -130,5 +131,26 @@ mod tests {
         println!("{}", text(&detections));
         let unexpected: Vec<_> = detections.iter().filter(|detection| !detection.is_expected()).collect();
         assert!(unexpected.is_empty(), "{unexpected:#?}");
+    }
+
+    /// A panic ends the run, so an assertion that fires in the oracle's seed has come first too.
+    #[test]
+    fn assertions_catch_broken_rules_before_the_oracle() {
+        for (mutant, invariant) in [
+            (Mutant::DeadlineFromResponse, "R1: work must stop before the lease in the record is over"),
+            (Mutant::LeaseNotLowered, "R1: "),
+            (Mutant::ReleaseBeforeWorkEnds, "I5: nothing is released while work runs"),
+            (Mutant::DrainWithoutBound, "R7: a drain has an end"),
+            (Mutant::ReviveAfterDeadline, "R8: a lease goes through its phases in order"),
+            (Mutant::HandedOutUnsealed, "R6: a token is sealed before its use"),
+        ] {
+            let (by_oracle, _) = search(0..SEEDS, threads(), broken(mutant, swarm)).map(drop).expect_err("a finding");
+            let panic_of = |seed| std::panic::catch_unwind(|| run_asserted(mutant, || swarm(seed, false))).err();
+            let first = (0..=by_oracle).find_map(|seed| Some((seed, panic_of(seed)?)));
+            let (by_assertion, panic) = first.unwrap_or_else(|| panic!("{mutant:?}: the oracle came first"));
+            let message = panic.downcast_ref::<String>().expect("a message");
+            println!("{mutant:?}: seed {by_assertion} by an assertion, seed {by_oracle} by the oracle: {message}");
+            assert!(message.starts_with(&format!("broken invariant: {invariant}")), "{mutant:?}: {message}");
+        }
     }
 }

@@ -23,6 +23,7 @@ mod third_party;
 mod world;
 
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -80,7 +81,13 @@ pub(crate) fn search_seeds<T: Default + Send, E: Send>(
                     if seed >= seeds.end {
                         break;
                     }
-                    match run(seed) {
+                    let result = catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
+                        // The core has found one of its invariants broken, and has said which.
+                        next.store(seeds.end, Ordering::Relaxed);
+                        eprintln!("SEED={seed} panics");
+                        resume_unwind(panic)
+                    });
+                    match result {
                         Ok(result) => add(&mut mine, &result),
                         Err(error) => {
                             // No later seed is started. A lower one that still runs may replace it.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::release_file::{ReleaseFile, SIZE, StoredRelease, read_at, write_at};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Mark, Moment, Write};
+use crate::protocol::{Mark, Moment, Write, all_poll_within};
 use crate::store::{Key, RecordFields};
 use crate::timing::Timing;
 
@@ -135,7 +135,8 @@ impl CrashFile {
         let mut mark = self.lock()?;
         let release = ReleaseFile::read(self.file()).ok().flatten();
         let found = self.line().ok().and_then(|line| parse(&line));
-        let releases_at = mark.succeed(found, release.is_some(), (timing.poll(), timing.heartbeat()), now);
+        let releases_at =
+            mark.succeed(found, release.is_some(), all_poll_within(timing.poll(), timing.heartbeat()), now);
         self.mark(&mark);
         Some(Left { release: release.zip(releases_at), claims_from: mark.claims_from })
     }

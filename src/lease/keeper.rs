@@ -246,7 +246,7 @@ impl Tasks {
         loop {
             if std::mem::take(&mut started_task) {
                 // All other tasks run between two commands: users that send commands in a loop must not delay a
-                // renewal, which needs several turns.
+                // renewal, whose task must run several times.
                 tokio::task::yield_now().await;
                 self.drop_finished();
             }

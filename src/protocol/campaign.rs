@@ -25,9 +25,10 @@ use super::candidate::{CLAIM_TRIES, Candidate, Next, SLOWDOWN};
 use super::client::{Client, KnownKey};
 use super::end_reason::ReleaseOutcome;
 use super::failure::{ClaimFailure, Failure, RequestError};
-use super::follower::{MAX_TOKEN, ObserveOutcome};
+use super::follower::{MAX_TOKEN, ObserveOutcome, Verdict};
 use super::holder::{Holder, Phase};
 use super::instructions::CandidateNames;
+use super::invariant::invariant;
 use super::pacing::{Patience, Position, Ticket, WaitPolicy, Waiter};
 use super::releases::Offer;
 use super::types::{Consistency, Moment, SentAt, Version};
@@ -165,8 +166,32 @@ impl<E: RequestError> Campaign<E> {
         !matches!(self.stage, Following | HeldBack | Preparing | ReadingFence { .. } | Prepared { .. })
     }
 
-    /// What to do next, while there is no claim. The checks go from what ends the campaign to what only delays it.
+    /// What to do next, while there is no claim.
     pub(crate) fn step(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
+        invariant!(!self.has_claim(), "R7: nothing new begins before the last claim is resolved");
+        let is_held_back = conditions.is_held_back;
+        let step = self.next_step(client, conditions);
+        let claims = matches!(step, CampaignStep::Claim { .. });
+        invariant!(claims == self.has_claim(), "the driver gets each claim that begins");
+        invariant!(!(claims && is_held_back), "I13: a caller has one claim at a time");
+        self.check(client);
+        step
+    }
+
+    /// What is true after each step, with a claim or without.
+    fn check(&self, client: &Client<'_, E>) {
+        invariant!(self.ticket().is_none_or(|ticket| client.key.queue.contains(ticket)), "I12: a waiter is queued");
+        invariant!(!self.is_releasing || client.key.releases.running > 0, "the client counts the release of a claim");
+        invariant!(!self.is_releasing || self.has_claim(), "only a claim is taken back");
+        let needs_fence_record = matches!(
+            self.stage,
+            Stage::ReadingFence { .. } | Stage::Prepared { .. } | Stage::Sealing { .. } | Stage::Sealed { .. }
+        );
+        invariant!(!needs_fence_record || self.policy.tokens == Tokens::FenceRecord, "only a fence record is sealed");
+    }
+
+    /// The checks go from what ends the campaign to what only delays it.
+    fn next_step(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
         // The fence record was read for this very claim. Deciding anew would need another read.
         if let Stage::Prepared { expected, token, seen } = &self.stage
             && !conditions.is_held_back
@@ -191,7 +216,7 @@ impl<E: RequestError> Campaign<E> {
         };
         if self.begin_wait() {
             // From now on the reads of others count for this caller, and the latest one may answer it already.
-            return self.step(client, conditions);
+            return self.next_step(client, conditions);
         }
         CampaignStep::Wait(wakes_at)
     }
@@ -205,7 +230,7 @@ impl<E: RequestError> Campaign<E> {
         let sends_request = !matches!(next, Next::Wait(_));
         if sends_request && self.waiter.as_ref().is_some_and(|waiter| waiter.gives_way(client)) {
             self.stage = Stage::Following;
-            return self.step(client, conditions);
+            return self.next_step(client, conditions);
         }
         let step = self.follow(next, client, conditions);
         // A lock that is being passed on waits for the claim of the head. If none follows now, it is released instead.
@@ -463,6 +488,16 @@ impl<E: RequestError> Campaign<E> {
         client: &mut Client<'_, E>,
         conditions: Conditions<E>,
     ) -> CampaignStep<E> {
+        // Pacing has had its say in this decision, and must not have changed what the observation allows.
+        invariant!(
+            match client.key.observation.verdict(client.now, self.policy.absence()) {
+                Verdict::Free { expected: free } => free == expected,
+                Verdict::Unknown => expected.is_none(),
+                Verdict::HeldUntil(_) | Verdict::Paused | Verdict::Blocked(_) => false,
+            },
+            "R2: a claim replaces a version that is free, or creates the record"
+        );
+        invariant!(token >= client.key.observation.next_token(), "R6: a claim has a token above all that were seen");
         let is_confirmed = self.has_read && self.last_failure.is_none();
         if expected.is_none() && self.policy.lock().creation == Creation::Refused {
             // Neither the cache nor a failed read shows that the record is absent now.
@@ -506,10 +541,12 @@ impl<E: RequestError> Campaign<E> {
 
     /// The fence record has this token, or none.
     pub(crate) fn fence_answered(&mut self, seen: Option<u64>) {
-        if let Stage::ReadingFence { expected, token } = &mut self.stage {
-            let token = seen.map_or(0, |seen| seen.saturating_add(1)).max(*token);
-            self.stage = Stage::Prepared { expected: expected.take(), token, seen };
-        }
+        let Stage::ReadingFence { expected, token } = &mut self.stage else {
+            invariant!(false, "the fence record is read only for a claim that waits for it");
+            return;
+        };
+        let token = seen.map_or(0, |seen| seen.saturating_add(1)).max(*token);
+        self.stage = Stage::Prepared { expected: expected.take(), token, seen };
     }
 
     /// The check of the table or the read of the fence record has failed.
@@ -570,6 +607,12 @@ impl<E: RequestError> Campaign<E> {
         }
         let step = self.next_of_claim(holder, observed, client);
         self.note_releasing(holder.phase() == Phase::Releasing, client);
+        if matches!(step, ClaimStep::HandOut) {
+            let is_sealed = matches!(self.stage, Stage::Sealed { .. });
+            invariant!(holder.phase() == Phase::Holding, "I1: only a lease that is held is handed out");
+            invariant!(is_sealed || self.policy.tokens != Tokens::FenceRecord, "R6: a token is sealed before its use");
+        }
+        self.check(client);
         step
     }
 
@@ -632,7 +675,10 @@ impl<E: RequestError> Campaign<E> {
             | Stage::HeldBack
             | Stage::Preparing
             | Stage::ReadingFence { .. }
-            | Stage::Prepared { .. } => ClaimStep::TryAgain,
+            | Stage::Prepared { .. } => {
+                invariant!(false, "the driver has a holder only while the campaign has a claim");
+                ClaimStep::TryAgain
+            }
         }
     }
 
@@ -684,7 +730,10 @@ impl<E: RequestError> Campaign<E> {
 
     /// The holder has its sealed token, or will get none.
     pub(crate) fn sealed(&mut self, result: Result<(), E>, client: &mut Client<'_, E>) {
-        let Stage::Sealing { began } = self.stage else { return };
+        let Stage::Sealing { began } = self.stage else {
+            invariant!(false, "a seal ends only while the campaign waits for it");
+            return;
+        };
         self.stage = match result {
             Ok(()) => Stage::Sealed { began },
             Err(error) => {

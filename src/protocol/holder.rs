@@ -1,7 +1,8 @@
 //! The holder's side of one acquisition: claim, renew, stop in time, release.
 //!
 //! The driver asks [`Holder::poll`] what to do, sends what [`Holder::begin`] makes, and hands every answer back. The
-//! three parts of this file decide when to write, what an answer proves, and how the lease is given up.
+//! three parts of this file decide when to write, what an answer proves, and how the lease is given up. The invariants are
+//! at its end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::end_reason::ReleaseOutcome;
 use super::instructions::{Instruction, Instructions};
+use super::invariant::invariant;
 use super::pending_writes::PendingWrites;
 use super::retry::Backoff;
 use super::types::{
@@ -39,6 +41,23 @@ pub(crate) enum Phase {
     Releasing,
     /// Final.
     Ended(ReleaseOutcome),
+}
+
+impl Phase {
+    /// Whether one input may lead from this phase to `next`. R8: no way leads back to a lease that is held.
+    fn may_become(self, next: Self) -> bool {
+        match self {
+            _ if self == next => true,
+            Self::Claiming => next != Self::Draining,
+            Self::Holding => !matches!(next, Self::Claiming | Self::Refused),
+            Self::Draining => matches!(next, Self::Lost(_) | Self::Releasing | Self::Ended(_)),
+            Self::Lost(_) => matches!(next, Self::Releasing | Self::Ended(_)),
+            Self::Releasing => matches!(next, Self::Ended(_)),
+            // A release that is late, or is tried again.
+            Self::Ended(_) => next == Self::Releasing,
+            Self::Refused => false,
+        }
+    }
 }
 
 /// What the driver does next.
@@ -268,6 +287,7 @@ impl Holder {
 
     /// What to do now. Ends the lease itself when the deadline has passed.
     pub(crate) fn poll(&mut self, now: Moment) -> Step {
+        let before = self.phase;
         self.expire(now);
         self.note_late(now);
         let step = match self.phase {
@@ -288,6 +308,7 @@ impl Holder {
         if step != Step::Send {
             self.unsent_late_at = Moment::NEVER;
         }
+        self.check(before);
         step
     }
 
@@ -342,6 +363,7 @@ impl Holder {
     /// The clock went back, and how much time has passed is unknown. No deadline can be trusted, so nothing is held, work
     /// has no time left, and no answer to a write in flight changes that (R8, R9).
     pub(crate) fn clock_went_back(&mut self, now: Moment) {
+        let before = self.phase;
         match self.phase {
             Phase::Holding | Phase::Draining => self.phase = Phase::Lost(Loss::ClockWentBack),
             // The claim may be in the record, and no work depends on it yet.
@@ -351,6 +373,7 @@ impl Holder {
         self.deadlines = self.deadlines.map(|_| Deadlines::passed(now));
         self.next_send = now;
         self.lease_over = now.after(self.timing.lease);
+        self.check(before);
     }
 
     /// Makes the write that [`Step::Send`] asked for. `version` must never have been used before.
@@ -358,7 +381,11 @@ impl Holder {
         let kind = match self.phase {
             Phase::Claiming => WriteKind::Claim { token: self.token },
             Phase::Holding | Phase::Draining => WriteKind::Renew,
-            Phase::Releasing | Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => WriteKind::Release,
+            Phase::Releasing => WriteKind::Release,
+            Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => {
+                invariant!(false, "a holder that was refused, or has lost or ended its lease, asks for no write");
+                WriteKind::Release
+            }
         };
         let or_absent = self.pending.expected().is_none() && (kind != WriteKind::Release || self.release_creates);
         let withdrawn_token = (or_absent && kind == WriteKind::Release).then_some(self.token);
@@ -393,6 +420,8 @@ impl Holder {
         // R15: once it was heard, a request refuses nothing more. Otherwise the lease could not be renewed.
         let unless_asked = self.listens && self.asked.is_none() && kind == WriteKind::Renew;
         let (pauses, lease) = (self.pauses, self.timing.lease);
+        invariant!(names.contains(&version), "R3: the condition of a write names its own version");
+        self.check(self.phase);
         Write { kind, version, names, or_absent, withdrawn_token, unless_asked, pauses, lease, plan }
     }
 
@@ -438,6 +467,7 @@ impl Holder {
         // The answer to a write that is not awaited any more is older than what is known.
         let Some(index) = self.in_flight.iter().position(|flight| flight.version == *version) else { return };
         let flight = self.in_flight.remove(index);
+        let before = self.phase;
         self.expire(now);
         match response {
             Response::Applied => self.on_applied(&flight, now, jitter),
@@ -447,7 +477,9 @@ impl Holder {
             // R7: this release has overtaken a claim that creates the record. The next one leaves the record as the two
             // would have in their order, which refuses the claim however late it arrives.
             Response::Refused(ReadResult::Absent) if !flight.creates && self.takes_creation_back() => {
-                (self.release_creates, self.release_tried, self.next_send) = (true, false, now);
+                self.release_creates = true;
+                self.release_tried = false;
+                self.next_send = now;
             }
             Response::Refused(seen) => {
                 self.on_evidence(seen, now, jitter);
@@ -465,6 +497,7 @@ impl Holder {
         if self.in_flight.is_empty() {
             self.pending.forget_overwritten();
         }
+        self.check(before);
     }
 
     /// The store has rejected every attempt at the write of this version. That is a miss, which has left nothing behind.
@@ -485,6 +518,7 @@ impl Holder {
         if !std::mem::take(&mut self.reading) {
             return;
         }
+        let before = self.phase;
         // After a read, conditions name only the latest writes. Earlier ones are still remembered, and a refusal that
         // shows one of them is adopted (R4).
         match seen {
@@ -495,6 +529,7 @@ impl Holder {
             Some(seen) => self.on_evidence(seen, now, jitter),
             None => self.on_miss(true, now, jitter),
         }
+        self.check(before);
     }
 
     fn on_applied(&mut self, flight: &WriteInFlight, now: Moment, jitter: f64) {
@@ -701,6 +736,7 @@ impl Holder {
     /// Work has ended or was dropped. Nothing of this lease is valid from here on (R8), so it is released (I5). A claim
     /// that is given up ends here too.
     pub(crate) fn work_ended(&mut self, now: Moment) {
+        let before = self.phase;
         match self.phase {
             Phase::Claiming if !self.may_be_applied() => self.phase = Phase::Refused,
             // The record holds nothing of this acquisition any more.
@@ -712,6 +748,7 @@ impl Holder {
             }
             Phase::Releasing | Phase::Refused | Phase::Ended(_) => {}
         }
+        self.check(before);
     }
 
     /// R7: the version that a claim of this client may replace instead of the release. The work has ended while the lease
@@ -730,6 +767,10 @@ impl Holder {
 
     /// A claim of this client has replaced the [`replaceable`](Self::replaceable) version, as it would have a release.
     pub(super) fn replaced(&mut self) {
+        invariant!(
+            matches!(self.phase, Phase::Releasing | Phase::Ended(_)),
+            "R7: only a lease that has ended is passed on"
+        );
         self.phase = Phase::Ended(ReleaseOutcome::Released);
     }
 
@@ -756,7 +797,8 @@ impl Holder {
         // A release names the writes in flight and needs no answer to them. They must not be sent again.
         self.in_flight.clear();
         self.reading = false;
-        (self.next_send, self.unsent_late_at) = (now, Moment::NEVER);
+        self.next_send = now;
+        self.unsent_late_at = Moment::NEVER;
         self.misses = 0;
     }
 
@@ -789,5 +831,28 @@ impl Holder {
             self.next_send = now;
             self.misses = 0;
         }
+    }
+}
+
+impl Holder {
+    /// What is true after each input. `before` is the phase in which that input came.
+    fn check(&self, before: Phase) {
+        invariant!(before.may_become(self.phase), "R8: a lease goes through its phases in order, and is never revived");
+        invariant!(self.in_flight.len() <= MAX_IN_FLIGHT, "R11: a lease has two writes in flight at most");
+        invariant!(self.phase != Phase::Claiming || self.deadlines.is_none(), "R1: a claim has no deadline yet");
+        if !matches!(self.phase, Phase::Holding | Phase::Draining) {
+            return;
+        }
+        invariant!(self.pending.expected().is_some(), "R3: a held lease has an acknowledged version");
+        let Some(Deadlines { held, hard }) = self.deadlines else {
+            invariant!(false, "R1: a held lease has a deadline");
+            return;
+        };
+        invariant!(held <= hard, "R7: validity ends no later than the time that work has to stop");
+        invariant!(hard.moment() <= self.lease_over, "R1: work must stop before the lease in the record is over");
+        invariant!(
+            self.pending.open().iter().all(|open| held <= Deadlines::from_send(open.sent, open.timing).held),
+            "R1: the deadline allows for each write that may still be applied"
+        );
     }
 }

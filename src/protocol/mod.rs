@@ -37,6 +37,8 @@
 //!
 //! All three kinds repeat a failed request by [`Retry`], with the pauses of a [`Backoff`].
 //!
+//! In debug builds the state machines check their [invariants](invariant!) after each input.
+//!
 //! Comments name rules (R1 …) and invariants (I1 …) by their numbers in `docs/rules.md`.
 //!
 //! The two rules for clocks have two types: [`HeldUntil`] is made only from a send time, [`FirstSeen`] only from a
@@ -52,6 +54,7 @@ mod failure;
 mod follower;
 mod holder;
 mod instructions;
+mod invariant;
 mod leftovers;
 mod lock_release;
 mod pacing;
@@ -74,6 +77,7 @@ pub(crate) use follower::*;
 pub(crate) use holder::*;
 pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
+pub(crate) use invariant::{broken, invariant};
 pub(crate) use leftovers::{CreatingWrites, Sweep};
 pub(crate) use lock_release::{LockRelease, ReleasePolicy};
 pub(crate) use pacing::*;

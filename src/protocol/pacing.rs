@@ -27,8 +27,8 @@ pub(crate) use contention::SETTLED;
 pub(super) use contention::{Contention, EarlyReads};
 pub(super) use patience::Patience;
 pub(crate) use patience::WaitPolicy;
-pub(crate) use poll_schedule::MOST_PAUSE;
-pub(super) use poll_schedule::{PollSchedule, all_poll_within};
+pub(super) use poll_schedule::PollSchedule;
+pub(crate) use poll_schedule::{MOST_PAUSE, all_poll_within};
 #[allow(unused_imports, reason = "the simulator checks the order of a queue by it")]
 pub(crate) use queue::OVERLOADED_AFTER;
 pub(crate) use queue::Ticket;

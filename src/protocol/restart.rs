@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use super::pacing::all_poll_within;
 use super::types::Moment;
 
 /// Crashes of a holder that follow each other within this time are a crash loop.
@@ -30,11 +29,13 @@ pub(crate) struct Mark {
 impl Mark {
     /// This process has just locked a file with the mark `found`, and with a release if `was_holder`. It takes over what is
     /// known of crashes. Returns when the release may be sent, or `None` if it must not be.
+    ///
+    /// All other candidates read the record once in `others_read_within`.
     pub(crate) fn succeed(
         &mut self,
         found: Option<Self>,
         was_holder: bool,
-        (poll, heartbeat): (Duration, Duration),
+        others_read_within: Duration,
         now: Moment,
     ) -> Option<Moment> {
         // A process can lock a file again through another handle of it.
@@ -42,7 +43,7 @@ impl Mark {
         (self.last_crash, self.claims_from) = (dead.last_crash, dead.claims_from);
         let releases_at = was_holder.then(|| now.after(dead.settle))?;
         if self.last_crash.replace(now).is_some_and(|before| now.since(before) < CRASH_LOOP) {
-            self.claims_from = releases_at.after(all_poll_within(poll, heartbeat).saturating_mul(2));
+            self.claims_from = releases_at.after(others_read_within.saturating_mul(2));
         }
         Some(releases_at)
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::end_reason::EndReason;
 use super::holder::{Holder, Phase};
+use super::invariant::invariant;
 use super::types::{Loss, Moment};
 
 /// How long a process that is about to be aborted has to log the reason. Less than the shortest guard time, which is
@@ -188,6 +189,34 @@ impl Term {
     /// One call never both cancels the token and begins the release: `work` is read again in between, because work that
     /// began while the token was still open has to be waited for (I5).
     pub(crate) fn step(&mut self, holder: &mut Holder, work: Work, now: Moment) -> Act {
+        let before = holder.phase();
+        let act = self.next_act(holder, work, now);
+        self.check(before, holder, work, act, now);
+        act
+    }
+
+    /// What is true after each step. `before` is the phase of the holder before it.
+    fn check(&self, before: Phase, holder: &Holder, work: Work, act: Act, now: Moment) {
+        let was_handed_out = matches!(before, Phase::Holding | Phase::Draining | Phase::Lost(_));
+        if was_handed_out && holder.phase() == Phase::Releasing {
+            invariant!(!work.in_progress, "I5: nothing is released while work runs");
+            invariant!(
+                before != Phase::Holding,
+                "I5: work is told to stop in an earlier step than that of the release"
+            );
+            invariant!(act == Act::EndValidity, "R8: validity ends when the release begins");
+        }
+        if act == Act::Wait {
+            invariant!(holder.held_until().is_none_or(|until| now < until), "R8: no lease is held past its deadline");
+            invariant!(self.lost || !matches!(holder.phase(), Phase::Lost(_)), "R7: work is told of a loss at once");
+        }
+        if act == Act::Wait && Self::is_draining(holder) {
+            invariant!(self.drain_ends(holder).is_some_and(|until| now < until), "R7: a drain has an end");
+        }
+        invariant!(!self.aborting || self.policy.on_drain_timeout == OnDrainTimeout::Abort, "an abort was asked for");
+    }
+
+    fn next_act(&mut self, holder: &mut Holder, work: Work, now: Moment) -> Act {
         // The driver may have been woken by the deadline itself: it is acted on before anything is awaited.
         holder.expire(now);
         let act = match holder.phase() {

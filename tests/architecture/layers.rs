@@ -354,6 +354,49 @@ fn modules_use_only_lower_layers() {
     assert!(checked > 150, "{checked} uses of other modules: does the check still find them?");
 }
 
+/// The files of the protocol that combine safety and pacing. Every other file outside of `pacing` counts as safety code,
+/// also a new one.
+const USE_PACING: &[&str] = &["campaign", "candidate", "choice", "client", "lock_release", "mod", "pacing"];
+
+/// The uses by which safety code reaches pacing, directly or through a file that uses it.
+fn pacing_in_safety_code(root: &Path) -> Vec<String> {
+    let may_pace = |file: &str| file.strip_prefix("protocol/").map(|file| USE_PACING.contains(&module_of(file)));
+    let safety = uses(root).into_iter().filter(|(file, _)| may_pace(file) == Some(false));
+    let wrong_uses = |(file, used): (String, BTreeSet<String>)| {
+        let pacing = used.into_iter().filter(|other| may_pace(other) == Some(true));
+        pacing.map(move |other| format!("{file} uses {other}"))
+    };
+    safety.flat_map(wrong_uses).collect()
+}
+
+#[test]
+fn safety_code_uses_no_pacing() {
+    assert_eq!(pacing_in_safety_code(&sources()), [] as [String; 0]);
+}
+
+/// Tests the check, on a copy of the real protocol.
+#[test]
+fn pacing_in_safety_code_is_found() {
+    let root = tempfile::tempdir().unwrap();
+    let copy_of = |file: &Path| root.path().join(file.strip_prefix(sources()).unwrap());
+    fs::write(root.path().join("lib.rs"), "mod protocol;\n").unwrap();
+    for file in crate::files("src/protocol") {
+        fs::create_dir_all(copy_of(&file).parent().unwrap()).unwrap();
+        fs::copy(&file, copy_of(&file)).unwrap();
+    }
+    for (file, line, used) in [
+        ("holder", "use super::pacing::Rank;", "pacing/urgency"),
+        ("follower", "use super::Sockets;", "pacing/sockets"),
+        ("term", "fn f() { crate::protocol::pacing::MOST_PAUSE; }", "pacing/poll_schedule"),
+        ("seal", "use super::candidate::Candidate;", "candidate"),
+    ] {
+        let original = sources().join(format!("protocol/{file}.rs"));
+        fs::write(copy_of(&original), fs::read_to_string(&original).unwrap() + line).unwrap();
+        assert_eq!(pacing_in_safety_code(root.path()), [format!("protocol/{file}.rs uses protocol/{used}.rs")]);
+        fs::copy(&original, copy_of(&original)).unwrap();
+    }
+}
+
 #[test]
 fn no_files_use_each_other() {
     let uses = uses(&sources());

@@ -105,6 +105,10 @@ impl<F> Queue<F> {
         }
     }
 
+    pub(crate) fn contains(&self, ticket: Ticket) -> bool {
+        self.0.as_ref().is_some_and(|waiters| waiters.all.contains_key(&ticket))
+    }
+
     pub(crate) fn is_head(&self, ticket: Ticket) -> bool {
         self.0.as_ref().is_some_and(|waiters| waiters.head == ticket)
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::recent::Longest;
 use super::resends::Delays;
 use super::urgency::{Rank, Urgency};
+use crate::protocol::invariant::invariant;
 use crate::protocol::types::Moment;
 
 /// How many attempts may be in flight.
@@ -133,6 +134,7 @@ impl Sockets {
             self.waiting.insert(socket);
             self.serve(now);
         }
+        self.check(socket);
         socket
     }
 
@@ -155,6 +157,7 @@ impl Sockets {
         }
         let socket = self.issue(first.rank, first.lease_ends);
         self.further.insert(socket, now);
+        self.check(socket);
         Some(socket)
     }
 
@@ -173,6 +176,24 @@ impl Sockets {
             self.remove(socket);
             self.serve(now);
         }
+        invariant!(self.state(socket) == SocketState::Closed, "a closed socket takes no room");
+        self.check(socket);
+    }
+
+    /// What is true after each input. It looks at no other socket than that of the input, since there may be thousands.
+    fn check(&self, socket: Socket) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let (firsts, further) = (self.firsts.len(), self.further.len());
+        invariant!(self.locks <= self.limits.locks, "R11: locks leave sockets for leaders");
+        invariant!(firsts <= self.limits.firsts + LEADERS_RESERVE, "R11: first attempts stay within their limit");
+        invariant!(further <= self.limits.further, "R11: further attempts stay within their limit");
+        invariant!(firsts + further <= self.limits.all, "R11: a client opens no more sockets than it promises");
+        invariant!(self.locks <= firsts, "only first attempts count as those of locks");
+        let places =
+            [self.waiting.contains(&socket), self.firsts.contains_key(&socket), self.further.contains_key(&socket)];
+        invariant!(places.into_iter().filter(|is_there| *is_there).count() <= 1, "a socket has one state");
     }
 
     fn issue(&mut self, rank: Rank, lease_ends: Moment) -> Socket {

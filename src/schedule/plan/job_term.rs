@@ -11,6 +11,7 @@ use super::occurrence::Occurrence;
 use super::planner::{Plan, Planner};
 use super::policy::{Overlap, Policy};
 use super::timetable::Timetable;
+use crate::protocol::invariant;
 
 /// What the leader has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,6 +145,40 @@ impl JobTerm {
 
     /// The next step. Call it again after each step, until it returns [`Step::Done`] or [`Step::Retire`].
     pub(crate) fn next(&mut self, control: &JobControl, now: Timestamp) -> Step {
+        let step = self.next_step(control, now);
+        self.check(&step);
+        step
+    }
+
+    /// What is true of each step.
+    fn check(&self, step: &Step) {
+        let token = self.planner.token;
+        match step {
+            Step::Start(run) => {
+                let is_recorded = |state: &JobState| state.token <= token && state.open.contains(run);
+                invariant!(
+                    self.record.as_ref().is_some_and(is_recorded),
+                    "S1: the record shows a run before it starts"
+                );
+                invariant!(run.token == Some(token), "S1: a leader starts only its own runs");
+                invariant!(!self.is_ending || self.overtime.is_some(), "S5: no run starts while the term ends");
+            }
+            Step::Write(next) => {
+                invariant!(next.token == token, "S1: a write carries this leader's token");
+                invariant!(
+                    self.record.as_ref().is_some_and(|state| state.token <= token),
+                    "S1: a deposed leader is silent"
+                );
+            }
+            Step::Cancel(occurrence) | Step::Abort(occurrence) => {
+                invariant!(self.runs.contains_key(occurrence), "S8: only a run of this process is told to stop");
+            }
+            Step::Retire => invariant!(self.runs.is_empty(), "S4: a job retires only after its runs"),
+            Step::Read | Step::Wait(_) | Step::Done => {}
+        }
+    }
+
+    fn next_step(&mut self, control: &JobControl, now: Timestamp) -> Step {
         if self.may_retire() {
             return Step::Retire;
         }
@@ -184,7 +219,7 @@ impl JobTerm {
                 }
                 Some(local @ LocalRun::Interrupted) => {
                     *local = LocalRun::Ended(RunOutcome::Cancelled, None);
-                    return self.next(control, now);
+                    return self.next_step(control, now);
                 }
                 None if !run.is_in_progress() => {
                     let mut state = state.clone();

@@ -11,6 +11,7 @@ use super::job_state::{JobState, Missed, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
 use super::policy::{CatchUp, Delivery, Overlap, Policy};
 use super::timetable::{Gap, Timetable, just_before};
+use crate::protocol::invariant;
 
 /// One decision leaves out at most this many occurrences, so that it takes milliseconds even after a long outage. The
 /// next one continues.
@@ -63,7 +64,26 @@ pub(crate) struct Planner {
 impl Planner {
     /// The next thing to do. Call it again after each plan, until it returns [`Plan::Wait`].
     pub(crate) fn plan(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
-        self.without_gaps(state).decide(state, control, now)
+        let plan = self.without_gaps(state).decide(state, control, now);
+        if let Plan::Write(next) = &plan {
+            self.check(state, next, control);
+        }
+        plan
+    }
+
+    /// What is true of each plan that replaces `state` by `next`. It assumes nothing of `state`, which the table holds.
+    fn check(&self, state: &JobState, next: &JobState, control: &JobControl) {
+        let was_in_progress = |run: &OpenRun| state.open.iter().any(|old| old.is_in_progress() && old == run);
+        let started = || next.open.iter().filter(|run| run.is_in_progress() && !was_in_progress(run));
+        let is_requested = |run: &OpenRun| matches!(run.occurrence, Occurrence::Triggered(_));
+        invariant!(started().all(|run| run.token == Some(self.token)), "S1: a run starts under this leader's token");
+        invariant!(started().count() <= 1, "S2: a plan starts one run at most");
+        invariant!(
+            started().count() == 0 || self.may_run(state),
+            "S4: a run starts only if the policy has room for it"
+        );
+        invariant!(!control.is_paused || started().all(is_requested), "S5: a paused job runs only on request");
+        invariant!(next.served >= state.served, "S2: a request that was served stays so");
     }
 
     /// What a leader does that starts no runs of the job, because it has been draining since this time. No other process

@@ -10,7 +10,7 @@ use super::ownership::{Intent, Ownership};
 use super::requests::{Request, Requests, Response, spacing, urgent_period};
 use super::runs::Runs;
 use super::watch::Watch;
-use crate::protocol::{EndReason, Moment};
+use crate::protocol::{EndReason, Moment, invariant};
 
 /// A member without shards assigns none until no other has joined for this many polls. Otherwise the first member
 /// after a cold start or an outage would start them all.
@@ -198,6 +198,7 @@ impl Member {
             self.runs.stop(self.own.surplus(), EndReason::HandedOff, &mut self.own, now);
         }
         self.runs.step(&mut self.own, now);
+        self.check();
         acts.append(&mut self.runs.acts);
         acts.extend(self.watch.step(&self.own, now).map(Act::Watch));
         if let Some(exit) = self.exit.filter(|_| self.own.is_closed() && !self.own.has_work()) {
@@ -211,6 +212,13 @@ impl Member {
         let timers = [self.active_at, self.assign_at, self.balance_at, self.close_at, self.give_up_at];
         let timers = timers.into_iter().chain(request_at).chain([self.runs.wake_at()]).chain(self.watch.wake_at());
         Ok(timers.filter(|due| *due > now).min().unwrap_or(Moment::NEVER))
+    }
+
+    /// What is true at each step.
+    fn check(&self) {
+        invariant!(!self.own.is_displaced() || self.own.is_closed(), "G2: a member that has lost its place stops");
+        invariant!(!self.own.is_closed() || self.own.running().is_empty(), "G6: a closed member runs no shard");
+        invariant!(!self.own.is_closed() || self.exit.is_some(), "a member closes for a reason");
     }
 
     fn request(&mut self, now: Moment) -> Result<Act, Moment> {
@@ -228,6 +236,7 @@ impl Member {
             Request::Write => {
                 let mut next = self.own.next_map(intent);
                 self.blame.amend(&self.own, &mut next);
+                invariant!(self.own.keeps_work(&next), "G9: blame gives no shard away that has work");
                 Act::Write(Arc::new(next))
             }
         })

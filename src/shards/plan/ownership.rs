@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::crashes;
 use super::map::{Entry, Map, Mark, MemberState, ShardId, SlotTerm};
 use super::shares::Shares;
+use crate::protocol::invariant;
 
 /// The changes of the map that depend on time.
 #[derive(Debug, Clone, Copy)]
@@ -126,8 +127,7 @@ impl Ownership {
         };
         self.has_joined = true;
         let owner = Some(self.me.term.slot);
-        let is_listed = |shard| map.index(shard).is_some_and(|index| map.cells[index].owner == owner);
-        self.is_displaced |= !self.running.iter().chain(&self.draining).all(is_listed);
+        self.is_displaced |= !self.keeps_work(map);
         let target = if self.is_closed || self.is_displaced { 0 } else { self.shares.targets[rank] };
         let room = target.saturating_sub(self.marked(true).count());
         let mut started = Vec::new();
@@ -143,7 +143,35 @@ impl Ownership {
                 self.idle.insert(shard);
             }
         }
+        self.check(&started);
         Some(started)
+    }
+
+    /// What is true after each new map, from which this member starts these shards.
+    fn check(&self, started: &[ShardId]) {
+        invariant!(
+            started.is_empty() || !(self.is_closed || self.is_displaced),
+            "G6: a member that leaves starts nothing"
+        );
+        invariant!(
+            self.running.is_disjoint(&self.draining) && self.with_work().all(|shard| !self.idle.contains(shard)),
+            "G4: a shard is running, draining or idle, and never two of them"
+        );
+        invariant!(
+            started.iter().all(|shard| self.running.contains(shard)),
+            "G3: a shard that starts counts as running"
+        );
+    }
+
+    /// The shards whose work runs or drains.
+    fn with_work(&self) -> impl Iterator<Item = &ShardId> {
+        self.running.iter().chain(&self.draining)
+    }
+
+    /// Whether `map` lists all of those under the slot of this member.
+    pub(super) fn keeps_work(&self, map: &Map) -> bool {
+        let owner = Some(self.me.term.slot);
+        self.with_work().all(|shard| map.index(shard).is_some_and(|index| map.cells[index].owner == owner))
     }
 
     /// The indices of the running shards that operators want to run, or of the others.
@@ -171,6 +199,7 @@ impl Ownership {
 
     /// Its work and its handles have ended.
     pub(crate) fn drained(&mut self, shard: &ShardId) {
+        invariant!(!self.running.contains(shard), "G3: work is told to stop before its shard counts as drained");
         self.idle.extend(self.draining.take(shard));
     }
 
@@ -227,6 +256,9 @@ impl Ownership {
             shares.assign(&mut map);
         }
         map.forget_removed();
+        invariant!(!self.is_displaced, "G5: a member that has lost its place writes nothing");
+        invariant!(map.revision > self.map.revision, "G1: a write raises the revision");
+        invariant!(self.keeps_work(&map), "G3: no shard is given away while it has work");
         map
     }
 }

@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use super::*;
 
-const PERIODS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(H));
+const OTHERS_READ_WITHIN: Duration = Duration::from_millis(H);
 
 fn mark(file: usize, process: usize, settle: u64) -> Mark {
     let (file, process) = (file.to_string(), process.to_string());
@@ -46,7 +46,7 @@ fn run(seed: u64, identity: fn(usize) -> usize) -> Result<u32, String> {
                     continue;
                 }
                 let (mut own, release) = (mark(identity(inode), process, settle), file.release.take());
-                if let Some(sent) = own.succeed(file.mark.take(), release.is_some(), PERIODS, at(now)) {
+                if let Some(sent) = own.succeed(file.mark.take(), release.is_some(), OTHERS_READ_WITHIN, at(now)) {
                     releases += 1;
                     if sent < acts_until[release.unwrap()] {
                         return Err(format!("seed {seed}: the lease of {release:?} is released at {sent:?}"));
@@ -89,7 +89,7 @@ fn second_crash_in_five_minutes_lets_others_go_first() {
     let mut restart = |was_holder, now| {
         process += 1;
         let found = std::mem::replace(&mut last, mark(0, process, 100));
-        (last.succeed(Some(found), was_holder, PERIODS, at(now)), last.claims_from)
+        (last.succeed(Some(found), was_holder, OTHERS_READ_WITHIN, at(now)), last.claims_from)
     };
     assert_eq!(restart(true, 1_000), (Some(at(1_100)), at(0)));
     assert_eq!(restart(true, 9_000), (Some(at(9_100)), at(14_100)));
