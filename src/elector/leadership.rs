@@ -209,6 +209,11 @@ impl Leadership {
 
     /// Runs `work` until it ends or leadership does, whichever is first. Work is dropped when the token fires.
     ///
+    /// # Guarantee
+    ///
+    /// Before each poll of `work` it checks [`is_valid`](Self::is_valid). So work makes no further step after a pause of
+    /// the process that has outlasted the deadline, although the token fires only a moment later.
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::NotHeld`] when leadership ended first.
@@ -387,6 +392,13 @@ impl LeadershipView {
         self.ensure(Duration::ZERO).is_err() || self.control.state().ran_short()
     }
 
+    /// Runs a job, which makes no step once another process may lead.
+    #[cfg(feature = "schedule")]
+    pub(crate) async fn within_hard_limit<F: Future>(&self, work: std::pin::Pin<&mut F>) -> F::Output {
+        let state = self.control.state();
+        state.step_while(|| state.is_within_hard_limit(), work).await
+    }
+
     /// After work [had to stop](Self::must_stop): waits until the term ends, or until a heartbeat shows that it goes on.
     #[cfg(feature = "schedule")]
     pub(crate) async fn goes_on(&self) -> bool {
@@ -473,10 +485,8 @@ impl LeadershipView {
     /// Dropping the future drops `work`.
     pub async fn guard<F: Future>(&self, work: F) -> Result<F::Output, Error> {
         let Some(token) = &self.overtime else { return self.control.guard(work).await };
-        tokio::select! { biased;
-            () = token.cancelled() => Err(self.control.ended()),
-            output = work => Ok(output),
-        }
+        let guarded = self.control.state().guard_until(token.cancelled(), || self.is_valid(), work);
+        guarded.await.ok_or_else(|| self.control.ended())
     }
 
     /// See [`Leadership::guard_blocking`].

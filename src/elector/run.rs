@@ -3,6 +3,8 @@
 //! `run` and services have two short term loops and not one generic one. The compiler could not tell that the future of a
 //! generic one is `Send`, and users spawn it.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -49,6 +51,8 @@ impl Elector {
     /// - After a voluntary end, work is dropped at the [drain timeout](crate::ElectorBuilder::drain_timeout), and the
     ///   lease is renewed until then. After a forced end, it is dropped at
     ///   [`Timing::hard_limit`](crate::Timing::hard_limit), or at once if the clock went back.
+    /// - After a pause of the process that has outlasted that limit, work is dropped without another step, so it does not
+    ///   see its token fire. Stop tasks that it has spawned by [`Leadership::token`], or in a destructor.
     ///
     /// [`stop_after_success`] suits a job that is done once, but any `Ok` counts, also that of work which returns early
     /// because its term has ended. Return the error of [`Leadership::guard`] in that case, and the elector campaigns
@@ -223,7 +227,11 @@ impl Elector {
             held_for: state.cancelled_at().map_or_else(|| state.held_for(), |at| at.since(state.since())),
             time_left: self.time_left(term),
         };
-        self.call("on_demoted", async { service.on_demoted(demoted).await }, self.work_timeout(term)).await;
+        // It stops what `on_elected` has left running, which matters most after a pause. So it begins however late it is.
+        let has_begun = AtomicBool::new(false);
+        let may_step = || !has_begun.swap(true, Ordering::Relaxed) || state.is_within_hard_limit();
+        let callback = async { state.step_while(may_step, pin!(service.on_demoted(demoted))).await };
+        self.call("on_demoted", callback, self.work_timeout(term)).await;
     }
 
     async fn released<S: Service>(&self, service: &mut S, term: &TermControl, outcome: ReleaseOutcome) {
@@ -378,7 +386,14 @@ impl Elector {
     async fn run_work(&self, term: &TermControl, work: impl Future<Output = WorkResult>) -> Outcome {
         // I5: no release while this exists. It is dropped after the work.
         let _work_guard = WorkGuard::new(term.state());
-        work::run(work, self.feeding_until(self.work_timeout(term)), || term.is_over()).await
+        let state = term.state();
+        // Owned by the future that `work::run` drops, so that a panic of its destructors is caught there.
+        let mut work = Box::pin(work);
+        let stepped = async move { state.step_while(|| state.is_within_hard_limit(), work.as_mut()).await };
+        match work::run(stepped, self.feeding_until(self.work_timeout(term)), || term.is_over()).await {
+            Outcome::TimedOut if term.left_no_time() => Outcome::Stopped,
+            outcome => outcome,
+        }
     }
 
     /// Feeds the watchdog from now on, until `timeout` is over. The very task that polls user code polls this, so code that
@@ -444,7 +459,7 @@ impl Elector {
         if state.reason().is_none() {
             term.resign(EndReason::Resigned);
         }
-        if self.inner.settings.on_drain_timeout == OnDrainTimeout::Abort {
+        if self.inner.settings.on_drain_timeout == OnDrainTimeout::Abort && !term.left_no_time() {
             state.outcome().await;
         }
         let clock = state.clock();

@@ -133,6 +133,12 @@ impl TermControl {
         self.state().reason().is_some_and(EndReason::is_forced) || !self.state().is_valid()
     }
 
+    /// Whether the token has fired only after the hard deadline, as it does after a pause of the process. The work then had
+    /// no chance to stop by itself.
+    pub(super) fn left_no_time(&self) -> bool {
+        self.state().cancelled_at().is_some_and(|at| at >= self.state().hard_deadline())
+    }
+
     /// Checks that the term lasts for at least `duration`, and is not ending.
     pub(super) fn ensure(&self, duration: Duration) -> Result<(), Error> {
         self.state().check(duration).map_err(|short| short.error("leadership", duration, || self.ended()))

@@ -18,7 +18,7 @@ pub(crate) fn current_runtime(message: &str) -> Result<Handle, Error> {
 /// `work` drops its copy, so that the release waits for the thread (R7).
 pub(crate) async fn guard_blocking<H, T>(
     handle: H,
-    ensure: impl Fn(&H, Duration) -> Result<(), Error>,
+    ensure: fn(&H, Duration) -> Result<(), Error>,
     cancelled: impl Future<Output = ()>,
     work: impl FnOnce(H) -> T + Send + 'static,
 ) -> Result<T, Error>
@@ -29,11 +29,12 @@ where
     ensure(&handle, Duration::ZERO)?;
     let runtime = current_runtime("blocking work runs on a tokio runtime's threads: call it inside of one")?;
     let kept = handle.clone();
-    let thread = runtime.spawn_blocking(move || work(kept.clone()));
+    // R9: the work may have to wait for a thread, for any time.
+    let thread = runtime.spawn_blocking(move || ensure(&kept, Duration::ZERO).map(|()| work(kept.clone())));
     tokio::select! { biased;
         () = cancelled => {}
         ended = thread => match ended.map_err(JoinError::try_into_panic) {
-            Ok(output) => return Ok(output),
+            Ok(result) => return result,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             Err(Err(_)) => {}
         },

@@ -1,8 +1,11 @@
 //! What the keeper and the handles of one lease share: the deadline, the cancellation token and the work guards.
 
 use std::fmt::Display;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -205,10 +208,47 @@ impl LeaseState {
     /// Runs `work` until it ends, or drops it when the token is cancelled. The lease is not released before (I5).
     pub(crate) async fn guard<F: Future>(self: &Arc<Self>, work: F) -> Option<F::Output> {
         let _guard = WorkGuard::new(self);
+        self.guard_until(self.cancelled(), || self.is_valid(), work).await
+    }
+
+    /// Runs `work` while it [`may_step`](Self::step_while), and drops it when `cancelled` completes.
+    pub(crate) async fn guard_until<F: Future>(
+        &self,
+        cancelled: impl Future<Output = ()>,
+        may_step: impl Fn() -> bool,
+        work: F,
+    ) -> Option<F::Output> {
+        let work = pin!(work);
         tokio::select! { biased;
-            () = self.cancelled() => None,
-            output = work => Some(output),
+            () = cancelled => None,
+            output = self.step_while(may_step, work) => Some(output),
         }
+    }
+
+    /// R9: polls `work` only if `may_step` says so right before, by the clock. All work under a lease is polled here.
+    ///
+    /// After a pause of the process, the timers and sockets of the work may wake it before the keeper has noticed the
+    /// deadline and fired the token. The work then stands still until its caller drops it. It is not dropped here, because
+    /// its handles would give the lease up, and the keeper would take the loss for a resignation.
+    ///
+    /// The work is pinned by the caller, so that this future does not hold a second copy of it.
+    pub(crate) async fn step_while<F: Future>(&self, may_step: impl Fn() -> bool, mut work: Pin<&mut F>) -> F::Output {
+        loop {
+            let stepped =
+                poll_fn(|context| if may_step() { work.as_mut().poll(context).map(Some) } else { Poll::Ready(None) });
+            if let Some(output) = stepped.await {
+                return output;
+            }
+            // The keeper may have been paused with a renewal that it had not published yet. After a failed check, publishing
+            // it wakes this task.
+            _ = self.check(Duration::ZERO);
+            self.waiting.until(|| may_step().then_some(())).await;
+        }
+    }
+
+    /// Whether work that was told to stop may still go on, because no other process can hold the lease yet (R7).
+    pub(crate) fn is_within_hard_limit(&self) -> bool {
+        !self.hard_limit_in().is_zero()
     }
 
     /// Moves the deadline; `None` ends validity for good. The keeper calls this after every answer.

@@ -156,7 +156,7 @@ impl Lock {
     }
 
     /// Runs `work` until it ends, or until the lock ends. In the second case `work` is dropped, and the release waits
-    /// for that, 5 seconds at most.
+    /// for that, 5 seconds at most. The guarantee is that of [`Leadership::guard`](crate::Leadership::guard).
     ///
     /// # Errors
     ///

@@ -1,8 +1,6 @@
 //! Runs work under a lock, and releases the lock however the work ends.
 
-use std::future::poll_fn;
 use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use super::client::LockClient;
@@ -22,7 +20,7 @@ pub(super) async fn run<T>(
     let work_guard = WorkGuard::new(state);
     let guarded = async {
         lock.ensure(Duration::ZERO)?;
-        output = while_valid(state, work(&lock)).await.transpose()?;
+        output = Some(state.step_while(|| state.is_valid(), pin!(work(&lock))).await?);
         Ok(())
     };
     let outcome = work::run(guarded, time_is_over(locks, state), || state.must_stop()).await;
@@ -37,13 +35,6 @@ pub(super) async fn run<T>(
         }
         Outcome::Ended | Outcome::Stopped | Outcome::TimedOut => result,
     }
-}
-
-/// R9: after a pause of the process, work may be woken before the keeper has noticed the deadline. It is dropped then,
-/// without a further step.
-async fn while_valid<F: Future>(state: &LeaseState, work: F) -> Option<F::Output> {
-    let mut work = pin!(work);
-    poll_fn(|context| if state.is_valid() { work.as_mut().poll(context).map(Some) } else { Poll::Ready(None) }).await
 }
 
 /// Waits until the lock is lost, or until the drain timeout after a voluntary end (R7).

@@ -1,6 +1,7 @@
 //! Runs one job while this process leads. It does what [`JobTerm`] returns, and decides nothing itself.
 
 use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -330,7 +331,8 @@ impl Leading<'_> {
         let run = async move {
             let _lingering = lingering;
             // In a block, because what runs before the future of the work exists may panic, too.
-            let outcome = work::run(async move { work(run).await }, limit, || leadership.must_stop()).await;
+            let attempt = async { leadership.within_hard_limit(pin!(async move { work(run).await })).await };
+            let outcome = work::run(attempt, limit, || leadership.must_stop()).await;
             // Only the next leader takes up a run that has stopped. If this term goes on, the job's retries apply instead.
             if matches!(outcome, Outcome::Stopped) && leadership.goes_on().await {
                 return Outcome::Failed(work::Failure::new(

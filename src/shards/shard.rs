@@ -194,10 +194,8 @@ impl Shard {
     ///
     /// Dropping the future drops `work`.
     pub async fn guard<F: Future>(&self, work: F) -> Result<F::Output, Error> {
-        tokio::select! { biased;
-            () = self.0.run.cancel.cancelled() => Err(self.not_held()),
-            output = work => Ok(output),
-        }
+        let guarded = self.0.membership.lease.guard_until(self.0.run.cancel.cancelled(), || self.is_valid(), work);
+        guarded.await.ok_or_else(|| self.not_held())
     }
 
     /// See [`Leadership::guard_blocking`](crate::Leadership::guard_blocking).

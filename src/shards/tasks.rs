@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -128,7 +129,12 @@ impl Drop for Tasks<'_> {
 async fn run_work(work: Work, shard: Shard) {
     let must_stop = || shard.ensure(Duration::ZERO).is_err();
     // The task may begin late, for example after a pause of the process.
-    let attempt = async { if must_stop() { Ok(()) } else { work(shard.clone()).await } };
+    let attempt = async {
+        if must_stop() {
+            return Ok(());
+        }
+        shard.0.membership.lease.step_while(|| !shard.hard_limit_in().is_zero(), pin!(work(shard.clone()))).await
+    };
     // The member decides when the time of the work is over, and aborts this task.
     let failure = match work::run(attempt, pending(), || must_stop() || shard.0.membership.lease.ran_short()).await {
         Outcome::Failed(failure) => Some(truncated(failure.why(), MAX_REASON_CHARS)),

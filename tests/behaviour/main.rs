@@ -44,6 +44,7 @@ mod observers;
 mod operators;
 mod orphans;
 mod panics;
+mod pauses;
 mod privileges;
 mod queue;
 mod reading;
