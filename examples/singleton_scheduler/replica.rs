@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::schedule::{CatchUp, Job, Schedule};
-use dynamo_elector::{Elector, Fence, Fenced, LeadershipView};
+use dynamo_elector::{Elector, Fence, LeadershipView};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::options::{ELECTION, Options};
@@ -22,8 +22,8 @@ struct Ticks {
 }
 
 impl Ticks {
-    /// Returns `false` if a newer leader has written.
-    async fn record(&self, tick: u64, fence: &Fence) -> anyhow::Result<bool> {
+    /// Fails if a newer leader has written.
+    async fn record(&self, tick: u64, fence: &Fence) -> anyhow::Result<()> {
         let update = self
             .client
             .update_item()
@@ -31,7 +31,8 @@ impl Ticks {
             .key("key", AttributeValue::S("ticks".into()))
             .update_expression("SET latest = :tick")
             .expression_attribute_values(":tick", AttributeValue::N(tick.to_string()));
-        Ok(matches!(fence.condition().send(update).await?, Fenced::Applied(_)))
+        fence.condition().send(update).await?.unless_deposed()?;
+        Ok(())
     }
 }
 
@@ -54,9 +55,8 @@ pub(super) async fn run(options: &Options, name: String) -> anyhow::Result<()> {
         let ticks = writer.clone();
         async move {
             let tick = run.scheduled_at().duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
-            if ticks.record(tick, &run.leadership().fence()).await? {
-                println!("tick {tick} {}", run.fencing_token());
-            }
+            ticks.record(tick, &run.leadership().fence()).await?;
+            println!("tick {tick} {}", run.fencing_token());
             Ok(())
         }
     });
@@ -103,7 +103,7 @@ async fn watch_for_freeze(ticks: Ticks, view: LeadershipView) {
             }
             println!("thawed deposed");
             let accepted = ticks.record(0, &view.fence()).await;
-            println!("late {}", if accepted.unwrap_or(false) { "accepted" } else { "refused" });
+            println!("late {}", if accepted.is_ok() { "accepted" } else { "refused" });
             return;
         }
         if futures::FutureExt::now_or_never(stop.as_mut()).is_some() {

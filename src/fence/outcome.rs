@@ -27,11 +27,36 @@ use crate::store::{TOKEN_ATTRIBUTE, cancelled, not_written};
 pub enum Fenced<T> {
     /// It was applied. Has the SDK's response.
     Applied(T),
-    /// A newer term came first, and nothing was changed. This process no longer leads, whatever it believes.
+    /// A newer term came first, and nothing was changed. This process no longer leads, whatever it believes: return the
+    /// error of [`unless_deposed`](Self::unless_deposed).
     Deposed,
     /// Your own condition did not hold. It may have held for an earlier attempt whose response was lost, since the SDK
     /// retries writes.
     Refused,
+}
+
+impl<T> Fenced<T> {
+    /// Makes [`Deposed`](Self::Deposed) an error, so that `?` ends the work. Otherwise returns the SDK's response if the
+    /// write was applied, and `None` if your own condition has refused it.
+    ///
+    /// Work that returns `Ok` instead may keep its term, and then leads without getting any write through.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::NotHeld`] if a newer term came first. If this process has lost its term, work that returns the error has
+    /// stopped as it should. If it still leads, the work has failed: the term ends, and the failure is logged and counted.
+    /// That happens when the item has the fencing token of another election, for example after a change of its name.
+    pub fn unless_deposed(self) -> Result<Option<T>, Error> {
+        match self {
+            Self::Applied(response) => Ok(Some(response)),
+            Self::Refused => Ok(None),
+            Self::Deposed => Err(Error::new(
+                ErrorKind::NotHeld,
+                "a write was refused because its item has a larger fencing token: another process leads, or the item was \
+                 written under an election or lock of another name",
+            )),
+        }
+    }
 }
 
 /// A fenced write that is sent outside of a transaction: `UpdateItem` or `PutItem`.
@@ -96,13 +121,10 @@ impl FenceCondition {
     /// # LockClient::embedded(&engine, "schedule").build().await?;
     /// # let leadership = Elector::builder(&locks, "nightly-billing").build()?.campaign().await?;
     /// # let client = engine.client();
-    /// use dynamo_elector::Fenced;
-    ///
     /// let put = client.put_item().table_name("schedule").item("key", AttributeValue::S("next-run".into()));
-    /// match leadership.fence().condition().send(put).await? {
-    ///     Fenced::Applied(_) => println!("done"),
-    ///     Fenced::Deposed => return Ok(()), // another process leads
-    ///     _ => println!("a condition of our own did not hold"),
+    /// match leadership.fence().condition().send(put).await?.unless_deposed()? {
+    ///     Some(_) => println!("done"),
+    ///     None => println!("a condition of our own did not hold"),
     /// }
     /// # leadership.resign().await;
     /// # Ok(()) }

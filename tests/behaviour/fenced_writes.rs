@@ -8,10 +8,12 @@ use aws_sdk_dynamodb::types::{
     ReturnValuesOnConditionCheckFailure, ScalarAttributeType, TransactWriteItem, Update,
 };
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, Embedded, ErrorKind, FenceCondition, Fenced, FencingTokens, Leadership, LockClient};
+use dynamo_elector::{
+    Elector, Embedded, EndReason, ErrorKind, FenceCondition, Fenced, FencingTokens, Leadership, LockClient,
+};
 
 use crate::fixture::{candidate, fence_record};
-use crate::support::{Item, key_of, kind, number, refusal, since, sleep, text, within};
+use crate::support::{Item, Lines, key_of, kind, number, refusal, since, sleep, text, within};
 
 const REFUSED: &str = "ConditionalCheckFailedException";
 
@@ -467,6 +469,35 @@ async fn fenced_write_reports_applied_refused_or_deposed() {
     let once = part("b", Some("attribute_not_exists(id)"));
     assert_eq!(new.transact(once).await.unwrap(), Fenced::Refused);
     assert_eq!(kind(new.condition().send(put("a").item("fencingToken", number(1))).await), ErrorKind::InvalidInput);
+}
+
+/// The fencing tokens of a renamed election begin at 1, so the items of the old one refuse it, although it leads.
+#[tokio::test(start_paused = true)]
+async fn deposed_writer_does_not_go_on_leading() {
+    let engine = Embedded::in_memory().unwrap();
+    let client = schedule(&engine).await;
+    let put = client.put_item().table_name("schedule").item("id", text("a"));
+    put.clone().item("fencingToken", number(1_000)).send().await.unwrap();
+    let work = move |leadership: Leadership| {
+        let put = put.clone();
+        async move {
+            leadership.fence().condition().send(put).await?.unless_deposed()?;
+            Ok(())
+        }
+    };
+    let locks = candidate().on(&engine).await;
+    let (log, _recording) = Lines::record();
+    let elector = Elector::builder(&locks, "renamed").on_elected(work).start().unwrap().into_elector();
+    sleep(600_000).await;
+    assert_eq!(elector.status().latest().last_end, Some(EndReason::WorkFailed));
+    assert!(log.text().contains("an election or lock of another name"), "{}", log.text());
+}
+
+#[test]
+fn only_a_deposition_is_an_error() {
+    assert_eq!(Fenced::Applied(7).unless_deposed().unwrap(), Some(7));
+    assert_eq!(Fenced::<u8>::Refused.unless_deposed().unwrap(), None);
+    assert_eq!(kind(Fenced::<u8>::Deposed.unless_deposed()), ErrorKind::NotHeld);
 }
 
 /// Another transaction holds the item. Nothing was applied, and the SDK does not retry by itself.
