@@ -1,7 +1,8 @@
 //! The holder and the rules side by side: both get the same inputs, and must agree.
 
+use super::input::*;
 use super::rules::{Fate, Rules, Sent};
-use super::*;
+use crate::transitions::*;
 
 /// The holder and the rules, side by side.
 #[derive(Debug, Clone)]

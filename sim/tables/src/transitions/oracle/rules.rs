@@ -1,6 +1,7 @@
 //! R1 and R3 to R8, over a history of what was sent and what became of it.
 
-use super::*;
+use super::input::*;
+use crate::transitions::*;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {

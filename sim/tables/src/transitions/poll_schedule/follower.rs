@@ -1,6 +1,6 @@
 //! A follower whose reads are scripted.
 
-use super::*;
+use crate::transitions::*;
 
 pub(super) const POLL: u64 = 1_000;
 
