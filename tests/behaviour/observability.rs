@@ -113,7 +113,7 @@ async fn recorders_of_both_metrics_versions_get_every_series() {
     scenario.run_terms().await;
     scenario.lose_lock().await;
     scenario.run_jobs().await;
-    let _leadership = scenario.elector.campaign().await.unwrap();
+    let _leadership = Elector::builder(&scenario.locks, "e").build().unwrap().campaign().await.unwrap();
     sleep(1).await;
     let of_older = lines(older.handle().render());
     assert!(of_older.len() > 300, "{of_older:#?}");
