@@ -206,12 +206,15 @@ async fn lock_ends_for_blocking_work_and_is_released_after_it() {
         let locks = lock_user().await;
         let lock = locks.acquire("job").await.unwrap();
         let ((go_on, waits), (tells, told)) = (channel::<()>(), tokio::sync::oneshot::channel());
+        let (begins, has_begun) = tokio::sync::oneshot::channel();
         let blocking = lock.guard_blocking(move |lock| {
+            begins.send(()).unwrap();
             futures::executor::block_on(lock.cancelled());
             tells.send((lock.ensure(Duration::ZERO).is_err(), lock.end_reason())).unwrap();
             waits.recv().unwrap_err();
         });
         assert!(blocking.now_or_never().is_none());
+        has_begun.await.unwrap();
         let release = (!is_dropped).then(move || tokio::spawn(lock.release().into_future()));
         assert_eq!(told.await.unwrap(), (true, Some(EndReason::Resigned)));
         for _ in 0..100 {
