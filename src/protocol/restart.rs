@@ -38,7 +38,7 @@ impl Mark {
         others_read_within: Duration,
         now: Moment,
     ) -> Option<Moment> {
-        // A process can lock a file again through another handle of it.
+        // A later elector of a process gets the lock of an earlier one.
         let dead = found.filter(|found| found.file == self.file && found.process != self.process)?;
         (self.last_crash, self.claims_from) = (dead.last_crash, dead.claims_from);
         let releases_at = was_holder.then(|| now.after(dead.settle))?;
