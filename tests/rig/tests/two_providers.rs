@@ -7,6 +7,7 @@ use dynamo_elector_rig::server::{Server, certificate};
 use tokio_rustls::rustls;
 
 #[tokio::test]
+#[allow(deprecated, reason = "applications still call the builder that needs the default provider")]
 async fn remedy_of_the_manual_lets_application_and_lock_client_use_tls() {
     let panic = std::panic::catch_unwind(rustls::ClientConfig::builder).expect_err("rustls has two providers");
     let message = panic.downcast_ref::<String>().expect("a text");
@@ -15,7 +16,6 @@ async fn remedy_of_the_manual_lets_application_and_lock_client_use_tls() {
     rustls::crypto::ring::default_provider().install_default().expect("no provider is installed yet");
     let manual = include_str!("../../../docs/deploying.md");
     assert!(manual.contains("rustls::crypto::ring::default_provider().install_default()"));
-    #[allow(deprecated, reason = "applications still call it, and it needs the default provider")]
     drop(rustls::ClientConfig::builder());
 
     let server = Server::start();
