@@ -300,9 +300,9 @@ fn revoked_session_is_replaced_immediately() {
             }
             // The same for a session that is revoked while the client holds nothing.
             revoked.revoke("key3");
-            locks.try_acquire("job").await.unwrap_err();
-            let lock = within(10 * u64::try_from(timing.poll().as_millis()).unwrap(), locks.acquire("job")).await;
-            assert!(lock.unwrap().is_valid(), "{timing:?}");
+            // The SDK repeats a request that was refused for an expired token, and by then there is a new one.
+            let lock = within(u64::try_from(timing.poll().as_millis()).unwrap(), locks.try_acquire("job")).await;
+            assert!(lock.unwrap().unwrap().is_valid(), "{timing:?}");
         });
     }
 }
@@ -316,8 +316,6 @@ async fn permanently_rejected_credentials_report_access_denied() {
     let locks = builder(&engine, &provider, &revoked).build().await.unwrap();
     sleep(60_000).await;
     revoked.revoke("fixed");
-    assert_eq!(kind(locks.try_acquire("job").await), ErrorKind::Credentials, "other credentials may exist");
-    sleep(100).await;
     assert_eq!(kind(locks.try_acquire("job").await), ErrorKind::AccessDenied, "the provider has no others");
     let began = Instant::now();
     assert_eq!(kind(locks.acquire("job").wait_up_to(Duration::from_secs(60)).await), ErrorKind::AccessDenied);
