@@ -142,7 +142,7 @@ impl ServeOptions {
 /// The caller must not drop the runtime afterwards. If this ends early, that would release leases on which clients act.
 pub(crate) async fn run(store: &StoreOptions, options: ServeOptions) -> anyhow::Result<u8> {
     match options.for_process {
-        Some(process) => own::run(store, &options, process).await,
+        Some(process) => own::run(store, process, |locks| options.broker(locks)).await,
         None => run_shared(store, options).await,
     }
 }

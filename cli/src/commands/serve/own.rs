@@ -8,16 +8,20 @@ use std::io::Write;
 use std::sync::Arc;
 
 use anyhow::bail;
+use dynamo_elector::LockClient;
 use rustix::process::Pid;
 
-use super::ServeOptions;
-use crate::broker::process_ended;
+use crate::broker::{Broker, process_ended};
 use crate::connect::StoreOptions;
 use crate::http::Sidecar;
 use crate::metrics::Metrics;
 use crate::supervisor::StopSignals;
 
-pub(super) async fn run(store: &StoreOptions, options: &ServeOptions, process: Pid) -> anyhow::Result<u8> {
+pub(super) async fn run(
+    store: &StoreOptions,
+    process: Pid,
+    new_broker: impl FnOnce(&LockClient) -> Arc<Broker>,
+) -> anyhow::Result<u8> {
     // With these handlers the signals have no effect.
     let _ignored = StopSignals::listen(None)?;
     let mut unneeded = std::pin::pin!(unneeded(process));
@@ -26,7 +30,7 @@ pub(super) async fn run(store: &StoreOptions, options: &ServeOptions, process: P
         () = &mut unneeded => return Ok(0),
     };
     let (sidecar, socket) = Sidecar::bind_private().await?;
-    let broker = options.broker(&locks);
+    let broker = new_broker(&locks);
     let _server = sidecar.with_broker(Some(Arc::clone(&broker))).serve(&locks, Vec::new(), Arc::new(Metrics::Unused));
     writeln!(std::io::stdout(), "{}", serde_json::json!({ "socket": socket }))?;
     tokio::select! {
