@@ -47,11 +47,11 @@ conformance ENGINE:
 
 # Checks all dependencies for known vulnerabilities in the RustSec database. CI runs it weekly.
 advisories:
-    "$(.ci/tool cargo-deny)" --all-features check advisories
+    "$(.ci/tool cargo-deny)" --workspace --all-features check advisories
 
 # Checks all dependencies against the rest of deny.toml: licences, sources, version requirements.
 deny:
-    "$(.ci/tool cargo-deny)" --all-features check bans licenses sources
+    "$(.ci/tool cargo-deny)" --workspace --all-features check bans licenses sources
 
 # Checks the library with the minimum supported Rust version, the `rust-version` of Cargo.toml. Installs that version.
 msrv:
