@@ -133,13 +133,22 @@ impl Clock {
     }
 
     /// The wall clock, as the time since 1970. No lease depends on it.
-    #[cfg(any(feature = "schedule", feature = "shards"))]
     pub(crate) fn wall(self) -> Duration {
         match self {
             #[allow(clippy::disallowed_methods, reason = "nothing about a lease depends on it")]
             Self::System => std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default(),
             #[cfg(feature = "test-util")]
             Self::Simulated(clock) => clock.elapsed(),
+        }
+    }
+
+    /// The wall clock that versions carry. In simulated time each client begins its [`wall`](Self::wall) at 0, whereas this
+    /// one is the same for all clients of a runtime.
+    pub(crate) fn version_time(self) -> Duration {
+        match self {
+            Self::System => self.wall(),
+            #[cfg(feature = "test-util")]
+            Self::Simulated(clock) => clock.began_after.saturating_add(self.wall()),
         }
     }
 

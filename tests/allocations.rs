@@ -3,11 +3,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+use std::future::IntoFuture;
 use std::time::Duration;
 
 use allocation_counter::measure;
 use dynamo_elector::shards::{Shard, Shards};
 use dynamo_elector::{Elector, Embedded, LockClient};
+use futures::future::join_all;
 use tokio::runtime::Runtime;
 
 fn simulated() -> Runtime {
@@ -102,4 +104,20 @@ fn running_shard_uses_bounded_memory() {
     let each = counted.bytes_current / i64::from(SHARDS);
     println!("{each} bytes for each of {SHARDS} shards");
     assert!((300..=4_000).contains(&each), "{each} bytes for each shard");
+}
+
+#[test]
+fn waiters_for_any_of_many_keys_use_bounded_memory() {
+    let runtime = simulated();
+    let keys = || (0..64).map(|slot| format!("export/{slot}"));
+    let locks = runtime.block_on(client());
+    let held = runtime.block_on(join_all(keys().map(|key| locks.acquire(key).into_future())));
+    let peak = |waiters: usize| {
+        let wait = |_| async { locks.acquire_any(keys()).wait_up_to(Duration::from_millis(500)).await.unwrap_err() };
+        measure(|| drop(runtime.block_on(join_all((0..waiters).map(wait))))).bytes_max
+    };
+    let (of_500, of_1_000) = (peak(500), peak(1_000));
+    println!("500 waiters: {of_500} bytes, 1,000 waiters: {of_1_000} bytes");
+    assert!(held.iter().all(Result::is_ok) && of_500 <= 20_000_000, "{of_500} bytes");
+    assert!(of_1_000.saturating_sub(of_500) / 500 <= 4_000, "a further waiter needs nothing for each key");
 }

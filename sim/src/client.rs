@@ -1,9 +1,11 @@
 //! What the simulator and the model give to a real [`Campaign`]: its client's memory, its settings, and errors.
 
+use std::time::Duration;
+
 use crate::protocol::{
     AllKeys, Campaign, CampaignPolicy, ClaimFailure, Client, Consistency, Creation, Goal, HolderTiming, KnownKey,
-    LockGoal, Moment, ObserveOutcome, ReadResult, ReceivedAt, Reentry, RequestError, SentAt, Tokens, WaitPolicy,
-    Writer,
+    LockGoal, Moment, ObserveOutcome, ReadResult, ReceivedAt, Reentry, RequestError, SentAt, Takeover, Tokens, Version,
+    WaitPolicy, Writer,
 };
 use crate::timing::Timing;
 
@@ -94,8 +96,14 @@ pub(crate) fn policy(timing: Timing, holder: HolderTiming, goal: Goal) -> Campai
 /// A lock with default settings.
 pub(crate) const LOCK: LockGoal = LockGoal {
     takes_turns: true,
-    takes_over_if_dead: false,
+    takeover: Takeover::WithinLimit,
     reentry: Reentry::Refused,
     creation: Creation::Allowed,
     choices: 1,
 };
+
+/// The version with this number, as a writer with this wall clock makes it.
+pub(crate) fn version_at(wall: Duration, number: u64) -> Version {
+    let millis = wall.as_millis();
+    Version::new(format!("{:08x}-{:04x}-7000-8000-{number:012x}", millis >> 16, millis & 0xffff))
+}

@@ -1,8 +1,10 @@
 //! The clock of a simulated machine, which a test can suspend, stop and set back.
 
+use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::runtime::{Handle, Id};
 use tokio::time::Instant;
 
 use super::steady::Steady;
@@ -12,6 +14,8 @@ use super::steady::Steady;
 pub(crate) struct SimulatedClock {
     pub(super) steady: Steady,
     pub(super) origin: Instant,
+    /// How long after the first clock of its runtime it was made.
+    pub(super) began_after: Duration,
     changes: Mutex<Changes>,
 }
 
@@ -25,7 +29,14 @@ struct Changes {
 
 impl SimulatedClock {
     pub(super) fn new() -> Self {
-        Self { steady: super::steady(), origin: Instant::now(), changes: Mutex::default() }
+        thread_local! {
+            /// Time is simulated only on a runtime with one thread.
+            static FIRST: Cell<Option<(Id, Instant)>> = const { Cell::new(None) };
+        }
+        let (origin, runtime) = (Instant::now(), Handle::try_current().ok().map(|runtime| runtime.id()));
+        let first = FIRST.get().filter(|(id, _)| Some(*id) == runtime).map_or(origin, |(_, first)| first);
+        FIRST.set(runtime.map(|id| (id, first)));
+        Self { steady: super::steady(), origin, began_after: origin - first, changes: Mutex::default() }
     }
 
     pub(super) fn elapsed(&self) -> Duration {

@@ -161,7 +161,7 @@ impl<'a> Acquisition<'a> {
     fn choose<T>(&mut self, input: impl FnOnce(&mut Choice, &mut Campaign<Error>, &mut Client<'_, Error>) -> T) -> T {
         let shared = self.request.lock().choice.clone();
         // All acquisitions of a client run on one thread, so nothing changes the choice in between.
-        let mut choice = shared.as_ref().map_or(Choice::Open, |shared| *shared.state.borrow());
+        let mut choice = shared.as_ref().map_or_else(Choice::default, |shared| *shared.state.borrow());
         let result = self.input(|campaign, client| input(&mut choice, campaign, client));
         if let Some(shared) = shared {
             shared.state.send_if_modified(|state| std::mem::replace(state, choice) != choice);
@@ -256,6 +256,7 @@ impl<'a> Acquisition<'a> {
             table: self.context.table_state.verdict(cached.has_attributes),
             collision: cached.is_side_record.then(collision),
             no_token: request.election().and_then(no_token),
+            wall: self.context.clock.version_time(),
         }
     }
 
@@ -480,14 +481,9 @@ impl<'a> Acquisition<'a> {
     /// Drives a claim until it is handed out, refused or taken back.
     async fn claim(&mut self, driver: &mut LeaseDriver, caller: &mut Caller) -> Claim {
         loop {
-            let observed = driver.last_observed;
+            let (observed, error) = (driver.last_observed, driver.last_error.take());
             let step = self.choose(|choice, campaign, client| {
-                if let Some(error) = driver.last_error.take() {
-                    campaign.claim_failed(error, driver.holder(), client);
-                }
-                let step = campaign.step_claim(driver.holder(), observed, client);
-                choice.claim_stepped(&step);
-                step
+                choice.step_claim(campaign, driver.holder(), error, observed, client)
             });
             match step {
                 ClaimStep::Drive => _ = self.unless_interrupted(caller, driver.advance()).await,

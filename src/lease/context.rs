@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::event::{LeaseEvent, LeaseObserver};
 use super::fencing::FencingTokens;
+use super::key_sets::KeySets;
 use super::random::Random;
 use super::record_cache::{CachedRecord, Movers, RecordCache, SeenTerm};
 use super::registry::Registry;
@@ -65,6 +66,7 @@ pub(crate) struct Context {
     pub(crate) jumped: watch::Sender<()>,
     pub(crate) closing: CancellationToken,
     pub(crate) held: Registry,
+    pub(crate) key_sets: KeySets,
     campaigns: parking_lot::Mutex<Campaigns>,
     pub(super) heartbeat_groups: parking_lot::Mutex<HeartbeatGroups>,
     pub(super) right_of_way: parking_lot::Mutex<RightOfWay>,
@@ -126,6 +128,7 @@ impl Context {
             jumped: watch::Sender::new(()),
             closing: CancellationToken::new(),
             held: Registry::default(),
+            key_sets: KeySets::default(),
             campaigns: parking_lot::Mutex::default(),
             heartbeat_groups: parking_lot::Mutex::default(),
             right_of_way: parking_lot::Mutex::default(),
@@ -193,6 +196,16 @@ impl Context {
     /// Call it after a change of [`held`](Self::held).
     pub(super) fn wake_queue(&self, key: &Key) {
         self.as_client(key, |client| client.key.holder_changed(client.all_keys));
+    }
+
+    /// A caller with a limit has begun to wait for `key`, but has no campaign yet.
+    pub(crate) fn ask_for_look(&self, key: &Key, began: Moment) {
+        self.as_client(key, |client| client.ask_for_look(began));
+    }
+
+    /// Whether the lock is known to have been held during the call of such a caller.
+    pub(crate) fn was_held_since(&self, key: &Key, began: Moment) -> bool {
+        self.as_client(key, |client| client.was_held_since(began))
     }
 
     /// The error of a caller that has not got the lock in its time, by what was read last.

@@ -317,7 +317,7 @@ impl LeaseDriver {
 
     /// Sends a write. `false` if the operating system provides no randomness for its version.
     fn send(&mut self, permit: Permit) -> bool {
-        let Some(version) = self.context.random.version() else { return false };
+        let Some(version) = self.context.random.version_at(self.context.clock.version_time()) else { return false };
         // R1: the lease counts from here. The clock is read before the request is built, and before it leaves.
         let sent = SentAt(self.context.clock.now());
         if let Some(sealing) = &mut self.sealing {

@@ -1,5 +1,7 @@
 //! Where versions and jitter come from.
 
+use std::time::Duration;
+
 use crate::error::{Error, ErrorKind};
 use crate::protocol::Version;
 
@@ -20,6 +22,13 @@ impl Random {
     pub(crate) fn version(&self) -> Option<Version> {
         let bytes = self.bytes()?;
         Some(Version::new(uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()))
+    }
+
+    /// The same for a write of a lease: a UUID of version 7, which has the milliseconds of `wall` and 74 random bits.
+    pub(crate) fn version_at(&self, wall: Duration) -> Option<Version> {
+        let [_, _, _, _, _, _, random @ ..] = self.bytes()?;
+        let millis = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        Some(Version::new(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid().to_string()))
     }
 
     /// Eight hexadecimal digits that distinguish the owners on one machine.

@@ -16,7 +16,7 @@ use super::watchdog::Watchdog;
 use crate::error::Error;
 use crate::protocol::{
     CampaignPolicy, CandidateNames, Choice, ClaimBackoff, Creation, Goal, LockGoal, Moment, OnDrainTimeout, Rank,
-    Reentry, TermPolicy, Tokens, WaitPolicy,
+    Reentry, Takeover, TermPolicy, Tokens, WaitPolicy,
 };
 use crate::store::{DataChange, Key};
 use crate::wake::CompletionGuard;
@@ -87,8 +87,7 @@ pub(crate) enum Purpose {
 /// The settings that only locks have.
 #[derive(Clone)]
 pub(crate) struct LockRequest {
-    /// Whether the first read extends the wait for as long as the holder is silent.
-    pub(crate) takes_over_if_dead: bool,
+    pub(crate) takeover: Takeover,
     pub(crate) attributes: Vec<(String, AttributeValue)>,
     /// Attributes that the claim removes from the record.
     pub(crate) removed: Vec<String>,
@@ -132,7 +131,7 @@ pub(crate) const DRAIN: Duration = Duration::from_secs(5);
 
 impl LockRequest {
     pub(crate) const DEFAULT: Self = Self {
-        takes_over_if_dead: false,
+        takeover: Takeover::WithinLimit,
         attributes: Vec::new(),
         removed: Vec::new(),
         replaces_attributes: false,
@@ -219,12 +218,12 @@ impl AcquireRequest {
     }
 
     pub(super) fn campaign_policy(&self, settings: &ClientSettings) -> CampaignPolicy {
-        let LockRequest { takes_over_if_dead, reentry, creation, .. } = *self.lock();
+        let LockRequest { takeover, reentry, creation, .. } = *self.lock();
         let choices = self.lock().choice.as_ref().map_or(1, |choice| choice.locks);
         let takes_turns = self.is_user_lock();
         let goal = match &self.purpose {
             Purpose::Lock(_) | Purpose::Eviction => {
-                Goal::Lock(LockGoal { takes_turns, takes_over_if_dead, reentry, creation, choices })
+                Goal::Lock(LockGoal { takes_turns, takeover, reentry, creation, choices })
             }
             Purpose::Election(election) => Goal::Election {
                 names: election.names.clone(),

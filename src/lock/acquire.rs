@@ -10,14 +10,14 @@ use futures::FutureExt;
 use smallvec::smallvec;
 
 use super::LockClient;
-use super::any::{self, Keys};
+use super::any::{self, Keys, Wanted};
 use super::handle::Lock;
 use super::lock_events::LockEvents;
 use super::scope;
 use super::session_monitor::{Callback, Monitor};
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::lease::{AcquireRequest, FencingTokens, LockRequest, Purpose, WorkLimits, deletes_tokens, learn_expiry};
-use crate::protocol::{Creation, MAX_CHOICES, Reentry, WaitPolicy};
+use crate::protocol::{Creation, MAX_CHOICES, Reentry, Takeover, WaitPolicy};
 use crate::store::{DataChange, Key};
 
 /// A pending [`LockClient::acquire`]. [Run](Self::run) work under it, or await it for the [`Lock`].
@@ -76,12 +76,16 @@ impl LockClient {
     /// All settings of [`acquire`](Self::acquire) apply. The client reads all keys at once, and claims one at a time,
     /// chosen at random among the free ones. It watches all holders together, so
     /// [`take_over_if_dead`](Acquire::take_over_if_dead) takes about one lease however many keys there are. It leaves out
-    /// a key whose record is unusable or may not be read, and logs a warning.
+    /// a key whose record is unusable or may not be read, and logs a warning. If a claim fails or is late, the caller also
+    /// claims another key, and later callers prefer the other keys until a claim of that one is answered.
+    ///
+    /// Of the callers of one client that wait for the same keys, only the earliest watch the records: 1,024 divided by the
+    /// number of keys. The others follow them in order, and do not wait beyond their limit for a holder that may be dead.
     ///
     /// # Errors
     ///
     /// When awaited: [`ErrorKind::InvalidInput`] for no key, more than 64, or the same key twice. Otherwise as
-    /// [`acquire`](Self::acquire), when no key is left to wait for, or when a claim fails.
+    /// [`acquire`](Self::acquire), when no key is left to wait for, or when a claim is denied.
     ///
     /// # Cancel safety
     ///
@@ -139,10 +143,14 @@ impl Acquire {
 
     /// Gives up with [`ErrorKind::Timeout`] after this time. Zero reads once and does not wait. Default: no limit.
     ///
+    /// Like a try, the call gets a lock that is free when it begins, even if earlier callers of this client have not noticed
+    /// the release yet. It returns `Timeout` only if the lock was held during the call. The limit also ends a request that is
+    /// in flight, so a time below two round trips gives [`ErrorKind::Unavailable`].
+    ///
     /// **A wait that is shorter than the lease may never get the lock of a dead holder**, however often it is repeated.
     /// It depends on what the client has read before. A new client has read nothing, and a busy one
     /// [forgets](crate::LockClientBuilder::cached_records) a lock that it has not wanted for ten minutes. Add
-    /// [`take_over_if_dead`](Self::take_over_if_dead).
+    /// [`take_over_if_dead`](Self::take_over_if_dead) or [`take_over_if_stale`](Self::take_over_if_stale).
     pub fn wait_up_to(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
@@ -164,7 +172,21 @@ impl Acquire {
     /// # Ok(()) }
     /// ```
     pub fn take_over_if_dead(mut self) -> Self {
-        self.settings.takes_over_if_dead = true;
+        self.settings.takeover = Takeover::IfDead;
+        self
+    }
+
+    /// As [`take_over_if_dead`](Self::take_over_if_dead), but does not wait for the heartbeat of a holder that looks alive.
+    ///
+    /// Each heartbeat carries the wall clock of its holder. If the latest one is less than a lease old when the time to wait
+    /// is over, the call gives up, as it does without this setting. Otherwise it goes on watching the record. So the first
+    /// call of a new process gets a lock whose holder has been dead for a lease, and a living holder costs no wait.
+    ///
+    /// No takeover rests on that clock: the call still watches the record for a whole lease. If the clocks differ, or the
+    /// holder is another client or an older release, a refusal takes until its next heartbeat. A dead holder whose clock was
+    /// ahead may look alive later on, for two leases at most.
+    pub fn take_over_if_stale(mut self) -> Self {
+        self.settings.takeover = Takeover::IfStale;
         self
     }
 
@@ -289,8 +311,9 @@ impl Acquire {
     /// # Cancel safety
     ///
     /// As [`LockClient::acquire`].
-    pub async fn try_now(self) -> Result<Option<Lock>, Error> {
-        self.send(WaitPolicy::Try).await
+    pub async fn try_now(mut self) -> Result<Option<Lock>, Error> {
+        let wanted = self.take_keys()?;
+        self.send(&wanted, WaitPolicy::Try).await
     }
 
     /// Acquires the lock, runs `work` under it, and waits for the release, however the work has ended.
@@ -375,10 +398,13 @@ impl Acquire {
         self
     }
 
-    async fn send(self, wait_policy: WaitPolicy) -> Result<Option<Lock>, Error> {
-        let Self { locks, keys, data, refresh, settings, limits, callback, safe_time, .. } = self;
+    fn take_keys(&mut self) -> Result<Wanted, Error> {
+        Wanted::check(&self.locks, std::mem::take(&mut self.keys))
+    }
+
+    async fn send(self, wanted: &Wanted, wait_policy: WaitPolicy) -> Result<Option<Lock>, Error> {
+        let Self { locks, data, refresh, settings, limits, callback, safe_time, .. } = self;
         let context = locks.context();
-        let keys = any::checked(&locks, keys)?;
         context.store.check_content(&data, &settings.attributes, &settings.removed)?;
         if !settings.attributes.is_empty() && context.table_state.lacks_expiry() {
             Box::pin(locks.keeper.call(|context| async move { learn_expiry(&context).map(Ok).await })).await?;
@@ -405,14 +431,18 @@ impl Acquire {
             let (key, purpose) = (key.clone(), Purpose::Lock(settings));
             AcquireRequest { key, wait_policy, data, refresh, limits, observer, purpose }
         };
-        let lock = if let [key] = &keys[..] {
-            locks.request(request(key, data, limits, settings)).await?
-        } else {
-            let one_of = |key: &Key, choice| {
-                request(key, data.clone(), limits.clone(), LockRequest { choice: Some(choice), ..settings.clone() })
-            };
-            // Boxed: every waiter for a single lock would reserve its size.
-            Box::pin(any::first(&locks, &keys, one_of)).await?
+        let lock = match wanted {
+            Wanted::One(key) => locks.request(request(key, data, limits, settings)).await?,
+            Wanted::Any(set) => {
+                // These can get other locks than the callers before them, so they must not wait for those.
+                let has_own_wishes = settings.reentry == Reentry::Allowed || settings.creation == Creation::Refused;
+                let one_of = |key: &Key, choice| {
+                    request(key, data.clone(), limits.clone(), LockRequest { choice: Some(choice), ..settings.clone() })
+                };
+                let behind_others = if has_own_wishes { WaitPolicy::Try } else { wait_policy };
+                // Boxed: every waiter for a single lock would reserve its size.
+                Box::pin(any::acquire(&locks, set, behind_others, one_of)).await?
+            }
         };
         if let (Some(armed), Some(lock)) = (armed, &lock) {
             armed.watch(lock.state());
@@ -427,7 +457,7 @@ impl IntoFuture for Acquire {
     type Output = Result<Lock, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
             let now = self.locks.context().clock.now();
             let wait_policy = match self.wait {
@@ -435,11 +465,11 @@ impl IntoFuture for Acquire {
                 Some(Duration::ZERO) => WaitPolicy::Try,
                 Some(wait) => WaitPolicy::Until(now.after(wait)),
             };
-            let (locks, keys) = (self.locks.clone(), any::checked(&self.locks, self.keys.clone())?);
-            let is_short =
-                !self.settings.takes_over_if_dead && self.wait.is_some_and(|wait| wait < locks.timing().lease());
+            let (locks, wanted) = (self.locks.clone(), self.take_keys()?);
+            let is_short = self.settings.takeover == Takeover::WithinLimit
+                && self.wait.is_some_and(|wait| wait < locks.timing().lease());
             let acquired =
-                self.send(wait_policy).await.and_then(|lock| lock.ok_or_else(|| any::not_free(&locks, &keys)));
+                self.send(&wanted, wait_policy).await.and_then(|lock| lock.ok_or_else(|| wanted.not_free(&locks)));
             acquired.map_err(|error| if is_short { error.after_short_wait() } else { error })
         })
     }

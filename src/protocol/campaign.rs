@@ -37,7 +37,7 @@ use super::types::{Consistency, Moment, SentAt, Version};
 enum Stage {
     /// The lock is not free, as far as the campaign knows.
     Following,
-    /// The lock was free while the caller claimed another one. It is read again before it is claimed.
+    /// The lock may be free, but the caller has preferred another one. It is read again before it is claimed.
     HeldBack,
     /// The lock is free, and its claim waits for another request.
     Preparing,
@@ -92,6 +92,12 @@ pub(crate) struct Campaign<E> {
     waiter: Option<Waiter>,
     /// A read or a claim has ended, with or without an answer. Until then the client's knowledge may be outdated.
     has_read: bool,
+    /// The read in flight is a [look](super::pacing::Looks).
+    is_looking: bool,
+    /// The [`Choice`](super::Choice) of its caller counts its claim as promising.
+    pub(super) is_counted_by_choice: bool,
+    /// A write of the present claim has failed, or is late.
+    is_claim_troubled: bool,
     /// The client knows nothing of this lock, so the first response counts for [`NewKeys`](super::pacing::NewKeys).
     is_new_key: bool,
     /// Of the latest request.
@@ -120,11 +126,20 @@ impl<E: RequestError> Campaign<E> {
         // The SDK repeats a throttled request too. With its pauses, a try still fails within one operation timeout.
         let retries_until = client.now.after(policy.timing.late / 2);
         let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
+        let mut patience = Patience::new(policy.wait, lock.takeover, retries_until);
+        // A caller with a choice gives the other locks a head start. If the guess is wrong, that is all that it costs.
+        let seems_sick = lock.choices > 1 && client.key.has_failed_claim;
+        if seems_sick {
+            patience.pause_first(policy.attempt_timeout / 4, client.now);
+        }
         Self {
-            stage: Stage::Following,
+            stage: if seems_sick { Stage::HeldBack } else { Stage::Following },
             candidate: policy.candidate(create_first),
-            patience: Patience::new(policy.wait, lock.takes_over_if_dead, retries_until),
-            waiter: queues.then(|| Waiter::join(client)),
+            waiter: queues.then(|| Waiter::join(patience.end(), client)),
+            patience,
+            is_looking: false,
+            is_counted_by_choice: false,
+            is_claim_troubled: false,
             has_read: false,
             is_new_key,
             last_failure: None,
@@ -161,19 +176,37 @@ impl<E: RequestError> Campaign<E> {
     }
 
     /// Whether a claim has begun that was neither refused nor taken back for another try.
-    pub(super) fn has_claim(&self) -> bool {
+    fn has_claim(&self) -> bool {
         use Stage::{Following, HeldBack, Prepared, Preparing, ReadingFence};
         !matches!(self.stage, Following | HeldBack | Preparing | ReadingFence { .. } | Prepared { .. })
+    }
+
+    /// Whether it has a claim that will probably be handed out soon, so that its caller claims no other lock (I13).
+    pub(super) fn has_promising_claim(&self) -> bool {
+        match self.stage {
+            Stage::Claiming { .. } => !self.is_claim_troubled,
+            Stage::Sealing { .. } | Stage::Sealed { .. } => true,
+            _ => false,
+        }
     }
 
     /// What to do next, while there is no claim.
     pub(crate) fn step(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
         invariant!(!self.has_claim(), "R7: nothing new begins before the last claim is resolved");
         let is_held_back = conditions.is_held_back;
-        let step = self.next_step(client, conditions);
+        if let Some(waiter) = self.waiter.as_ref().filter(|_| !is_held_back) {
+            waiter.may_claim(client);
+        }
+        let mut step = self.next_step(client, conditions);
+        if let CampaignStep::Read { consistency, .. } = &mut step {
+            self.is_looking = client.key.looks.are_wanted() && self.policy.lock().takes_turns;
+            if self.is_looking {
+                *consistency = Consistency::Strong;
+            }
+        }
         let claims = matches!(step, CampaignStep::Claim { .. });
         invariant!(claims == self.has_claim(), "the driver gets each claim that begins");
-        invariant!(!(claims && is_held_back), "I13: a caller has one claim at a time");
+        invariant!(!(claims && is_held_back), "I13: a caller begins no claim beside a promising one");
         self.check(client);
         step
     }
@@ -225,7 +258,19 @@ impl<E: RequestError> Campaign<E> {
     fn step_as_head(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
         self.candidate.set_paused(conditions.is_paused);
         self.yield_to_others(client);
-        let next = self.candidate.next(&client.key.observation, client.now);
+        let mut next = self.candidate.next(&client.key.observation, client.now);
+        let (is_free, end) = (self.is_free(client), self.deadline().unwrap_or(Moment::NEVER));
+        // While requests fail, later callers get that failure, and add no load.
+        let is_failing = self.last_failure.is_some() || self.claim_failure.is_some();
+        if let Some(waiter) = self.waiter.as_mut().filter(|_| !is_failing) {
+            if is_free && waiter.leaves_free_lock(end, client) {
+                self.stage = Stage::Following;
+                return self.next_step(client, conditions);
+            }
+            if !is_free && matches!(next, Next::Wait(_)) && waiter.looks_for_other(client) {
+                next = Next::Read(Consistency::Strong);
+            }
+        }
         // Only a request is worth giving away: in an overloaded queue it would be answered when this caller has gone.
         let sends_request = !matches!(next, Next::Wait(_));
         if sends_request && self.waiter.as_ref().is_some_and(|waiter| waiter.gives_way(client)) {
@@ -235,10 +280,16 @@ impl<E: RequestError> Campaign<E> {
         let step = self.follow(next, client, conditions);
         // A lock that is being passed on waits for the claim of the head. If none follows now, it is released instead.
         let is_claiming = matches!(step, CampaignStep::Claim { .. } | CampaignStep::ReadFence);
-        if self.waiter.is_some() && !is_claiming {
+        let Some(waiter) = &self.waiter else { return step };
+        let has_new_head = self.stage == Stage::HeldBack && waiter.steps_aside(client);
+        if !is_claiming && !has_new_head {
             client.key.releases.decline();
         }
         step
+    }
+
+    fn is_free(&self, client: &Client<'_, E>) -> bool {
+        matches!(client.key.observation.verdict(client.now, self.policy.absence()), Verdict::Free { .. })
     }
 
     /// Does what the candidate asks for.
@@ -314,7 +365,13 @@ impl<E: RequestError> Campaign<E> {
     /// The end of the wait, if the caller is to be answered without a claim.
     fn answer(&mut self, client: &Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
         let is_current = self.patience.watches() && self.knows_record(client);
-        if self.patience.watch(&client.key.observation, is_current, self.policy.timing.validity, client.now) {
+        if self.patience.watch(
+            &client.key.observation,
+            is_current,
+            self.policy.timing.validity,
+            conditions.wall,
+            client.now,
+        ) {
             // The change may be the release of a claim of this campaign that failed.
             return Some(self.claim_failure.take().map_or(CampaignStep::Held, CampaignStep::Fail));
         }
@@ -341,9 +398,15 @@ impl<E: RequestError> Campaign<E> {
     fn timed_out(&self, client: &Client<'_, E>) -> Failure<E> {
         match self.stage {
             Stage::Preparing | Stage::ReadingFence { .. } => Failure::TooSlow,
-            _ if self.has_read => Failure::NotFree,
-            _ => self.failure_ahead(client).unwrap_or(Failure::NotFree),
+            _ if self.has_read => self.not_free(client),
+            _ => self.failure_ahead(client).unwrap_or_else(|| self.not_free(client)),
         }
+    }
+
+    /// A caller is told that the lock was held only if it was, during the call. Otherwise its time went into requests.
+    fn not_free(&self, client: &Client<'_, E>) -> Failure<E> {
+        let was_held = self.waiter.as_ref().is_none_or(|waiter| waiter.has_seen_held(client));
+        if was_held { Failure::NotFree } else { Failure::TooSlow }
     }
 
     /// Whether the store has shown the record during this campaign: to it, or to a waiter ahead of it.
@@ -351,7 +414,8 @@ impl<E: RequestError> Campaign<E> {
         if self.has_read {
             self.last_failure.is_none()
         } else {
-            self.has_waited() && self.failure_ahead(client).is_none()
+            let has_seen_held = self.waiter.as_ref().is_some_and(|waiter| waiter.has_seen_held(client));
+            has_seen_held && self.has_waited() && self.failure_ahead(client).is_none()
         }
     }
 
@@ -375,6 +439,10 @@ impl<E: RequestError> Campaign<E> {
         client: &mut Client<'_, E>,
     ) {
         self.note_response(is_absent, client);
+        if std::mem::take(&mut self.is_looking) {
+            let is_held = !self.is_free(client) && obstacle.is_none();
+            client.key.looks.taken(sent.0, is_held);
+        }
         self.last_failure = obstacle.map(Failure::Request);
         if client.key.observation.held_until() > Some(client.now) {
             self.claim_failure = None;
@@ -385,6 +453,9 @@ impl<E: RequestError> Campaign<E> {
 
     pub(crate) fn read_failed(&mut self, error: E, client: &mut Client<'_, E>) {
         self.note_response(false, client);
+        if std::mem::take(&mut self.is_looking) {
+            client.key.looks.taken(client.now, false);
+        }
         self.failed(Failure::Request(error), client);
     }
 
@@ -455,7 +526,7 @@ impl<E: RequestError> Campaign<E> {
     /// A read or a refused claim has shown the record.
     fn note_demand(&mut self, client: &mut Client<'_, E>) {
         self.report_progress(client);
-        let Some(waiter) = self.waiter.as_ref().filter(|_| client.held_since.is_none()) else { return };
+        let Some(waiter) = self.waiter.as_mut().filter(|_| client.held_since.is_none()) else { return };
         let early_read = waiter.observed(self.policy.poll, self.policy.lock().choices, client);
         self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
         // A caller that sets a period gets exactly that.
@@ -580,6 +651,7 @@ impl<E: RequestError> Campaign<E> {
             Goal::Lock(_) => holder,
         };
         self.stage = Stage::Claiming { began: client.now, seen };
+        self.is_claim_troubled = false;
         self.claimed.clone_from(&expected);
         client.key.releases.claim_is(expected.as_ref(), Offer::Claimed);
         CampaignStep::Claim { expected, holder: Box::new(holder) }
@@ -703,7 +775,9 @@ impl<E: RequestError> Campaign<E> {
         let is_overdue = client.now.since(began) >= self.policy.attempt_timeout;
         match self.claim_failure.take() {
             Some(failure) => failure,
-            None if self.has_waited() && !is_overdue => self.failure_ahead(client).unwrap_or(Failure::NotFree),
+            None if self.has_waited() && !is_overdue => {
+                self.failure_ahead(client).unwrap_or_else(|| self.not_free(client))
+            }
             None => Failure::TooSlow,
         }
     }
@@ -714,6 +788,10 @@ impl<E: RequestError> Campaign<E> {
             return;
         }
         self.note_response(false, client);
+        if !self.policy.is_election() {
+            self.is_claim_troubled = true;
+            client.key.has_failed_claim = true;
+        }
         self.candidate.claim_failed(error.class(), client.now, client.random.backoff());
         let tries = if self.patience.is_try() { 1 } else { CLAIM_TRIES };
         // A claim that the store has rejected is not repeated by its holder: the next one follows after the backoff.
@@ -752,6 +830,8 @@ impl<E: RequestError> Campaign<E> {
 
     fn hand_out(&mut self, began: Moment, client: &mut Client<'_, E>) -> ClaimStep<E> {
         client.key.may_claim = true;
+        client.key.has_failed_claim = false;
+        client.key.looks.taken(client.now, true);
         if !self.policy.is_election() {
             let KnownKey { observation, contention, .. } = client.key;
             contention.won(observation, began, client.now, self.policy.poll, client.random.contention());
@@ -774,6 +854,11 @@ impl<E: RequestError> Campaign<E> {
         let was_guess = self.is_new_key;
         self.stage = Stage::Following;
         self.note_response(false, client);
+        if is_refused {
+            client.key.has_failed_claim = false;
+            let is_held = !self.is_free(client);
+            client.key.looks.taken(began, is_held);
+        }
         if is_refused && was_guess {
             // A wrong guess is no lost race: the campaign begins as for any record that the client has seen.
             self.has_read = false;

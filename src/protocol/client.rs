@@ -2,7 +2,7 @@
 
 use super::failure::Failure;
 use super::follower::Observation;
-use super::pacing::{Contention, EarlyReads, NewKeys, Queue, Tickets};
+use super::pacing::{Contention, EarlyReads, Looks, NewKeys, Queue, Tickets};
 use super::releases::Releases;
 use super::retry::Jitter;
 use super::types::Moment;
@@ -16,12 +16,22 @@ pub(crate) struct KnownKey<E> {
     pub(super) contention: Contention,
     pub(super) queue: Queue<Failure<E>>,
     pub(super) releases: Releases,
+    pub(super) looks: Looks,
+    /// The latest claim of this client has failed or was late. The key's partition may be sick.
+    pub(super) has_failed_claim: bool,
 }
 
 impl<E> Default for KnownKey<E> {
     fn default() -> Self {
-        let (observation, contention, releases) = Default::default();
-        Self { observation, may_claim: false, contention, queue: Queue::EMPTY, releases }
+        Self {
+            observation: Observation::default(),
+            may_claim: false,
+            contention: Contention::default(),
+            queue: Queue::EMPTY,
+            releases: Releases::default(),
+            looks: Looks::default(),
+            has_failed_claim: false,
+        }
     }
 }
 
@@ -55,4 +65,26 @@ pub(crate) struct Client<'a, E> {
     /// The client is being shut down.
     pub(crate) is_closing: bool,
     pub(crate) random: &'a dyn Jitter,
+}
+
+impl<E> Client<'_, E> {
+    /// A call with a limit has begun at this moment. The head of the queue then [looks](Looks) at the record for it.
+    pub(crate) fn ask_for_look(&mut self, began: Moment) {
+        self.key.looks.ask(began);
+        if self.holds_lock() {
+            self.key.looks.taken(self.now, true);
+        } else {
+            self.key.queue.wake_head(&mut self.all_keys.tickets);
+        }
+    }
+
+    /// Whether the lock is known to have been held during such a call.
+    pub(crate) fn was_held_since(&self, began: Moment) -> bool {
+        self.key.looks.was_held_since(began)
+    }
+
+    /// A release that is on its way may have been applied.
+    fn holds_lock(&self) -> bool {
+        self.held_since.is_some() && self.key.releases.running == 0
+    }
 }

@@ -8,6 +8,7 @@
 
 mod bulk;
 mod contention;
+mod looks;
 mod open_turns;
 mod patience;
 mod poll_schedule;
@@ -18,6 +19,7 @@ mod resends;
 mod right_of_way;
 mod sockets;
 mod urgency;
+mod version_time;
 mod waiter;
 
 pub(crate) use bulk::HeartbeatGroups;
@@ -25,8 +27,9 @@ pub(super) use bulk::NewKeys;
 #[allow(unused_imports, reason = "the simulator bounds early reads by it")]
 pub(crate) use contention::SETTLED;
 pub(super) use contention::{Contention, EarlyReads};
+pub(super) use looks::Looks;
 pub(super) use patience::Patience;
-pub(crate) use patience::WaitPolicy;
+pub(crate) use patience::{Takeover, WaitPolicy};
 pub(super) use poll_schedule::PollSchedule;
 pub(crate) use poll_schedule::{MOST_PAUSE, all_poll_within};
 #[allow(unused_imports, reason = "the simulator checks the order of a queue by it")]
@@ -39,4 +42,5 @@ pub(crate) use resends::Resends;
 pub(crate) use right_of_way::RightOfWay;
 pub(crate) use sockets::{Limits, Socket, SocketState, Sockets};
 pub(crate) use urgency::{Rank, Urgency};
+pub(crate) use version_time::written_at;
 pub(super) use waiter::{Position, Waiter};

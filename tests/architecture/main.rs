@@ -80,8 +80,10 @@ fn restricted_apis_are_used_only_where_allowed() {
             assert!(!has("metrics::"), "{file} records metrics on the keeper");
         }
         if module_of(&file) != "clock" {
-            // Schedules and checkpoints have times of people in their API.
-            let wall_clock = if module_of(&file) == "schedule" || file == "shards/admin.rs" {
+            // Schedules, checkpoints and records have times of people in their API.
+            let wall_clock = if module_of(&file) == "schedule"
+                || ["shards/admin.rs", "store/format/record.rs"].contains(&file.as_str())
+            {
                 "SystemTime::now"
             } else {
                 "SystemTime"

@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
 
+mod any_call;
 mod bulk;
 mod cancel;
 mod candidacy;

@@ -56,7 +56,8 @@ async fn waiter_that_gives_up_passes_its_turn_on() {
             if is_dropped {
                 drop_after(after, all[0].acquire("job")).await;
             } else if let Err(error) = within(after + 2, all[0].acquire("job").wait_up_to(millis(after))).await {
-                let expected = if after < 20 { ErrorKind::Unavailable } else { ErrorKind::Timeout };
+                // The first caller holds the lock from the response to its claim.
+                let expected = if after < 40 { ErrorKind::Unavailable } else { ErrorKind::Timeout };
                 assert_eq!(error.kind(), expected, "after {after} ms");
             }
         };

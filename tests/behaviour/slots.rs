@@ -1,10 +1,12 @@
 //! `acquire_any`: one lock out of several.
 
 use std::cell::{Cell, RefCell};
+use std::future::IntoFuture;
 
-use dynamo_elector::testing::Fault;
-use dynamo_elector::{ErrorKind, LockClient};
+use dynamo_elector::testing::{Call, Fault};
+use dynamo_elector::{Acquire, ErrorKind, LockClient};
 use dynamo_elector_rig::exclusion::{Hold, assert_exclusive};
+use futures::FutureExt;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -175,4 +177,101 @@ async fn timeout_names_a_holder() {
         assert_eq!((error.kind(), error.holder()), (ErrorKind::Timeout, Some("node-1")), "{error}");
         assert_eq!(error.to_string().starts_with("none of 2 locks was free"), slots == 2, "{error}");
     }
+}
+
+/// Callers loop for `length` milliseconds, with work of 200 ms. Returns their runs.
+async fn runs(callers: usize, length: u64, acquire: impl Fn(usize) -> Acquire) -> u32 {
+    let runs = Cell::new(0);
+    let caller = async |number| {
+        loop {
+            acquire(number).run(async |_| sleep(200).map(Ok).await).await.unwrap();
+            runs.set(runs.get() + 1);
+        }
+    };
+    drop_after(length, join_all((0..callers).map(caller))).await;
+    runs.get()
+}
+
+#[tokio::test(start_paused = true)]
+async fn sick_key_stops_no_other() {
+    for (fault, callers) in [
+        (Fault::LoseRequest, 4),
+        (Fault::ServerError, 4),
+        (Fault::Throttle, 4),
+        (Fault::LoseRequest, 1),
+        (Fault::ServerError, 12),
+    ] {
+        let (locks, injected) = (lock_user().await, fault.clone());
+        let is_sick = |call: &Call| call.operation == "UpdateItem" && key_of(call) == "export/3";
+        locks.faults.set(move |call| if is_sick(call) { injected.clone() } else { slow(10, 10) });
+        let plain_wait = async {
+            sleep(15_000).await;
+            drop(locks.acquire("export/5").wait_up_to(millis(3_000)).await.unwrap());
+        };
+        let (done, ()) = tokio::join!(runs(callers, 20_000, |_| locks.acquire_any(keys(8))), plain_wait);
+        // A run takes its work, a claim and a release.
+        let possible = u32::try_from(callers.min(7)).unwrap() * 20_000 / 240;
+        println!("{fault:?}, {callers} callers: {done} of {possible} runs");
+        assert!(done * 10 >= possible * 8, "{fault:?}, {callers} callers: {done} of {possible} runs");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_goes_on_to_another_key_after_a_sick_one() {
+    let locks = lock_user().await;
+    let mut sick = None;
+    locks.faults.set(move |call| {
+        let is_sick = call.operation == "UpdateItem" && *sick.get_or_insert_with(|| key_of(call)) == key_of(call);
+        if is_sick { Fault::LoseRequest } else { slow(10, 10) }
+    });
+    assert!(within(2_200, locks.acquire_any(keys(8)).try_now()).await.unwrap().is_some());
+}
+
+/// Each claim is late, so the caller sends a second one.
+#[tokio::test(start_paused = true)]
+async fn caller_keeps_one_lock_if_several_late_claims_succeed() {
+    let locks = lock_user().await;
+    locks.faults.set(|call| if claims(call) { slow(0, 3_000) } else { slow(10, 10) });
+    let lock = within(3_100, locks.acquire_any(keys(4))).await.unwrap();
+    sleep(4_000).await;
+    for key in keys(4) {
+        let is_held = locks.get(key.as_str()).await.unwrap().is_some_and(|record| !record.is_released());
+        assert_eq!(is_held, key == lock.key().partition(), "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_of_one_client_claim_side_by_side() {
+    let mut done = Vec::new();
+    for has_choice in [false, true] {
+        let locks = lock_user().await;
+        locks.faults.set(|_| slow(25, 25));
+        let acquire =
+            |number| if has_choice { locks.acquire_any(keys(32)) } else { locks.acquire(format!("export/{number}")) };
+        done.push(runs(32, 4_000, acquire).await);
+    }
+    println!("{} runs with a key each, {} with any of 32", done[0], done[1]);
+    assert!(done[1] * 10 >= done[0] * 8, "{done:?}");
+}
+
+/// Only the first 16 of them have campaigns.
+#[tokio::test(start_paused = true)]
+async fn callers_behind_the_earliest_ones_get_true_answers_in_time() {
+    let [other, locks] = lock_user().pair().await;
+    let mut held = Vec::new();
+    for key in keys(64) {
+        held.push(other.acquire(key).await.unwrap());
+    }
+    locks.faults.set(|_| slow(10, 10));
+    let earliest: Vec<_> = (0..16).map(|_| tokio::spawn(locks.acquire_any(keys(64)).into_future())).collect();
+    sleep(500).await;
+    let short_wait = || within(102, locks.acquire_any(keys(64)).wait_up_to(millis(100)));
+    assert_eq!(kind(short_wait().await), ErrorKind::Timeout);
+    locks.faults.set(|_| Fault::LoseRequest);
+    sleep(50).await;
+    assert_eq!(kind(short_wait().await), ErrorKind::Unavailable);
+    locks.faults.set(|_| slow(10, 10));
+    drop(held);
+    within(3_000, locks.acquire_any(keys(64))).await.unwrap().release().await.unwrap();
+    assert!(within(100, join_all(earliest)).await.into_iter().all(|lock| lock.unwrap().is_ok()));
 }

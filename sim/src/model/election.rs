@@ -13,7 +13,7 @@ use crate::clock::LocalClock;
 use crate::mutant::Mutant;
 use crate::protocol::{
     Act, Campaign, CampaignPolicy, CampaignStep, CandidateNames, ClaimBackoff, Conditions, Consistency, Goal, LockGoal,
-    Moment, Phase, Renewal, Step as Do, WaitPolicy,
+    Moment, Phase, Renewal, Step as Do, Takeover, WaitPolicy,
 };
 use crate::timing::Timing;
 
@@ -122,7 +122,7 @@ impl Election {
                 (Goal::Election { names, claim_backoff, polled_every: None, may_lead: true }, WaitPolicy::Unlimited)
             }
             Callers::Tries => {
-                (Goal::Lock(LockGoal { takes_turns: false, takes_over_if_dead: true, ..LOCK }), WaitPolicy::Try)
+                (Goal::Lock(LockGoal { takes_turns: false, takeover: Takeover::IfDead, ..LOCK }), WaitPolicy::Try)
             }
         };
         let usual = policy(self.timing, self.timing.holder_timing(Renewal::Scheduled), goal);

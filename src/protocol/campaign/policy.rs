@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::protocol::candidate::{Candidate, ClaimBackoff};
 use crate::protocol::follower::Absence;
 use crate::protocol::instructions::CandidateNames;
-use crate::protocol::pacing::WaitPolicy;
+use crate::protocol::pacing::{Takeover, WaitPolicy};
 use crate::protocol::types::HolderTiming;
 
 /// Where fencing tokens come from.
@@ -67,8 +67,7 @@ pub(crate) enum Goal {
 pub(crate) struct LockGoal {
     /// The lock may change hands often. The slots of shards do not, so a queue and early reads would only cost.
     pub(crate) takes_turns: bool,
-    /// The wait is extended for as long as the holder is silent.
-    pub(crate) takes_over_if_dead: bool,
+    pub(crate) takeover: Takeover,
     pub(crate) reentry: Reentry,
     pub(crate) creation: Creation,
     /// For how many locks the caller has a campaign at once.
@@ -82,7 +81,7 @@ impl CampaignPolicy {
             Goal::Lock(lock) => lock,
             Goal::Election { .. } => LockGoal {
                 takes_turns: false,
-                takes_over_if_dead: false,
+                takeover: Takeover::WithinLimit,
                 reentry: Reentry::Refused,
                 creation: Creation::Allowed,
                 choices: 1,

@@ -22,6 +22,8 @@ pub(crate) struct Conditions<E> {
     pub(crate) collision: Option<E>,
     /// A claim on the latest version would get no fencing token.
     pub(crate) no_token: Option<E>,
+    /// The wall clock, as the time since 1970. It decides only for how long a caller waits.
+    pub(crate) wall: Duration,
 }
 
 impl<E> Conditions<E> {
@@ -35,6 +37,7 @@ impl<E> Conditions<E> {
         table: Table::Usable,
         collision: None,
         no_token: None,
+        wall: Duration::ZERO,
     };
 }
 

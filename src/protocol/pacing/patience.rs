@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::version_time::looks_alive;
 use crate::protocol::follower::Observation;
 use crate::protocol::retry::Retry;
 use crate::protocol::types::{Moment, Version};
@@ -20,13 +21,25 @@ pub(crate) enum WaitPolicy {
     Unlimited,
 }
 
+/// Whether a wait goes on beyond its limit for a holder that may be dead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Takeover {
+    /// No: the lease must run out within the limit.
+    WithinLimit,
+    /// Until the holder shows life.
+    IfDead,
+    /// The same, unless the time in its version looks recent when the limit is reached.
+    IfStale,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Patience {
     /// Only a try has one.
     retry: Option<Retry>,
-    /// A try that DynamoDB has refused begins again at this moment.
+    /// Nothing is sent before this moment, for example the repetition of a try that DynamoDB has refused.
     resumes_at: Moment,
     end: Option<Moment>,
+    takeover: Takeover,
     watch: Watch,
 }
 
@@ -40,17 +53,20 @@ enum Watch {
     Silent {
         version: Version,
         own_end: Moment,
+        /// When it ends instead.
+        extended_end: Moment,
     },
 }
 
 impl Patience {
     /// A try is repeated until `retries_until` at most.
-    pub(crate) fn new(wait: WaitPolicy, takes_over_if_dead: bool, retries_until: Moment) -> Self {
+    pub(crate) fn new(wait: WaitPolicy, takeover: Takeover, retries_until: Moment) -> Self {
         Self {
             retry: (wait == WaitPolicy::Try).then(|| Retry::until(retries_until)),
             resumes_at: Moment::default(),
             end: if let WaitPolicy::Until(end) = wait { Some(end) } else { None },
-            watch: if takes_over_if_dead { Watch::Wanted } else { Watch::Off },
+            takeover,
+            watch: if takeover == Takeover::WithinLimit { Watch::Off } else { Watch::Wanted },
         }
     }
 
@@ -66,7 +82,12 @@ impl Patience {
         next.is_some()
     }
 
-    /// The end of the pause before the repetition of a try, while it lasts.
+    /// Begins with a pause, which leaves the caller half of its time at least.
+    pub(crate) fn pause_first(&mut self, pause: Duration, now: Moment) {
+        self.resumes_at = now.after(self.end.map_or(pause, |end| pause.min(end.since(now) / 2)));
+    }
+
+    /// The end of a pause, while it lasts.
     pub(crate) fn pauses_until(&self, now: Moment) -> Option<Moment> {
         Some(self.resumes_at).filter(|at| now < *at)
     }
@@ -92,29 +113,57 @@ impl Patience {
         self.watch != Watch::Off
     }
 
-    /// Follows the holder. `is_current`: `known` was read during this wait.
+    /// Follows the holder. `is_current`: `known` was read during this wait. `wall`: the wall clock, as the time since 1970.
     ///
-    /// Returns whether the holder has shown life after the caller's own time was over.
-    pub(crate) fn watch(&mut self, known: &Observation, is_current: bool, validity: Duration, now: Moment) -> bool {
-        match &self.watch {
-            Watch::Off => {}
-            Watch::Wanted if !is_current => {}
-            Watch::Wanted => {
-                self.watch = Watch::Off;
-                let own_end = if self.is_try() { Some(now) } else { self.end };
-                if let (Some((version, expires)), Some(own_end)) = (known.expiring(), own_end) {
-                    // The claim gets as long as its answer is of use.
-                    self.end = Some(own_end.max(expires.max(now).after(validity)));
-                    (self.retry, self.watch) = (None, Watch::Silent { version: version.clone(), own_end });
-                }
-            }
-            Watch::Silent { version, .. } if known.expiring().is_some_and(|(latest, _)| latest == version) => {}
-            // A release is a sign of life too: a try must not repeat the work that it found in progress.
-            Watch::Silent { own_end, .. } => {
-                (self.end, self.watch) = (Some(*own_end), Watch::Off);
-                return self.is_over(now);
-            }
+    /// Returns whether the holder has shown life, and the caller's own time is over.
+    pub(crate) fn watch(
+        &mut self,
+        known: &Observation,
+        is_current: bool,
+        validity: Duration,
+        wall: Duration,
+        now: Moment,
+    ) -> bool {
+        if self.watch == Watch::Wanted && is_current {
+            self.begin_watch(known, validity, now);
         }
+        let Watch::Silent { version, own_end, extended_end } = &self.watch else { return false };
+        let (own_end, extended_end) = (*own_end, *extended_end);
+        // A release is a sign of life too: a try must not repeat the work that it found in progress.
+        let Some((_, expires)) = known.expiring().filter(|(latest, _)| *latest == version) else {
+            self.end = Some(own_end);
+            self.watch = Watch::Off;
+            return self.is_over(now);
+        };
+        if self.takeover == Takeover::IfStale {
+            // The guess is made once, and as late as possible: a holder that has just died looks dead only after a lease.
+            if now < own_end {
+                return false;
+            }
+            if !is_current {
+                // The store fails, so the silence says nothing. The caller gets that failure in time.
+                self.watch = Watch::Off;
+                return false;
+            }
+            let has_expired = now >= expires;
+            if !has_expired && known.held().is_some_and(|(record, _)| looks_alive(record, wall)) {
+                return true;
+            }
+            self.takeover = Takeover::IfDead;
+        }
+        self.end = Some(extended_end);
         false
+    }
+
+    /// The record is known. There is nothing to watch if nobody holds it, or if the caller waits for ever anyway.
+    fn begin_watch(&mut self, known: &Observation, validity: Duration, now: Moment) {
+        self.watch = Watch::Off;
+        let own_end = if self.is_try() { Some(now) } else { self.end };
+        let (Some((version, expires)), Some(own_end)) = (known.expiring(), own_end) else { return };
+        // The claim gets as long as its answer is of use.
+        let extended_end = own_end.max(expires.max(now).after(validity));
+        self.retry = None;
+        self.end = Some(own_end);
+        self.watch = Watch::Silent { version: version.clone(), own_end, extended_end };
     }
 }

@@ -7,6 +7,10 @@
 //! earliest one is always about to give up, so each request would be for a caller that has gone when it is answered. The
 //! latest caller then goes first. A caller may drop its future at any time, so how long callers wait is learnt from those
 //! that have given up. One that has waited longer than they did keeps its place.
+//!
+//! The head also changes in two cases in which a free lock would stay unused. A caller that is claiming another lock
+//! *steps aside* meanwhile. And a head that has not noticed the release, or holds back for other clients, leaves the lock
+//! to a caller that has just come with little time, which would have got it by a try.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,9 +57,10 @@ pub(crate) struct Queue<F>(
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Waiters<F> {
-    /// With the moments of their arrivals.
-    all: BTreeMap<Ticket, Moment>,
+    all: BTreeMap<Ticket, Place>,
     head: Ticket,
+    /// The head has got that role for its lack of time, and keeps it until its request has ended.
+    is_head_hurried: bool,
     /// Those that the next news wake. All others sleep until they are the head, so a long queue costs no time.
     listening: BTreeSet<Ticket>,
     progress: Option<Progress<F>>,
@@ -65,6 +70,15 @@ struct Waiters<F> {
     served_in_a_row: u8,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Place {
+    arrived: Moment,
+    /// When its caller gives up. [`Moment::NEVER`] if it has set no limit.
+    end: Moment,
+    /// Its caller is claiming another lock.
+    is_aside: bool,
+}
+
 impl<F> Queue<F> {
     pub(crate) const EMPTY: Self = Self(None);
 
@@ -72,21 +86,31 @@ impl<F> Queue<F> {
         self.0.is_none()
     }
 
-    pub(crate) fn join(&mut self, tickets: &mut Tickets, now: Moment) -> Ticket {
+    /// `end`: when the caller gives up.
+    pub(crate) fn join(&mut self, tickets: &mut Tickets, end: Moment, now: Moment) -> Ticket {
         tickets.issued = tickets.issued.saturating_add(1);
         let ticket = Ticket(tickets.issued);
-        let empty = || {
-            let (all, listening, patience) = Default::default();
-            Box::new(Waiters { all, head: ticket, listening, progress: None, gave_up: 0, patience, served_in_a_row: 0 })
+        let empty = || Waiters {
+            all: BTreeMap::new(),
+            head: ticket,
+            is_head_hurried: false,
+            listening: BTreeSet::new(),
+            progress: None,
+            gave_up: 0,
+            patience: Longest::default(),
+            served_in_a_row: 0,
         };
-        self.0.get_or_insert_with(empty).all.insert(ticket, now);
+        self.0
+            .get_or_insert_with(|| Box::new(empty()))
+            .all
+            .insert(ticket, Place { arrived: now, end, is_aside: false });
         ticket
     }
 
     /// If this waiter was the head, the earliest one takes its place and is woken.
     pub(crate) fn leave(&mut self, ticket: Ticket, is_served: bool, tickets: &mut Tickets, now: Moment) {
         let Some(waiters) = &mut self.0 else { return };
-        let Some(arrived) = waiters.all.remove(&ticket) else { return };
+        let Some(Place { arrived, .. }) = waiters.all.remove(&ticket) else { return };
         waiters.listening.remove(&ticket);
         if !is_served {
             waiters.gave_up = waiters.gave_up.saturating_add(1);
@@ -99,7 +123,10 @@ impl<F> Queue<F> {
             waiters.patience = Longest::default();
         }
         match waiters.all.first_key_value() {
-            Some((&first, _)) if waiters.head == ticket => waiters.make_head(first, tickets),
+            Some((&first, _)) if waiters.head == ticket => {
+                let earliest = waiters.present().next().map_or(first, |(earliest, _)| earliest);
+                waiters.make_head(earliest, tickets);
+            }
             Some(_) => {}
             None => self.0 = None,
         }
@@ -117,9 +144,47 @@ impl<F> Queue<F> {
     /// likely to give up soon.
     pub(crate) fn replace_head(&mut self, tickets: &mut Tickets, now: Moment) -> bool {
         let Some(waiters) = self.0.as_mut().filter(|waiters| waiters.gave_up >= OVERLOADED_AFTER) else { return false };
-        let Some(next) = waiters.better_head(now) else { return false };
+        let Some(next) = waiters.better_head(now).filter(|_| !waiters.is_head_hurried) else { return false };
         waiters.make_head(next, tickets);
         true
+    }
+
+    /// The waiter with the earliest limit among the latest arrivals, and that limit.
+    pub(crate) fn most_hurried(&self, is_recent: impl Fn(Moment) -> bool) -> Option<(Ticket, Moment)> {
+        let recent = self.0.as_ref()?.present().rev().take_while(|(_, place)| is_recent(place.arrived));
+        let limits = recent.filter(|(_, place)| place.end != Moment::NEVER).map(|(ticket, place)| (ticket, place.end));
+        limits.min_by_key(|(ticket, end)| (*end, *ticket))
+    }
+
+    /// The head leaves a free lock to this waiter.
+    pub(crate) fn hurry(&mut self, ticket: Ticket, tickets: &mut Tickets) {
+        if let Some(waiters) = &mut self.0 {
+            waiters.make_head(ticket, tickets);
+            waiters.is_head_hurried = true;
+        }
+    }
+
+    /// The head can't claim at present. Returns whether another waiter has taken its role.
+    pub(crate) fn step_aside(&mut self, tickets: &mut Tickets) -> bool {
+        let Some(waiters) = &mut self.0 else { return false };
+        waiters.all.entry(waiters.head).and_modify(|place| place.is_aside = true);
+        let Some((next, _)) = waiters.present().next() else { return false };
+        waiters.make_head(next, tickets);
+        true
+    }
+
+    /// This waiter can claim. It has kept its place, but does not interrupt a head that can claim too.
+    pub(crate) fn come_back(&mut self, ticket: Ticket) {
+        let Some(waiters) = &mut self.0 else { return };
+        waiters.all.entry(ticket).and_modify(|place| place.is_aside = false);
+        if waiters.all.get(&waiters.head).is_some_and(|head| head.is_aside) {
+            waiters.head = ticket;
+        }
+    }
+
+    /// The head has something to do.
+    pub(crate) fn wake_head(&self, tickets: &mut Tickets) {
+        tickets.woken.extend(self.0.as_ref().map(|waiters| waiters.head));
     }
 
     /// The next news wake this waiter.
@@ -137,6 +202,7 @@ impl<F> Queue<F> {
     pub(crate) fn report(&mut self, progress: Progress<F>, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.progress = Some(progress);
+            waiters.is_head_hurried = false;
             tickets.woken.extend(std::mem::take(&mut waiters.listening));
         }
     }
@@ -151,11 +217,16 @@ impl<F> Queue<F> {
 }
 
 impl<F> Waiters<F> {
+    /// Those that have not stepped aside, in the order of their arrival.
+    fn present(&self) -> impl DoubleEndedIterator<Item = (Ticket, Place)> {
+        self.all.iter().filter(|(_, place)| !place.is_aside).map(|(ticket, place)| (*ticket, *place))
+    }
+
     /// In an overloaded queue: a waiter that is more likely than the head to be there when a response comes.
     fn better_head(&self, now: Moment) -> Option<Ticket> {
-        let head_waited = now.since(*self.all.get(&self.head)?);
-        let (&earliest, &earliest_arrived) = self.all.first_key_value()?;
-        let (&latest, &latest_arrived) = self.all.last_key_value()?;
+        let head_waited = now.since(self.all.get(&self.head)?.arrived);
+        let (earliest, Place { arrived: earliest_arrived, .. }) = self.present().next()?;
+        let (latest, Place { arrived: latest_arrived, .. }) = self.present().next_back()?;
         // A caller that has outwaited all who gave up is of another kind, and is not about to leave.
         let is_patient = |waited: Duration| waited > self.patience.limit();
         let has_time_left = head_waited < self.patience.get() / 4;
@@ -171,6 +242,7 @@ impl<F> Waiters<F> {
 
     fn make_head(&mut self, ticket: Ticket, tickets: &mut Tickets) {
         self.head = ticket;
+        self.is_head_hurried = false;
         tickets.woken.push(ticket);
     }
 }

@@ -17,6 +17,9 @@ use crate::protocol::types::{HolderTiming, Moment};
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Waiter {
     ticket: Ticket,
+    arrived: Moment,
+    /// Its latest read was not on its own schedule, but a [look](super::Looks) for a later caller.
+    has_looked_for_other: bool,
     /// The lock was not to be had at once.
     has_waited: bool,
     /// The caller has got what it waited for, so its leaving is no sign of overload.
@@ -37,9 +40,60 @@ pub(crate) enum Position {
 }
 
 impl Waiter {
-    pub(crate) fn join<E>(client: &mut Client<'_, E>) -> Self {
-        let ticket = client.key.queue.join(&mut client.all_keys.tickets, client.now);
-        Self { ticket, has_waited: false, is_served: false, releases_over: client.key.releases.over }
+    /// `end`: when the caller gives up, if it has set a limit.
+    pub(crate) fn join<E>(end: Option<Moment>, client: &mut Client<'_, E>) -> Self {
+        if end.is_some() {
+            client.ask_for_look(client.now);
+        }
+        Self {
+            ticket: client.key.queue.join(&mut client.all_keys.tickets, end.unwrap_or(Moment::NEVER), client.now),
+            arrived: client.now,
+            has_looked_for_other: false,
+            has_waited: false,
+            is_served: false,
+            releases_over: client.key.releases.over,
+        }
+    }
+
+    /// Whether the lock is known to have been held during the call. Only a caller with a limit finds that out.
+    pub(crate) fn has_seen_held<E>(&self, client: &Client<'_, E>) -> bool {
+        client.was_held_since(self.arrived)
+    }
+
+    /// The head has nothing to send by its own schedule. Returns whether it reads all the same, for a later caller.
+    pub(crate) fn looks_for_other<E>(&mut self, client: &Client<'_, E>) -> bool {
+        self.has_looked_for_other = client.key.looks.is_due();
+        self.has_looked_for_other
+    }
+
+    /// The lock is free. Returns whether the head has left it to a caller with a limit that has come since it was last seen
+    /// held. That caller would have got it by a try, if the head knows of the release only through that caller, or means
+    /// to hold back for longer than that caller can. `end`: the head's own limit.
+    pub(crate) fn leaves_free_lock<E>(&mut self, end: Moment, client: &mut Client<'_, E>) -> bool {
+        let has_looked_for_other = std::mem::take(&mut self.has_looked_for_other);
+        let KnownKey { queue, looks, contention, .. } = client.key;
+        let holds_back_until = contention.yields_until(end);
+        if !has_looked_for_other && holds_back_until <= client.now {
+            return false;
+        }
+        let hurried = queue.most_hurried(|arrived| !looks.was_held_since(arrived));
+        let Some((other, its_end)) = hurried.filter(|(other, _)| *other != self.ticket) else { return false };
+        let is_left = has_looked_for_other || contention.yields_until(its_end) < holds_back_until;
+        if is_left {
+            queue.hurry(other, &mut client.all_keys.tickets);
+        }
+        is_left
+    }
+
+    /// The head has found the lock free, but its caller is claiming another one. Returns whether another waiter has become
+    /// the head.
+    pub(crate) fn steps_aside<E>(&self, client: &mut Client<'_, E>) -> bool {
+        client.key.queue.step_aside(&mut client.all_keys.tickets)
+    }
+
+    /// Its caller has no claim of another lock in progress.
+    pub(crate) fn may_claim<E>(&self, client: &mut Client<'_, E>) {
+        client.key.queue.come_back(self.ticket);
     }
 
     /// The next caller of the queue goes on. If there is none, a lock that waited for this one is released.
@@ -112,8 +166,9 @@ impl Waiter {
 
     /// A response has shown the record, which this client does not hold. Returns when to read it early. `choices`: for how
     /// many locks the caller waits.
-    pub(crate) fn observed<E>(&self, poll: Duration, choices: u8, client: &mut Client<'_, E>) -> Option<Moment> {
+    pub(crate) fn observed<E>(&mut self, poll: Duration, choices: u8, client: &mut Client<'_, E>) -> Option<Moment> {
         let KnownKey { observation, contention, .. } = client.key;
+        self.has_looked_for_other &= observation.held_until().is_none_or(|until| until <= client.now);
         let wanted = contention.observed(observation, client.now, poll, client.random.contention())?;
         Some(client.now.after(wanted.since(client.now) * read_rarity(choices)))
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aws_sdk_dynamodb::types::AttributeValue;
 
@@ -17,7 +17,7 @@ use super::schema::Schema;
 use super::stamp::writer;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{
-    Cut, EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, ReadResult, Version, Writer,
+    Cut, EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, ReadResult, Version, Writer, written_at,
 };
 use crate::timing::{MAX_LEASE, MIN_LEASE};
 
@@ -104,6 +104,15 @@ impl LockRecord {
     /// wrote it. Its holder may have renewed it a moment ago.
     pub fn is_expired(&self) -> bool {
         self.released || self.unchanged_for >= self.expires_after
+    }
+
+    /// When the holder wrote the record last, by the wall clock of its machine. `None` if the holder is another client or an
+    /// older release.
+    ///
+    /// It is a hint, because that clock or yours may be wrong. A holder that has not written for longer than its
+    /// [lease](Self::lease) is probably dead, but only [`is_expired`](Self::is_expired) is certain.
+    pub fn written_at(&self) -> Option<SystemTime> {
+        SystemTime::UNIX_EPOCH.checked_add(written_at(&self.observed())?)
     }
 
     /// The additional attributes: all that belong neither to the key nor to the lock itself.

@@ -9,8 +9,8 @@ use crate::client::{Failed, LOCK, policy};
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
     Absence, Campaign, CampaignPolicy, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, Goal, Holder,
-    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, ReadResult, SentAt, Setback, Table, Tokens, Verdict,
-    WaitPolicy,
+    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, ReadResult, SentAt, Setback, Table, Takeover, Tokens,
+    Verdict, WaitPolicy,
 };
 use crate::simulator::node::{Awaits, Caller, InFlight, Leasing, Request};
 
@@ -43,7 +43,8 @@ impl World {
             let most = self.now + self.rng.u64(0..nanos(node.timing.lease()) * 3 / 2);
             let end = node.clock.local(most.min(self.quiet));
             let wait = if self.rng.u8(0..3) == 0 { WaitPolicy::Try } else { WaitPolicy::Until(end) };
-            let goal = Goal::Lock(LockGoal { takes_over_if_dead: self.rng.bool(), ..LOCK });
+            let takeover = [Takeover::WithinLimit, Takeover::IfDead, Takeover::IfStale][self.rng.usize(..3)];
+            let goal = Goal::Lock(LockGoal { takeover, ..LOCK });
             return self.add_caller(index, goal, wait, Duration::ZERO);
         }
         self.stats.counts.callers_gone += 1;
@@ -114,11 +115,12 @@ impl World {
             return false;
         };
         self.trust_wall_clock(index, now);
+        let conditions = Conditions { wall: self.wall(index), ..Conditions::CLEAR };
         let node = &mut self.nodes[index];
         let caller = &mut node.callers[place];
         let id = caller.id;
         node.in_flight.retain(|flight| flight.caller != Some(id));
-        let step = caller.campaign.step(&mut node.memory.client(now, &0.0), Conditions::CLEAR);
+        let step = caller.campaign.step(&mut node.memory.client(now, &0.0), conditions);
         caller.awaits = Awaits::Answer;
         match step {
             CampaignStep::Wait(until) => caller.awaits = Awaits::Time(until),
@@ -147,6 +149,15 @@ impl World {
             }
         }
         true
+    }
+
+    /// The wall clock of a node. Every 20 s it may jump: to the true time, by about a lease, or by decades, either way.
+    pub(super) fn wall(&self, index: usize) -> Duration {
+        const TRUE_START: Duration = Duration::from_secs(1_800_000_000);
+        let (now, lease) = (TRUE_START + Duration::from_nanos(self.now), self.nodes[index].timing.lease());
+        let mut period = fastrand::Rng::with_seed(((self.now / 20_000_000_000) << 8) | index as u64);
+        let error = [Duration::ZERO, lease * 2, TRUE_START][period.usize(..3)].mul_f64(period.f64());
+        if period.bool() { now + error } else { now - error }
     }
 
     /// R9, broken: a follower trusts the time written by the holder.

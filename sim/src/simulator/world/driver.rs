@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use super::*;
 use crate::client::Failed;
+use crate::client::version_at;
 use crate::protocol::{ClaimFailure, EndedTerm, HolderTiming};
 
 /// What a holder needs of a timing, with the margins that are broken on purpose.
@@ -138,7 +139,12 @@ impl World {
 
     fn write(&mut self, index: usize, now: Moment) {
         self.versions += 1;
-        let version = Version::new(format!("v{}", self.versions));
+        // Only the callers of locks look at the time in a version.
+        let version = if self.scenario.locks {
+            version_at(self.wall(index), self.versions)
+        } else {
+            Version::new(format!("v{}", self.versions))
+        };
         let Some(leasing) = self.nodes[index].leasing_mut() else { return };
         let write = leasing.holder.begin(SentAt(now), version.clone());
         leasing.attempted.push(version.clone());

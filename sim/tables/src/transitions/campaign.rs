@@ -1,7 +1,7 @@
 //! What a campaign does with each input, above all with those that the simulator does not have.
 
 use super::*;
-use crate::client::{Failed, LOCK, Memory, policy};
+use crate::client::{Failed, LOCK, Memory, policy, version_at};
 use crate::timing::Timing;
 
 type Do = CampaignStep<Failed>;
@@ -179,7 +179,7 @@ fn shutdown_ends_every_wait() {
 fn silent_holder_extends_a_try_until_the_takeover() {
     let mut process = Process::default();
     let mut campaign =
-        process.after_read(lock(WaitPolicy::Try, LockGoal { takes_over_if_dead: true, ..LOCK }), record("a"));
+        process.after_read(lock(WaitPolicy::Try, LockGoal { takeover: Takeover::IfDead, ..LOCK }), record("a"));
     assert_eq!((process.step(&mut campaign), campaign.deadline()), (Do::Wait(Some(at(POLL))), Some(at(L + V))));
     process.now = L - 1;
     process.reads(&mut campaign, record("a"));
@@ -190,7 +190,7 @@ fn silent_holder_extends_a_try_until_the_takeover() {
 
 #[test]
 fn sign_of_life_restores_the_own_end_of_a_wait() {
-    let watching = LockGoal { takes_over_if_dead: true, ..LOCK };
+    let watching = LockGoal { takeover: Takeover::IfDead, ..LOCK };
     for life in [record("b"), released("b")] {
         let mut process = Process::default();
         let mut campaign = process.after_read(lock(WaitPolicy::Try, watching), record("a"));
@@ -255,7 +255,7 @@ fn caller_behind_learns_from_the_first_why_its_time_was_not_enough() {
 fn caller_behind_watches_a_silent_holder_through_the_reads_of_the_first() {
     let mut process = Process::default();
     let mut first = process.begin(until(60_000));
-    let mut behind = process.begin(lock(WaitPolicy::Until(at(500)), LockGoal { takes_over_if_dead: true, ..LOCK }));
+    let mut behind = process.begin(lock(WaitPolicy::Until(at(500)), LockGoal { takeover: Takeover::IfDead, ..LOCK }));
     assert_eq!((process.step(&mut behind), behind.deadline()), (Do::Wait(None), Some(at(500))));
     process.reads(&mut first, record("a"));
     assert_eq!(process.woken(), [behind.ticket()]);
@@ -412,4 +412,36 @@ fn claim_of_a_caller_that_has_gone_is_never_handed_out() {
         (steps, holder.phase()),
         ([ClaimStep::TakeBack(Setback::CutShort), ClaimStep::Finish], Phase::Releasing)
     );
+}
+
+/// Each second a new process tries for the lock of a dead holder. Returns in how many seconds the holder has looked alive.
+/// `error`: by how much its wall clock was ahead, in milliseconds.
+fn refusals_of_a_dead_holder(error: i64) -> usize {
+    const DIED_AT: u64 = 1_800_000_000_000;
+    let version = version_at(ms(DIED_AT.saturating_add_signed(error)), 1);
+    let is_refused = |second: &u64| {
+        let mut process = Process::default();
+        let policy = lock(WaitPolicy::Try, LockGoal { takeover: Takeover::IfStale, ..LOCK });
+        let mut campaign = process.after_read(policy, record(version.as_str()));
+        let conditions = Conditions { wall: ms(DIED_AT + second * 1_000), ..Conditions::CLEAR };
+        if campaign.step(&mut process.client(), conditions) == Do::Held {
+            return true;
+        }
+        // R2: whatever the version says, the claim comes after a whole lease.
+        process.now = L - 1;
+        process.reads(&mut campaign, record(version.as_str()));
+        assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(L))));
+        process.now = L;
+        assert!(matches!(process.step(&mut campaign), Do::Claim { .. }));
+        false
+    };
+    (0..100).filter(is_refused).count()
+}
+
+#[test]
+fn wall_clock_delays_a_takeover_by_two_leases_at_most_and_never_hastens_it() {
+    assert_eq!(refusals_of_a_dead_holder(0), 10);
+    for error in (0..41).flat_map(|bit| [1_i64 << bit, -(1 << bit)]) {
+        assert!(refusals_of_a_dead_holder(error) <= 20, "{error} ms");
+    }
 }

@@ -12,6 +12,9 @@ struct Task {
     campaign: Campaign<Failed>,
     /// With the version of its latest write.
     claim: Option<(Holder, Version)>,
+    /// For the next step of the claim.
+    error: Option<Failed>,
+    is_troubled: bool,
     is_over: bool,
 }
 
@@ -41,6 +44,7 @@ impl Caller {
                 let claim = version(&self.version());
                 holder.begin(SentAt(now), claim.clone());
                 task.claim = Some((*holder, claim));
+                task.is_troubled = false;
             }
             CampaignStep::Wait(_) => {}
             _ => task.is_over = true,
@@ -49,22 +53,25 @@ impl Caller {
 
     fn claim(&mut self, task: &mut Task) {
         let (now, Some((holder, sent))) = (at(self.now), &mut task.claim) else { return };
-        let step = task.campaign.step_claim(holder, ObserveOutcome::Changed, &mut task.memory.client(now, &1.0));
-        self.choice.claim_stepped(&step);
+        let (error, client) = (task.error.take(), &mut task.memory.client(now, &1.0));
+        let step = self.choice.step_claim(&mut task.campaign, holder, error, ObserveOutcome::Changed, client);
+        task.is_troubled |= error.is_some();
         match step {
-            ClaimStep::Drive if holder.phase() == Phase::Claiming => match self.rng.u8(..4) {
+            ClaimStep::Drive if holder.phase() == Phase::Claiming => match self.rng.u8(..5) {
                 0 => holder.on_response(sent, &Response::Applied, now, 1.0),
                 1 => {
-                    let error = Failed { class: ClaimFailure::Throttled, is_rejection: true };
                     holder.on_rejection(sent, now, 1.0);
-                    task.campaign.claim_failed(error, holder, &mut task.memory.client(now, &1.0));
+                    task.error = Some(Failed { class: ClaimFailure::Throttled, is_rejection: true });
                 }
+                // It is late, and may still be answered.
+                2 => task.error = Some(Failed::NO_ANSWER),
                 _ => {
                     let rival = record(&self.version());
                     task.memory.observe(rival.clone(), SentAt(now), now, Consistency::Strong);
                     holder.on_response(sent, &Response::Refused(rival), now, 1.0);
                 }
             },
+            ClaimStep::Drive | ClaimStep::Finish => holder.abandon(),
             ClaimStep::Seal { .. } => task.campaign.sealed(Ok(()), &mut task.memory.client(now, &1.0)),
             ClaimStep::Refused | ClaimStep::TryAgain => task.claim = None,
             ClaimStep::HandOut | ClaimStep::Over => {
@@ -77,7 +84,7 @@ impl Caller {
 }
 
 #[test]
-fn caller_has_one_claim_at_a_time_and_gets_one_lock() {
+fn caller_has_one_sound_claim_at_a_time_and_gets_one_lock() {
     for seed in 0..2_000 {
         let mut rng = Rng::with_seed(seed);
         let (choices, is_try) = (rng.u8(2..9), rng.bool());
@@ -89,10 +96,10 @@ fn caller_has_one_claim_at_a_time_and_gets_one_lock() {
         let task = |_| {
             let mut memory = Memory::default();
             let campaign = Campaign::new(policy.clone(), &mut memory.client(at(0), &1.0));
-            Task { memory, campaign, claim: None, is_over: false }
+            Task { memory, campaign, claim: None, error: None, is_troubled: false, is_over: false }
         };
         let mut tasks: Vec<Task> = (0..choices).map(task).collect();
-        let mut caller = Caller { rng, now: 0, versions: 0, choice: Choice::Open, handed_out: 0 };
+        let mut caller = Caller { rng, now: 0, versions: 0, choice: Choice::default(), handed_out: 0 };
         while !tasks.is_empty() {
             let index = caller.rng.usize(..tasks.len());
             let task = &mut tasks[index];
@@ -106,7 +113,8 @@ fn caller_has_one_claim_at_a_time_and_gets_one_lock() {
                 caller.choice.leave(&mut task.campaign);
                 tasks.swap_remove(index);
             }
-            assert!(tasks.iter().filter(|task| task.claim.is_some()).count() <= 1, "seed {seed}: two claims");
+            let sound_claims = tasks.iter().filter(|task| task.claim.is_some() && !task.is_troubled).count();
+            assert!(sound_claims <= 1, "seed {seed}: two claims");
             assert!(caller.now < 600_000, "seed {seed}: a campaign is never woken");
         }
         assert!(caller.handed_out == 1 || is_try && caller.handed_out == 0, "seed {seed}: {}", caller.handed_out);

@@ -1,0 +1,48 @@
+//! What a client knows about *when* a lock was held, for callers whose wait has a limit.
+//!
+//! Such a caller is told "held" only if the lock was held during its call. What the client has read before the call does
+//! not show that, and neither does an eventually consistent read, which may be older. A *look* does: a strongly
+//! consistent read, or a refused claim, that was sent during the call. One look serves all callers that came before it.
+
+use crate::protocol::types::Moment;
+
+/// For one key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Looks {
+    /// When the latest call with a limit began.
+    asked_at: Option<Moment>,
+    /// When the latest look was sent that has ended, with or without a response.
+    taken_at: Option<Moment>,
+    /// The lock was held at this moment or later.
+    held_at: Option<Moment>,
+}
+
+impl Looks {
+    /// A call with a limit has begun.
+    pub(crate) fn ask(&mut self, began: Moment) {
+        self.asked_at = self.asked_at.max(Some(began));
+    }
+
+    /// Whether a caller still lacks its proof, so that reads must be strongly consistent.
+    pub(crate) fn are_wanted(&self) -> bool {
+        self.asked_at > self.held_at
+    }
+
+    /// Whether nobody has even tried since that caller came, so that a read must not wait for its schedule.
+    pub(crate) fn is_due(&self) -> bool {
+        self.are_wanted() && self.asked_at > self.taken_at
+    }
+
+    /// A look that was sent at `sent` has ended, and has shown the lock held or not.
+    pub(crate) fn taken(&mut self, sent: Moment, is_held: bool) {
+        // Otherwise nothing is noted, so that the state of elections stays small for the model check.
+        if self.are_wanted() {
+            self.taken_at = self.taken_at.max(Some(sent));
+            self.held_at = self.held_at.max(is_held.then_some(sent));
+        }
+    }
+
+    pub(crate) fn was_held_since(&self, began: Moment) -> bool {
+        self.held_at >= Some(began)
+    }
+}
