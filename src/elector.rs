@@ -54,7 +54,7 @@ pub use transitions::{ElectionTransition, MergedTransitions, Transitions};
 use crate::error::Error;
 use crate::lease::ReleaseFiles;
 use crate::lock::LockClient;
-use crate::protocol::{Moment, OnDrainTimeout};
+use crate::protocol::{Moment, OnDrainTimeout, WorkFailures};
 use crate::store::Key;
 use crate::wake::Completion;
 
@@ -153,8 +153,7 @@ struct InUse {
     busy: bool,
     /// Completes when nothing is left of the latest campaign and its term.
     campaign: Option<Completion>,
-    /// Terms in a row whose work failed.
-    failures: u32,
+    failures: WorkFailures,
     /// Before this moment others go first, because this process is in a crash loop.
     claims_from: Moment,
 }

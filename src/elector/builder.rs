@@ -51,7 +51,8 @@ const MIN_WATCHDOG_TIMEOUT: Duration = WATCHDOG_PERIOD.saturating_mul(4);
 /// | watchdog timeout | none | only you know how long your work may block |
 ///
 /// When its work has ended, an elector campaigns again, unless it is set to stop. The other candidates may claim first.
-/// After work that failed, the pause is longer: it doubles with each failure, up to 64 poll periods.
+/// After work that failed, the pause is longer: it doubles with each failure, up to 64 poll periods, as long as the work
+/// fails soon after its start.
 #[must_use = "a builder does nothing until it is built or started"]
 pub struct ElectorBuilder {
     locks: LockClient,
@@ -177,7 +178,8 @@ impl ElectorBuilder {
     /// release without an announcement. That is the case if the work fails or returns. From 100 ms.
     ///
     /// Each follower then uses half a read unit for each of these reads. With 250 ms, that is about ten times as much as
-    /// usual. Default: followers read once for each heartbeat.
+    /// usual. Default: followers read once for each heartbeat. If the work of this process has failed in its last term,
+    /// they read four times in each poll period, for the first 128 of them.
     pub fn followers_poll_every(mut self, period: Duration) -> Self {
         self.settings.polled_every = Some(period);
         self

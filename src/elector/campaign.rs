@@ -10,7 +10,7 @@ use super::{Elector, InUse};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{AcquireRequest, Candidacy, ElectionRequest, LeaseEvent, LeaseObserver, Purpose, WorkLimits};
 use crate::lock::Lock;
-use crate::protocol::{CandidateNames, ClaimBackoff, EndReason, EndedTerm, MOST_PAUSE};
+use crate::protocol::{CandidateNames, ClaimBackoff, EndReason, EndedTerm, MOST_PAUSE, PollRequest, WorkFailures};
 use crate::status::StopReason;
 use crate::store::DataChange;
 use crate::wake::Completion;
@@ -47,7 +47,7 @@ impl Elector {
     pub async fn campaign(&self) -> Result<Leadership, Error> {
         let _campaign_guard = self.begin_campaigns()?;
         // Failures of `run` end with it: nobody reports whether the work of this campaign fails.
-        self.in_use().failures = 0;
+        self.in_use().failures = WorkFailures::default();
         let (lock, term) = self.win().await?;
         self.feed_watchdog(&term);
         Ok(Leadership::new(lock, term, &self.inner.publisher, Scope::Own))
@@ -176,7 +176,7 @@ impl Elector {
                 owner: inner.locks.owner().into(),
                 id: settings.candidate_name.as_str().into(),
             }),
-            polled_every: settings.polled_every,
+            polled_every: self.poll_request(),
             claim_backoff: self.claim_backoff(),
             given_up: inner.closing.clone(),
             on_drain_timeout: settings.on_drain_timeout,
@@ -193,6 +193,18 @@ impl Elector {
             })),
             observer: Arc::clone(&inner.publisher) as Arc<dyn LeaseObserver>,
             ..AcquireRequest::new(inner.key.clone(), Purpose::Election(Box::new(election)))
+        }
+    }
+
+    fn poll_request(&self) -> Option<PollRequest> {
+        let settings = &self.inner.settings;
+        // Work that is restarted in place leaves nothing for followers to take over.
+        let after_failure = self.in_use().failures.poll_request(self.inner.locks.timing().poll());
+        let after_failure = after_failure.filter(|_| !settings.restart_in_place);
+        match (settings.polled_every, after_failure) {
+            (Some(every), Some(request)) if request.every < every => Some(request),
+            (Some(every), _) => Some(PollRequest::for_the_whole_term(every)),
+            (None, request) => request,
         }
     }
 

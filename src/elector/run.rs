@@ -18,7 +18,7 @@ use super::{Demoted, Elector, Service, TermEnded};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{WorkGuard, current_runtime};
 use crate::lock::Lock;
-use crate::protocol::{EndReason, Moment, OnDrainTimeout, ReleaseOutcome, failures_after};
+use crate::protocol::{EndReason, Moment, OnDrainTimeout, ReleaseOutcome, WorkFailures};
 use crate::status::StopReason;
 use crate::work::{self, Outcome, WorkResult};
 
@@ -44,8 +44,8 @@ impl Elector {
     /// - `Ok` ends the term, but not the elector. It claims again only when all other candidates have had time to read
     ///   the record.
     /// - The term of a failure ends as `work_failed`, or as `resigned` if the work had dropped its leadership before. The
-    ///   pause doubles with each failure, because another replica may do better. It begins anew after a term of ten
-    ///   [polls](crate::Timing::poll).
+    ///   pause doubles with each failure, up to 64 [polls](crate::Timing::poll), because another replica may do better.
+    ///   The longer the work has run, the shorter the pause: after five polls of work it is one poll at most.
     /// - `NotHeld` is the error of a guard whose leadership has ended. Work that returns it, also as the source of
     ///   another error, has stopped as it should. That is no failure.
     /// - After a voluntary end, work is dropped at the [drain timeout](crate::ElectorBuilder::drain_timeout), and the
@@ -413,11 +413,11 @@ impl Elector {
         let settings = &self.inner.settings;
         match outcome {
             Outcome::Ended => {
-                self.in_use().failures = 0;
+                self.in_use().failures = WorkFailures::default();
                 settings.stop_after_success.then_some((StopReason::WorkEnded, Ok(())))
             }
             Outcome::Stopped => {
-                self.in_use().failures = 0;
+                self.in_use().failures = WorkFailures::default();
                 None
             }
             Outcome::TimedOut => {
@@ -425,7 +425,7 @@ impl Elector {
                     "the work went on after its token had fired, and was dropped at its bound: let it return when \
                      cancelled() fires, or allow it more by drain_timeout",
                 );
-                self.in_use().failures = 0;
+                self.in_use().failures = WorkFailures::default();
                 None
             }
             Outcome::Failed(failure) => {
@@ -438,7 +438,7 @@ impl Elector {
 
     fn count_failure(&self, held_for: Duration) {
         let mut in_use = self.in_use();
-        in_use.failures = failures_after(in_use.failures, held_for, self.inner.locks.timing().poll());
+        in_use.failures = in_use.failures.after_failure(held_for, self.inner.locks.timing().poll());
     }
 
     /// The result of the loop when no further term can be won.

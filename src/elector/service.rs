@@ -76,8 +76,8 @@ pub trait Service: Send + 'static {
     ///
     /// # Errors
     ///
-    /// An error, or a panic, ends the term as `work_failed`. The elector campaigns again after a pause that doubles
-    /// each time. An error of [`NotHeld`](crate::ErrorKind::NotHeld) after the token has fired, such as a guard
+    /// An error, or a panic, ends the term as `work_failed`. The elector campaigns again after a pause, which doubles
+    /// if that happens again at once. An error of [`NotHeld`](crate::ErrorKind::NotHeld) after the token has fired, such as a guard
     /// returns, is no failure.
     fn on_elected(&mut self, leadership: Leadership) -> impl Future<Output = WorkResult> + Send;
 

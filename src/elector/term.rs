@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;
 use crate::lease::{Acquired, ControlSender, LeaseState};
 use crate::lock::Lock;
-use crate::protocol::{EndReason, EndedTerm};
+use crate::protocol::{EndReason, EndedTerm, WorkFailures};
 use crate::work::TERM_ENDED;
 
 /// One term, from the moment at which the keeper has won it.
@@ -91,8 +91,8 @@ impl TermControl {
         drop(kept);
     }
 
-    /// How the term ended, once its release is over. `failures`: terms in a row whose work failed.
-    pub(super) fn ended_term(&self, failures: u32) -> Option<EndedTerm> {
+    /// How the term ended, once its release is over.
+    pub(super) fn ended_term(&self, failures: WorkFailures) -> Option<EndedTerm> {
         let state = self.state();
         Some(EndedTerm {
             at: state.finished_at()?,

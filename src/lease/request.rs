@@ -15,8 +15,8 @@ use super::registry::HeldLease;
 use super::watchdog::Watchdog;
 use crate::error::Error;
 use crate::protocol::{
-    CampaignPolicy, CandidateNames, Choice, ClaimBackoff, Creation, Goal, LockGoal, Moment, OnDrainTimeout, Rank,
-    Reentry, Takeover, TermPolicy, Tokens, WaitPolicy,
+    CampaignPolicy, CandidateNames, Choice, ClaimBackoff, Creation, Goal, LockGoal, Moment, OnDrainTimeout,
+    PollRequest, Rank, Reentry, Takeover, TermPolicy, Tokens, WaitPolicy,
 };
 use crate::store::{DataChange, Key};
 use crate::wake::CompletionGuard;
@@ -117,7 +117,7 @@ pub(crate) struct ElectionRequest {
     /// The names under which operators can nominate this candidate, or ask it to step down (R15). An observer has none.
     pub(crate) names: Option<CandidateNames>,
     /// How often followers are to read the record while this client holds it, at least.
-    pub(crate) polled_every: Option<Duration>,
+    pub(crate) polled_every: Option<PollRequest>,
     pub(crate) claim_backoff: ClaimBackoff,
     pub(crate) on_drain_timeout: OnDrainTimeout,
     /// Cancelled when the request is withdrawn, even if a caller still waits for the answer.

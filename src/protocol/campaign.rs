@@ -646,7 +646,7 @@ impl<E: RequestError> Campaign<E> {
         let holder = Holder::claim(expected.clone(), token, self.policy.timing, client.now)
             .after_pauses(client.key.observation.ended_pauses());
         let holder = match self.policy.goal {
-            Goal::Election { polled_every, .. } => holder.polled_every(polled_every).listening(),
+            Goal::Election { polled_every, .. } => holder.polled_every(polled_every, client.now).listening(),
             // R15: nobody can ask a lock to step down, since its user may be in the middle of something.
             Goal::Lock(_) => holder,
         };

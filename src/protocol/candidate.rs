@@ -6,18 +6,12 @@ use super::end_reason::EndReason;
 use super::failure::ClaimFailure;
 use super::follower::{Absence, Observation, ObserveOutcome, Verdict};
 use super::instructions::{CandidateNames, yields_for};
-use super::pacing::{EarlyReads, PollSchedule, all_poll_within};
+use super::pacing::{EarlyReads, PollSchedule, WorkFailures, all_poll_within};
 use super::retry::Backoff;
 use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
 
 /// After this many failed writes, or refused claims in a row, the record is read again before the next claim.
 pub(crate) const CLAIM_TRIES: u32 = 3;
-
-/// The longest pause after terms whose work failed, in polls.
-const MAX_FAILURE_PAUSE: u32 = 64;
-
-/// Work that fails after this many polls has worked, so its failure counts as a first one.
-const WORKED_FOR: u32 = 10;
 
 /// What a candidate does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,24 +50,7 @@ pub(crate) struct EndedTerm {
     pub(crate) token: u64,
     /// A handoff was requested, even if something else has ended the term first.
     pub(crate) handed_off: bool,
-    /// Terms in a row, up to this one, whose work failed.
-    pub(crate) failures: u32,
-}
-
-/// The longest pause after this many terms in a row whose work failed.
-fn failure_pause(failures: u32, poll: Duration) -> Duration {
-    match failures {
-        0 => Duration::ZERO,
-        failures => poll.saturating_mul(1_u32.checked_shl(failures).unwrap_or(u32::MAX).min(MAX_FAILURE_PAUSE)),
-    }
-}
-
-/// The failures in a row, after one more in a term of this length.
-///
-/// The pause doubles only while work fails soon after its start. Otherwise a single candidate whose work fails once a day
-/// would in the end stand still for a minute each time.
-pub(crate) fn failures_after(failures: u32, term: Duration, poll: Duration) -> u32 {
-    if term >= poll.saturating_mul(WORKED_FOR) { 1 } else { failures.saturating_add(1) }
+    pub(crate) failures: WorkFailures,
 }
 
 impl ClaimBackoff {
@@ -83,11 +60,11 @@ impl ClaimBackoff {
     /// (`jitter`, in `0.0..1.0`). After a handoff it waits for one lease. Both waits end when another candidate leads.
     /// After a forced end it claims as soon as all others. It always waits longer if the work failed.
     pub(crate) fn after_term(last: EndedTerm, timing: HolderTiming, poll: Duration, jitter: f64) -> Self {
-        let others = if last.reason.is_forced() { Duration::ZERO } else { all_poll_within(poll, timing.heartbeat) };
-        let failed = failure_pause(last.failures, poll);
+        let all_have_read = last.failures.seen_within(poll).unwrap_or_else(|| all_poll_within(poll, timing.heartbeat));
+        let others = if last.reason.is_forced() { Duration::ZERO } else { all_have_read };
         let handed_off = if last.handed_off { timing.lease } else { Duration::ZERO };
         Self {
-            not_before: last.at.after(failed.mul_f64(0.5 + 0.5 * jitter)),
+            not_before: last.at.after(last.failures.pause(jitter)),
             yield_until: last.at.after(others.mul_f64(1.0 + jitter).max(handed_off)),
             yield_token: last.token,
             delay: Duration::ZERO,

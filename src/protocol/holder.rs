@@ -15,8 +15,8 @@ use super::invariant::invariant;
 use super::pending_writes::PendingWrites;
 use super::retry::Backoff;
 use super::types::{
-    Deadlines, HolderTiming, Loss, Moment, ObservedRecord, Plan, ReadResult, Renewal, Response, SentAt, Version, Write,
-    WriteKind, Writer,
+    Deadlines, HolderTiming, Loss, Moment, ObservedRecord, Plan, PollRequest, ReadResult, Renewal, Response, SentAt,
+    Version, Write, WriteKind, Writer,
 };
 
 /// R11: writes of one lease in flight at once. With one, a store that answers after `D` costs no lease while `2 D < V`.
@@ -117,8 +117,8 @@ pub(crate) struct Holder {
     release_creates: bool,
     /// When the lease is given up, once that was announced.
     ends: Option<Moment>,
-    /// How often followers are to read, at least.
-    poll: Option<Duration>,
+    /// How often followers are to read, at least, and until when.
+    poll: Option<(Duration, Moment)>,
     /// R15: renewals are refused if an operator has asked this holder to step down. That costs nothing until then.
     listens: bool,
     /// What an operator has asked for.
@@ -169,10 +169,14 @@ impl Holder {
     }
 
     /// Asks followers to read the record at least this often, so that they notice a release without an announcement.
-    pub(crate) fn polled_every(self, poll: Option<Duration>) -> Self {
+    pub(crate) fn polled_every(self, request: Option<PollRequest>, now: Moment) -> Self {
         // A longer one asks for nothing, and may be larger than the record can hold.
-        let poll = poll.map(|poll| poll.min(self.timing.lease));
+        let poll = request.map(|request| (request.every.min(self.timing.lease), now.after(request.lasting)));
         Self { poll, ..self }
+    }
+
+    fn poll_at(&self, now: Moment) -> Option<Duration> {
+        self.poll.and_then(|(every, until)| (now < until).then_some(every))
     }
 
     /// What an operator has asked this holder for.
@@ -415,7 +419,7 @@ impl Holder {
                 Phase::Draining => Some(Duration::ZERO),
                 _ => self.ends.map(|ends| ends.since(sent.0)),
             },
-            poll: self.poll,
+            poll: self.poll_at(sent.0),
         };
         // R15: once it was heard, a request refuses nothing more. Otherwise the lease could not be renewed.
         let unless_asked = self.listens && self.asked.is_none() && kind == WriteKind::Renew;
@@ -717,7 +721,8 @@ impl Holder {
             // A heartbeat in flight does not carry the announcement yet.
             Renewal::Scheduled => self.scheduled.next_after(now, self.timing.heartbeat),
         };
-        let all_have_read = match self.poll.map(|asked| asked.max(Plan::MIN_POLL)).filter(|asked| *asked < poll) {
+        let all_have_read = match self.poll_at(now).map(|asked| asked.max(Plan::MIN_POLL)).filter(|asked| *asked < poll)
+        {
             Some(asked) => now.after(asked),
             None => scheduled.max(now.after(poll)),
         };

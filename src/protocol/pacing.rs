@@ -21,6 +21,7 @@ mod sockets;
 mod urgency;
 mod version_time;
 mod waiter;
+mod work_failures;
 
 pub(crate) use bulk::HeartbeatGroups;
 pub(super) use bulk::NewKeys;
@@ -44,3 +45,4 @@ pub(crate) use sockets::{Limits, Socket, SocketState, Sockets};
 pub(crate) use urgency::{Rank, Urgency};
 pub(crate) use version_time::written_at;
 pub(super) use waiter::{Position, Waiter};
+pub(crate) use work_failures::WorkFailures;

@@ -30,6 +30,20 @@ impl Backoff {
         let pause = self.first.saturating_mul(1 << doublings.min(MAX_DOUBLINGS)).min(self.longest);
         pause.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0))
     }
+
+    /// The pause before work starts again that has failed after running for `ran`. `last` is the pause before that run.
+    ///
+    /// The pause doubles, because work that fails at once only burdens what it depends on. But work that runs for a while
+    /// gets something done, and a long pause would cost more than the failure. So the longest pause halves with each
+    /// three quarters of `first` that the work has run. There is no length of a run at which the pause jumps.
+    ///
+    /// With pauses from 1 to 64 s, work that runs for 1.5 s each time ends up pausing for 16 s, work that runs for 3 s
+    /// for 4 s, and work that runs for 4.5 s or more for 1 s.
+    pub(crate) fn after_work(self, last: Duration, ran: Duration) -> Duration {
+        let halvings = ran.as_secs_f64() / (0.75 * self.first.as_secs_f64()).max(f64::MIN_POSITIVE);
+        let longest = Duration::try_from_secs_f64(self.longest.as_secs_f64() / halvings.exp2()).unwrap_or(self.longest);
+        last.saturating_mul(2).min(longest).max(self.first)
+    }
 }
 
 /// The tries of one request. Only a request that does no harm if it is applied twice may be repeated, or one that is

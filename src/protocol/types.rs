@@ -309,3 +309,17 @@ pub(crate) enum Loss {
     /// The clock went back, so no deadline counted by it is reliable.
     ClockWentBack,
 }
+
+/// A leader's request that its followers read more often, so that they notice a release without an announcement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct PollRequest {
+    pub(crate) every: Duration,
+    /// For how long after the claim the leader asks for it.
+    pub(crate) lasting: Duration,
+}
+
+impl PollRequest {
+    pub(crate) fn for_the_whole_term(every: Duration) -> Self {
+        Self { every, lasting: Duration::MAX }
+    }
+}

@@ -79,8 +79,8 @@ impl Shards {
     /// [shutdown](Self::shutdown) of the member or its lock client. A member that loses its lease joins again.
     ///
     /// Work should go on until its shard is [cancelled](Shard::cancelled). If it returns `Ok` earlier, it starts again
-    /// after 1 s. After errors and panics that pause doubles, up to a minute. A shard that keeps failing is tried on
-    /// another member, unless work fails there too.
+    /// after 1 s. After errors and panics that pause doubles, up to a minute, if they come within a few seconds.
+    /// A shard that keeps failing is tried on another member, unless work fails there too.
     ///
     /// A run of 10 s resets the pause. If work fails on all members, each member restarts one of its shards every 2 s
     /// as a probe, and restarts the others when a probe succeeds.

@@ -230,3 +230,64 @@ async fn pause_does_not_grow_if_work_fails_after_a_long_term() {
     let gaps = gaps(&starts);
     assert!(gaps.len() >= 9 && gaps.iter().all(|gap| *gap < millis(25_100)), "{gaps:?}");
 }
+
+/// The share of the time in which work runs, if it fails after `runs_for` on each of so many replicas.
+async fn share_of_failing_work(replicas: u64, runs_for: u64) -> f64 {
+    let (first, starts) = (candidate().await, Starts::default());
+    let mut clients = Vec::new();
+    for seed in 1..replicas {
+        clients.push(first.peer(seed + 1).await);
+    }
+    clients.push(first);
+    let electors: Vec<_> = clients.iter().map(|locks| Elector::builder(locks, "e").build().unwrap()).collect();
+    let runs = electors.iter().map(|elector| {
+        elector.run(async |_leadership| {
+            starts.lock().unwrap().push(Instant::now());
+            sleep(runs_for).await;
+            Err("broken".into())
+        })
+    });
+    let enough = async {
+        while starts.lock().unwrap().len() < 25 {
+            sleep(1_000).await;
+        }
+    };
+    tokio::select! { _ = futures::future::join_all(runs) => unreachable!(), () = enough => {} }
+    // Pauses have reached their length after the first ten terms.
+    let gaps = &gaps(&starts)[10..];
+    millis(runs_for * gaps.len() as u64).div_duration_f64(gaps.iter().sum())
+}
+
+#[tokio::test(start_paused = true)]
+async fn share_of_work_grows_with_the_time_between_its_failures() {
+    for replicas in [1, 2] {
+        let mut best: f64 = 0.0;
+        for runs_for in [1_000, 2_000, 3_000, 4_000, 5_000, 5_200, 6_300, 8_000, 9_900, 10_100, 14_000, 30_000, 60_000]
+        {
+            let share = share_of_failing_work(replicas, runs_for).await;
+            println!("{replicas} replicas, a failure after {runs_for} ms: {:.1} %", 100.0 * share);
+            assert!(runs_for < 5_000 || share >= 0.75, "{replicas} replicas, {runs_for} ms: {share}");
+            // The pauses are random, which moves each figure by a point or two.
+            assert!(share >= best - 0.025, "{replicas} replicas, {runs_for} ms: {share} after {best}");
+            best = best.max(share);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn healthy_replica_takes_over_from_one_that_keeps_failing() {
+    for runs_for in [0, 1_000, 5_000, 8_000, 30_000] {
+        let first = candidate().await;
+        let failing = Elector::builder(&first, "e").build().unwrap();
+        let service = failing.run_in_background(move |leadership| async move {
+            let _leadership = leadership;
+            sleep(runs_for).await;
+            Err("broken".into())
+        });
+        sleep(100_000).await;
+        let second = first.peer(2).await;
+        let healthy = Elector::builder(&second, "e").build().unwrap();
+        within(runs_for + 1_500, healthy.campaign()).await.unwrap().resign().await;
+        service.unwrap().shutdown().await.unwrap();
+    }
+}

@@ -9,7 +9,7 @@ use crate::client::{Failed, LOCK, Memory, policy};
 use crate::protocol::{
     Act, Campaign, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, EndReason, EndedTerm, Goal, Holder,
     HolderTiming, LockRelease, Loss, Moment, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReleaseOutcome,
-    ReleasePolicy, Renewal, Response, SentAt, Step as Do, Term, TermPolicy, Write, WriteKind,
+    ReleasePolicy, Renewal, Response, SentAt, Step as Do, Term, TermPolicy, WorkFailures, Write, WriteKind,
 };
 use crate::record::{Instruct, holds, is_instructed, own_write};
 use crate::timing::Timing;
@@ -236,7 +236,13 @@ impl Step<'_> {
         let Some(leasing) = self.state.nodes[index].leasing() else { return };
         let reason = leasing.held.as_ref().and_then(|held| held.cancelled);
         let backoff = reason.map_or_else(ClaimBackoff::default, |reason| {
-            let last = EndedTerm { at: now, reason, token: leasing.holder.token(), handed_off: false, failures: 0 };
+            let last = EndedTerm {
+                at: now,
+                reason,
+                token: leasing.holder.token(),
+                handed_off: false,
+                failures: WorkFailures::default(),
+            };
             ClaimBackoff::after_term(last, holder_timing(timing), timing.poll(), JITTER)
         });
         self.begin_campaign(index, backoff);

@@ -6,7 +6,7 @@ use crate::protocol::candidate::{Candidate, ClaimBackoff};
 use crate::protocol::follower::Absence;
 use crate::protocol::instructions::CandidateNames;
 use crate::protocol::pacing::{Takeover, WaitPolicy};
-use crate::protocol::types::HolderTiming;
+use crate::protocol::types::{HolderTiming, PollRequest};
 
 /// Where fencing tokens come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -56,7 +56,7 @@ pub(crate) enum Goal {
         names: Option<CandidateNames>,
         claim_backoff: ClaimBackoff,
         /// How often followers are to read the record during its term, at least.
-        polled_every: Option<Duration>,
+        polled_every: Option<PollRequest>,
         /// `false` for an observer.
         may_lead: bool,
     },

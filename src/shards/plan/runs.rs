@@ -9,7 +9,7 @@ use super::ownership::Ownership;
 use crate::protocol::{Backoff, EndReason, Moment};
 
 const RESTART: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
-/// After a run of this length the pauses begin anew.
+/// A shard whose runs are shorter gets nothing done.
 const GOOD_RUN: Duration = Duration::from_secs(10);
 /// After a run of this length a failure is no reason to move. Work may wait half a minute for a host that it can't reach.
 const LONG_RUN: Duration = Duration::from_secs(45);
@@ -50,15 +50,20 @@ struct Series {
     latest: Moment,
     /// The length of the latest run.
     lasted: Duration,
+    /// The time from the latest failure to the restart.
+    pause: Duration,
 }
 
 impl Series {
     fn after(earlier: Option<Self>, lasted: Duration, now: Moment) -> Self {
-        let first = Self { failures: 0, since: now, quick: 0, lasts_since: None, latest: now, lasted };
-        let Self { failures, since, quick, lasts_since, .. } = earlier.filter(|_| lasted < LONG_RUN).unwrap_or(first);
+        let first =
+            Self { failures: 0, since: now, quick: 0, lasts_since: None, latest: now, lasted, pause: Duration::ZERO };
+        let earlier = earlier.filter(|_| lasted < LONG_RUN).unwrap_or(first);
+        let Self { failures, since, quick, lasts_since, .. } = earlier;
+        let pause = RESTART.after_work(earlier.pause, lasted);
         let lasts_since = lasts_since.or((now.since(since) >= LASTING).then_some(now));
         let quick = if lasted < GOOD_RUN { quick.saturating_add(1) } else { 1 };
-        Self { failures: failures.saturating_add(1), since, quick, lasts_since, latest: now, lasted }
+        Self { failures: failures.saturating_add(1), since, quick, lasts_since, latest: now, lasted, pause }
     }
 
     /// The time after which the next run has clearly come further than the last ones.
@@ -167,8 +172,8 @@ impl Runs {
     /// The work and all its handles are gone.
     pub(super) fn ended(&mut self, shard: &ShardId, own: &mut Ownership, now: Moment) {
         if own.running().contains(shard) {
-            let doublings = self.failures.get(shard).map_or(0, |series| series.quick.saturating_sub(1));
-            return self.enter(shard, Stage::Waiting, Some(now.after(RESTART.pause(doublings, 1.0))));
+            let pause = self.failures.get(shard).map_or(RESTART.first, |series| series.pause);
+            return self.enter(shard, Stage::Waiting, Some(now.after(pause)));
         }
         if let Some((_, Some(due))) = self.stages.remove(shard) {
             self.timers.remove(&(due, shard.clone()));
@@ -207,7 +212,10 @@ impl Runs {
         {
             match self.stage(&shard) {
                 Some(Stage::Working(since)) if now.since(since) < PROOF => {
-                    self.failures.entry(shard.clone()).and_modify(|series| series.quick = 0);
+                    if let Some(series) = self.failures.get_mut(&shard) {
+                        series.quick = 0;
+                        series.pause = Duration::ZERO;
+                    }
                     self.enter(&shard, Stage::Working(since), Some(since.after(PROOF)));
                     self.wake_all(now);
                 }

@@ -9,8 +9,8 @@ use crate::client::{Failed, LOCK, policy};
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
     Absence, Campaign, CampaignPolicy, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, Goal, Holder,
-    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, ReadResult, SentAt, Setback, Table, Takeover, Tokens,
-    Verdict, WaitPolicy,
+    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, PollRequest, ReadResult, SentAt, Setback, Table,
+    Takeover, Tokens, Verdict, WaitPolicy,
 };
 use crate::simulator::node::{Awaits, Caller, InFlight, Leasing, Request};
 
@@ -26,7 +26,7 @@ impl World {
             Goal::Election {
                 names: Some(names(index)),
                 claim_backoff: ClaimBackoff { delay: self.delay(index), ..backoff },
-                polled_every: self.scenario.polled_every,
+                polled_every: self.scenario.polled_every.map(PollRequest::for_the_whole_term),
                 may_lead: true,
             }
         };

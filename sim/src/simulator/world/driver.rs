@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::client::Failed;
 use crate::client::version_at;
-use crate::protocol::{ClaimFailure, EndedTerm, HolderTiming};
+use crate::protocol::{ClaimFailure, EndedTerm, HolderTiming, WorkFailures};
 
 /// What a holder needs of a timing, with the margins that are broken on purpose.
 pub(super) fn holder_timing(timing: Timing) -> HolderTiming {
@@ -197,7 +197,7 @@ impl World {
             node.memory.set_held(None);
             if let Some(reason) = held.cancelled {
                 let (token, handed_off) = (leasing.holder.token(), held.handed_off);
-                let last = EndedTerm { at: now, reason, token, handed_off, failures: 0 };
+                let last = EndedTerm { at: now, reason, token, handed_off, failures: WorkFailures::default() };
                 backoff =
                     ClaimBackoff::after_term(last, timing.holder_timing(Renewal::Scheduled), timing.poll(), jitter);
             }

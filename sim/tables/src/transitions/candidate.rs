@@ -119,18 +119,18 @@ fn claim_backoff_follows_from_last_term() {
         (EndReason::MaxTerm, 0, 0.0, H, 0),
         (EndReason::HandedOff, 0, 0.5, H + H / 2, 0),
         (EndReason::WorkFailed, 1, 0.0, H, 1_000),
-        (EndReason::WorkFailed, 3, 0.0, H, 4_000),
-        (EndReason::WorkFailed, 6, 0.0, H, 32_000),
-        (EndReason::WorkFailed, 6, 1.0, 2 * H, 64_000),
-        (EndReason::WorkFailed, 7, 1.0, 2 * H, 64_000),
-        (EndReason::WorkFailed, u32::MAX, 1.0, 2 * H, 64_000),
+        (EndReason::WorkFailed, 3, 0.0, 500, 4_000),
+        (EndReason::WorkFailed, 6, 0.0, 500, 32_000),
+        (EndReason::WorkFailed, 6, 1.0, 1_000, 64_000),
+        (EndReason::WorkFailed, 7, 1.0, 1_000, 64_000),
+        (EndReason::WorkFailed, 100, 1.0, 1_000, 64_000),
         // After a forced end only a failure makes it wait.
         (EndReason::Deadline, 0, 1.0, 0, 0),
         (EndReason::Deadline, 1, 0.0, 0, 1_000),
         (EndReason::TakenOver, 3, 0.5, 0, 6_000),
     ] {
         for (handed_off, yields) in [(false, yields), (true, L)] {
-            let last = EndedTerm { at: at(1_000), reason, token: 7, handed_off, failures };
+            let last = EndedTerm { at: at(1_000), reason, token: 7, handed_off, failures: failed(failures, 0) };
             let backoff = ClaimBackoff::after_term(last, timing(), ms(1_000), jitter);
             let (not_before, yield_until) = (at(1_000 + pause), at(1_000 + yields));
             let expected = ClaimBackoff { not_before, yield_until, yield_token: 7, delay: Duration::ZERO };
@@ -139,8 +139,24 @@ fn claim_backoff_follows_from_last_term() {
     }
 }
 
+/// After so many failures of work that has run for so many milliseconds each time.
+fn failed(times: u32, ran: u64) -> WorkFailures {
+    (0..times).fold(WorkFailures::default(), |failures, _| failures.after_failure(ms(ran), ms(1_000)))
+}
+
 #[test]
-fn failure_after_a_long_term_counts_as_the_first() {
-    let after = |failures, term| failures_after(failures, ms(term), ms(1_000));
-    assert_eq!([after(0, 0), after(5, 9_999), after(5, 10_000), after(u32::MAX, 0)], [1, 6, 1, u32::MAX]);
+fn pause_falls_without_a_jump_as_work_runs_longer() {
+    let pauses: Vec<f64> = (0..6_000).map(|ran| failed(10, ran * 10).pause(1.0).as_secs_f64()).collect();
+    assert_eq!([pauses[0], pauses[150], pauses[300], pauses[450], pauses[5_999]], [64.0, 16.0, 4.0, 1.0, 1.0]);
+    assert!(pauses.windows(2).all(|pair| pair[1] <= pair[0] && pair[1] > 0.99 * pair[0]));
+    assert_eq!(failed(10, 0).after_failure(Duration::MAX, ms(1_000)).pause(1.0), ms(1_000));
+}
+
+#[test]
+fn followers_are_asked_to_read_closely_only_after_a_failure_and_for_a_while() {
+    assert_eq!(failed(0, 0).poll_request(ms(1_000)), None);
+    assert_eq!(failed(1, 0).poll_request(ms(1_000)), Some(PollRequest { every: ms(250), lasting: ms(128_000) }));
+    let seen_within =
+        [(1, 8_000), (2, 8_000), (2, 128_000)].map(|(times, ran)| failed(times, ran).seen_within(ms(1_000)));
+    assert_eq!(seen_within, [None, Some(ms(500)), None]);
 }
