@@ -20,16 +20,23 @@
 //!     }
 //! }
 //!
-//! #[tokio::main]
-//! async fn main() -> Result<(), BoxError> {
-//!     let locks = LockClient::embedded(&Embedded::open("locks.db")?, "locks").build().await?;
-//!     let elector = Elector::builder(&locks, "nightly-billing").on_elected(work).start()?.into_elector();
-//!     let mut transitions = elector.transitions();
+//! // The rest of your program. This one prints what happens, until Ctrl-C or SIGTERM.
+//! async fn watch(elector: &Elector) -> Result<(), BoxError> {
 //!     elector.shutdown_on_signal()?;
+//!     let mut transitions = elector.transitions_from_latest();
 //!     while let Some(transition) = transitions.next().await {
 //!         println!("{transition:?}");
 //!     }
 //!     Ok(())
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), BoxError> {
+//!     let locks = LockClient::embedded(&Embedded::open("locks.db")?, "locks").build().await?;
+//!     let elector = Elector::builder(&locks, "nightly-billing").on_elected(work).start()?.into_elector();
+//!     let result = watch(&elector).await;
+//!     elector.shutdown().await; // releases the lease, also after an error
+//!     result
 //! }
 //! ```
 //!

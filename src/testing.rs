@@ -14,7 +14,7 @@ use crate::elector::{Elector, ElectorBuilder};
 use crate::embedded::Embedded;
 pub use crate::embedded::{Call, Fault, Faults};
 use crate::error::{Error, ErrorKind};
-use crate::lock::{Lock, LockClient};
+use crate::lock::{Lock, LockClient, LockClientBuilder};
 #[cfg(feature = "schedule")]
 pub use crate::schedule::wall_clock::WallClock;
 use crate::store::Key;
@@ -97,11 +97,30 @@ impl ScriptedElection {
     ///
     /// As [`new`](Self::new).
     pub async fn with_timing(name: impl Into<Key> + Send, timing: Timing) -> Result<Self, Error> {
+        Self::with_settings(name, |locks| locks.timing(timing)).await
+    }
+
+    /// Starts an election whose lock clients have other settings: that of your elector, and that of the rival.
+    ///
+    /// Work that calls [`Fence::transact`](crate::Fence::transact) needs
+    /// `|locks| locks.fencing_tokens(FencingTokens::FenceRecord)`.
+    ///
+    /// # Errors
+    ///
+    /// As [`new`](Self::new), and as [`LockClientBuilder::build`].
+    ///
+    /// # Panics
+    ///
+    /// As [`new`](Self::new).
+    pub async fn with_settings(
+        name: impl Into<Key> + Send,
+        settings: impl Fn(LockClientBuilder) -> LockClientBuilder + Send + Sync,
+    ) -> Result<Self, Error> {
         let key = name.into();
         let (engine, faults) = (Embedded::in_memory()?, Faults::none());
         let client = |faults: &Faults, owner: &str, seed| {
             let builder = LockClient::builder(&engine.client_with_faults(faults), "locks");
-            builder.share_http_client(true).create_table().timing(timing).owner(owner).simulated(seed)
+            settings(builder).share_http_client(true).create_table().owner(owner).simulated(seed)
         };
         let locks = client(&faults, "under-test", 1).build().await?;
         let rival = client(&Faults::none(), "rival", 2).build().await?;

@@ -77,6 +77,8 @@ pub(crate) fn slots(text: &str) -> Result<u8, String> {
 
 /// The keys of the slots of a lock, in their order. Without slots, the name is the key.
 pub(crate) fn slot_keys(name: &str, slots: Option<u8>) -> Vec<String> {
+    // An empty name is refused as a key. With a slot's number behind it, it would pass for one.
+    let slots = slots.filter(|_| !name.is_empty());
     slots.map_or_else(|| vec![name.to_owned()], |slots| (0..slots).map(|slot| format!("{name}/{slot}")).collect())
 }
 

@@ -25,11 +25,26 @@ impl Elector {
     /// 256 transitions are kept for the slowest reader. One that lags further behind gets
     /// [`Transition::Missed`](crate::Transition::Missed). What a leader advertises is shared with the status, not
     /// copied.
+    ///
+    /// An elector that has been started may lead before this call. [`transitions_from_latest`] then tells you so.
+    ///
+    /// [`transitions_from_latest`]: Self::transitions_from_latest
     pub fn transitions(&self) -> Transitions {
         // In this order: a reader that subscribes too late for the last transition finds that the elector has stopped.
         let transitions = self.inner.publisher.transitions();
         let stopped = matches!(self.inner.publisher.latest().role, Role::Stopped(_));
         Transitions::new(transitions, stopped)
+    }
+
+    /// The latest transition, which is the present state, and then every further one, as
+    /// [`transitions`](Self::transitions). None is left out or repeated in between.
+    ///
+    /// So the stream of a leader begins with [`Elected`](crate::Transition::Elected), however late it is asked for, and
+    /// that of a follower with [`LeaderChanged`](crate::Transition::LeaderChanged). An elector that has stopped yields
+    /// only [`Stopped`](crate::Transition::Stopped). One that knows nothing yet, or does not campaign, has no first item.
+    pub fn transitions_from_latest(&self) -> Transitions {
+        let (latest, reader) = self.inner.publisher.transitions_from_latest();
+        Transitions::from_latest(latest, reader)
     }
 
     /// A view of the current leadership of this process, for request handlers. `None` if this process does not lead, or

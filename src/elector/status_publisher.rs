@@ -41,6 +41,8 @@ pub(super) struct StatusPublisher {
     status: Arc<StatusSource>,
     /// Created for the first reader, since most of thousands of electors have none.
     transitions: OnceLock<TransitionBuffer<Transition>>,
+    /// Locked while a transition is added to the buffer, so that a new reader gets it either from here or from there.
+    latest_transition: Mutex<Option<Transition>>,
     /// The transitions of all members of an [`ElectorSet`](crate::ElectorSet) or [`Observer`](crate::Observer).
     merged: Option<MergedSender>,
     watchdog: Arc<Watchdog>,
@@ -107,6 +109,7 @@ impl StatusPublisher {
             candidate_name: None,
             status: Arc::new(StatusSource::new(Status::new(clock))),
             transitions: OnceLock::new(),
+            latest_transition: Mutex::default(),
             merged,
             watchdog: Arc::new(Watchdog::new(clock)),
             state: Mutex::default(),
@@ -128,6 +131,12 @@ impl StatusPublisher {
 
     pub(super) fn transitions(&self) -> Reader<Transition> {
         self.transitions.get_or_init(|| TransitionBuffer::new(TRANSITION_BUFFER)).reader()
+    }
+
+    /// The latest transition, and a reader of all later ones.
+    pub(super) fn transitions_from_latest(&self) -> (Option<Transition>, Reader<Transition>) {
+        let latest = self.latest_transition.lock();
+        (latest.clone(), self.transitions())
     }
 
     /// The latest term of this process, also when it is over.
@@ -169,9 +178,11 @@ impl StatusPublisher {
             if let Some(merged) = &self.merged {
                 merged.push((Name::clone(&self.name), transition.clone()));
             }
+            let mut latest = self.latest_transition.lock();
             if let Some(transitions) = self.transitions.get() {
-                transitions.push(transition);
+                transitions.push(transition.clone());
             }
+            *latest = Some(transition);
             true
         });
         if published {
@@ -245,6 +256,7 @@ impl StatusPublisher {
             if leaves {
                 self.set_role(status, Role::Idle);
                 set_leader(status, None, self.clock.now());
+                *self.latest_transition.lock() = None;
             }
             leaves
         });

@@ -53,6 +53,12 @@ impl Transitions {
         };
         Self(stream::unfold((reader, stopped), next).boxed())
     }
+
+    /// Begins with `latest`, which was published last before the reader was created.
+    pub(super) fn from_latest(latest: Option<Transition>, reader: Reader<Transition>) -> Self {
+        let stopped = matches!(latest, Some(Transition::Stopped { .. }));
+        Self(stream::iter(latest).chain(Self::new(reader, stopped)).boxed())
+    }
 }
 
 impl MergedTransitions {

@@ -333,7 +333,8 @@ impl Acquire {
     /// `Ok` means that the lock was [valid](Lock::is_valid) from the start of `work` until its end. `work` is not polled
     /// without a valid lock, also after a pause of the process. Tasks that it has spawned are not stopped.
     ///
-    /// A release that DynamoDB does not confirm is retried until the lease is over, and does not change the result.
+    /// A release that DynamoDB does not confirm is retried until the lease is over, and does not change the result. If
+    /// the lock was lost, the call waits only one [attempt](crate::Timing::attempt_timeout) for that release.
     ///
     /// # Errors
     ///

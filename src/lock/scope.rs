@@ -25,9 +25,15 @@ pub(super) async fn run<T>(
     };
     let outcome = work::run(guarded, time_is_over(locks, state), || state.must_stop()).await;
     // Work that has blocked its thread may have outlasted the lock.
-    let result = output.filter(|_| state.is_valid()).ok_or_else(|| lock.ended());
+    let is_held = state.is_valid();
+    let result = output.filter(|_| is_held).ok_or_else(|| lock.ended());
     drop(work_guard);
-    lock.release().await?;
+    // After a loss the release is of little use to others, and the store is probably silent. The caller must learn of the
+    // loss, so the release gets the time of one request here, and then goes on in the background.
+    tokio::select! { biased;
+        released = lock.release().into_future() => { released?; }
+        () = locks.pause(locks.timing().attempt_timeout()), if !is_held => {}
+    }
     match outcome {
         Outcome::Failed(mut failure) => {
             failure.resume_panic();

@@ -90,6 +90,22 @@ async fn work_takes_no_step_after_the_lock_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn loss_is_reported_without_a_wait_for_the_silent_store() {
+    let locks = lock_user().await;
+    let last_step = Cell::new(Instant::now());
+    let work = async |_: &Lock| -> WorkResult {
+        cut(&locks.faults);
+        loop {
+            sleep(10).await;
+            last_step.set(Instant::now());
+        }
+    };
+    assert_eq!(kind(within(30_000, locks.acquire("job").run(work)).await), ErrorKind::NotHeld);
+    let waited = last_step.get().elapsed();
+    assert!(waited <= locks.timing().attempt_timeout() + millis(50), "{waited:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn work_that_has_outlasted_the_lock_is_no_success() {
     let locks = lock_user().await;
     let blocks = async |_: &Lock| {

@@ -3,11 +3,14 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aws_sdk_dynamodb::types::{Put, TransactWriteItem};
 use dynamo_elector::testing::ScriptedElection;
-use dynamo_elector::{Demoted, EndReason, ErrorKind, Leadership, LeadershipView, Service, WorkResult};
+use dynamo_elector::{
+    Demoted, EndReason, ErrorKind, Fenced, FencingTokens, Leadership, LeadershipView, Service, WorkResult,
+};
 use tokio::time::Instant;
 
-use crate::support::{kind, sleep, within};
+use crate::support::{kind, sleep, text, within};
 
 /// The user's service. It processes jobs while it leads, and starts one only if the remaining validity is long enough.
 #[derive(Clone, Default)]
@@ -112,4 +115,22 @@ async fn impossible_script_step_is_an_error() {
     assert_eq!(leadership.fencing_token(), 2, "the rival's term was the first");
     election.elect().await.unwrap();
     assert!(leadership.is_valid());
+}
+
+#[tokio::test(start_paused = true)]
+async fn transactions_of_the_work_can_be_tested() {
+    let election = ScriptedElection::with_settings("e", |locks| locks.fencing_tokens(FencingTokens::FenceRecord));
+    let election = election.await.unwrap();
+    let service = election.elector().on_elected(|_| async { Ok(()) }).start().unwrap();
+    election.elect().await.unwrap();
+    sleep(100).await;
+    let fence = service.elector().leadership().unwrap().fence();
+    let client = election.engine().client();
+    let payment = || {
+        let put = Put::builder().table_name("locks").item("key", text("payment")).build().unwrap();
+        client.transact_write_items().transact_items(TransactWriteItem::builder().put(put).build())
+    };
+    assert!(matches!(fence.transact(payment()).await.unwrap(), Fenced::Applied(_)));
+    election.depose().await.unwrap();
+    assert_eq!(fence.transact(payment()).await.unwrap(), Fenced::Deposed);
 }

@@ -269,3 +269,22 @@ async fn advertised_data_is_limited_and_hidden_from_debug() {
     assert!(!shown.contains("secret") && !shown.contains("115, 101"), "{shown}");
     leadership.advertise(vec![b'x'; 4_096]).unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_subscriber_gets_the_present_state_first() {
+    let [one, two] = candidate().pair().await;
+    let leader = Elector::builder(&one, "e").start().unwrap().into_elector();
+    sleep(50).await;
+    let follower = Elector::builder(&two, "e").start().unwrap().into_elector();
+    sleep(50).await;
+    let (from_now, from_latest) = (leader.transitions(), leader.transitions_from_latest());
+    let first = within(1, follower.transitions_from_latest().next()).await.unwrap();
+    assert!(matches!(&first, Transition::LeaderChanged { leader: Some(leader), .. } if leader.owner == one.owner()));
+
+    leader.shutdown().await;
+    let (from_now, from_latest): (Vec<_>, Vec<_>) = (from_now.collect().await, from_latest.collect().await);
+    assert!(matches!(from_latest[0], Transition::Elected { fencing_token: 1, .. }), "{from_latest:?}");
+    assert_eq!(from_latest[1..], from_now);
+    let after_the_end: Vec<_> = within(1, leader.transitions_from_latest().collect()).await;
+    assert!(matches!(after_the_end[..], [Transition::Stopped { reason: StopReason::ShutDown, .. }]));
+}
