@@ -37,7 +37,6 @@ use tokio_util::sync::CancellationToken;
 pub use builder::ElectorBuilder;
 pub use elector_set::ElectorSet;
 #[cfg(feature = "schedule")]
-pub(crate) use fitness::Fitness;
 pub use health::Health;
 use leader_listener::LeaderListener;
 pub use leadership::{Leadership, LeadershipView};

@@ -6,17 +6,7 @@ use std::convert::Infallible;
 
 use super::{Elector, Prerequisite};
 use crate::error::{Error, ErrorKind};
-
-/// What a check of the [`Prerequisite`] says about this process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fitness {
-    /// It can do the work as well as any other process.
-    Fit,
-    /// It can't do the work, but a process with another role or a newer version may.
-    Unfit,
-    /// DynamoDB has not answered, so what was known before still counts.
-    Unknown,
-}
+use crate::protocol::{Fitness, FitnessChecks};
 
 impl Fitness {
     /// A damaged record or a missing table stops all replicas alike, so another leader would not help.
@@ -46,16 +36,17 @@ impl Elector {
     /// Polls `campaign` after a first check, and repeats the check meanwhile until it has passed.
     pub(super) async fn when_fit<T>(&self, prerequisite: &Prerequisite, campaign: impl Future<Output = T>) -> T {
         let locks = &self.inner.locks;
-        // A slow store must not delay the campaign for long. A leader that turns out to be unfit steps down.
+        let (clock, timing) = (locks.context().clock, locks.timing());
+        let checks = FitnessChecks::new(timing.operation_timeout(), timing.lease(), clock.now());
         let first = tokio::select! { biased;
             () = self.inner.closing.cancelled() => Fitness::Unknown,
             fitness = self.check_fitness(prerequisite) => fitness,
-            () = locks.pause(locks.timing().operation_timeout()) => Fitness::Unknown,
+            () = locks.pause(checks.first_until.since(clock.now())) => Fitness::Unknown,
         };
         let repeat = async {
             let mut fitness = first;
-            while fitness != Fitness::Fit {
-                locks.pause(locks.timing().lease()).await;
+            while let Some(due) = checks.next(fitness, clock.now()) {
+                locks.pause(due.since(clock.now())).await;
                 fitness = self.check_fitness(prerequisite).await;
             }
             std::future::pending::<Infallible>().await

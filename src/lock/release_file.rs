@@ -2,17 +2,13 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::client::LockClient;
 use crate::error::Error;
 use crate::lease::{Context, CrashFile, ReleaseFile, StoredRelease};
-use crate::protocol::{Moment, ReleaseOutcome, Urgency};
+use crate::protocol::{Moment, ReleaseOutcome, Succession, SuccessionStep, Urgency};
 use crate::store::{Key, Written};
 use crate::telemetry::Event;
-
-/// How long the children of a dead process may take to die, and so to unlock its crash file.
-const LAST_PROCESSES: Duration = Duration::from_millis(250);
 
 impl LockClient {
     /// Releases the lease of a process that has died, so that others need not wait until it is over. `file` is that of
@@ -49,29 +45,38 @@ impl LockClient {
             return Moment::default();
         }
         let clock = self.context().clock;
-        let given_up_at = clock.now().after(LAST_PROCESSES);
-        let left = loop {
-            match file.succeed(self.timing(), clock.now()) {
-                Some(left) => break left,
-                None if clock.now() < given_up_at => self.pause(LAST_PROCESSES / 50).await,
-                None => {
+        let mut succession = Succession::new(clock.now());
+        let (mut release, mut claims_from) = (None, Moment::default());
+        loop {
+            match succession.step(clock.now()) {
+                SuccessionStep::Lock => match file.succeed(self.timing(), clock.now()) {
+                    Some(left) => {
+                        let (own, releases_at) = left.release.filter(|(release, _)| is_own(&release.key)).unzip();
+                        succession.locked(releases_at, self.timing().lease(), clock.now());
+                        release = own;
+                        claims_from = left.claims_from;
+                    }
+                    None => succession.locked_out(clock.now()),
+                },
+                SuccessionStep::Wait(until) => self.pause(until.since(clock.now())).await,
+                SuccessionStep::Release => break,
+                SuccessionStep::Campaign => return claims_from,
+                SuccessionStep::FileIsShared => {
                     let why =
                         "another process has the crash file, so this one releases nothing: give each replica its own";
                     self.context().telemetry.send(Event::Advice { name: name.into(), why });
-                    return Moment::default();
+                    return claims_from;
                 }
             }
-        };
-        let is_worth_it = |at: Moment| at.since(clock.now()) < self.timing().lease();
-        if let Some((release, at)) = left.release.filter(|(release, at)| is_own(&release.key) && is_worth_it(*at)) {
-            self.pause(at.since(clock.now())).await;
+        }
+        if let Some(release) = release {
             let key = release.key.clone();
             // If it fails, the lease runs out. The read is strongly consistent, unlike that of a campaign.
             if self.send_release(release).await.is_ok() {
                 _ = self.get(key).await;
             }
         }
-        left.claims_from
+        claims_from
     }
 
     async fn send_release(&self, release: StoredRelease) -> Result<ReleaseOutcome, Error> {

@@ -8,6 +8,7 @@
 
 mod bulk;
 mod contention;
+mod fitness;
 mod looks;
 mod open_turns;
 mod patience;
@@ -18,6 +19,7 @@ mod renewal_phase;
 mod resends;
 mod right_of_way;
 mod sockets;
+mod succession;
 mod urgency;
 mod version_time;
 mod waiter;
@@ -28,6 +30,7 @@ pub(super) use bulk::NewKeys;
 #[allow(unused_imports, reason = "the simulator bounds early reads by it")]
 pub(crate) use contention::SETTLED;
 pub(super) use contention::{Contention, EarlyReads};
+pub(crate) use fitness::{Fitness, FitnessChecks};
 pub(super) use looks::Looks;
 pub(super) use patience::Patience;
 pub(crate) use patience::{Takeover, WaitPolicy};
@@ -42,6 +45,7 @@ pub(crate) use resends::Delays;
 pub(crate) use resends::Resends;
 pub(crate) use right_of_way::RightOfWay;
 pub(crate) use sockets::{Limits, Socket, SocketState, Sockets};
+pub(crate) use succession::{Succession, SuccessionStep};
 pub(crate) use urgency::{Rank, Urgency};
 pub(crate) use version_time::written_at;
 pub(super) use waiter::{Position, Waiter};

@@ -20,10 +20,10 @@ use super::plan::{
 };
 use super::reporter::Reporter;
 use super::run::{Link, Run};
-use crate::elector::{Elector, Fitness, LeadershipView};
+use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
-use crate::protocol::{Backoff, Consistency, Version};
+use crate::protocol::{Backoff, Consistency, Fitness, Version};
 use crate::store::{Versioned, truncated};
 use crate::telemetry::RunSpan;
 use crate::work::{self, Outcome};

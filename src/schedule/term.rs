@@ -18,10 +18,10 @@ use super::job_clock::JobClock;
 use super::overtime::Overtime;
 use super::plan::{Control, JobState, Newcomer, successions};
 use super::reporter::Reporter;
-use crate::elector::{Elector, Fitness, LeadershipView};
+use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
-use crate::protocol::Consistency;
+use crate::protocol::{Consistency, Fitness};
 use crate::store::Content;
 
 /// How many records of removed jobs are read at once.

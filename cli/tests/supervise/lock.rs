@@ -138,6 +138,12 @@ fn long_lease_outlasts_a_stall_of_the_table() {
 }
 
 #[test]
+fn empty_name_is_refused_with_slots_too() {
+    let place = Place::new();
+    place.run(&["lock", "", "--slots", "2", "--", "true"]).ends_with(125);
+}
+
+#[test]
 fn slots_limit_the_commands_and_number_them() {
     let place = Place::new();
     let script = "echo $ELECTION_NAME $ELECTION_SLOT >> slots; exec sleep 100";

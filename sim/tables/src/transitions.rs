@@ -1,5 +1,6 @@
 //! Every transition of the state machines, as tables: a state that a script reaches, one input, and what must follow.
 
+mod before_campaigns;
 mod campaign;
 mod candidate;
 mod candidate_sequences;

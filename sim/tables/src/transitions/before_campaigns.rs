@@ -1,0 +1,65 @@
+//! The waits before a campaign, in seeded runs on a simulated clock whose timers fire early and late.
+
+use fastrand::Rng;
+
+use super::*;
+
+/// Returns the last step of a restarted process, and when it came.
+fn succeed(rng: &mut Rng, unlocked_at: u64, settle: Option<u64>) -> (SuccessionStep, Moment, Option<Moment>) {
+    let (mut succession, mut now, mut releases_at) = (Succession::new(at(0)), at(0), None);
+    for _ in 0..1_000 {
+        match succession.step(now) {
+            SuccessionStep::Lock if now < at(unlocked_at) => succession.locked_out(now),
+            SuccessionStep::Lock => {
+                releases_at = settle.map(|settle| now.after(ms(settle)));
+                succession.locked(releases_at, ms(L), now);
+            }
+            SuccessionStep::Wait(until) if rng.u8(..4) == 0 => now = now.after(until.since(now) / 2),
+            SuccessionStep::Wait(until) => now = until.after(ms(rng.u64(..10))),
+            last => return (last, now, releases_at),
+        }
+    }
+    panic!("no end");
+}
+
+#[test]
+fn successor_releases_as_soon_as_it_may_or_campaigns_at_once() {
+    for seed in 0..5_000 {
+        let mut rng = Rng::with_seed(seed);
+        let (unlocked_at, settle) = (rng.u64(..500), rng.bool().then(|| rng.u64(..2 * L)));
+        let (last, now, releases_at) = succeed(&mut rng, unlocked_at, settle);
+        let is_worth_it = settle.is_some_and(|settle| settle < L);
+        match last {
+            SuccessionStep::Release => {
+                let allowed = releases_at.unwrap();
+                assert!(is_worth_it && allowed <= now && now <= allowed.after(ms(10)), "seed {seed}");
+            }
+            SuccessionStep::Campaign => assert!(!is_worth_it && now <= at(unlocked_at + 15), "seed {seed}"),
+            _ => assert!(unlocked_at > 250 && now <= at(265), "seed {seed}: {last:?} at {now:?}"),
+        }
+    }
+}
+
+#[test]
+fn repaired_candidate_is_fit_within_a_lease_and_checks_rarely() {
+    for seed in 0..5_000 {
+        let mut rng = Rng::with_seed(seed);
+        let (silent_until, repaired_at) = (rng.u64(..60_000), rng.u64(..600_000));
+        let checks = FitnessChecks::new(ms(A), ms(L), at(0));
+        assert_eq!(checks.first_until, at(A));
+        let (mut due, mut now, mut count) = (Some(at(0)), at(0), 0);
+        while let Some(sent) = due {
+            now = sent.after(ms(rng.u64(..A)));
+            let result = match sent {
+                _ if sent < at(silent_until) => Fitness::Unknown,
+                _ if sent < at(repaired_at) => Fitness::Unfit,
+                _ => Fitness::Fit,
+            };
+            count += 1;
+            due = checks.next(result, now);
+        }
+        let sound_from = silent_until.max(repaired_at);
+        assert!(at(sound_from) <= now && now <= at(sound_from + L + 2 * A), "seed {seed}: {now:?}");
+        assert!(count <= sound_from / L + 2, "seed {seed}: {count} checks");
+    }
+}
