@@ -1,9 +1,10 @@
 //! Locks of clients.
 //!
 //! After the crash of another sidecar, this one takes a lock over when it has seen the record unchanged for a whole
-//! lease. So the first request with a short `wait` is refused, and a request one lease later succeeds.
+//! lease. If the holder's last heartbeat looks a lease old, a request stays for that, beyond its `wait`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -11,13 +12,21 @@ use super::keep::{End, Granted, Offer};
 use super::shared::{Broker, Refused, Wish, too_late};
 use crate::input::slot_keys;
 
+/// For how long a request may stay beyond its `wait`. That is enough for a lease of 10 s, and less than the 15 s after
+/// which released clients give up. With a longer lease it is refused, and a request one lease later succeeds.
+const LONGEST_WATCH: Duration = Duration::from_secs(13);
+
 impl Broker {
     /// Acquires a lock for a client. Dropping the future gives up.
     pub(crate) async fn lock(self: &Arc<Self>, wish: Wish) -> Result<Granted, Refused> {
         let keys = slot_keys(&wish.name, wish.slots);
         let place = self.admit(&wish.name, &keys)?;
         let acquire = self.locks.acquire_any(keys.iter().map(String::as_str)).wait_up_to(wish.wait);
-        let lock = self.unless_closing(acquire.into_future()).await?.map_err(|error| self.refusal(&error))?;
+        let acquire = tokio::time::timeout(wish.wait + LONGEST_WATCH, acquire.take_over_if_stale().into_future());
+        let lock = match self.unless_closing(acquire).await? {
+            Ok(acquired) => acquired.map_err(|error| self.refusal(&error))?,
+            Err(_) => return Err(Refused::Held { holder: None, is_paused: false }),
+        };
         let slot = wish.slots.and(keys.iter().position(|key| key == lock.key().partition()));
         let (answer, granted) = oneshot::channel();
         let broker = Arc::clone(self);

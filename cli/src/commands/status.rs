@@ -15,8 +15,8 @@ use crate::view::{failure, verify};
 pub(crate) struct RecordOptions {
     #[command(flatten)]
     pub(super) name: Name,
-    /// Also waits for the next heartbeat, for up to a lease. Without this option, a leader that has crashed is shown
-    /// until another process leads.
+    /// Also waits for the next heartbeat, for up to a lease. Without this option, that happens only if the last one
+    /// looks a lease old, so a leader that has crashed is shown for a lease.
     #[arg(long)]
     verify: bool,
 }
@@ -29,10 +29,11 @@ struct Answer<'a> {
 }
 
 pub(super) async fn find(locks: &LockClient, options: &RecordOptions) -> Result<Option<LockRecord>, Error> {
-    if options.verify {
-        verify::latest(locks, options.name.as_str()).await
+    let found = locks.get(options.name.as_str()).await?;
+    if options.verify || found.as_ref().is_some_and(verify::looks_dead) {
+        verify::after(locks, options.name.as_str(), found).await
     } else {
-        locks.get(options.name.as_str()).await
+        Ok(found)
     }
 }
 

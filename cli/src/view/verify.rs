@@ -1,15 +1,29 @@
 //! Distinguishes a live leader from a crashed one, and from one that ignores operators.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use dynamo_elector::{Error, Handoff, Key, LockClient, LockRecord};
 use tokio::time::Instant;
 
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// Whether the latest write is a lease away from the present, by two wall clocks. It is a guess, and only a reason to verify.
+pub(crate) fn looks_dead(record: &LockRecord) -> bool {
+    let distance = |written| SystemTime::now().duration_since(written).unwrap_or_else(|ahead| ahead.duration());
+    record.written_at().is_some_and(|written| distance(written) >= record.lease())
+}
+
 /// Reads a record until its holder has renewed it, or until its lease has expired.
 pub(crate) async fn latest(locks: &LockClient, name: &str) -> Result<Option<LockRecord>, Error> {
-    let first = locks.get(name).await?;
+    after(locks, name, locks.get(name).await?).await
+}
+
+/// The same, after a first read.
+pub(crate) async fn after(
+    locks: &LockClient,
+    name: &str,
+    first: Option<LockRecord>,
+) -> Result<Option<LockRecord>, Error> {
     let Some(version) = first.as_ref().map(LockRecord::version) else { return Ok(None) };
     let mut latest = first.clone();
     while latest.as_ref().is_some_and(|record| record.version() == version && !record.is_expired()) {

@@ -56,12 +56,13 @@ fn released_and_missing_records_have_no_leader() {
 }
 
 #[test]
-fn only_verify_notices_a_crashed_leader() {
+fn crashed_leader_is_noticed_by_verify_or_after_a_lease() {
     let table = Place::with_table();
     table.lead_and_crash("billing", "web-1");
     table.run("status billing").ok();
     assert_eq!(table.run("status billing --verify --json").ends_with(1).json()["state"], "expired");
-    table.run("is-leader billing --owner web-1").ok();
+    assert_eq!(table.run("status billing --json").ends_with(1).json()["state"], "expired");
+    table.run("is-leader billing --owner web-1").ends_with(1);
 }
 
 #[test]

@@ -44,6 +44,59 @@ fn lock_of_a_silent_client_is_released_after_its_promise() {
 }
 
 #[test]
+fn first_request_gets_the_lock_of_a_long_dead_sidecar() {
+    let place = Place::new();
+    let one = sidecar(&place, "one");
+    let lease = Lease::take(&one.server, "/v1/locks?name=customer/1");
+    one.signal(Signal::KILL);
+    place.run("status customer/1 --verify").ends_with(1);
+    let two = sidecar(&place, "two");
+    assert_eq!(Lease::take(&two.server, "/v1/locks?name=customer/1").token, lease.token + 1);
+}
+
+/// As `tests/behaviour/any_call.rs` does for the library. The round trip and the faults are drawn there.
+#[test]
+fn free_lock_is_granted_and_busy_is_said_only_of_a_held_one() {
+    let place = Place::new();
+    let (one, two) = (sidecar(&place, "one"), sidecar(&place, "two"));
+    for seed in 0..24 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (slots, wait) = (rng.usize(1..=3), ["0s", "300ms", "700ms"][rng.usize(..3)]);
+        let (stays_held, has_older_waiter) = (rng.u8(..4) == 0, rng.bool());
+        let path = format!("/v1/locks?name=customer/{seed}&ttl=1m{}", ["", "&slots=2", "&slots=3"][slots - 1]);
+        let held: Vec<Lease> = (0..slots).map(|_| Lease::take(&one.server, &path)).collect();
+        let older = has_older_waiter.then(|| {
+            let (server, path) = (two.server.clone(), format!("{path}&wait=1m"));
+            let older = std::thread::spawn(move || Lease::take(&server, &path));
+            wait_until("the waiter", || metric(&two.server, "sidecar_client_waiters") == 1.0);
+            older
+        });
+        let release = || held.iter().for_each(|lease| lease.release(""));
+        if !stays_held {
+            release();
+        }
+        let response = two.server.post(&format!("{path}&wait={wait}"));
+        if response.status == 201 {
+            let id = response.json()["id"].as_str().unwrap().to_owned();
+            two.server.send(&format!("DELETE /v1/leases/{id}"), "").unwrap();
+        }
+        if stays_held {
+            release();
+        }
+        older.into_iter().for_each(|older| older.join().unwrap().release(""));
+        // The older waiter may have taken the only lock. On a busy host, a short wait may end before its request does.
+        let may_be_busy = stays_held || (has_older_waiter && slots == 1);
+        let is_right = match response.status {
+            201 => !stays_held,
+            409 => may_be_busy,
+            503 => wait != "0s",
+            _ => false,
+        };
+        assert!(is_right, "seed {seed}: {path}, {wait}, {stays_held}, {has_older_waiter}: {response:?}");
+    }
+}
+
+#[test]
 fn promise_holds_however_the_sidecar_ends() {
     for signals in [&[Signal::TERM][..], &[Signal::TERM, Signal::INT], &[Signal::KILL]] {
         let place = Place::new();

@@ -88,11 +88,12 @@ impl World {
     }
 
     /// I12: of the callers that one client has queued for a lock, one reads and claims at a time. That is the earliest
-    /// one, until callers give up.
+    /// one, until callers give up. A later one may go first only if it has a limit.
     pub(super) fn check_turn(&mut self, index: usize, place: usize) {
         let node = &self.nodes[index];
         let Some(ticket) = node.callers[place].campaign.ticket() else { return };
-        let is_in_order = node.gave_up < u64::from(OVERLOADED_AFTER);
+        let has_limit = node.callers[place].campaign.deadline().is_some();
+        let is_in_order = node.gave_up < u64::from(OVERLOADED_AFTER) && !has_limit;
         let is_ahead = |other: &Caller| match other.campaign.ticket() {
             Some(other) if other == ticket => false,
             theirs => other.awaits == Awaits::Answer || (is_in_order && theirs < Some(ticket)),
