@@ -80,6 +80,8 @@ async fn requests_and_capacity_units_match_budget() {
     assert!(locks.try_acquire("job").await.unwrap().is_none());
     assert_eq!(meter.next().await, cost(&["GetItem"], 1.0), "a try: a strongly consistent read");
     assert!(locks.acquire("job").wait_up_to(std::time::Duration::from_millis(5)).await.is_err());
+    assert_eq!(meter.next().await, cost(&["GetItem"], 1.0), "a wait with a limit: the same, at first");
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(5), locks.acquire("job")).await.is_err());
     assert_eq!(meter.next().await, cost(&["GetItem"], 0.5), "a follower's poll: an eventually consistent read");
     let follower = locks.faults.calls().last().unwrap().0.body.clone();
     assert!(follower.contains("\"ConsistentRead\":false"), "{follower}");
