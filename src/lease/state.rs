@@ -212,6 +212,7 @@ impl LeaseState {
     }
 
     /// Runs `work` while it [`may_step`](Self::step_while), and drops it when `cancelled` completes.
+    #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
     pub(crate) async fn guard_until<F: Future>(
         &self,
         cancelled: impl Future<Output = ()>,
@@ -232,6 +233,7 @@ impl LeaseState {
     /// its handles would give the lease up, and the keeper would take the loss for a resignation.
     ///
     /// The work is pinned by the caller, so that this future does not hold a second copy of it.
+    #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
     pub(crate) async fn step_while<F: Future>(&self, may_step: impl Fn() -> bool, mut work: Pin<&mut F>) -> F::Output {
         loop {
             let stepped =
