@@ -211,6 +211,7 @@ fn sign_of_life_restores_the_own_end_of_a_wait() {
 fn queue_wakes_one_caller_after_the_other() {
     let mut process = Process::default();
     let [mut first, mut second, mut third] = [(); 3].map(|()| process.begin(until(60_000)));
+    assert_eq!(process.woken(), [first.ticket(); 2], "the first one looks for those that have a limit");
     assert_eq!((process.step(&mut third), process.step(&mut second)), (Do::Wait(None), Do::Wait(None)));
     process.reads(&mut first, record("a"));
     assert_eq!(process.woken(), [], "a read wakes nobody who only waits for a turn");
@@ -256,6 +257,7 @@ fn caller_behind_watches_a_silent_holder_through_the_reads_of_the_first() {
     let mut process = Process::default();
     let mut first = process.begin(until(60_000));
     let mut behind = process.begin(lock(WaitPolicy::Until(at(500)), LockGoal { takeover: Takeover::IfDead, ..LOCK }));
+    assert_eq!(process.woken(), [first.ticket()]);
     assert_eq!((process.step(&mut behind), behind.deadline()), (Do::Wait(None), Some(at(500))));
     process.reads(&mut first, record("a"));
     assert_eq!(process.woken(), [behind.ticket()]);

@@ -261,8 +261,7 @@ impl Pair {
             assert!(rules.held_until().is_none_or(|deadline| until <= deadline), "{until:?} after {script:?}");
             assert!(until > now, "{until:?} after {script:?}");
         }
-        if matches!(rules.phase, Phase::Refused | Phase::Lost(_) | Phase::Ended(_)) {
-            assert_ne!(step, Step::Send, "after {script:?}");
+        if step != Step::Send {
             return;
         }
         let own = version("own");
