@@ -100,6 +100,30 @@ fn signal_drains_work_and_releases_lease() {
     }
 }
 
+/// R9: when the process goes on, work that is ready runs before the keeper has cancelled the token.
+#[test]
+fn guarded_work_makes_no_step_after_its_process_was_stopped() {
+    use rustix::process::{Pid, Signal, kill_process};
+    // Which thread runs first is a matter of luck, so several processes try it.
+    let stopped = [(); 6].map(|()| {
+        let mut child = start("works under guards", "");
+        read_until(&mut child, "working");
+        std::thread::sleep(Duration::from_millis(50));
+        kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
+        child
+    });
+    std::thread::sleep(Timing::aggressive().lease());
+    let ended = stopped.map(|child| {
+        kill_process(Pid::from_child(&child), Signal::CONT).unwrap();
+        end(child)
+    });
+    for (status, text) in ended {
+        assert!(status.success() && text.contains("both guards have failed"), "{status} {text}");
+        // The signal may have come between a guard's check and its step.
+        assert!(text.matches("a step without the lease").count() <= 1, "{text}");
+    }
+}
+
 /// I8: no thread and no connection is left.
 #[test]
 fn shutdown_leaves_no_threads_or_connections() {
@@ -127,6 +151,7 @@ fn subprocess_entry_point() {
             "stuck when cut off" => block_thread(false, Duration::from_secs(60)).await,
             "stops in time" => block_thread(true, Duration::from_millis(300)).await,
             "serves until a signal" => serves_until_a_signal().await,
+            "works under guards" => works_under_guards().await,
             "leaves nothing behind" => leaves_nothing(&endpoint, "up").await,
             "leaves nothing behind, with the network down" => leaves_nothing(&endpoint, "down").await,
             other => panic!("unknown scenario: {other}"),
@@ -177,6 +202,25 @@ async fn serves_until_a_signal() {
     tokio::try_join!(run, shards.run(async |_| Ok(()))).unwrap();
     elector.stopped().await;
     println!("released: {:?}", elector.status().latest().last_release);
+}
+
+async fn works_under_guards() {
+    async fn work(is_valid: impl Fn() -> bool + Send) {
+        loop {
+            tokio::task::yield_now().await;
+            if !is_valid() {
+                println!("a step without the lease");
+            }
+        }
+    }
+    let engine = Embedded::in_memory().unwrap();
+    let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let (lock, leadership) = (locks.acquire("job").await.unwrap(), elector.campaign().await.unwrap());
+    println!("working");
+    let ended = tokio::join!(lock.guard(work(|| lock.is_valid())), leadership.guard(work(|| leadership.is_valid())));
+    assert!(ended.0.is_err() && ended.1.is_err());
+    println!("both guards have failed");
 }
 
 fn threads() -> usize {
