@@ -1,5 +1,7 @@
 //! `status` and `is-leader`: who leads, and since when.
 
+use std::io::{IsTerminal, Write};
+
 use clap::Args;
 use dynamo_elector::{Error, LockClient, LockRecord};
 
@@ -30,11 +32,15 @@ struct Answer<'a> {
 
 pub(super) async fn find(locks: &LockClient, options: &RecordOptions) -> Result<Option<LockRecord>, Error> {
     let found = locks.get(options.name.as_str()).await?;
-    if options.verify || found.as_ref().is_some_and(verify::looks_dead) {
-        verify::after(locks, options.name.as_str(), found).await
-    } else {
-        Ok(found)
+    let looks_dead = found.as_ref().is_some_and(|record| !record.is_expired() && verify::looks_dead(record));
+    if looks_dead && std::io::stderr().is_terminal() {
+        // Without this line, the wait looks like a hang. It is of no use if it can't be shown.
+        _ = writeln!(
+            std::io::stderr(),
+            "The last heartbeat looks old. Watching the record for a lease, to be certain."
+        );
     }
+    if options.verify || looks_dead { verify::after(locks, options.name.as_str(), found).await } else { Ok(found) }
 }
 
 /// Scripts call these verbs in loops, so the table is checked only if the read fails. The check says better what is wrong.
