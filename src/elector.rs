@@ -36,7 +36,6 @@ use tokio_util::sync::CancellationToken;
 
 pub use builder::ElectorBuilder;
 pub use elector_set::ElectorSet;
-#[cfg(feature = "schedule")]
 pub use health::Health;
 use leader_listener::LeaderListener;
 pub use leadership::{Leadership, LeadershipView};

@@ -77,6 +77,7 @@ pub(crate) use follower::*;
 pub(crate) use holder::*;
 pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
+#[allow(unused_imports, reason = "only the planners of schedules and shards name it from here")]
 pub(crate) use invariant::{broken, invariant};
 pub(crate) use leftovers::{CreatingWrites, Sweep};
 pub(crate) use lock_release::{LockRelease, ReleasePolicy};
