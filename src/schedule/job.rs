@@ -192,8 +192,8 @@ impl Job {
 
     /// Says that the name changes with the work: it is a stem, `-` and eight hexadecimal digits of a hash.
     ///
-    /// Such a job [replaces](Self::replaces) the one with a name of that form that has the same timetable, and
-    /// prefers one with the same stem. If several fit equally well, it replaces none.
+    /// Such a job [replaces](Self::replaces) the one with a name of that form that has the same stem, or else the same
+    /// timetable. If several fit equally well, it replaces none.
     pub fn derived_name(mut self) -> Self {
         self.has_derived_name = true;
         self

@@ -27,14 +27,17 @@ fn stem(name: &str) -> Option<&str> {
 /// the timetable of its record.
 ///
 /// The best evidence is used first. Where it fits several jobs, none is chosen: a wrong pair would repeat an interrupted
-/// run with the work of another job. A job with other times is never chosen. Most lines of a crontab begin with the same
-/// few words, and the open runs of the old job would start the new one at a time at which it is not due.
+/// run with the work of another job.
 pub(crate) fn successions(added: &[Newcomer<'_>], gone: &[(String, String)]) -> Vec<(String, String)> {
     type Rule = fn(&Newcomer<'_>, &(String, String)) -> bool;
     const SAME_STEM: Rule = |new, (old, _)| new.is_derived && stem(old).is_some() && stem(old) == stem(new.name);
     const SAME_TIMES: Rule = |new, (old, times)| new.is_derived && stem(old).is_some() && new.timetable == times;
-    let rules: [Rule; 3] =
-        [|new, (old, _)| new.replaces == Some(old), |new, old| SAME_STEM(new, old) && SAME_TIMES(new, old), SAME_TIMES];
+    let rules: [Rule; 4] = [
+        |new, (old, _)| new.replaces == Some(old),
+        |new, old| SAME_STEM(new, old) && SAME_TIMES(new, old),
+        SAME_STEM,
+        SAME_TIMES,
+    ];
     let (mut added, mut gone, mut pairs) = (added.to_vec(), gone.to_vec(), Vec::new());
     for fits in rules {
         let found = added.iter().filter_map(|new| {

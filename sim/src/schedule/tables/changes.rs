@@ -152,7 +152,7 @@ fn edited_job_is_paired_by_the_best_evidence_or_not_at_all() {
         successions(&added, &gone).into_iter().map(|(new, old)| format!("{old} {new}")).collect::<Vec<_>>().join(", ")
     };
     let (a1, a2, a3, a4, b1) = ("a-00000001", "a-00000002", "a-00000003", "a-00000004", "b-00000001");
-    assert_eq!(pairs(&[(a2, "y")], &[(a1, "x")]), "", "its runs were due at other times");
+    assert_eq!(pairs(&[(a2, "y")], &[(a1, "x")]), format!("{a1} {a2}"));
     assert_eq!(pairs(&[(b1, "x")], &[(a1, "x")]), format!("{a1} {b1}"));
     assert_eq!(pairs(&[(a3, "y"), (a4, "x")], &[(a1, "x"), (a2, "y")]), format!("{a2} {a3}, {a1} {a4}"));
     assert_eq!(pairs(&[(b1, "x"), (a2, "x")], &[(a1, "x")]), format!("{a1} {a2}"));
