@@ -1,4 +1,4 @@
-//! `lock --once`, `--crash-file` and `serve --for-clients`.
+//! `lock --once`, `--crash-file`, `serve --for-clients`, and what `doctor` says of locks.
 
 use rustix::process::Signal;
 
@@ -28,6 +28,25 @@ fn keys_outlast_a_term_of_the_other_build() {
         today.run(&format!("lock {name} --once v2 -- false")).ok();
     }
     released.run("lock old --once v1 -- false").ok();
+}
+
+#[test]
+fn doctor_tells_free_locks_of_either_build_from_deserted_elections() {
+    let fleet = Fleet::new();
+    for (build, place) in [("released", &fleet.released), ("today", &fleet.today)] {
+        for (name, line, expected) in [
+            ("lock", "lock NAME -- true", "the lock NAME is free"),
+            ("failed", "lock NAME -- false", "the lock NAME is free"),
+            ("once", "lock NAME --once v1 -- true", "the lock NAME is free"),
+            ("slots", "lock NAME --slots 2 -- true", "NAME is a lock with slots"),
+            ("election", "run NAME --on-success exit -- true", "no process leads NAME"),
+        ] {
+            let named = |text: &str| text.replace("NAME", &format!("{build}-{name}"));
+            place.run(&named(line));
+            let findings = fleet.today.run(&named("doctor NAME")).stdout;
+            assert!(findings.contains(&named(expected)), "{findings}");
+        }
+    }
 }
 
 /// No test can wait for a lease of an hour.

@@ -168,9 +168,11 @@ pub(super) async fn check_group(
     }
 }
 
-/// Leaders of older releases and third-party clients leave no candidate's name either, but their records have no time.
+/// A leader leaves its candidate's name in the record, and the holder of a lock leaves none. But neither do leaders of the
+/// first release and third-party clients, so the record must also have something that only later releases write.
 fn is_lock(record: &LockRecord) -> bool {
-    record.candidate_name().is_none() && record.written_at().is_some() && record.acquired_at().is_some()
+    let is_of_later_release = record.written_at().is_some() || record.ended_at().is_some();
+    record.candidate_name().is_none() && record.acquired_at().is_some() && is_of_later_release
 }
 
 /// `lock --slots` takes any of its keys, and writes none under the name itself.
