@@ -18,6 +18,7 @@
 
 mod policy;
 mod steps;
+mod waiting;
 
 pub(crate) use self::policy::{CampaignPolicy, Creation, Goal, LockGoal, Reentry, Tokens};
 pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Setback, Table};
@@ -490,63 +491,6 @@ impl<E: RequestError> Campaign<E> {
         self.candidate.failed(failure.is_transient(), client.now, client.random.backoff());
         self.last_failure = Some(failure);
         self.report_progress(client);
-    }
-}
-
-/// What a campaign asks of its [`Waiter`]. A campaign without one stands behind nobody, and yields to nobody.
-impl<E: RequestError> Campaign<E> {
-    fn position(&self, client: &mut Client<'_, E>) -> Position {
-        let wants_news = self.policy.lock().reentry == Reentry::Allowed || self.patience.watches();
-        self.waiter.as_ref().map_or(Position::Head, |waiter| waiter.position(self.policy.period(), wants_news, client))
-    }
-
-    fn has_waited(&self) -> bool {
-        self.waiter.as_ref().is_some_and(Waiter::has_waited)
-    }
-
-    /// Returns whether a waiter waits for the first time.
-    fn begin_wait(&mut self) -> bool {
-        self.waiter.as_mut().is_some_and(Waiter::begin_wait)
-    }
-
-    pub(super) fn note_served(&mut self) {
-        self.waiter.iter_mut().for_each(Waiter::served);
-    }
-
-    /// Tells the candidate how the latest turns at the lock bear on its next claim.
-    fn yield_to_others(&mut self, client: &Client<'_, E>) {
-        let end = self.deadline().unwrap_or(Moment::NEVER);
-        let Some(waiter) = &mut self.waiter else { return };
-        self.candidate.yield_until(client.key.contention.yields_until(end));
-        if waiter.take_own_release(client) && self.last_failure.is_none() {
-            self.candidate.released_here();
-        }
-    }
-
-    /// A read or a refused claim has shown the record.
-    fn note_demand(&mut self, client: &mut Client<'_, E>) {
-        self.report_progress(client);
-        let Some(waiter) = self.waiter.as_mut().filter(|_| client.held_since.is_none()) else { return };
-        let early_read = waiter.observed(self.policy.poll, self.policy.lock().choices, client);
-        self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
-        // A caller that sets a period gets exactly that.
-        if let Some(wanted) = early_read.filter(|_| self.policy.refresh.is_none()) {
-            self.candidate.read_early(&client.key.observation, wanted, &mut client.all_keys.early_reads, client.now);
-        }
-    }
-
-    /// Tells the waiters behind this one how its latest request has ended.
-    fn report_progress(&self, client: &mut Client<'_, E>) {
-        let Some(waiter) = &self.waiter else { return };
-        match self.last_failure.as_ref().or(self.claim_failure.as_ref()) {
-            Some(failure) => waiter.report_failure(failure, client),
-            None => waiter.report_answer(client),
-        }
-    }
-
-    /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.
-    fn failure_ahead(&self, client: &Client<'_, E>) -> Option<Failure<E>> {
-        self.waiter.as_ref().map_or(Some(Failure::TooSlow), |waiter| waiter.failure_ahead(self.policy.timing, client))
     }
 }
 
