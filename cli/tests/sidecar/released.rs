@@ -184,7 +184,7 @@ fn released_commands_work_on_released_data() {
         "status absent",
         "list",
         "history election",
-        "doctor --name released",
+        "doctor --name absent",
         "doctor --name released --role lock-user",
         "table check",
         "table create",
