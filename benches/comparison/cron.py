@@ -1,6 +1,6 @@
 """Measures lateness and memory of `dynamo-elector cron` beside supercronic.
 
-cron.py [PROGRAM [SUPERCRONIC [BASELINE]]] takes under five minutes, and prints a table in Markdown. The first two are
+cron.py [PROGRAM [SUPERCRONIC [BASELINE]]] takes about five minutes, and prints a table in Markdown. The first two are
 found in PATH by default; `go install github.com/aptible/supercronic@v0.2.48` builds the peer. BASELINE is another build
 of the program, which is measured in the same run. The table is a file.
 """
@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-# For each number of jobs: the seconds that the burst of one tool gets, and how many of its bursts count. A turn of all
-# tools must divide a minute. A burst's time includes the preparation of the next one, which must not slow the peer.
+# For each number of jobs: the seconds that the burst of one tool gets, and how many of its bursts count.
+# A burst's time includes the preparation of the next one, which must not slow the peer.
 BURSTS = {100: (2, 10), 300: (5, 2), 1000: (15, 2)}
 START_SECONDS = 3
 IDLE_SECONDS = 15
@@ -42,14 +42,15 @@ def running(words: list[str], times: str, jobs: int) -> Iterator[tuple[int, Path
 def lateness(tools: Tools, jobs: int) -> dict[str, list[float]]:
     """In milliseconds, sorted. The tools take turns, so that both meet the same noise."""
     seconds, bursts = BURSTS[jobs]
-    period = seconds * len(tools)
+    # A cron expression repeats evenly only with a period that divides a minute.
+    period = next(period for period in range(seconds * len(tools), 61) if 60 % period == 0)
     offsets = {tool: turn * seconds for turn, tool in enumerate(tools)}
     with ExitStack() as stack:
         files = {
             tool: stack.enter_context(running(words, f"{offsets[tool]}-59/{period} * * * * * *", jobs))[1]
             for tool, words in tools.items()
         }
-        first = math.ceil((time.time() + START_SECONDS) / period) * period
+        first = math.ceil((time.time() + max(START_SECONDS, seconds)) / period) * period
         end = first + period * bursts
         time.sleep(end - 0.2 - time.time())
         late = {}
