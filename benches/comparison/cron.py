@@ -45,9 +45,11 @@ def lateness(tools: Tools, jobs: int) -> dict[str, list[float]]:
     # A cron expression repeats evenly only with a period that divides a minute.
     period = next(period for period in range(seconds * len(tools), 61) if 60 % period == 0)
     offsets = {tool: turn * seconds for turn, tool in enumerate(tools)}
+    # A list, because supercronic refuses a step of 60.
+    due = {tool: ",".join(map(str, range(offset, 60, period))) for tool, offset in offsets.items()}
     with ExitStack() as stack:
         files = {
-            tool: stack.enter_context(running(words, f"{offsets[tool]}-59/{period} * * * * * *", jobs))[1]
+            tool: stack.enter_context(running(words, f"{due[tool]} * * * * * *", jobs))[1]
             for tool, words in tools.items()
         }
         first = math.ceil((time.time() + max(START_SECONDS, seconds)) / period) * period
