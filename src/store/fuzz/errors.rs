@@ -228,10 +228,10 @@ fn check_error(error: &Error, answer: &FuzzedResponse) {
             // The SDK reports a faulty configuration like a failed connection, with one of these texts.
             let of_configuration = ["Missing Region", "missing signing region", "failed to apply endpoint"];
             let is_misconfigured = of_configuration.iter().any(|text| why.contains(text));
-            let expected = if is_misconfigured { ErrorKind::InvalidInput } else { ErrorKind::Unavailable };
+            let expected_kind = if is_misconfigured { ErrorKind::InvalidInput } else { ErrorKind::Unavailable };
             let why = why.to_ascii_lowercase();
             let mentions_credentials = why.contains("credentials") || why.contains("identity");
-            assert!(kind == expected || mentions_credentials, "{kind:?} from {answer:?}");
+            assert!(kind == expected_kind || mentions_credentials, "{kind:?} from {answer:?}");
         }
         FuzzedResponse::Response { .. } => match code_of(error) {
             Some((code, message)) => assert_eq!(kind, expected(&code, &message), "{code:?} {message:?}"),
