@@ -12,7 +12,7 @@
 //! | What is started before many jobs are due? | [`spare`] |
 //! | Which signals stop this program? | [`signals`] |
 
-#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "no process is started"))]
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only the guard for Linux uses some of it"))]
 
 mod ancestors;
 mod command_line;
@@ -24,7 +24,6 @@ mod hooks;
 mod lease;
 mod lines;
 mod options;
-#[cfg_attr(not(target_os = "linux"), path = "supervisor/unsupported.rs")]
 mod process;
 mod signals;
 mod spare;
@@ -45,7 +44,8 @@ pub(crate) use lease::{Lease, Until, either};
 pub(crate) use lines::{Label, Tail};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{
-    GuardedLease, boot_time, check_right_to_kill, check_system, raise_file_limit, reap_orphans, run_role, survivors,
+    GuardKind, GuardOptions, GuardedLease, boot_time, check_right_to_kill, check_system, raise_file_limit,
+    reap_orphans, run_role, survivors,
 };
 pub(crate) use signals::{StopSignals, hold_signals, release_signals};
 pub(crate) use spare::{Spare, room_for_spares};

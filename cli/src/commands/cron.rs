@@ -86,6 +86,7 @@ pub(crate) fn check(output: Output, options: CronOptions) -> anyhow::Result<u8> 
 }
 
 pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOptions) -> anyhow::Result<u8> {
+    options.candidate.stop.guard.choose();
     let CronOptions { name, watch, drain, on_failure, raw_output, file, candidate, .. } = options.sorted();
     let name = name.context("--name is missing")?;
     let reloads = [signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?];

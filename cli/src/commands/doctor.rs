@@ -8,7 +8,6 @@ mod clock;
 mod cpu;
 mod election;
 mod findings;
-#[cfg(target_os = "linux")]
 mod process;
 mod responses;
 mod roles;
@@ -21,6 +20,7 @@ use dynamo_elector::{Error, ErrorKind, LockTable};
 use super::table::policy::{Action, Grant, Role};
 use crate::connect::{StoreOptions, builder};
 use crate::output::{NoCredentials, Output, span, store_time};
+use crate::supervisor::GuardOptions;
 use crate::view::groups::records::is_group;
 use access::Prober;
 pub(crate) use findings::Findings;
@@ -45,9 +45,12 @@ pub(crate) struct DoctorOptions {
     /// the item NAME#self-test (for a member of a group, NAME#member#self-test), and with `--fence-record` its fence record.
     #[arg(long)]
     self_test: bool,
+    #[command(flatten)]
+    guard: GuardOptions,
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &DoctorOptions) -> anyhow::Result<u8> {
+    options.guard.choose();
     #[cfg(target_os = "linux")]
     let clock = clock::Sample::take();
     let mut findings = Findings::about(store);
@@ -56,10 +59,8 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &DoctorOp
         checked => checked?,
     }
     #[cfg(target_os = "linux")]
-    {
-        clock::check(&clock, &store.timing()?, &mut findings).await;
-        process::check(&mut findings);
-    }
+    clock::check(&clock, &store.timing()?, &mut findings).await;
+    process::check(&mut findings);
     check_time_of_day(&mut findings);
     cpu::check(&mut findings);
     findings.report(output)

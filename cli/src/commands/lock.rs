@@ -82,6 +82,7 @@ enum Waited {
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::Result<u8> {
+    options.stop.guard.choose();
     let stop = StopSignals::listen(options.stop.stop_signal)?;
     let locks = match stop.unless_received(store.connect(options.stop.grace)).await {
         Ok(locks) => locks?,

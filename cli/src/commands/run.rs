@@ -90,6 +90,7 @@ fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Result<u8> {
+    options.candidate.stop.guard.choose();
     options.check()?;
     let stop = StopSignals::listen(options.candidate.stop.stop_signal)?;
     let mut started = match stop.unless_received(options.candidate.start(store)).await {

@@ -31,7 +31,8 @@ use crate::exit;
 use crate::http::{Address, Election, Pause, Sidecar};
 use crate::metrics::MetricsOptions;
 use crate::supervisor::{
-    CheckOptions, Files, HookOptions, StopOptions, StopSignals, Supervisor, Terms, log_waiting, raise_file_limit,
+    CheckOptions, Files, GuardOptions, HookOptions, StopOptions, StopSignals, Supervisor, Terms, log_waiting,
+    raise_file_limit,
 };
 
 /// How much longer than the clients this process may take before it releases the lease.
@@ -90,6 +91,8 @@ pub(crate) struct ServeOptions {
     hooks: HookOptions,
     #[command(flatten)]
     check: CheckOptions,
+    #[command(flatten)]
+    guard: GuardOptions,
 }
 
 fn pattern(text: &str) -> Result<GlobMatcher, String> {
@@ -155,6 +158,7 @@ impl ServeOptions {
 
 /// The caller must not drop the runtime afterwards. If this ends early, that would release leases on which clients act.
 pub(crate) async fn run(store: &StoreOptions, mut options: ServeOptions) -> anyhow::Result<u8> {
+    options.guard.choose();
     options.names.append(&mut options.elections);
     match options.for_process {
         Some(process) => own::run(store, process, |locks| options.broker(locks)).await,

@@ -242,8 +242,8 @@ impl Supervisor {
         match guard.run(lease).await {
             Ok(Outcome::Stopped(_)) => {}
             Ok(Outcome::Exited(_)) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
-            // Other systems have no guards, and a term that is over needs none.
-            Err(_) if cfg!(not(target_os = "linux")) || !lease.is_valid() => {}
+            // A term that is over needs no guard.
+            Err(_) if !lease.is_valid() => {}
             Err(error) => tracing::warn!("if this process is killed, --leader-file and --token-file stay: {error:#}"),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use nix::sys::signal::Signal;
 
-use super::RestartLimit;
+use super::{GuardOptions, RestartLimit};
 
 /// How a command is stopped.
 #[derive(Debug, Default, Args)]
@@ -30,6 +30,8 @@ pub(crate) struct StopOptions {
     /// can't be killed.
     #[arg(long)]
     pub(crate) allow_new_privileges: bool,
+    #[command(flatten)]
+    pub(crate) guard: GuardOptions,
 }
 
 /// As `kill` and Docker read it.

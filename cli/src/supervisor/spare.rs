@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio_util::task::TaskTracker;
 
 use super::decide::Event;
-use super::process::ProcessTree;
+use super::process::{GuardKind, ProcessTree};
 
 /// What a spare takes: processes, open files of this program, and bytes. The static program needs far fewer bytes.
 const PROCESSES: u64 = 2;
@@ -80,6 +80,11 @@ impl Spare {
 /// How many spares may be added to the `held` ones. Together they take half of what is left under the tightest limit. The
 /// other half is for the commands.
 pub(crate) fn room_for_spares(held: usize) -> usize {
+    // A portable guard wakes up to read the clock, so hundreds of idle ones would not be free.
+    if GuardKind::chosen() == GuardKind::Portable {
+        return 0;
+    }
+
     let open = std::fs::read_dir("/proc/self/fd").map_or(u64::MAX, |files| files.count() as u64);
     let files = getrlimit(Resource::Nofile).current.map(|limit| limit.saturating_sub(open) / FILES);
     let most = within_machine(Path::new("/"), getrlimit(Resource::Nproc).current).into_iter().chain(files).min();

@@ -34,6 +34,10 @@ impl User {
 
     /// Whether this process may start commands as this user, and kill them.
     pub(crate) fn check(&self) -> Result<(), String> {
+        if cfg!(not(target_os = "linux")) && !self.is_current() {
+            return Err(format!("only on Linux can a job run as another user: start this process as {}", self.name));
+        }
+
         // Only root loses its capabilities when it becomes another user.
         let is_able = unistd::geteuid().is_root();
         #[cfg(target_os = "linux")]

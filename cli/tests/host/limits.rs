@@ -60,8 +60,8 @@ fn limit_of_file_sizes_does_not_kill_leader() {
 fn kernel_without_a_needed_call_is_refused_before_campaigning() {
     let place = Place::new();
     for (call, verb) in [
-        ("pidfd_open", "run --name e --restart never -- true"),
-        ("pidfd_open", "serve --name e --listen 127.0.0.1:0 --on-lost true"),
+        ("prctl", "run --name e --restart never -- true"),
+        ("prctl", "serve --name e --listen 127.0.0.1:0 --on-lost true"),
         ("timerfd_create", "lock e -- true"),
         ("prctl", "lock e -- true"),
     ] {
@@ -71,6 +71,6 @@ fn kernel_without_a_needed_call_is_refused_before_campaigning() {
         strace.arg(program.get_program()).args(program.get_args()).current_dir(place.path());
         assert_eq!((place.logged(strace).code(), place.state("e").as_str()), (125, "absent"), "{verb}");
         let error = place.wait_for_line("output", call);
-        assert_eq!((error.contains("hostKernel"), error.contains("Lambda")), (call == "pidfd_open", call == "prctl"));
+        assert!(error.contains("--portable-guard"), "{error}");
     }
 }

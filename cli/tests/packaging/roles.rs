@@ -73,6 +73,7 @@ const FOR_CLIENTS: &str = "serve --for-clients billing --fence-record --listen u
 const WITHOUT_TABLE: [&str; 4] = ["table policy admin", "cron --dry-run crontab", "completions bash", "man"];
 /// Flags that change neither the action nor the key of any request, and those of `doctor`, which has its own tests.
 const OTHER_FLAGS: &str = "
+    --portable-guard
     --account --advertise --allow-new-privileges --api-token-file --background --by --catch-up --check --check-every
     --check-failures --check-timeout --conflict-exit-code --crash-file --delivery --drain --embedded --endpoint-url
     --fencing-token --followers-poll --from --grace --help --holder --hook-timeout --id --json --leader-file --log-format

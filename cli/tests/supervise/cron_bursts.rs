@@ -63,7 +63,7 @@ fn run_whose_spare_was_killed_starts_anew() {
     let guards = children(cron.pid());
     // Until a guard has replaced its stdin, it keeps the pipe of its spare open.
     let stdin = |pid: &Pid| std::fs::read_link(format!("/proc/{pid}/fd/0")).unwrap();
-    wait_until("the guards", || guards.iter().all(|pid| stdin(pid).to_string_lossy().contains("timerfd")));
+    wait_until("the guards", || guards.iter().all(|pid| stdin(pid).to_string_lossy().starts_with("socket:")));
     guards.iter().for_each(|pid| kill_process(*pid, Signal::STOP).unwrap());
     outlive(&waiting, || waiting.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap()));
     resume(&place);

@@ -14,7 +14,7 @@
     reason = "these lints are for a published API"
 )]
 
-#[cfg(target_os = "linux")]
+#[cfg(unix)]
 pub mod cli;
 pub mod clock;
 pub mod exclusion;

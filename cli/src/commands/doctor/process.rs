@@ -1,23 +1,28 @@
-//! What `run` and `lock` need of the kernel to stop a command and its descendants in time.
-
-use rustix::process::{PidfdFlags, getpid, pidfd_open, set_child_subreaper};
+//! Whether `run`, `lock`, `cron` and hooks can stop a command in time on this host, and with which guarantee.
 
 use super::Findings;
+use crate::supervisor::{GuardKind, check_system};
 
 pub(super) fn check(findings: &mut Findings) {
-    let needs = [
-        ("subreaper", set_child_subreaper(Some(getpid())).err()),
-        ("pidfd", pidfd_open(getpid(), PidfdFlags::empty()).err()),
-    ];
-    for (name, error) in needs {
-        match error {
-            None => findings.ok(name, "the kernel has it".to_owned()),
-            Some(error) => findings.problem(
-                name,
-                format!("the kernel or a sandbox refuses it: {error}"),
-                "Without it, `run` and `lock` can't start a command.",
-                "use Linux 5.4 or later, and a sandbox that permits it".to_owned(),
-            ),
+    let guarantee = match GuardKind::chosen() {
+        #[cfg(target_os = "linux")]
+        GuardKind::Subreaper => "the guard process can stop all descendants of a command",
+        GuardKind::Portable => {
+            "not used: the portable guard stops only a command's process group, so a process that leaves the group, or \
+             whose guard process is killed, can outlive the lease"
         }
+    };
+
+    match check_system() {
+        Ok(()) => findings.ok("subreaper", guarantee.to_owned()),
+        Err(error) => findings.problem(
+            "subreaper",
+            "the guard process can't work on this host".to_owned(),
+            "Without it, `run`, `lock`, `cron` and hooks can't start a command.",
+            error.to_string(),
+        ),
     }
+
+    // Scripts may look this check up by its name.
+    findings.ok("pidfd", "not needed".to_owned());
 }

@@ -2,38 +2,36 @@
 //!
 //! It is a process of its own with one thread, so that nothing that stops the other program stops it. It fails closed:
 //! without a new deadline, it kills.
+//!
+//! Both [kinds of guard](GuardKind) run this code. They differ only in how they find the command's descendants.
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixStream};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{SIGCHLD, SigSet};
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, setpgid, setpriority_process, setsid,
-    test_kill_process_group, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, setpgid, setpriority_process, setsid, wait};
 use rustix::stdio::dup2_stdin;
-use rustix::thread::set_name;
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
 use serde::{Deserialize, Serialize};
 
+use super::deadline::Deadline;
+use super::group::{PROBE, ProcessGroup};
+use super::handshake::greet_supervisor;
+#[cfg(target_os = "linux")]
 use super::kill::{kill_descendants, open_proc, signal_descendants};
-use super::message::{FromGuard, ToGuard, boot_time, line};
+use super::kind::GuardKind;
+use super::message::{FromGuard, ToGuard, line};
 use super::release::{InheritedLease, LeaseOptions};
 use super::role::Role;
 use super::send::Target;
 use super::shim::{Setup, Shim};
-use super::terminal::{Job, end_leader, start_leader};
+use super::terminal::{Job, ask_leader_to_end, start_leader};
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::files::remover;
@@ -41,16 +39,14 @@ use crate::supervisor::signals::hold_signals;
 
 /// How many children are reaped before the deadline is read again.
 const BATCH: usize = 256;
-/// How often a group is probed after its first process has ended. Once it is empty, a stranger may get its id.
-const PROBE: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
+/// How long the leader of the command's group may take to end. Somebody may have stopped it.
+const LAST_SIGNALS: Duration = Duration::from_millis(500);
 /// From the stop at the deadline to the kill: well within [`KILL_MARGIN`](crate::connect::KILL_MARGIN).
 const FROZEN: Duration = Duration::from_millis(15);
 
 /// The program that campaigns starts it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Guard {
-    /// The name of the abstract socket on which that program listens.
-    pub(super) socket: String,
     /// Files that must not outlive the command. Their names may be any bytes.
     pub(super) remove: Vec<OsString>,
     /// The command's group gets the terminal from this job, or joins it if other processes there may need the terminal.
@@ -73,13 +69,19 @@ impl Role for Guard {
                 return ExitCode::from(exit::FAILED);
             }
         };
-        let lease = OnceLock::new();
-        let result = std::panic::catch_unwind(|| guard(&self, &lease));
+
+        let mut lease = None;
+        let mut tree = Tree { command: None, group: ProcessGroup::new(None), leader: None };
+        let result = catch_unwind(AssertUnwindSafe(|| guard(&self, &mut tree, &mut lease)));
+
         // Whatever has failed, nothing may go on without a guard.
-        kill_descendants(|_, _| {});
-        lease.get().into_iter().for_each(InheritedLease::set_dead);
+        tree.kill(|_| {});
+        if let Some(lease) = &lease {
+            lease.set_dead();
+        }
         remove_files();
-        let released = lease.into_inner().map_or(Ok(()), InheritedLease::release_if_last);
+
+        let released = lease.map_or(Ok(()), InheritedLease::release_if_last);
         match result.map(|result| result.and(released)) {
             Ok(Ok(())) => return ExitCode::SUCCESS,
             Ok(Err(error)) => report(format_args!("the guard has failed: {error:#}")),
@@ -90,60 +92,46 @@ impl Role for Guard {
     }
 }
 
-fn guard(options: &Guard, lease: &OnceLock<InheritedLease>) -> anyhow::Result<()> {
-    // So `pkill dynamo-elector` does not hit it: it must outlive the other program.
-    set_name(c"elector-guard")?;
-    // Orphans become children of this process, so that none escapes.
-    set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
-    open_proc().context("can't open /proc")?;
+/// Starts the command and watches it. The caller owns `tree` and `lease`, so that it can clean up after a failure.
+fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -> anyhow::Result<()> {
+    #[cfg(target_os = "linux")]
+    if GuardKind::chosen() == GuardKind::Subreaper {
+        // So `pkill dynamo-elector` does not hit the guard, which must outlive its supervisor.
+        rustix::thread::set_name(c"elector-guard")?;
+        // Orphans become children of this process, so that none escapes.
+        rustix::process::set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
+        open_proc().context("can't open /proc")?;
+    }
+
     let (child_ended, wake) = UnixStream::pair()?;
+    child_ended.set_nonblocking(true)?;
     signal_hook::low_level::pipe::register(SIGCHLD as i32, wake)?;
     SigSet::from(SIGCHLD).thread_unblock()?;
-    let address = SocketAddr::from_abstract_name(&options.socket)?;
-    let mut supervisor = Supervisor::connect(&address)?;
+
+    let (socket, files) = greet_supervisor().context("the process that started this guard has exited")?;
     if let Some(options) = &options.lease {
-        _ = lease.set(InheritedLease::receive(&supervisor.socket, options.clone())?);
+        *lease = Some(InheritedLease::new(&socket, files, options.clone())?);
     }
-    let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
+    let mut supervisor = Supervisor { socket, partial: Vec::new() };
+
     // The deadline comes before the command.
-    let deadline = supervisor.first_deadline()?;
-    let leader = match options.job {
-        Some(job) if !job.is_shared => Some(start_leader(job.group)?),
-        _ => None,
-    };
-    let group = leader.or_else(|| Pid::from_raw(options.job?.group));
-    ensure!(boot_time() < deadline, "the lease ran out before the command could start");
-    set(&timer, deadline)?;
-    let shim = Shim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
-    let command = shim
-        .start()
-        // Without the terminal, the command leads its own group.
-        .process_group(Pid::as_raw(group))
-        .spawn()?;
+    let mut deadline = Deadline::new(supervisor.first_deadline()?)?;
+    let started = tree.start(options, &deadline)?;
     if options.setup.is_parked {
         // Then only the shim reads that pipe, and the write that lets it go fails if it is dead.
-        dup2_stdin(&timer)?;
+        dup2_stdin(&child_ended)?;
     }
-    let command = Pid::from_child(&command);
-    let group = group.unwrap_or(command);
-    leave_session(group)?;
-    // Ctrl-Z may have stopped it before.
-    Target::Process(command).send_or_report(Signal::CONT);
-    supervisor.tell(FromGuard::Started { pid: command.as_raw_nonzero().get() });
+    supervisor.tell(started);
     // On a busy machine, this process must wake up in time, and kill faster than others fork. Only some users may do this.
     _ = setpriority_process(None, -20);
-    let group = Some(group).filter(|_| options.job.is_none_or(|job| !job.is_shared));
-    let mut tree = Tree { command: Some(command), group, leader };
-    tree.watch(&mut supervisor, &timer, &child_ended)?;
-    // On a busy machine, it takes long to find all descendants.
-    tree.signal_group(Signal::KILL);
-    kill_descendants(|pid, status| {
-        if tree.command.take_if(|command| *command == pid).is_some() {
-            supervisor.tell(FromGuard::Exited { code: exit_code(status), has_rest: false });
-        }
-    });
-    // The other program may start the next tree as soon as it knows.
-    lease.get().into_iter().for_each(InheritedLease::set_dead);
+
+    tree.watch(&mut supervisor, &mut deadline, &child_ended)?;
+    tree.kill(|code| supervisor.tell(FromGuard::Exited { code, has_rest: false }));
+
+    // The supervisor may start the next tree as soon as it knows.
+    if let Some(lease) = lease {
+        lease.set_dead();
+    }
     supervisor.tell(FromGuard::AllDead);
     Ok(())
 }
@@ -151,13 +139,13 @@ fn guard(options: &Guard, lease: &OnceLock<InheritedLease>) -> anyhow::Result<()
 /// The ids that may be signalled. Each is forgotten as soon as the kernel may reuse it.
 struct Tree {
     command: Option<Pid>,
-    /// That of the command, unless other programs share it.
-    group: Option<Pid>,
+    /// The command's group. It counts as empty if other programs share it.
+    group: ProcessGroup,
     /// The process that forwards the terminal's signals.
     leader: Option<Pid>,
 }
 
-/// Which children are left after reaping.
+/// Which processes are left after reaping.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Left {
     Nothing,
@@ -167,37 +155,82 @@ enum Left {
 }
 
 impl Tree {
+    /// Starts the command, and returns the message that reports the start.
+    fn start(&mut self, options: &Guard, deadline: &Deadline) -> anyhow::Result<FromGuard> {
+        let mut shared_group = None;
+        match options.job {
+            Some(job) if job.is_shared => shared_group = Pid::from_raw(job.group),
+            Some(job) => {
+                self.leader = Some(start_leader(job.group)?);
+                self.group = ProcessGroup::new(self.leader);
+            }
+            None => {}
+        }
+
+        ensure!(!deadline.has_passed(), "the lease ran out before the command could start");
+        let shim = Shim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
+        // Without the terminal, the command leads its own group.
+        let group = self.leader.or(shared_group);
+        let command = Pid::from_child(&shim.start().process_group(Pid::as_raw(group)).spawn()?);
+        let group = group.unwrap_or(command);
+        self.command = Some(command);
+        if shared_group.is_none() {
+            self.group = ProcessGroup::new(Some(group));
+        }
+
+        leave_session(group)?;
+        // Ctrl-Z may have stopped the command before its group was orphaned.
+        Target::Process(command).send_or_report(Signal::CONT);
+        Ok(FromGuard::Started { pid: command.as_raw_nonzero().get(), group: group.as_raw_nonzero().get() })
+    }
+
     /// Reaps and obeys, until no process is left or all must be killed.
-    fn watch(&mut self, supervisor: &mut Supervisor, timer: &OwnedFd, mut ended: &UnixStream) -> anyhow::Result<()> {
+    fn watch(
+        &mut self,
+        supervisor: &mut Supervisor,
+        deadline: &mut Deadline,
+        child_ended: &UnixStream,
+    ) -> anyhow::Result<()> {
         let mut left = Left::Living;
         while left != Left::Nothing {
-            let files = [supervisor.socket.as_fd(), timer.as_fd(), ended.as_fd()];
-            let mut events = files.map(|file| PollFd::from_borrowed_fd(file, PollFlags::IN));
-            let probe = self.command.is_none().then_some(PROBE);
-            let limit = if left == Left::Unknown { Some(Timespec::default()) } else { probe };
-            match poll(&mut events, limit.as_ref()) {
-                Err(rustix::io::Errno::INTR) => continue,
-                result => _ = result?,
-            }
-            let [message, deadline, has_ended] = events.map(|event| !event.revents().is_empty());
+            let timeout = if left == Left::Unknown {
+                Some(Duration::ZERO)
+            } else if self.command.is_none() {
+                Some(PROBE)
+            } else {
+                None
+            };
+            deadline.wait(&[supervisor.socket.as_fd(), child_ended.as_fd()], timeout)?;
+
             // The deadline first: a flood of messages must not delay it.
-            if deadline {
+            if deadline.has_passed() {
                 self.freeze();
                 break;
             }
-            if message && !supervisor.obey(timer, self.command)? {
+            if !supervisor.obey(deadline, self)? {
                 break;
             }
-            if has_ended {
-                _ = ended.read(&mut [0; 1_024]);
-            }
+
             let mut code = None;
-            left = self.reap(&mut code);
+            left = self.reap(child_ended, &mut code);
             if let Some(code) = code {
-                _ = self.leader.map(|leader| end_leader(leader, timer));
-                left = self.reap(&mut None);
+                self.end_leader(deadline, child_ended)?;
+                left = self.reap(child_ended, &mut None);
                 supervisor.tell(FromGuard::Exited { code, has_rest: left != Left::Nothing });
             }
+        }
+        Ok(())
+    }
+
+    /// The command has ended, perhaps by Ctrl-C. Lets the group's leader forward that signal before it is killed.
+    fn end_leader(&mut self, deadline: &Deadline, child_ended: &UnixStream) -> std::io::Result<()> {
+        let Some(leader) = self.leader else { return Ok(()) };
+        ask_leader_to_end(leader);
+
+        let start = Instant::now();
+        while self.leader.is_some() && start.elapsed() < LAST_SIGNALS && !deadline.has_passed() {
+            deadline.wait(&[child_ended.as_fd()], Some(PROBE))?;
+            self.reap(child_ended, &mut None);
         }
         Ok(())
     }
@@ -207,19 +240,58 @@ impl Tree {
     /// All guards of a lease have the same deadline. A death takes far more processor time than a stop, so if each guard
     /// killed at once, the commands of the last ones would act until most others were dead.
     fn freeze(&self) {
-        self.signal_group(Signal::STOP);
-        signal_descendants(Signal::STOP);
+        self.group.signal(Signal::STOP);
+        self.signal_all(Signal::STOP);
         std::thread::sleep(FROZEN);
     }
 
-    fn signal_group(&self, signal: Signal) {
-        if let Some(group) = self.group {
-            Target::Group(group).send_or_report(signal);
+    fn signal_all(&self, signal: Signal) {
+        match GuardKind::chosen() {
+            #[cfg(target_os = "linux")]
+            GuardKind::Subreaper => signal_descendants(signal),
+            GuardKind::Portable => self.group.signal(signal),
+        }
+    }
+
+    /// Kills all processes, and returns when none is left. `command_ended` gets the exit code, if the command still ran.
+    fn kill(&mut self, mut command_ended: impl FnMut(u8)) {
+        let mut group = std::mem::replace(&mut self.group, ProcessGroup::new(None));
+        let command = self.command.take();
+        let mut reaped = |pid, status| {
+            if Some(pid) == command {
+                command_ended(exit_code(status));
+            }
+        };
+
+        match GuardKind::chosen() {
+            #[cfg(target_os = "linux")]
+            GuardKind::Subreaper => {
+                // On a busy machine, it takes long to find all descendants.
+                group.signal(Signal::KILL);
+                kill_descendants(reaped);
+            }
+            GuardKind::Portable => {
+                // The command itself may have left the group. As an unreaped child, it can be signalled all the same.
+                if let Some(command) = command {
+                    Target::Process(command).send_or_report(Signal::KILL);
+                }
+                group.kill(|| {
+                    while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+                        reaped(pid, status);
+                    }
+                });
+                while let Ok(Some((pid, status))) = rustix::io::retry_on_intr(|| wait(WaitOptions::empty())) {
+                    reaped(pid, status);
+                }
+            }
         }
     }
 
     /// Sets `code` if the command is among the dead.
-    fn reap(&mut self, code: &mut Option<u8>) -> Left {
+    fn reap(&mut self, mut child_ended: &UnixStream, code: &mut Option<u8>) -> Left {
+        // The socket is emptied first, so that a child that ends from now on wakes the next wait.
+        _ = child_ended.read(&mut [0; 1_024]);
+
         let left = (0..BATCH).find_map(|_| match wait(WaitOptions::NOHANG) {
             Ok(Some((pid, status))) => {
                 self.leader.take_if(|leader| *leader == pid);
@@ -231,7 +303,12 @@ impl Tree {
             Ok(None) => Some(Left::Living),
             Err(_) => Some(Left::Nothing),
         });
-        self.group.take_if(|group| test_kill_process_group(*group) == Err(rustix::io::Errno::SRCH));
+        self.group.forget_if_empty();
+
+        // The portable guard adopts no orphans, so the command's descendants are not its children.
+        if left == Some(Left::Nothing) && GuardKind::chosen() == GuardKind::Portable && !self.group.is_dead() {
+            return Left::Living;
+        }
         left.unwrap_or(Left::Unknown)
     }
 }
@@ -260,11 +337,6 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn connect(address: &SocketAddr) -> anyhow::Result<Self> {
-        let socket = UnixStream::connect_addr(address).context("the process that started this guard has exited")?;
-        Ok(Self { socket, partial: Vec::new() })
-    }
-
     /// Waits for the first message. Later ones stay in the socket, since they are about the command.
     fn first_deadline(&mut self) -> anyhow::Result<Duration> {
         let (mut message, mut byte) = (Vec::new(), [0]);
@@ -284,7 +356,7 @@ impl Supervisor {
     }
 
     /// Does what has arrived. `false` if everything must be killed.
-    fn obey(&mut self, timer: &OwnedFd, command: Option<Pid>) -> anyhow::Result<bool> {
+    fn obey(&mut self, deadline: &mut Deadline, tree: &Tree) -> anyhow::Result<bool> {
         let mut buffer = [0; 1_024];
         loop {
             match self.socket.read(&mut buffer) {
@@ -299,14 +371,14 @@ impl Supervisor {
         let messages: Vec<u8> = self.partial.drain(..complete).collect();
         for message in messages.split(|byte| *byte == b'\n').filter(|message| !message.is_empty()) {
             match serde_json::from_slice(message)? {
-                ToGuard::KillAt(time) => set(timer, time)?,
+                ToGuard::KillAt(time) => deadline.move_to(time)?,
                 ToGuard::Signal(signal) => {
                     // It may have ended.
-                    if let Some(command) = command {
+                    if let Some(command) = tree.command {
                         Target::Process(command).send_or_report(named(signal)?);
                     }
                 }
-                ToGuard::SignalRest(signal) => signal_descendants(named(signal)?),
+                ToGuard::SignalRest(signal) => tree.signal_all(named(signal)?),
                 ToGuard::Kill => return Ok(false),
             }
         }
@@ -317,14 +389,4 @@ impl Supervisor {
 /// The other program sends only signals that have a name.
 fn named(signal: i32) -> anyhow::Result<Signal> {
     Signal::from_named_raw(signal).with_context(|| format!("there is no signal {signal}"))
-}
-
-/// A time that is past fires at once.
-fn set(timer: &impl AsFd, time: Duration) -> anyhow::Result<()> {
-    let none = Timespec { tv_sec: 0, tv_nsec: 0 };
-    // 0 would switch the timer off.
-    let time = Timespec::try_from(time.max(Duration::from_nanos(1)))?;
-    let once = Itimerspec { it_interval: none, it_value: time };
-    timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &once)?;
-    Ok(())
 }

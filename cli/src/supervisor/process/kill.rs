@@ -24,6 +24,8 @@ struct Process {
     parent: i32,
     /// 0 if it is not known.
     group: i32,
+    /// All its threads have ended. `false` if that is not known.
+    is_zombie: bool,
 }
 
 /// Kills all descendants of this process, and returns when none is left. It must be a subreaper, so that orphans become
@@ -152,6 +154,30 @@ pub(super) fn members(group: Pid) -> usize {
     processes().iter().filter(|process| Pid::from_raw(process.group) == Some(group)).count()
 }
 
+/// Finds out whether a process group consists of zombies, which `kill` can't tell from living processes.
+#[derive(Debug, Default)]
+pub(super) struct ZombieCheck {
+    /// A member that lived at the last check. While it lives, the process table need not be read again.
+    living_member: Option<i32>,
+}
+
+impl ZombieCheck {
+    pub(super) fn has_only_zombies(&mut self, group: Pid) -> bool {
+        let may_be_member = |process: &Process| process.pid == UNKNOWN || Pid::from_raw(process.group) == Some(group);
+        if let Some(known) = self.living_member.and_then(process)
+            && may_be_member(&known)
+            && !known.is_zombie
+        {
+            return false;
+        }
+
+        let members: Vec<Process> = processes().into_iter().filter(may_be_member).collect();
+        self.living_member = members.iter().find(|member| !member.is_zombie).map(|member| member.pid);
+        // If the table shows no member at all, `hidepid` may hide them.
+        !members.is_empty() && self.living_member.is_none()
+    }
+}
+
 /// From the kernel's lists of children. A list that nobody may read is no gap: when its process is dead, its children
 /// become children of this one.
 fn listed_descendants(is_left_out: impl Fn(&Process) -> bool) -> Vec<Process> {
@@ -175,7 +201,8 @@ fn listed_children(parent: i32) -> Vec<Process> {
         found.extend(list.as_ref().err().and_then(unknown));
         let list = String::from_utf8(list.unwrap_or_default()).unwrap_or_default();
         found.extend(
-            list.split_whitespace().filter_map(|pid| Some(Process { pid: pid.parse().ok()?, parent, group: 0 })),
+            list.split_whitespace()
+                .filter_map(|pid| Some(Process { pid: pid.parse().ok()?, parent, group: 0, is_zombie: false })),
         );
     }
     found
@@ -197,8 +224,13 @@ fn process(pid: i32) -> Option<Process> {
         Err(error) => return unknown(&error),
     };
     let rest = stat.rsplit(|byte| *byte == b')').next()?;
-    let mut numbers = str::from_utf8(rest).ok()?.split_whitespace().skip(1).map(|number| number.parse().ok());
-    Some(Process { pid, parent: numbers.next()??, group: numbers.next()?? })
+    let fields: Vec<&str> = str::from_utf8(rest).ok()?.split_whitespace().collect();
+    let [state, parent, group, ..] = fields[..] else { return None };
+
+    // The state is that of the main thread, which may end before the others.
+    let threads = fields.get(17);
+    let is_zombie = state == "Z" && threads == Some(&"1");
+    Some(Process { pid, parent: parent.parse().ok()?, group: group.parse().ok()?, is_zombie })
 }
 
 /// Opens `/proc`. Call it before the command starts, which may unmount it.
@@ -233,7 +265,7 @@ fn unknown(error: &io::Error) -> Option<Process> {
 }
 
 fn unknown_child() -> Process {
-    Process { pid: UNKNOWN, parent: getpid().as_raw_nonzero().get(), group: 0 }
+    Process { pid: UNKNOWN, parent: getpid().as_raw_nonzero().get(), group: 0, is_zombie: false }
 }
 
 #[cfg(test)]
@@ -247,14 +279,15 @@ mod tests {
     #[test]
     fn descendants_are_found_in_any_order() {
         let table = [(7, 5), (5, 2), (3, 1), (6, 5), (8, 7), (2, 1), (9, 3)];
-        let processes = table.map(|(pid, parent)| Process { pid, parent, group: 0 });
+        let processes = table.map(|(pid, parent)| Process { pid, parent, group: 0, is_zombie: false });
         assert_eq!(descendants(&processes, 2), BTreeSet::from([5, 6, 7, 8]));
         assert_eq!(descendants(&processes, 9), BTreeSet::new());
     }
 
     #[test]
     fn unread_processes_make_no_others_descendants() {
-        let (this, process) = (getpid().as_raw_nonzero().get(), |pid, parent| Process { pid, parent, group: 0 });
+        let (this, process) =
+            (getpid().as_raw_nonzero().get(), |pid, parent| Process { pid, parent, group: 0, is_zombie: false });
         let table = [process(1, 0), process(2, 0), process(3, 1), process(this, 1), unknown_child()];
         assert_eq!(descendants(&table, this), BTreeSet::from([UNKNOWN]));
         assert!(Pid::from_raw(UNKNOWN).is_some_and(|pid| kill_process(pid, Signal::KILL).is_err()));

@@ -22,6 +22,7 @@ pub(super) enum ToGuard {
 pub(super) enum FromGuard {
     Started {
         pid: i32,
+        group: i32,
     },
     /// The command has ended, with this exit code. `has_rest`: other processes live on, until they are killed.
     Exited {
@@ -49,6 +50,12 @@ pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
 
 /// The time since this machine was booted, with the time that it was suspended. Leases run on this clock.
 pub(crate) fn boot_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    // On Darwin, this clock counts sleep, and is the same for all processes.
+    #[cfg(not(target_os = "linux"))]
+    let clock = rustix::time::ClockId::Monotonic;
+
+    let time = rustix::time::clock_gettime(clock);
     Duration::try_from(time).unwrap_or_default()
 }

@@ -8,9 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::process::{ExitCode, Stdio};
@@ -22,21 +20,19 @@ use anyhow::{Context, ensure};
 use dynamo_elector::ReleaseOutcome;
 use nix::sys::signal::{SIGHUP, SIGINT, SIGTERM, SIGTTOU, SigSet};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::retry_on_intr;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
-    recvmsg, sendmsg,
-};
-use rustix::process::{PidfdFlags, Resource, getppid, getrlimit, pidfd_open};
+use rustix::process::{Pid, Resource, getpid, getppid, getrlimit};
 use serde::{Deserialize, Serialize};
 
+use super::kind::GuardKind;
 use super::role::Role;
 use crate::connect::StoreOptions;
 use crate::output::{inform, report};
 
 /// A process whose sockets are closed is dead soon, unless somebody has closed them.
 const DEATH: Duration = Duration::from_secs(1);
+/// How often the guard asks meanwhile.
+const POLL: Duration = Duration::from_millis(1);
 /// A release that takes longer saves little time.
 const RELEASE: Duration = Duration::from_secs(10);
 /// Neither file in memory is longer.
@@ -62,8 +58,12 @@ struct Shared {
 }
 
 impl GuardedLease {
-    /// `settle`: how long to keep the lease after the last process is dead. `None` if this system has no files in memory.
+    /// `settle`: how long to keep the lease after the last process is dead. `None` if the guards can't release it.
     pub(crate) fn new(store: &StoreOptions, settle: Duration) -> Option<Self> {
+        if GuardKind::chosen() == GuardKind::Portable {
+            return None;
+        }
+
         let lease = Self::create(store, settle);
         lease.inspect_err(|error| tracing::warn!("if this process is killed, its lease runs out: {error:#}")).ok()
     }
@@ -72,10 +72,9 @@ impl GuardedLease {
         // Otherwise, a write would kill this program.
         let is_enough = getrlimit(Resource::Fsize).current.is_none_or(|limit| limit >= FILE_SIZE);
         ensure!(is_enough, "`ulimit -f` does not allow files of {FILE_SIZE} bytes");
-        let file = |name| memfd_create(name, MemfdFlags::CLOEXEC).map(File::from);
         Ok(Self(Arc::new(Shared {
-            release: file("release")?,
-            trees: file("trees")?,
+            release: memory_file("release")?,
+            trees: memory_file("trees")?,
             used: Mutex::default(),
             store: serde_json::to_string(store)?,
             settle,
@@ -103,6 +102,16 @@ impl GuardedLease {
     }
 }
 
+#[cfg(target_os = "linux")]
+fn memory_file(name: &str) -> std::io::Result<File> {
+    Ok(rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn memory_file(_: &str) -> std::io::Result<File> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
 fn read(trees: &File) -> std::io::Result<Vec<u8>> {
     let mut bytes = vec![DEAD; usize::try_from(trees.metadata()?.len()).unwrap_or_default()];
     trees.read_exact_at(&mut bytes, 0)?;
@@ -119,18 +128,22 @@ pub(super) struct Tree {
 
 impl Tree {
     pub(super) fn options(&self) -> LeaseOptions {
-        LeaseOptions { tree: self.index, store: self.shared.store.clone(), settle: self.shared.settle }
+        LeaseOptions {
+            supervisor: getpid().as_raw_nonzero().get(),
+            tree: self.index,
+            store: self.shared.store.clone(),
+            settle: self.shared.settle,
+        }
     }
 
-    /// Gives both files to the guard. Without them, it starts no command.
-    pub(super) fn start(&self, guard: impl AsFd) -> anyhow::Result<()> {
-        let files = [self.shared.release.as_fd(), self.shared.trees.as_fd()];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
-        let mut message = SendAncillaryBuffer::new(&mut space);
-        message.push(SendAncillaryMessage::ScmRights(&files));
-        sendmsg(guard, &[IoSlice::new(&[0])], &mut message, SendFlags::NOSIGNAL).context("the guard has ended")?;
+    /// The files that the guard needs for [`InheritedLease::new`].
+    pub(super) fn files(&self) -> [BorrowedFd<'_>; 2] {
+        [self.shared.release.as_fd(), self.shared.trees.as_fd()]
+    }
+
+    /// Call it before the guard gets its first deadline, without which it starts no command.
+    pub(super) fn set_started(&self) {
         self.is_started.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     /// This program has killed what a dead guard has left.
@@ -152,6 +165,8 @@ impl Drop for Tree {
 /// What a guard gets with its arguments.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct LeaseOptions {
+    /// The process id of the guard's parent.
+    supervisor: i32,
     tree: u64,
     /// The settings of the table, as JSON.
     store: String,
@@ -162,7 +177,6 @@ pub(super) struct LeaseOptions {
 #[derive(Debug)]
 pub(super) struct InheritedLease {
     options: LeaseOptions,
-    supervisor: OwnedFd,
     socket: UnixStream,
     release: File,
     trees: File,
@@ -170,23 +184,12 @@ pub(super) struct InheritedLease {
 }
 
 impl InheritedLease {
-    /// Receives the files. The program that has started this guard must be alive.
-    pub(super) fn receive(socket: &UnixStream, options: LeaseOptions) -> anyhow::Result<Self> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
-        let mut message = RecvAncillaryBuffer::new(&mut space);
-        let (mut byte, flags) = ([0], RecvFlags::CMSG_CLOEXEC);
-        retry_on_intr(|| recvmsg(socket, &mut [IoSliceMut::new(&mut byte)], &mut message, flags))?;
-        let files = message.drain().filter_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(files) => Some(files),
-            _ => None,
-        });
-        let mut files = files.flatten().map(File::from);
-        let (release, trees) =
-            files.next().zip(files.next()).context("the process that started this guard has exited")?;
-        // If that program is dead by now, this is its parent or a stranger, whose death means the same.
-        let supervisor = pidfd_open(getppid().context("no parent")?, PidfdFlags::empty())?;
+    /// `files` are those of [`Tree::files`].
+    pub(super) fn new(socket: &UnixStream, files: Vec<OwnedFd>, options: LeaseOptions) -> anyhow::Result<Self> {
+        let files: [OwnedFd; 2] = files.try_into().ok().context("the files of the lease have not arrived")?;
+        let [release, trees] = files.map(File::from);
         let socket = socket.try_clone()?;
-        Ok(Self { options, supervisor, socket, release, trees, is_marked: AtomicBool::new(false) })
+        Ok(Self { options, socket, release, trees, is_marked: AtomicBool::new(false) })
     }
 
     /// No process of the tree is left. Only the first call counts: later, the byte may belong to another tree.
@@ -199,7 +202,7 @@ impl InheritedLease {
     /// Releases the lease if this program was the last one that acted for it. Call it after [`set_dead`](Self::set_dead).
     pub(super) fn release_if_last(self) -> anyhow::Result<()> {
         // In this order: a dead program starts no further tree. Two guards may both be the last one, which does no harm.
-        if !self.is_supervisor_dead() || read(&self.trees)?.iter().any(|tree| *tree != DEAD) {
+        if !self.is_supervisor_dead(getppid) || read(&self.trees)?.iter().any(|tree| *tree != DEAD) {
             return Ok(());
         }
         std::thread::sleep(self.options.settle);
@@ -207,23 +210,28 @@ impl InheritedLease {
         Ok(())
     }
 
-    /// A closed socket is no proof: the program may be stopped, and act later.
-    fn is_supervisor_dead(&self) -> bool {
-        let is_gone = wait_for(&self.socket, PollFlags::empty(), Duration::ZERO);
-        wait_for(&self.supervisor, PollFlags::IN, if is_gone { DEATH } else { Duration::ZERO })
+    /// The kernel gives a process another parent only when all threads of its parent have exited. A closed socket is no
+    /// proof, because the supervisor may be stopped, and act later.
+    fn is_supervisor_dead(&self, parent: impl Fn() -> Option<Pid>) -> bool {
+        let patience = if is_closed(&self.socket) { DEATH } else { Duration::ZERO };
+        let start = Instant::now();
+        loop {
+            // A parent in another PID namespace has no id, which proves nothing.
+            if parent().is_some_and(|parent| parent.as_raw_nonzero().get() != self.options.supervisor) {
+                return true;
+            }
+            if start.elapsed() >= patience {
+                return false;
+            }
+            std::thread::sleep(POLL);
+        }
     }
 }
 
-/// Whether an event, or a hang-up, has come in time.
-fn wait_for(file: impl AsFd, event: PollFlags, time: Duration) -> bool {
-    let end = Instant::now() + time;
-    loop {
-        let left = Timespec::try_from(end.saturating_duration_since(Instant::now())).ok();
-        match poll(&mut [PollFd::new(&file, event)], left.as_ref()) {
-            Err(rustix::io::Errno::INTR) => {}
-            result => return result.is_ok_and(|ready| ready > 0),
-        }
-    }
+fn is_closed(socket: &UnixStream) -> bool {
+    // `poll` reports a hang-up even if no event is asked for.
+    let mut hang_up = [PollFd::new(socket, PollFlags::empty())];
+    retry_on_intr(|| poll(&mut hang_up, Some(&Timespec::default()))).is_ok_and(|ready| ready > 0)
 }
 
 /// A guard starts it, with the release as its stdin.
@@ -264,41 +272,29 @@ impl Release {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
-    use std::process::{Child, Command};
-
-    use rustix::process::{Pid, Signal, kill_process};
-
     use super::*;
 
     fn lease() -> GuardedLease {
-        let file = || File::from(memfd_create("test", MemfdFlags::CLOEXEC).unwrap());
+        let file = || memory_file("test").unwrap();
         let (release, trees, settle) = (file(), file(), Duration::ZERO);
         GuardedLease(Arc::new(Shared { release, trees, used: Mutex::default(), store: String::new(), settle }))
     }
 
-    /// What a guard has if this process has started it.
-    fn inherited(supervisor: &Child, socket: UnixStream) -> InheritedLease {
-        let lease = lease();
-        let options = lease.register().unwrap().options();
-        let (release, trees) = (lease.0.release.try_clone().unwrap(), lease.0.trees.try_clone().unwrap());
-        let supervisor = pidfd_open(Pid::from_child(supervisor), PidfdFlags::empty()).unwrap();
-        InheritedLease { options, supervisor, socket, release, trees, is_marked: AtomicBool::new(false) }
-    }
-
     #[test]
     fn only_death_proves_death() {
-        let mut supervisor = Command::new("sleep").arg("100").spawn().unwrap();
+        let tree = lease().register().unwrap();
+        let files = tree.files().map(|file| file.try_clone_to_owned().unwrap());
         let (socket, other) = UnixStream::pair().unwrap();
-        let lease = inherited(&supervisor, socket);
-        assert!(!lease.is_supervisor_dead());
+        let lease = InheritedLease::new(&socket, files.into(), tree.options()).unwrap();
+        let supervisor = || Some(getpid());
+
+        assert!(!lease.is_supervisor_dead(supervisor));
+        assert!(!lease.is_supervisor_dead(|| None), "it is in another PID namespace");
         drop(other);
-        assert!(!lease.is_supervisor_dead(), "it has closed its socket");
-        kill_process(Pid::from_child(&supervisor), Signal::STOP).unwrap();
-        assert!(!lease.is_supervisor_dead(), "it is stopped");
-        supervisor.kill().unwrap();
-        assert!(lease.is_supervisor_dead());
-        supervisor.wait().unwrap();
+        assert!(!lease.is_supervisor_dead(supervisor), "it has only closed its socket");
+        assert!(lease.is_supervisor_dead(|| Pid::from_raw(i32::MAX)));
     }
 
     #[test]
@@ -306,7 +302,7 @@ mod tests {
         let lease = lease();
         let start = || {
             let tree = lease.register().unwrap();
-            tree.start(UnixStream::pair().unwrap().0).unwrap();
+            tree.set_started();
             tree
         };
         let trees = || read(&lease.0.trees).unwrap();

@@ -29,7 +29,7 @@ impl fmt::Display for Refusal {
             Target::Process(pid) => write!(f, "can't send {signal} to process {pid}: {}", self.error)?,
             Target::Group(group) => write!(f, "can't send {signal} to process group {group}: {}", self.error)?,
         }
-        if self.error == Errno::PERM {
+        if cfg!(target_os = "linux") && self.error == Errno::PERM {
             f.write_str("; for a process of another user, dynamo-elector needs the capability CAP_KILL")?;
         }
         Ok(())
@@ -56,7 +56,12 @@ impl Target {
     }
 
     pub(super) fn send_or_report(self, signal: Signal) {
-        self.send(signal).unwrap_or_else(Refusal::report);
+        match self.send(signal) {
+            Ok(()) => {}
+            // Darwin also answers so for a group of zombies. `ProcessGroup::kill` reports a refusal that lasts.
+            Err(Refusal { target: Self::Group(_), error: Errno::PERM, .. }) if cfg!(target_vendor = "apple") => {}
+            Err(refusal) => refusal.report(),
+        }
     }
 }
 

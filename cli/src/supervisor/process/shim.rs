@@ -7,8 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::sync::OnceLock;
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
-use rustix::thread::set_no_new_privs;
+use rustix::process::{Pid, Resource, Rlimit, getppid, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::message::{Go, boot_time};
@@ -26,10 +25,13 @@ const PREFIX: &str = "__ELECTOR_";
 /// The limit with which this program was started, if it has raised it.
 static OPEN_FILES: OnceLock<Option<u64>> = OnceLock::new();
 
-/// For many commands at a time: this program has up to five open files for each. They keep the former limit.
+/// For many commands at a time: this program has several open files for each. They keep the former limit.
 pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    if setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).is_ok() {
+    // Darwin's hard limit is usually infinite, and its older kernels refuse a soft limit above OPEN_MAX.
+    const OPEN_MAX: u64 = 10_240;
+    let raised = limit.maximum.or(limit.current.map(|current| current.max(OPEN_MAX)));
+    if setrlimit(Resource::Nofile, Rlimit { current: raised, ..limit }).is_ok() {
         _ = OPEN_FILES.set(limit.current);
     }
 }
@@ -91,25 +93,19 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     // The guard blocks them.
     release_signals();
     // Before the next step, which a change of the user would undo.
+    #[cfg(target_os = "linux")]
     if let Some(user) = &options.setup.user
         && let Err(error) = user.assume()
     {
         report(format_args!("can't act as {}: {error}", user.name));
         return ExitCode::from(exit::FAILED);
     }
-    // If somebody kills the guard, the kernel kills the command.
-    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        report(format_args!("can't make the command die with its guard: {error}"));
+    #[cfg(target_os = "linux")]
+    if let Err(error) = keep_killable(&options.setup) {
+        report(format_args!("{error:#}"));
         return ExitCode::from(exit::FAILED);
     }
     if getppid() != Pid::from_raw(options.guard) {
-        return ExitCode::from(exit::FAILED);
-    }
-    // A process of another user could not be killed.
-    if !options.setup.allow_new_privileges
-        && let Err(error) = set_no_new_privs(true)
-    {
-        report(format_args!("can't keep the command from gaining privileges: {error}"));
         return ExitCode::from(exit::FAILED);
     }
     if let current @ Some(_) = options.setup.open_files {
@@ -139,4 +135,25 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     let error = command.exec();
     report(format_args!("can't run {}: {error}", program.display()));
     ExitCode::from(exit::of_exec(&error))
+}
+
+/// Makes sure that the command can't outlive its guard. That needs `prctl`, so the portable guard does without.
+#[cfg(target_os = "linux")]
+fn keep_killable(setup: &Setup) -> anyhow::Result<()> {
+    use anyhow::Context;
+    use rustix::process::{Signal, set_parent_process_death_signal};
+
+    use super::kind::GuardKind;
+
+    if GuardKind::chosen() == GuardKind::Portable {
+        return Ok(());
+    }
+
+    // If somebody kills the guard, the kernel kills the command.
+    set_parent_process_death_signal(Some(Signal::KILL)).context("can't make the command die with its guard")?;
+    // A process of another user could not be killed.
+    if !setup.allow_new_privileges {
+        rustix::thread::set_no_new_privs(true).context("can't keep the command from gaining privileges")?;
+    }
+    Ok(())
 }

@@ -4,22 +4,22 @@
 //! Ctrl-C then reaches that group only. A small process leads it, and forwards the signals to this program's own group.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::fd::OwnedFd;
+use std::io::{IsTerminal, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{ExitCode, Stdio};
 
 use anyhow::Context;
 use nix::sys::signal::{SIGTTOU, SigSet};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, getpgid, getpgrp, pidfd_open, set_parent_process_death_signal};
+use rustix::fs::{FileType, fstat};
+use rustix::process::{Pid, Signal, getpgid, getpgrp};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
-use rustix::thread::set_name;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
-use super::kill::members;
+use super::group::ProcessGroup;
+use super::kind::GuardKind;
 use super::role::Role;
 use super::send::Target;
 use crate::exit;
@@ -29,8 +29,6 @@ use crate::output::report;
 const OF_TERMINAL: [i32; 4] = [SIGINT, SIGQUIT, SIGTSTP, SIGHUP];
 /// The guard's request to end. Nobody else sends it.
 const END: Signal = Signal::URG;
-/// How long that may take: somebody may have stopped the leader.
-const LAST_SIGNALS: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 
 /// Leads the command's process group. The guard starts it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,8 +72,29 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn current() -> Option<Self> {
         // In another PID namespace, there may be no number for the group.
-        is_in_foreground().then(|| Self { group: getpgrp().as_raw_nonzero().get(), is_shared: members(getpgrp()) > 1 })
+        if !is_in_foreground() {
+            return None;
+        }
+
+        let group = getpgrp().as_raw_nonzero().get();
+        match GuardKind::chosen() {
+            #[cfg(target_os = "linux")]
+            GuardKind::Subreaper => Some(Self { group, is_shared: super::kill::members(getpgrp()) > 1 }),
+            // The portable guard needs the command in a group of its own, and only one group can have the terminal.
+            GuardKind::Portable if may_others_need_terminal() => None,
+            GuardKind::Portable => Some(Self { group, is_shared: false }),
+        }
     }
+}
+
+/// Whether this process may be part of a pipeline, or a background command of a script. POSIX can't list a group.
+fn may_others_need_terminal() -> bool {
+    !std::io::stdin().is_terminal() || is_pipe(std::io::stdout()) || is_pipe(std::io::stderr())
+}
+
+/// Some shells connect a pipeline with sockets.
+fn is_pipe(stream: impl AsFd) -> bool {
+    fstat(stream).is_ok_and(|stat| matches!(FileType::from_raw_mode(stat.st_mode), FileType::Fifo | FileType::Socket))
 }
 
 /// Makes the group of the calling process the terminal's foreground group. The caller must block `SIGTTOU`.
@@ -85,7 +104,7 @@ fn take_terminal() -> std::io::Result<()> {
 
 /// Takes the terminal back from a command that is dead. After somebody has stopped this program, a shell may have it.
 pub(super) fn take_terminal_back() {
-    if foreground_group().is_none_or(|group| members(group) == 0) {
+    if ProcessGroup::new(foreground_group()).is_dead() {
         // The terminal may be gone.
         _ = take_terminal();
     }
@@ -99,20 +118,20 @@ pub(super) fn start_leader(job: i32) -> anyhow::Result<Pid> {
     Ok(Pid::from_child(&leader))
 }
 
-/// The command has ended, perhaps by Ctrl-C. Lets the leader forward that before it is killed. Returns at once when `timer`
-/// fires.
-pub(super) fn end_leader(leader: Pid, timer: &OwnedFd) {
-    let Ok(ended) = pidfd_open(leader, PidfdFlags::empty()) else { return };
+/// The leader forwards the signals that it has got so far, and then exits.
+pub(super) fn ask_leader_to_end(leader: Pid) {
     Target::Process(leader).send_or_report(END);
-    let mut events = [PollFd::new(&ended, PollFlags::IN), PollFd::new(timer, PollFlags::IN)];
-    _ = rustix::io::retry_on_intr(|| poll(&mut events, Some(&LAST_SIGNALS)));
 }
 
 fn forward_signals(job: i32) -> std::io::Result<()> {
-    // `pkill dynamo-elector` is not meant for it.
-    set_name(c"elector-tty")?;
-    // If somebody kills the guard, the kernel kills this process.
-    set_parent_process_death_signal(Some(Signal::KILL))?;
+    #[cfg(target_os = "linux")]
+    if GuardKind::chosen() == GuardKind::Subreaper {
+        // `pkill dynamo-elector` is not meant for this process.
+        rustix::thread::set_name(c"elector-tty")?;
+        // If somebody kills the guard, the kernel kills this process.
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    }
+
     // The command may send the others to its whole group. This process outlives them.
     let mut signals = Signals::new(OF_TERMINAL.into_iter().chain([END.as_raw(), SIGTERM, SIGUSR1, SIGUSR2]))?;
     // The guard blocks all signals.

@@ -4,81 +4,49 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{PipeWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixListener as StdListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::os::unix::process::CommandExt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow};
 use nix::libc::PIPE_BUF;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::{Errno, retry_on_intr};
-use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, getpid, pidfd_open, pidfd_send_signal, set_child_subreaper, waitid,
-};
-use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+use rustix::net::{Shutdown, shutdown};
+use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{UnixListener, UnixStream};
-use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::cleanup::Cleanup;
 use super::guard::Guard;
-use super::kill::{children, is_in_own_group, kill_descendants_except};
+use super::guard_handle::GuardHandle;
+use super::handshake::greet_guard;
+use super::kind::{GuardKind, check_system};
 use super::message::{FromGuard, Go, ToGuard, boot_time, line};
 use super::release::{GuardedLease, Tree};
 use super::role::Role;
 use super::shim::{Setup, word_variable, wrapped};
 use super::terminal::{Job, take_terminal_back};
-use crate::output::report_aside;
 use crate::supervisor::command_line::{CommandLine, Kind};
 use crate::supervisor::decide::Event;
 
 /// How long the guard may take to start.
 const START: Duration = Duration::from_secs(10);
-/// How long a guard that has lost this program may take to kill everything.
-const LAST_WORK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 /// How long the guard may take to end when everything is dead.
 const END: Duration = Duration::from_secs(1);
 /// How long the guard may leave a message, if the socket is full.
 const READ: Duration = Duration::from_millis(100);
 
-/// The guards of all trees. What kills the rest of one tree may take for ever, and must spare the others.
-static GUARDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
-
-pub(super) fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
-    GUARDS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Whether this system has what a guard needs. Makes this process a subreaper.
-pub(crate) fn check_system() -> anyhow::Result<()> {
-    // In another PID namespace, the guard would look for descendants of a foreign process.
-    let is_own_proc =
-        std::fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == getpid().to_string().as_str());
-    ensure!(is_own_proc, "/proc is missing, or shows another PID namespace: mount it, as `unshare --mount-proc` does");
-    // If the guard is killed, its orphans become children of this process, which kills them.
-    set_child_subreaper(Some(getpid())).context(
-        "the kernel or a sandbox refuses prctl, which is needed to supervise a command; on AWS Lambda, take locks with \
-         the Python or Node.js package instead",
-    )?;
-    pidfd_open(getpid(), PidfdFlags::empty()).context(
-        "the kernel or a sandbox refuses pidfd_open: use Linux 5.4 or later, and permit that call; on CodeBuild, set the \
-         project's hostKernel to LINUX_KERNEL_6",
-    )?;
-    timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)
-        .context("the kernel or a sandbox refuses timerfd_create")?;
-    Ok(())
-}
-
 /// Dropping it kills the tree: the guard notices, and a thread kills what a guard that is gone has left.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
-    guard: Child,
-    registered: Option<Registered>,
+    guard: Arc<GuardHandle>,
+    /// The command's process group, once the guard has reported it.
+    group: Option<Pid>,
     tree: Option<Arc<Tree>>,
     messages: Lines<BufReader<OwnedReadHalf>>,
     socket: OwnedWriteHalf,
@@ -90,8 +58,6 @@ pub(crate) struct ProcessTree {
     gate: Option<PipeWriter>,
     /// Children that this process had before. A shell starts some, and then replaces itself by this program.
     others: BTreeSet<i32>,
-    /// Becomes readable when the guard is dead. Its orphans are children of this process then.
-    guard_ended: Arc<OwnedFd>,
     /// Kills what the guard has left. Callers of [`next`](Self::next) may stop waiting for it, and ask again.
     rest: Option<JoinHandle<()>>,
     /// When everything is dead: how long to wait for the guard.
@@ -109,37 +75,39 @@ impl ProcessTree {
         lease: Option<&GuardedLease>,
         kill_at: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {
-        let name = format!("dynamo-elector-{}", uuid::Uuid::new_v4());
-        let listener = StdListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
-        listener.set_nonblocking(true)?;
-        let listener = UnixListener::from_std(listener)?;
         check_system()?;
-        let others = &children() - &guards();
+        let others = other_children();
+
         // The command has the terminal for itself.
         let job = if command.kind == Kind::Main { Job::current() } else { None };
         let files = command.files.paths().filter(|_| matches!(command.kind, Kind::Main | Kind::Files));
         // Before the guard starts, so that no other one overlooks this tree.
         let tree = lease.map(GuardedLease::register).transpose()?.map(Arc::new);
         let guard = Guard {
-            socket: name,
             remove: files.map(|path| path.as_os_str().to_owned()).collect(),
             job,
             setup: Setup::of(command),
             lease: tree.as_deref().map(Tree::options),
         };
-        let (mut guard, registered, input) = spawn(&guard, command, pipes).context("can't start the guard")?;
-        let guard_ended = Pid::from_raw(registered.0).context("the guard has ended")?;
-        let guard_ended = Arc::new(pidfd_open(guard_ended, PidfdFlags::empty())?);
-        let connected = tokio::time::timeout(START, connection_of(&listener, guard.id()));
-        let stream = tokio::select! { biased;
-            status = guard.wait() => bail!("the guard has ended before it could start the command: {}", status?),
-            connected = connected => connected.context("the guard did not start in time")??,
-        };
-        tree.iter().try_for_each(|tree| tree.start(&stream))?;
+        let (guard, mut stream) = spawn(&guard, command, pipes).context("can't start the guard")?;
+
+        let (stdin, input) = stdin_of(command).context("can't start the guard")?;
+        let mut open_files = vec![stdin.as_fd()];
+        if let Some(tree) = &tree {
+            open_files.extend(tree.files());
+        }
+        let greeted = tokio::time::timeout(START, greet_guard(&mut stream, &open_files)).await;
+        if let Err(error) = greeted.context("the guard did not start in time")? {
+            return Err(explain_failed_start(&guard, error).await);
+        }
+        if let Some(tree) = &tree {
+            tree.set_started();
+        }
+
         let (reader, socket) = stream.into_split();
         let mut tree = Self {
-            guard,
-            registered: Some(registered),
+            guard: Arc::new(guard),
+            group: None,
             tree,
             messages: BufReader::new(reader).lines(),
             socket,
@@ -147,7 +115,6 @@ impl ProcessTree {
             living: None,
             gate: input.filter(|_| command.is_parked),
             others,
-            guard_ended,
             rest: None,
             end: None,
             job,
@@ -177,7 +144,7 @@ impl ProcessTree {
     }
 
     pub(crate) fn has_guard_ended(&mut self) -> bool {
-        !matches!(self.guard.try_wait(), Ok(None))
+        self.guard.has_ended()
     }
 
     /// Moves the time at which the guard kills everything.
@@ -202,9 +169,21 @@ impl ProcessTree {
         self.tell(ToGuard::Kill).await;
     }
 
-    /// Kills the guard. Then the kernel kills the command, and [`next`](Self::next) kills the rest.
+    /// Ends a guard that does not respond, and its command.
     pub(crate) fn kill_guard(&mut self) {
-        kill_guard(&self.guard_ended);
+        match GuardKind::chosen() {
+            // The kernel then kills the command, and `next` kills the rest.
+            #[cfg(target_os = "linux")]
+            GuardKind::Subreaper => self.guard.signal(Signal::KILL),
+            GuardKind::Portable if self.end.is_some() => {}
+            // The command would outlive a killed guard. At the end of its input, a resumed guard kills the group itself.
+            GuardKind::Portable => {
+                // This fails only if the guard has closed the socket already.
+                _ = shutdown(self.socket.as_ref(), Shutdown::Write);
+                self.guard.signal(Signal::CONT);
+                self.kill_rest();
+            }
+        }
     }
 
     /// Whether the message was sent. If the guard is gone, [`next`](Self::next) notices too.
@@ -231,40 +210,37 @@ impl ProcessTree {
                 return Ok(Event::AllDead);
             };
             match serde_json::from_str(&message)? {
-                FromGuard::Started { pid } => return Ok(Event::Started { pid, has_terminal: self.job.is_some() }),
+                FromGuard::Started { pid, group } => {
+                    self.group = Pid::from_raw(group);
+                    return Ok(Event::Started { pid, has_terminal: self.job.is_some() });
+                }
                 FromGuard::Exited { code, has_rest } => return Ok(Event::Exited { code, has_rest }),
                 FromGuard::AllDead => self.end = Some(Instant::now() + END),
             }
         };
         // It removes files now. A dead network mount must not delay the release.
-        _ = timeout_at(end, self.guard.wait()).await;
+        _ = timeout_at(end, self.guard.ended()).await;
         Ok(Event::AllDead)
     }
 
     /// Waits for the end of the guard in a thread, and kills what it has left.
     fn kill_rest(&mut self) -> &mut JoinHandle<()> {
         self.rest.get_or_insert_with(|| {
-            let (guard, others) = (Arc::clone(&self.guard_ended), std::mem::take(&mut self.others));
-            let (tree, registered) = (self.tree.clone(), self.registered.take());
-            let (kill_at, living) = (self.kill_at.subscribe(), self.living.take());
-            let is_in_own_job = self.job.is_some_and(|job| job.is_shared);
+            let cleanup = Cleanup {
+                guard: Arc::clone(&self.guard),
+                kill_at: self.kill_at.subscribe(),
+                group: self.group,
+                earlier_children: std::mem::take(&mut self.others),
+                shares_group: self.job.is_some_and(|job| job.is_shared),
+            };
+            let tree = self.tree.clone();
+            let living = self.living.take();
+
             tokio::task::spawn_blocking(move || {
-                let ends_soon = || {
-                    let mut ended = [PollFd::new(&*guard, PollFlags::IN)];
-                    retry_on_intr(|| poll(&mut ended, Some(&LAST_WORK))).is_ok_and(|ready| ready > 0)
-                };
-                if !ends_soon() {
-                    // Somebody may have stopped it. If it outlasts this too, it is killed below, with its descendants.
-                    kill_guard(&guard);
-                    ends_soon();
+                cleanup.run();
+                if let Some(tree) = tree {
+                    tree.set_dead();
                 }
-                _ = waitid(WaitId::PidFd(guard.as_fd()), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
-                drop(registered);
-                // The SDK starts `credential_process` at any time, in this program's process group.
-                let is_foreign = |child| others.contains(&child) || !is_in_own_job && is_in_own_group(child);
-                let is_overdue = || boot_time() >= *kill_at.borrow();
-                kill_descendants_except(|child| guards().contains(&child) || is_foreign(child), is_overdue);
-                tree.iter().for_each(|tree| tree.set_dead());
                 drop(living);
             })
         })
@@ -284,31 +260,43 @@ impl Drop for ProcessTree {
     }
 }
 
-fn kill_guard(guard: &OwnedFd) {
-    match pidfd_send_signal(guard, Signal::KILL) {
-        Ok(()) | Err(Errno::SRCH) => {}
-        Err(error) => report_aside(format!("can't send SIGKILL to the guard: {error}")),
+/// The children of this process that are not guards. Only a subreaper must tell them from a command's orphans.
+fn other_children() -> BTreeSet<i32> {
+    match GuardKind::chosen() {
+        #[cfg(target_os = "linux")]
+        GuardKind::Subreaper => &super::kill::children() - &super::guard_handle::guards(),
+        GuardKind::Portable => BTreeSet::new(),
     }
 }
 
-/// Also returns the other end of stdin, unless the command has that of this program.
+/// The command's stdin, and its other end unless the command shares the stdin of this program.
+fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWriter>)> {
+    if command.kind == Kind::Main {
+        return Ok((std::io::stdin().as_fd().try_clone_to_owned()?, None));
+    }
+
+    // Even an empty input is a pipe, since there may be no /dev/null.
+    let (stdin, mut writer) = std::io::pipe()?;
+    writer.write_all(&command.input)?;
+    Ok((stdin.into(), Some(writer)))
+}
+
+/// Starts the guard, and returns the socket to it.
 fn spawn(
     guard: &Guard,
     command: &CommandLine,
     pipes: Option<[PipeWriter; 2]>,
-) -> std::io::Result<(Child, Registered, Option<PipeWriter>)> {
-    let mut guard = Command::from(guard.start());
+) -> std::io::Result<(GuardHandle, UnixStream)> {
+    let mut guard = guard.start();
     // Inside another command of this program, it would be the token of the outer term.
     guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE").env_remove("ELECTION_SLOT");
     guard.envs(command.words.iter().enumerate().map(|(index, word)| (word_variable(index), word)));
     guard.envs(command.variables.iter().map(|(name, value)| (wrapped(name), value)));
-    let mut input = None;
-    if command.kind != Kind::Main {
-        // Even for an empty input, since there may be no /dev/null.
-        let (stdin, writer) = std::io::pipe()?;
-        input.insert(writer).write_all(&command.input)?;
-        guard.stdin(stdin);
-    }
+
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    ours.set_nonblocking(true)?;
+    let socket = UnixStream::from_std(ours)?;
+    guard.stdin(OwnedFd::from(theirs));
     if let Some([stdout, stderr]) = pipes {
         guard.stdout(stdout).stderr(stderr);
     } else if command.kind == Kind::Hook {
@@ -316,29 +304,14 @@ fn spawn(
     }
     // Ctrl-C and Ctrl-Z at the terminal are for the command.
     guard.process_group(0);
-    let mut guards = guards();
-    let guard = guard.spawn()?;
-    let pid = guard.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-    guards.insert(pid);
-    Ok((guard, Registered(pid), input))
+    Ok((GuardHandle::spawn(guard)?, socket))
 }
 
-/// A guard in [`GUARDS`].
-#[derive(Debug)]
-struct Registered(i32);
-
-impl Drop for Registered {
-    fn drop(&mut self) {
-        guards().remove(&self.0);
-    }
-}
-
-/// Waits for this process. Any other one of the machine can connect too.
-async fn connection_of(listener: &UnixListener, pid: Option<u32>) -> std::io::Result<UnixStream> {
-    loop {
-        let (stream, _) = listener.accept().await?;
-        if stream.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok()) == pid {
-            return Ok(stream);
-        }
+/// If the guard has died, its exit status says more than the error of the socket.
+async fn explain_failed_start(guard: &GuardHandle, error: std::io::Error) -> anyhow::Error {
+    _ = tokio::time::timeout(END, guard.ended()).await;
+    match guard.exit_status() {
+        Some(status) => anyhow!("the guard has ended before it could start the command: {status}"),
+        None => anyhow!("can't pass the command's stdin to the guard: {error}"),
     }
 }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::done::{Done, finish};
-use super::process::{Running, built_program, program_at, wait_for, wait_until};
+use super::process::{Running, built_program, program_at, thread_states, wait_for, wait_until};
 use crate::simulated::support::{put, text};
 
 /// Each place shares it. A test that takes all processors has it alone.
@@ -224,12 +224,7 @@ impl Place {
     pub fn suspend(&self, program: &Running) {
         wait_until("a moment without a write", || {
             program.signal(Signal::STOP);
-            wait_until("all threads", || {
-                let threads = std::fs::read_dir(format!("/proc/{}/task", program.pid())).unwrap().flatten();
-                threads
-                    .flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")))
-                    .all(|stat| stat.contains(") T "))
-            });
+            wait_until("all threads", || thread_states(program.pid()).iter().all(|state| *state == 'T'));
             let is_free = File::open(self.path().join("locks.db-wal")).unwrap().try_lock().is_ok();
             let is_free = is_free && self.try_block_table(Duration::ZERO).is_ok();
             if !is_free {

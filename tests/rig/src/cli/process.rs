@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The command, its child and a daemon in a session of its own. All ignore `SIGTERM`.
 pub const TREE: &str = r#"trap "" TERM; setsid sleep 1000 & sleep 1000"#;
@@ -31,6 +30,8 @@ pub(super) fn program_at(path: &Path) -> Command {
     let mut command = Command::new(path);
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let settings = names.filter(|name| name.starts_with("DYNAMO_ELECTOR_") || name.starts_with("AWS_"));
+    // The gate sets this variable to run the same tests with the other guard.
+    let settings = settings.filter(|name| name != "DYNAMO_ELECTOR_PORTABLE_GUARD");
     settings.for_each(|name| _ = command.env_remove(name));
     command.env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
     command
@@ -95,7 +96,12 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// The children of a process, the oldest first.
 pub fn children(pid: Pid) -> Vec<Pid> {
-    let pid = pid.as_raw_nonzero();
+    if cfg!(not(target_os = "linux")) {
+        let listed = Command::new("pgrep").args(["-P", &pid.to_string()]).output().unwrap();
+        let listed = String::from_utf8(listed.stdout).unwrap();
+        return listed.lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect();
+    }
+
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let children = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
     let children: Vec<String> = children.collect();
@@ -122,13 +128,33 @@ pub fn tree_of(program: &Running) -> Vec<Pid> {
 
 /// Calls `end`, and waits until these processes are dead.
 pub fn outlive(tree: &[Pid], end: impl FnOnce()) {
-    // Some may be dead already.
-    let processes: Vec<_> = tree.iter().filter_map(|pid| pidfd_open(*pid, PidfdFlags::empty()).ok()).collect();
     end();
-    for process in &processes {
-        let limit = Timespec { tv_sec: 60, tv_nsec: 0 };
-        assert_eq!(poll(&mut [PollFd::new(process, PollFlags::IN)], Some(&limit)).unwrap(), 1, "a process lives on");
+
+    let start = Instant::now();
+    for pid in tree {
+        while thread_states(*pid).iter().any(|state| *state != 'Z') {
+            assert!(start.elapsed() < 2 * PATIENCE, "process {pid} lives on");
+            // Benchmarks measure this wait.
+            std::thread::sleep(Duration::from_micros(200));
+        }
     }
+}
+
+/// The letters that `ps` shows, such as `T` for a stopped thread. There are none if the process is gone.
+pub(super) fn thread_states(pid: Pid) -> Vec<char> {
+    if cfg!(not(target_os = "linux")) {
+        let listed = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output().unwrap();
+        return String::from_utf8_lossy(&listed.stdout).trim().chars().take(1).collect();
+    }
+
+    let mut states = Vec::new();
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+        let stat = std::fs::read(thread.path().join("stat")).unwrap_or_default();
+        if let Some((_, after_name)) = String::from_utf8_lossy(&stat).rsplit_once(") ") {
+            states.extend(after_name.chars().next());
+        }
+    }
+    states
 }
 
 pub fn guard_of(program: &Running) -> Pid {

@@ -1,0 +1,160 @@
+//! A guard as a child process of the supervisor.
+//!
+//! The kernel reuses a child's id only after its parent has reaped it. Only its [`GuardHandle`] reaps a guard, and the
+//! handle forgets the id under the same lock. So no signal for a guard can reach another process.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::process::{Child, Command, ExitStatus};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::send::Target;
+
+/// How often a thread asks whether the guard has ended.
+const POLL: Duration = Duration::from_millis(1);
+
+static GUARDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+
+/// The ids of all guards that belong to a handle. Code that kills or reaps other children must spare these.
+pub(super) fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
+    GUARDS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Debug)]
+pub(super) struct GuardHandle(Mutex<State>);
+
+#[derive(Debug)]
+enum State {
+    /// The guard runs, or is a zombie.
+    Unreaped(Child),
+    Reaped(ExitStatus),
+    /// Other code may reap the guard, so its id means nothing any more.
+    Disowned,
+}
+
+impl GuardHandle {
+    pub(super) fn spawn(mut command: Command) -> io::Result<Self> {
+        // The lock is taken first, so that no other thread sees the new child before it is known as a guard.
+        let mut guards = guards();
+        let child = command.spawn()?;
+        guards.insert(child.id().cast_signed());
+        Ok(Self(Mutex::new(State::Unreaped(child))))
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        if let State::Unreaped(child) = &*self.state() {
+            Target::Process(Pid::from_child(child)).send_or_report(signal);
+        }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        !matches!(*self.state(), State::Unreaped(_))
+    }
+
+    pub(super) fn exit_status(&self) -> Option<ExitStatus> {
+        match *self.state() {
+            State::Reaped(status) => Some(status),
+            State::Unreaped(_) | State::Disowned => None,
+        }
+    }
+
+    pub(super) async fn ended(&self) -> io::Result<()> {
+        let mut child_ended = signal(SignalKind::child())?;
+        while !self.has_ended() {
+            child_ended.recv().await;
+        }
+        Ok(())
+    }
+
+    /// Blocks the calling thread for up to `time`.
+    pub(super) fn ends_within(&self, time: Duration) -> bool {
+        let start = Instant::now();
+        while !self.has_ended() {
+            if start.elapsed() >= time {
+                return false;
+            }
+            std::thread::sleep(POLL);
+        }
+        true
+    }
+
+    /// Lets the guard be killed and reaped like any other child.
+    pub(super) fn disown(&self) {
+        let State::Unreaped(child) = std::mem::replace(&mut *self.state(), State::Disowned) else { return };
+        guards().remove(&child.id().cast_signed());
+
+        // Only Linux has the task that reaps orphans. If no thread can be started, a zombie remains, which is harmless.
+        if cfg!(not(target_os = "linux")) {
+            _ = std::thread::Builder::new().spawn(|| child.wait_with_output());
+        }
+    }
+
+    /// Locks the state, and reaps the guard if it has ended.
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let State::Unreaped(child) = &mut *state else { return state };
+
+        // No new guard may get this id between the reaping and the removal.
+        let mut guards = guards();
+        let ended = match child.try_wait() {
+            Ok(None) => return state,
+            Ok(Some(status)) => State::Reaped(status),
+            // The kernel knows no such child.
+            Err(_) => State::Disowned,
+        };
+        guards.remove(&child.id().cast_signed());
+        *state = ended;
+        state
+    }
+}
+
+impl Drop for GuardHandle {
+    fn drop(&mut self) {
+        self.disown();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::os::fd::OwnedFd;
+    use std::os::unix::net::UnixStream;
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    /// Starts `cat`, which echoes what is written to the returned socket.
+    fn echo() -> (GuardHandle, UnixStream) {
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        let mut cat = Command::new("cat");
+        cat.stdin(OwnedFd::from(theirs.try_clone().unwrap()));
+        cat.stdout(OwnedFd::from(theirs));
+        (GuardHandle::spawn(cat).unwrap(), ours)
+    }
+
+    #[test]
+    fn unreaped_guard_gets_signals() {
+        let (guard, _socket) = echo();
+        assert!(!guard.has_ended());
+
+        guard.signal(Signal::KILL);
+        assert!(guard.ends_within(Duration::from_secs(60)));
+        assert_eq!(guard.exit_status().unwrap().signal(), Some(9));
+    }
+
+    #[test]
+    fn id_that_others_may_reap_gets_no_signal() {
+        let (guard, mut socket) = echo();
+        guard.disown();
+        guard.signal(Signal::KILL);
+
+        socket.write_all(b"x").unwrap();
+        let mut answer = [0];
+        socket.read_exact(&mut answer).unwrap();
+        assert_eq!(&answer, b"x");
+    }
+}
