@@ -44,6 +44,8 @@ use commands::{
     usage, watch,
 };
 use output::{Log, LogFormat, LogOptions, Output, TextLog};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 /// musl's allocator maps and unmaps pages for most allocations, which is a large part of a short process's time.
 #[cfg(target_env = "musl")]
@@ -143,9 +145,12 @@ fn on_runtime<T>(
     // They would go to stderr too, with a panic if its reader is gone.
     let lines = lines.log_internal_errors(false).with_ansi(false);
     match log.log_format {
-        LogFormat::Text => lines.event_format(TextLog).init(),
+        LogFormat::Text => lines.event_format(TextLog).finish().with(log.targets()).init(),
         // Each event has the name of its election.
-        LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).with_span_list(false).init(),
+        LogFormat::Json => {
+            let lines = lines.json().flatten_event(true).with_current_span(false).with_span_list(false);
+            lines.finish().with(log.targets()).init();
+        }
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(IDLE_THREAD).build()?;
     // One thread must stay, to kill what a dead guard has left: the command may have used up all processes by then.

@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// What this program prints about itself, on stderr.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct LogOptions {
-    /// Logs more: -v for events, -vv for every request.
+    /// Makes `run`, `lock`, `cron` and `serve` log more, also from the AWS SDK. `lock` needs -vv for all details.
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
     /// Prints errors only.
@@ -51,6 +51,12 @@ impl LogFormat {
 }
 
 impl LogOptions {
+    /// Unless the user asks for more, other crates log only warnings: the SDK describes credentials at the level INFO.
+    pub(crate) fn targets(self) -> Targets {
+        let other_crates = if self.verbose == 0 { LevelFilter::WARN } else { LevelFilter::TRACE };
+        Targets::new().with_default(other_crates).with_target("dynamo_elector", LevelFilter::TRACE)
+    }
+
     pub(crate) fn level(self, usual: u8) -> LevelFilter {
         match self.verbose + usual {
             _ if self.quiet => LevelFilter::ERROR,

@@ -220,3 +220,16 @@ fn leases_can_be_written_for_the_java_client() {
         assert_eq!(claim.body["ExpressionAttributeValues"][":lease"]["S"], lease);
     }
 }
+
+#[test]
+fn sdk_describes_credentials_only_in_a_verbose_log() {
+    let aws = laptop();
+    for (profile, key_id) in [("prod", "FILE-prod"), ("process", "PROCESS")] {
+        for verb in ["lock k", "run e --on-success exit --log-format json"] {
+            let log = aws.run(&format!("--profile {profile} {verb} -- true")).ok().stderr;
+            assert!(!log.contains(key_id) && !log.contains("provider"), "{log}");
+        }
+    }
+    let log = aws.run("--profile prod -v lock k -- true").ok().stderr;
+    assert!(log.contains("FILE-prod"), "{log}");
+}
