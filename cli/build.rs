@@ -1,4 +1,5 @@
-//! Finds the commit that `--version` names, so that operators can tell apart builds with the same version.
+//! Finds the commit that `--version` names, so that operators can tell apart builds with the same version, and the
+//! folder of the IAM policies.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,6 +11,12 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let build = of_package().or_else(of_clone).unwrap_or_else(|| "unknown commit".to_owned());
     println!("cargo::rustc-env=DYNAMO_ELECTOR_BUILD={build}");
+
+    // `cli/iam` has symbolic links, which `cargo package` replaces with the files. Some clones have no symbolic links, so
+    // a clone uses the originals. These paths are relative to `src/commands/table/policy.rs`.
+    let is_clone = Path::new("../iam/candidate.json").exists() && !Path::new("Cargo.toml.orig").exists();
+    let policies = if is_clone { "../../../../iam" } else { "../../../iam" };
+    println!("cargo::rustc-env=IAM_POLICIES={policies}");
 }
 
 /// `cargo package` leaves the commit in this file, as `"sha1": "…"`.

@@ -43,7 +43,7 @@ fn policy_is_that_of_the_repository() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("iam");
     for file in std::fs::read_dir(&folder).unwrap().map(|file| file.unwrap().path()) {
         let role = file.file_stem().unwrap().to_str().unwrap();
-        let policy = std::fs::read_to_string(folder.join(format!("{role}.json"))).unwrap();
+        let policy = std::fs::read_to_string(folder.join(format!("../../iam/{role}.json"))).unwrap();
         let printed = table.run(&format!("table policy {role}")).ok();
         assert_eq!(printed.stdout, policy);
         assert!(printed.stderr.contains("ACCOUNT (--account)"), "{printed:?}");
