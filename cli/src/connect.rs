@@ -25,8 +25,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 use crate::input;
-use crate::output::{InvalidInput, millis};
+use crate::output::{InvalidInput, Location, millis};
 use aws::Aws;
+pub(crate) use aws::configured_region;
 
 /// Before another process can have the lease, all processes are dead for so long. Killing takes some milliseconds.
 pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(50);
@@ -63,7 +64,7 @@ pub(crate) struct StoreOptions {
     /// The timing profile. A shorter lease gives a faster failover, and costs more requests.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_TIMING", value_enum, default_value_t)]
     timing: Profile,
-    /// Overrides the lease of --timing, for example with 5m. A command survives a DynamoDB outage of up to 80 % of the
+    /// Overrides the lease of --timing, for example with 5m. A command survives a DynamoDB outage of about half the
     /// lease. After a crash, the next process waits for the whole lease.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_LEASE", value_name = "DURATION", value_parser = input::duration)]
     #[serde(default)]
@@ -227,7 +228,27 @@ impl StoreOptions {
                 None => Box::pin(Aws::load(profile, region, url)).await.map(Backend::Aws),
             }
         };
-        self.backend.get_or_try_init(|| open).await
+        let backend = self.backend.get_or_try_init(|| open).await?;
+        if let Some(location) = self.location() {
+            location.set_in_use();
+        }
+        Ok(backend)
+    }
+
+    /// On AWS, `None` until [`backend`](Self::backend) has loaded the settings.
+    fn location(&self) -> Option<Location> {
+        match self.backend.get() {
+            Some(Backend::Aws(aws)) => Some(aws.location()),
+            _ => self.embedded.clone().map(Location::File),
+        }
+    }
+
+    /// The table's name with its Region, endpoint or file, such as "locks in eu-west-1". Call it after connecting.
+    pub(crate) fn describe_table(&self) -> String {
+        match self.location() {
+            Some(location) => format!("{} {location}", self.table),
+            None => self.table.clone(),
+        }
     }
 
     /// Begins a write to the item with this name.
@@ -258,7 +279,8 @@ pub(crate) async fn builder(store: &StoreOptions) -> anyhow::Result<LockClientBu
     if let Some(file) = &store.embedded
         && !file.try_exists().with_context(|| format!("can't open {}", file.display()))?
     {
-        return Err(InvalidInput(format!("there is no file {}: check --embedded", file.display())).into());
+        let message = format!("there is no file {}: check --embedded or DYNAMO_ELECTOR_EMBEDDED", file.display());
+        return Err(InvalidInput(message).into());
     }
     store.builder(None).await
 }

@@ -5,6 +5,7 @@
 
 mod escape;
 mod journal;
+mod location;
 mod log;
 pub(crate) mod store_time;
 mod text_log;
@@ -26,6 +27,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::exit;
 use escape::escape_json;
 pub(crate) use escape::{escape, quoted};
+pub(crate) use location::Location;
 pub(crate) use log::{LogFormat, LogOptions};
 pub(crate) use text_log::TextLog;
 pub(crate) use units::{ago, millis, ms_between, ms_since, span, steady, time_until};
@@ -159,7 +161,7 @@ impl Write for Log {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let text = match (LogFormat::chosen(), str::from_utf8(line)) {
             // These are the library's events as they are. None of the words needs an escape in JSON.
-            (LogFormat::Json, Ok(line)) => in_options(line).into_bytes(),
+            (LogFormat::Json, Ok(line)) => without_library_names(line).into_bytes(),
             _ => line.to_vec(),
         };
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -333,8 +335,19 @@ impl From<&dynamo_elector::Error> for ErrorText {
     }
 }
 
-/// The library names its own methods. Here, options and commands do the same.
+/// A message of the library, for users of the command line.
 fn in_options(message: &str) -> String {
+    const MISSING_TABLE: &str =
+        "no such table; check the Region and the name first, and create it only if both are right";
+    let message = without_library_names(message);
+    match Location::missing_table_advice() {
+        Some(advice) => message.replace(MISSING_TABLE, &advice),
+        None => message,
+    }
+}
+
+/// The library names its own methods. Here, options and commands do the same.
+fn without_library_names(message: &str) -> String {
     let words = [
         (
             "build the elector on one without delete_on_release or FencingTokens::Disabled, and use \
@@ -344,10 +357,6 @@ fn in_options(message: &str) -> String {
         ("fencing_tokens(FencingTokens::FenceRecord)", "--fence-record"),
         ("Repair::above", "--above"),
         ("Repair::newer_format", "--newer-format"),
-        (
-            "no such table; create it",
-            "no such table; check --table, or create it by `table create` with the same options",
-        ),
         (
             "the work keeps returning immediately, which ends the term each time: keep it running until \
              cancelled() fires, or use stop_after_success(true) for a one-time job",

@@ -19,7 +19,7 @@ use dynamo_elector::{Error, ErrorKind, LockTable};
 
 use super::table::policy::{Action, Grant, Role};
 use crate::connect::{StoreOptions, builder};
-use crate::output::{NoCredentials, Output, span, store_time};
+use crate::output::{ErrorText, NoCredentials, Output, span, store_time};
 use crate::supervisor::GuardOptions;
 use crate::view::groups::records::is_group;
 use access::Prober;
@@ -213,11 +213,16 @@ pub(crate) async fn check_table(
                 ErrorKind::TableNotReady => format!("aws dynamodb wait table-exists --table-name {name}"),
                 _ => return Err(error),
             };
-            findings.problem("table", error.to_string(), "No process can lead without its table.", fix);
+            let mut what = ErrorText::from(&error).message;
+            // The message about a missing table names its location already.
+            if error.kind() != ErrorKind::TableMissing {
+                what = format!("{}: {what}", store.describe_table());
+            }
+            findings.problem("table", what, "No process can lead without its table.", fix);
             return Ok(false);
         }
     };
-    findings.ok("table", format!("{name} is active, and its keys fit"));
+    findings.ok("table", format!("{} is active, and its keys fit", store.describe_table()));
     match report.ttl_attribute {
         None => match access::describe_expiry(store).await {
             Ok(()) => findings.ok("expiry", "TTL is off, so DynamoDB does not expire items".to_owned()),

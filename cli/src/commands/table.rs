@@ -41,7 +41,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, command: TableComm
             check_table(&builder(store).await?.table()?, store, &mut findings).await?;
             findings.report(output)
         }
-        TableCommand::Policy(options) => policy::print(store, &options),
+        TableCommand::Policy(options) => policy::print(store, &options).await,
     }
 }
 
@@ -55,9 +55,9 @@ async fn create(store: &StoreOptions, output: Output, options: &CreateOptions) -
     let before = table.check().await;
     let is_created = before.is_err_and(|error| error.kind() == ErrorKind::TableMissing);
     table.ensure(&settings).await?;
-    let name = &store.table;
+    let name = store.describe_table();
     if output.json {
-        output.document(&Created { table: name, is_created })?;
+        output.document(&Created { table: &store.table, is_created })?;
     } else if is_created {
         output.line(&format!("{name} is created and active"))?;
     } else {

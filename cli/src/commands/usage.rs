@@ -3,6 +3,7 @@
 //! Examples and tips are added only here, after the parser has given up, so a correct start does not pay for them.
 
 mod pages;
+mod sources;
 mod texts;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -49,6 +50,9 @@ pub(crate) fn explain(mut error: Error) -> u8 {
         // They name the option whose spelling is nearest, whatever it means.
         _ = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::Usage]
             .map(|kind| error.remove(kind));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    if let Some(tip) = sources::tip(&input::lenient(Options::command()), &error) {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     if error.use_stderr() && LogFormat::chosen() == LogFormat::Json {

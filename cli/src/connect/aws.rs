@@ -2,8 +2,9 @@
 
 use aws_config::meta::region::ProvideRegion;
 use aws_config::provider_config::ProviderConfig;
-use aws_config::{BehaviorVersion, Region};
+use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::provider::SharedCredentialsProvider;
+use aws_types::service_config::ServiceConfigKey;
 use dynamo_elector::aws_sdk_dynamodb::{Client, config};
 
 use super::agents;
@@ -11,13 +12,15 @@ use super::credentials::Source;
 use super::profile::{AwsProfile, variable};
 use super::renewal::Renewing;
 use super::trust::Trust;
-use crate::output::InvalidInput;
+use crate::output::{InvalidInput, Location};
 
 #[derive(Debug)]
 pub(crate) struct Aws {
     pub(super) client: Client,
     pub(crate) trust: Trust,
     pub(crate) region: Region,
+    /// `None` for the usual endpoint of the Region.
+    endpoint: Option<String>,
     /// Where the credentials come from.
     pub(crate) source: String,
     /// `None` if they could not be loaded yet.
@@ -49,8 +52,37 @@ impl Aws {
             SharedCredentialsProvider::new(credentials)
         };
         let client = Client::from_conf(config::Builder::from(&shared).credentials_provider(credentials).build());
-        Ok(Self { client, trust, region, source, key_id })
+        let endpoint = url.map(str::to_owned).or_else(|| configured_endpoint(&shared));
+        Ok(Self { client, trust, region, endpoint, source, key_id })
     }
+
+    pub(super) fn location(&self) -> Location {
+        let region = self.region.to_string();
+        match self.endpoint.clone() {
+            Some(url) => Location::Endpoint { url, region },
+            None => Location::Region(region),
+        }
+    }
+}
+
+/// The endpoint in variables or in the profile. The SDK's client chooses it in the same way, but has no accessor for it.
+fn configured_endpoint(shared: &SdkConfig) -> Option<String> {
+    let key = ServiceConfigKey::builder().service_id("DynamoDB").env("AWS_ENDPOINT_URL").profile("endpoint_url");
+    let key = key.build().ok()?;
+    let of_service = shared.service_config().and_then(|config| config.load_config(key));
+    of_service.or_else(|| shared.endpoint_url().map(str::to_owned))
+}
+
+/// The Region in variables or in the profile, if that can be read. Sends no request.
+pub(crate) async fn configured_region(profile: Option<&str>) -> Option<String> {
+    match exported_region() {
+        Some(region) => Some(region),
+        None => AwsProfile::load(profile).await.ok()?.region(),
+    }
+}
+
+fn exported_region() -> Option<String> {
+    variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
 }
 
 async fn find_region(
@@ -58,9 +90,8 @@ async fn find_region(
     profile: &AwsProfile,
     config: &ProviderConfig,
 ) -> Result<Region, InvalidInput> {
-    let exported = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
-    let region = match option.or(exported.as_deref()).or_else(|| profile.chain().find_map(|link| link.get("region"))) {
-        Some(name) => Some(Region::new(name.to_owned())),
+    let region = match option.map(str::to_owned).or_else(exported_region).or_else(|| profile.region()) {
+        Some(name) => Some(Region::new(name)),
         None => {
             ProvideRegion::region(&aws_config::imds::region::ImdsRegionProvider::builder().configure(config).build())
                 .await

@@ -89,6 +89,10 @@ impl AwsProfile {
         self.all.get_profile(&self.name)?.get(setting).filter(|value| !value.is_empty())
     }
 
+    pub(super) fn region(&self) -> Option<String> {
+        self.chain().find_map(|profile| profile.get("region")).map(str::to_owned)
+    }
+
     /// This profile, and those whose credentials assume its role. The SDK reports a circle.
     pub(super) fn chain(&self) -> impl Iterator<Item = &Profile> {
         let source =

@@ -20,7 +20,7 @@ fn single_commands_wait_for_slow_credentials() {
     run(&aws, 3.0, "status k").ends_with(1);
     run(&aws, 3.0, "list").ok();
     let doctor = run(&aws, 3.0, "doctor");
-    assert!(doctor.stdout.contains("locks is active"), "{doctor:?}");
+    assert!(doctor.stdout.contains("is active"), "{doctor:?}");
 }
 
 #[test]

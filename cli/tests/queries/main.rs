@@ -14,6 +14,7 @@ mod hostile;
 mod instructions;
 mod jobs;
 mod later_terms;
+mod location;
 mod manual;
 mod overview;
 mod reading;

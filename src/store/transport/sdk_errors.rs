@@ -64,7 +64,13 @@ where
         SdkError::ServiceError(service) => {
             let (error, status) = (service.err(), service.raw().status().as_u16());
             let server_message = error.message().unwrap_or_default();
-            let (kind, message) = by_code(&at, status, error.code().unwrap_or("no code"), server_message);
+            let (kind, mut message) = by_code(&at, status, error.code().unwrap_or("no code"), server_message);
+            // The name of DynamoDB's host contains the Region. The embedded engine has only a placeholder.
+            if kind == ErrorKind::TableMissing
+                && let Some(host) = host.filter(|host| !host.ends_with(".invalid"))
+            {
+                message = format!("{message}; the request went to {host}");
+            }
             (kind, message + &quote(server_message))
         }
         SdkError::ResponseError(response) => {
@@ -183,7 +189,12 @@ fn by_code(at: &str, status: u16, code: &str, message: &str) -> (ErrorKind, Stri
         return denied;
     }
     match code {
-        "ResourceNotFoundException" => (ErrorKind::TableMissing, format!("{at}: there is no such table; create it")),
+        "ResourceNotFoundException" => (
+            ErrorKind::TableMissing,
+            format!(
+                "{at}: there is no such table; check the Region and the name first, and create it only if both are right"
+            ),
+        ),
         "ResourceInUseException" | "TableInUseException" => {
             (ErrorKind::TableNotReady, format!("{at}: the table is being created, changed or deleted; retry later"))
         }

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::connect::StoreOptions;
+use crate::connect::{StoreOptions, configured_region};
 use crate::output::inform;
 
 /// What all policies of the repository name.
@@ -109,18 +109,18 @@ impl Role {
     }
 
     fn policy(self) -> &'static str {
-        // These files are links, so that the package has them.
+        // `build.rs` finds the folder.
         match self {
-            Self::Candidate => include_str!("../../../iam/candidate.json"),
-            Self::LockUser => include_str!("../../../iam/lock-user.json"),
-            Self::Observer => include_str!("../../../iam/observer.json"),
-            Self::Viewer => include_str!("../../../iam/viewer.json"),
-            Self::Admin => include_str!("../../../iam/admin.json"),
-            Self::Scheduler => include_str!("../../../iam/scheduler.json"),
-            Self::ScheduleOperator => include_str!("../../../iam/schedule-operator.json"),
-            Self::ShardMember => include_str!("../../../iam/shard-member.json"),
-            Self::ShardOperator => include_str!("../../../iam/shard-operator.json"),
-            Self::FencedWriter => include_str!("../../../iam/fenced-writer.json"),
+            Self::Candidate => include_str!(concat!(env!("IAM_POLICIES"), "/candidate.json")),
+            Self::LockUser => include_str!(concat!(env!("IAM_POLICIES"), "/lock-user.json")),
+            Self::Observer => include_str!(concat!(env!("IAM_POLICIES"), "/observer.json")),
+            Self::Viewer => include_str!(concat!(env!("IAM_POLICIES"), "/viewer.json")),
+            Self::Admin => include_str!(concat!(env!("IAM_POLICIES"), "/admin.json")),
+            Self::Scheduler => include_str!(concat!(env!("IAM_POLICIES"), "/scheduler.json")),
+            Self::ScheduleOperator => include_str!(concat!(env!("IAM_POLICIES"), "/schedule-operator.json")),
+            Self::ShardMember => include_str!(concat!(env!("IAM_POLICIES"), "/shard-member.json")),
+            Self::ShardOperator => include_str!(concat!(env!("IAM_POLICIES"), "/shard-operator.json")),
+            Self::FencedWriter => include_str!(concat!(env!("IAM_POLICIES"), "/fenced-writer.json")),
         }
     }
 
@@ -131,12 +131,17 @@ impl Role {
 }
 
 /// Prints the policy as it is, with or without `--json`, since other programs read it.
-pub(super) fn print(store: &StoreOptions, options: &PolicyOptions) -> anyhow::Result<u8> {
-    let policy = fill_in(options, &store.table, store.region.as_deref())?;
+pub(super) async fn print(store: &StoreOptions, options: &PolicyOptions) -> anyhow::Result<u8> {
+    let region = match &store.region {
+        Some(region) => Some(region.clone()),
+        None => configured_region(store.profile.as_deref()).await,
+    };
+    let policy = fill_in(options, &store.table, region.as_deref())?;
     std::io::Write::write_all(&mut std::io::stdout(), policy.as_bytes())?;
+
     let example = options.role.example();
     let missing = [
-        (store.region.is_none(), "REGION", "--region"),
+        (region.is_none(), "REGION", "--region"),
         (options.account.is_none(), "ACCOUNT", "--account"),
         (options.name.is_none(), example, "--name"),
     ];

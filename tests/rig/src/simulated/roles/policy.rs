@@ -130,7 +130,8 @@ impl Statement {
             action.strip_prefix("dynamodb:").expect("an action of DynamoDB").to_owned()
         };
         let table = text("Resource");
-        let table = table.strip_prefix("arn:aws:dynamodb:REGION:ACCOUNT:table/").expect("a table's ARN");
+        let arn = table.strip_prefix("arn:aws:dynamodb:").expect("an ARN of DynamoDB");
+        let (_region, table) = arn.split_once(":ACCOUNT:table/").expect("a table's ARN");
         Self {
             sid: text("Sid"),
             actions: texts(&statement["Action"]).into_iter().map(plain).collect(),
