@@ -134,7 +134,7 @@ fn colons_in_inline_yaml_are_quoted() {
 async fn table_is_as_the_program_creates_it() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("locks.db");
-    assert!(program().arg("--embedded").arg(&file).args(["table", "create"]).status().unwrap().success());
+    assert!(program().arg("--embedded").arg(&file).args(["table", "create"]).output().unwrap().status.success());
     let client = Embedded::open(&file).unwrap().client();
     let table = client.describe_table().table_name("locks").send().await.unwrap().table.unwrap();
     let keys = table.key_schema().iter();

@@ -31,7 +31,7 @@ fn commands_of_the_documents_are_accepted() {
         aws() { :; }; cargo() { :; }; curl() { :; }; sleep() { :; }
     "#;
     let folder = tempfile::TempDir::new().unwrap();
-    std::fs::write(folder.path().join("crontab"), "@daily true\n").unwrap();
+    std::fs::write(folder.path().join("crontab"), "CRON_TZ=UTC\n@daily true\n").unwrap();
     let mut number = 0;
     for document in DOCUMENTS {
         let text = read(document);

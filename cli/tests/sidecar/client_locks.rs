@@ -178,6 +178,7 @@ fn slots_are_shared_with_the_command_line() {
 }
 
 #[test]
+#[ignore = "needs more than 256 file descriptors: the gate runs it"]
 fn crowd_for_one_name_is_limited_and_delays_no_other_client() {
     // The test has as many connections as the sidecar.
     let files = getrlimit(Resource::Nofile);

@@ -33,6 +33,8 @@ pub(super) fn program_at(path: &Path) -> Command {
     // The gate sets this variable to run the same tests with the other guard.
     let settings = settings.filter(|name| name != "DYNAMO_ELECTOR_PORTABLE_GUARD");
     settings.for_each(|name| _ = command.env_remove(name));
+    // The developer's home may have a folder `.aws`.
+    command.env("HOME", "/nonexistent");
     command.env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
     command
 }
