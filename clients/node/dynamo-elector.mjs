@@ -16,8 +16,8 @@ import { existsSync, readFileSync } from "node:fs";
 import modules from "node:module";
 import net from "node:net";
 import path from "node:path";
-import { clearTimeout, setTimeout } from "node:timers";
-import { setTimeout as delay } from "node:timers/promises";
+import { scheduler } from "node:timers/promises";
+import { runInNewContext } from "node:vm";
 
 // The names are written out because a minifier renames classes.
 
@@ -77,18 +77,24 @@ export class Lost extends ElectorError {
 /** @typedef {{ id: string, name: string, slot: number | null, fencing_token: number | null, valid_for_ms: number }} Granted */
 /** @typedef {(method: string, path: string, timeoutMs: number, signal?: AbortSignal) => Promise<any>} Send */
 
+// The sidecar's time passes even while a test fakes the global clocks and timers, so the client uses none of those.
+const steadyNow = () => process.uptime() * 1000;
+/** @type {() => number} */
+const wallNow = runInNewContext("Date.now");
+const delay = scheduler.wait.bind(scheduler);
+
 /**
  * Returns a function that tells the time since now. A lease runs on while the machine is suspended, which only the wall
  * clock counts here. But the wall clock can be set back, so the clock that has advanced more decides.
  */
 function stopwatch() {
-  const [steady, wall] = [performance.now(), Date.now()];
-  return () => Math.max(performance.now() - steady, Date.now() - wall);
+  const [steady, wall] = [steadyNow(), wallNow()];
+  return () => Math.max(steadyNow() - steady, wallNow() - wall);
 }
 
 /** Waits, and returns false if the signal has ended that. */
 const pause = (/** @type {number} */ ms, /** @type {AbortSignal | undefined} */ signal) =>
-  delay(Math.min(ms, 2 ** 31 - 1), true, { signal }).catch(() => false);
+  delay(Math.min(ms, 2 ** 31 - 1), { signal }).then(() => true, () => false);
 
 /** Names the type of a wrong argument. @param {unknown} value */
 const typeOf = (value) => (value === null ? "null" : typeof value === "object" ? value.constructor?.name : typeof value);
@@ -194,13 +200,18 @@ class Tether {
  */
 async function exchange(peer, head, timeoutMs, signal, tether) {
   const connection = net.connect({ ...peer, allowHalfOpen: tether !== undefined });
-  const giveUp = () => connection.destroy(new Error("timed out"));
-  let timer = setTimeout(giveUp, timeoutMs);
+  const finished = new AbortController();
+  const giveUpIn = async (/** @type {number} */ ms) => {
+    // Two timers, so that an event loop that was blocked beyond the first still has time to read the response.
+    const lastPartMs = Math.min(ms / 2, 200);
+    const isOverdue = (await pause(ms - lastPartMs, finished.signal)) && (await pause(lastPartMs, finished.signal));
+    if (isOverdue) connection.destroy(new Error("timed out"));
+  };
   const hangUp = () => {
     connection.end();
-    clearTimeout(timer);
-    timer = setTimeout(giveUp, LAST_CALL_MS);
+    void giveUpIn(LAST_CALL_MS);
   };
+  void giveUpIn(timeoutMs);
   try {
     /** @type {string} */
     const response = await new Promise((resolve, reject) => {
@@ -215,7 +226,7 @@ async function exchange(peer, head, timeoutMs, signal, tether) {
     if (tether && status === 201) tether.connection = connection.unref();
     return [status, status === 204 ? {} : JSON.parse(response.slice(response.indexOf("\r\n\r\n")))];
   } finally {
-    clearTimeout(timer);
+    finished.abort(null);
     signal?.removeEventListener("abort", hangUp);
     if (tether?.connection !== connection) connection.destroy();
   }
@@ -523,8 +534,8 @@ export class Elector {
   lead(name, options, work) {
     const given = checkCall("lead", name, options, work);
     const { signal, onError = (error) => console.error("leading %s:", name, error) } = given;
-    /** @param {AbortSignal} stopped */
-    const ask = (stopped) => this.#ask("terms", { name }, { ...given, waitMs: 30_000, signal: stopped });
+    /** @param {number} waitMs @param {AbortSignal} stopped */
+    const ask = (waitMs, stopped) => this.#ask("terms", { name }, { ...given, waitMs, signal: stopped });
     return startLeader(ask, work, onError, signal);
   }
 
@@ -576,7 +587,7 @@ export class Elector {
         query.set("wait", `${Math.round(leftMs)}ms`);
         try {
           const granted = await sidecar.send("POST", `/v1/${kind}?${query}`, leftMs + 15_000, signal, tether);
-          const lease = new Lease(sidecar.send, granted, sinceAsked, watchdogMs, outlastsHangs);
+          const lease = new Lease(sidecar.send, granted, sinceAsked, watchdogMs, outlastsHangs, kind === "locks");
           return { lease: await lease.begin(signal), done };
         } catch (error) {
           // Only this sidecar knows how long it has watched the holder, so a short script must not give up here.
@@ -602,7 +613,7 @@ const isWrongSetting = (error) => error instanceof Error && !(error instanceof B
 
 /**
  * Campaigns, and runs `work` for each term, until it is stopped.
- * @param {(stopped: AbortSignal) => Promise<{ lease: Lease, done: () => void }>} ask Asks for one term.
+ * @param {(waitMs: number, stopped: AbortSignal) => Promise<{ lease: Lease, done: () => void }>} ask Asks for one term.
  * @param {(term: Lease) => unknown} work @param {(error: unknown) => void} onError @param {AbortSignal} [signal]
  * @returns {Leader}
  */
@@ -636,7 +647,8 @@ function startLeader(ask, work, onError, signal) {
     let retryMs = 1000;
     while (!stopped.signal.aborted) {
       try {
-        const won = await ask(stopped.signal);
+        // Only the end of a wait shows a follower that an outage is over, so the wait after an error is short.
+        const won = await ask(failure ? 3000 : 30_000, stopped.signal);
         [term, failure, retryMs] = [won.lease, null, 1000];
         await term.run(workAndCheckReturn, stopped.signal).catch(report).finally(won.done);
       } catch (error) {
@@ -695,20 +707,28 @@ let isValid;
 const isAbort = (error, signal) =>
   signal.aborted && (error === signal.reason || error?.name === "AbortError" || error?.code === "ERR_CANCELED");
 
+const AFTER_BLOCKING = "After synchronous code, await sleep(0) of the lease, which renews it";
+
 /** A lock or a term. It is renewed while the event loop runs, until it is released or lost. */
 export class Lease {
   #send;
   #path;
   #watchdogMs;
   #outlastsHangs;
+  #isLock;
   #left;
+  /** With less time than this left, a renewal is overdue. */
+  #overdueMs;
   /** With less time than this left, the work is told to stop. While all is well, much more is always left. */
   #marginMs;
   /** Why the latest renewal has brought too little time. */
   #trouble = "";
   /** Why the lease was lost. */
   #cause = "";
-  #aliveAt = performance.now();
+  /** Why the work was told to stop, unless the application or the handoff of a term has asked for that. */
+  #stopCause = "";
+  #mayHaveSeenStop = false;
+  #aliveAt = steadyNow();
   #needsRenewal;
   #hasRun = false;
   /** The work has one of the signals, so they must fire without waiting for an answer. */
@@ -725,7 +745,7 @@ export class Lease {
    * @param {Send} send @param {Granted} granted @param {() => number} sinceAsked @param {number} watchdogMs
    * @param {boolean} [outlastsHangs] The sidecar keeps the lease while the event loop is blocked.
    */
-  constructor(send, granted, sinceAsked, watchdogMs, outlastsHangs = false) {
+  constructor(send, granted, sinceAsked, watchdogMs, outlastsHangs = false, isLock = false) {
     this.name = granted.name;
     this.slot = granted.slot;
     /**
@@ -740,7 +760,9 @@ export class Lease {
     this.#path = `/v1/leases/${granted.id}`;
     this.#watchdogMs = watchdogMs;
     this.#outlastsHangs = outlastsHangs;
+    this.#isLock = isLock;
     this.#left = () => granted.valid_for_ms - sinceAsked();
+    this.#overdueMs = (granted.valid_for_ms * 2) / 3;
     this.#marginMs = Math.min(granted.valid_for_ms / 5, 2000);
     // The promise counts from before the wait, so little of it may be left.
     this.#needsRenewal = sinceAsked() > granted.valid_for_ms / 10;
@@ -750,6 +772,7 @@ export class Lease {
 
   /** Aborted when the work should end: at a handoff, when the sidecar stops, and when the lease is about to be lost. */
   get stopping() {
+    this.#mayHaveSeenStop = true;
     this.#watch();
     return this.#stopping.signal;
   }
@@ -764,24 +787,29 @@ export class Lease {
   remainingMs() {
     const left = this.#left();
     // Work that has seen a loss may have stopped halfway. So the lease stays lost, even if the sidecar has it.
-    if (!(left > 0)) this.#end(this.#trouble || "it was not renewed in time: the event loop was blocked, or the process suspended");
+    const blocked = `it was not renewed in time: the event loop was blocked, or the process suspended. ${AFTER_BLOCKING}`;
+    if (!(left > 0)) this.#end(this.#trouble || blocked);
     return this.#lost.signal.aborted ? 0 : left;
   }
 
   /** Throws `Lost` unless more than this time is left. Call it before each step that has an effect. */
   ensure(ms = 0) {
     const left = this.remainingMs();
-    this.#aliveAt = performance.now();
+    this.#aliveAt = steadyNow();
     if (!left) throw new Lost(this.#lost.signal.reason.message);
-    if (!(left > ms)) throw new Lost(`${this.name} is certain for only ${Math.floor(left)} ms, not for ${ms} ms`);
+    const advice = this.#isRenewalOverdue() ? `. ${AFTER_BLOCKING}` : "";
+    if (!(left > ms)) throw new Lost(`${this.name} is certain for only ${Math.floor(left)} ms, not for ${ms} ms${advice}`);
   }
 
   /** Waits. Returns false as soon as the work should end. @param {number} ms */
   async sleep(ms) {
-    this.#aliveAt = performance.now() + (Number(ms) || 0);
+    this.#aliveAt = steadyNow() + (Number(ms) || 0);
     await pause(ms, this.#stopping.signal);
+    if (this.#isRenewalOverdue()) await this.#renew(LAST_CALL_MS);
     await this.#confirm();
-    return this.remainingMs() > 0 && !this.#stopping.signal.aborted;
+    if (this.remainingMs() > 0 && !this.#stopping.signal.aborted) return true;
+    this.#mayHaveSeenStop = true;
+    return false;
   }
 
   /** Only `Elector` calls it. @param {AbortSignal} [signal] */
@@ -819,8 +847,10 @@ export class Lease {
         if (!stopped || !isAbort(error, this.#stopping.signal)) throw error;
         return /** @type {T} */ (undefined);
       });
+      const wasCutShort = !stopped && this.#mayHaveSeenStop && this.#stopCause !== "";
       await this.#confirm();
       if (!this.remainingMs()) throw new Lost(`${this.name} was lost before the work under it had ended: ${this.#cause}`);
+      if (wasCutShort) throw new Lost(`the work under ${this.name} was told to stop, and may be incomplete: ${this.#stopCause}`);
       return result;
     } catch (error) {
       failed = !(error instanceof Lost) && !this.#stopping.signal.aborted;
@@ -866,36 +896,47 @@ export class Lease {
     while (!this.#lost.signal.aborted && !(this.#left() > 0)) await this.#renew();
   }
 
-  /** Returns whether the sidecar wants the work to stop. @param {number} timeoutMs */
+  /** Work that blocks in many short steps leaves `#keep` no time to run. */
+  #isRenewalOverdue() {
+    return !this.#lost.signal.aborted && !this.#trouble && this.#left() < this.#overdueMs;
+  }
+
+  /** Returns why the promise is too short, or "" if it is not. @param {number} timeoutMs */
   async #askForPromise(timeoutMs) {
     const sinceAsked = stopwatch();
     const answer = await this.#send("POST", `${this.#path}/renew`, timeoutMs);
     const left = () => answer.valid_for_ms - sinceAsked();
     if (left() > this.#left()) this.#left = left;
     this.#marginMs = Math.max(this.#marginMs, Math.min(answer.valid_for_ms / 5, 2000));
+    this.#overdueMs = (answer.valid_for_ms * 2) / 3;
+    if (answer.stop && this.#isLock) this.#stopCause = "the sidecar is giving the lock up";
     if (answer.stop) this.#stopping.abort();
-    return Boolean(answer.stop);
+    if (answer.valid_for_ms > this.#marginMs) return "";
+    return answer.stop ? "its time to stop is over" : "the sidecar can't renew it in the table";
   }
 
-  async #renew() {
+  async #renew(longestMs = Infinity) {
     const [sinceAsked, left] = [stopwatch(), this.#left()];
+    const promiseBefore = this.#left;
+    const mustMeetDeadline = this.#trouble || (this.#isWatched && !this.#outlastsHangs);
+    const lastAttemptMs = left > 0 && mustMeetDeadline ? left : LAST_CALL_MS;
     // The first attempt that fails must leave the work its margin to finish.
-    const timeoutMs = left > 1.5 * this.#marginMs ? left - this.#marginMs : left > 0 ? left : LAST_CALL_MS;
+    const timeoutMs = Math.min(left > 1.5 * this.#marginMs ? left - this.#marginMs : lastAttemptMs, longestMs);
     try {
-      const wasTold = await this.#askForPromise(timeoutMs);
-      const trouble = wasTold ? "its time to stop is over" : "the sidecar can't renew it in the table";
-      this.#trouble = this.#left() <= this.#marginMs ? trouble : "";
+      this.#trouble = await this.#askForPromise(timeoutMs);
+      if (!this.#trouble) return; // If little of this promise is left, this process was late in reading it.
     } catch (error) {
       const { message } = /** @type {Error} */ (error);
       if (error instanceof Lost) return this.#end(this.#trouble || message);
+      const hasStoodStill = sinceAsked() > timeoutMs + 500;
+      if (hasStoodStill || this.#left !== promiseBefore) return; // A later attempt decides.
       // The first trouble is the cause. The last attempts may only lack the time for an answer.
       this.#trouble ||= message;
     }
-    // If the silence was ours, the next attempt decides.
-    const hasStoodStill = sinceAsked() > timeoutMs + 500;
-    if (!hasStoodStill && this.remainingMs() <= this.#marginMs && !this.#stopping.signal.aborted) {
+    if (this.remainingMs() <= this.#marginMs && !this.#stopping.signal.aborted) {
       const outage = new Unavailable(`${this.name} is about to be lost: ${this.#trouble}`);
       warn(outage.message);
+      this.#stopCause = this.#trouble;
       this.#stopping.abort(outage);
     }
   }
@@ -905,7 +946,7 @@ export class Lease {
       // If the sidecar has probably kept the lease while the event loop was blocked, the renewal below decides.
       if (this.#isWatched && !this.#outlastsHangs && !this.remainingMs()) return;
       // Hung work may wake up and act, so its lease is not released. It runs out.
-      if (performance.now() - this.#aliveAt > this.#watchdogMs) {
+      if (steadyNow() - this.#aliveAt > this.#watchdogMs) {
         return this.#end(`the work has shown no life for ${this.#watchdogMs} ms`);
       }
       await this.#renew();

@@ -668,6 +668,8 @@ class _Holding:
         #: The URL path of a lease that still has to be released.
         self._path = ""
         self._promised_until = 0.0
+        #: When the request for the latest promise was sent.
+        self._promised_at = 0.0
         #: The work is told to stop when less than this is left. While renewals succeed, much more is always left.
         self._margin = 0.0
         #: Why renewals are failing. Empty while they succeed.
@@ -683,6 +685,9 @@ class _Holding:
         #: Weak references to the objects that can release the lease. If one is dead, the keeper releases it.
         self.owners: list[Callable[[], object]] = []
         self.is_stopping = False
+        #: Why the work was told to stop, unless the application or the handoff of a term has asked for that.
+        self._stop_cause = ""
+        self._has_work_seen_stop = False
         #: Why the lease has ended, by a loss or a release. None while it is valid.
         self.end_cause: str | None = None
         self._is_let_go = False
@@ -710,28 +715,40 @@ class _Holding:
                 self.lose(self._trouble)
             else:
                 # No renewal has failed, so this process was blocked or suspended. The sidecar may have kept the lease.
-                # This request also blocks an event loop, which keeps the work from taking a step before the answer.
-                self.on_renewal(_send(self.renewal_request(), self))
+                self._renew_now()
         return left
 
-    def ensure(self, seconds: float | timedelta) -> None:
+    def ensure(self, duration: float | timedelta) -> None:
         self.alive_at = _now()
-        left = self.remaining()
-        if not left:
+        if self.remaining():
+            seconds = _seconds("the time to ensure", duration)
+            if self._is_renewal_overdue() or self.left() <= seconds:
+                self._renew_now()
+            if (left := self.remaining()) and left <= seconds:
+                raise Lost(f"{self.name} is certain for only {left:.1f} s")
+        if self.end_cause:
             was_released = self._has_lasted
             raise Lost(f"{self.name} was released" if was_released else f"{self.name} is lost: {self.end_cause}")
-        if left <= _seconds("the time to ensure", seconds):
-            raise Lost(f"{self.name} is certain for only {left:.1f} s")
 
     def begin_sleep(self, duration: float | timedelta) -> float:
         """Returns the seconds. The watchdog does not count them."""
         seconds = _seconds("the time to sleep", duration)
         self.alive_at = _now() + seconds
+        if self.left() and self._is_renewal_overdue():
+            self._renew_now()
         return seconds
+
+    def is_event_set(self, is_due: Callable[[], object]) -> bool:
+        if self.remaining() and not is_due():
+            return False
+        self._has_work_seen_stop = True
+        return True
 
     def check_has_lasted(self) -> None:
         if not self._has_lasted or self.process.has_forked():
             raise Lost(f"{self.name} was lost before the work under it had ended: {self.end_cause}")
+        if self._stop_cause and self._has_work_seen_stop:
+            raise Lost(f"the work under {self.name} was told to stop, and may be incomplete: {self._stop_cause}")
 
     # How a lease ends
 
@@ -835,13 +852,21 @@ class _Holding:
     def renewal_pause(self) -> float:
         return min(self.left() / 4 + 0.005, 2)
 
+    def _is_renewal_overdue(self) -> bool:
+        """Work that blocks in many short steps leaves the keeper no time to run."""
+        return not self._trouble and _now() - self._promised_at > 2 * self.renewal_pause()
+
+    def _renew_now(self) -> None:
+        """Also blocks an event loop, which keeps the work from taking a step before the answer."""
+        self.on_renewal(_send(self.renewal_request(longest=_CONFIRM_TIMEOUT), self))
+
     def check_watchdog(self) -> None:
         watchdog = self._options.watchdog
         if self.is_held() and _now() - self.alive_at > watchdog:
             # Hung work may wake up and act, so its lease is left to expire instead of being released.
             self.lose(f"the work has shown no life for {watchdog:g} s", logging.ERROR)
 
-    def renewal_request(self) -> _Request:
+    def renewal_request(self, longest: float = math.inf) -> _Request:
         assert self._sidecar
         left = self.left()
         if not self.grant:
@@ -849,8 +874,8 @@ class _Holding:
         elif left > 1.5 * self._margin:
             timeout = left - self._margin  # If this attempt fails, the work still has its margin to finish.
         else:
-            timeout = left or _CONFIRM_TIMEOUT
-        return _Request(self._sidecar, f"POST {self._path}/renew", timeout)
+            timeout = left if left and self._trouble else _CONFIRM_TIMEOUT
+        return _Request(self._sidecar, f"POST {self._path}/renew", min(timeout, longest))
 
     def on_renewal(self, response: _Response) -> None:
         request, body, error = response
@@ -861,34 +886,35 @@ class _Holding:
         if error and request.sidecar.failure:
             self.lose(str(request.sidecar.failure))
             return
-        if not error:
-            self._accept_promise(response)
+        if not error and self._accept_promise(response) > self._margin:
+            self._trouble = ""  # If little of this promise is left, this process was late in reading it.
+            return
 
         was_blocked = request.age() > request.timeout + 0.5
-        if was_blocked:
-            return  # The delay was this process's own, so the next attempt decides.
+        if was_blocked or request.created_at < self._promised_at:
+            return  # A later attempt decides.
         is_nearly_over = self.left() <= self._margin
         if error:
             # The first failure is the cause. Later attempts may only lack the time for an answer.
             self._trouble = self._trouble or str(error)
-        elif not is_nearly_over:
-            self._trouble = ""
-        elif body["stop"]:
-            self._trouble = "its time to stop is over"
         else:
-            self._trouble = "the sidecar can't renew it in the table"
+            self._trouble = "its time to stop is over" if body["stop"] else "the sidecar can't renew it in the table"
 
         if is_nearly_over and not self.left():
             self.lose(self._trouble)
         elif is_nearly_over and not self.is_stopping:
             _log.warning("%s is about to be lost, so its work should stop: %s", self.name, self._trouble)
+            self._stop_cause = self._trouble
             self.stop()
 
     def _accept_promise(self, response: _Response) -> float:
         valid_for = float(response.body["valid_for_ms"]) / 1000
         self._promised_until = max(self._promised_until, response.request.created_at + valid_for)
+        self._promised_at = max(self._promised_at, response.request.created_at)
         self._margin = max(self._margin, min(valid_for / 5, 2))
         if response.body.get("stop"):
+            if self._options.kind == "locks":
+                self._stop_cause = "the sidecar is giving the lock up"
             self.stop()
         return valid_for
 
@@ -978,7 +1004,8 @@ class _BaseLease:
         #: With `slots`, the number of the lock that is held.
         self.slot: int | None = holding.grant["slot"]
         #: Larger than that of each earlier holder. Let your database refuse writes with a smaller one.
-        self.fencing_token: int | None = holding.grant["fencing_token"]
+        #: For a lock that third-party clients share, it is None unless DYNAMO_ELECTOR_FENCE_RECORD=true.
+        self.fencing_token: int = holding.grant["fencing_token"]
         self._holding = holding
 
     def remaining(self) -> float:
@@ -1028,6 +1055,10 @@ class _BaseLeader:
         """Whether this process holds a term. It is meant for health checks; the work itself calls `ensure`."""
         term = self._term
         return term is not None and bool(term.grant) and term.left() > 0
+
+    def _campaign_options(self) -> _Options:
+        """Only the end of a wait shows a follower that an outage is over, so the wait after an error is short."""
+        return self._options._replace(wait=3) if self.error else self._options
 
     def _raise_wrong_setting(self) -> None:
         error = self.error
@@ -1185,7 +1216,7 @@ class _LeaseEvent(threading.Event):
         self._owner = owner
 
     def is_set(self) -> bool:
-        return not self._holding.remaining() or self._keeper_flag.is_set
+        return self._holding.is_event_set(lambda: self._keeper_flag.is_set)
 
     def set(self) -> None:
         self._on_set()
@@ -1400,7 +1431,7 @@ class Leader(_BaseLeader):
         try:
             while not self._process.has_forked():
                 # Published before the check, so that `stop` either finds this keeper or is seen here.
-                self._term = holding = _ThreadKeeper(self._elector, self._options)
+                self._term = holding = _ThreadKeeper(self._elector, self._campaign_options())
                 if self._stopping.is_set:
                     return
                 try:
@@ -1463,7 +1494,10 @@ def _cancellations(task: asyncio.Task[Any]) -> int:
 async def _send_async(request: _Request, holding: _TaskKeeper) -> _Response:
     exchange = _spawn(_exchange(request, holding))
     try:
-        await _wait(exchange, request.timeout)
+        # Two timers, so that an event loop that was blocked beyond the first still has time to read the response.
+        last_part = min(request.timeout / 2, 0.2)
+        await _wait(exchange, request.timeout - last_part)
+        await _wait(exchange, last_part)
         if not exchange.done():
             raise TimeoutError
         return _parse(request, exchange.result(), holding.name)
@@ -1642,7 +1676,7 @@ class _AsyncLeaseEvent:
         self._is_due = is_due
 
     def is_set(self) -> bool:
-        return not self._holding.remaining() or bool(self._is_due())
+        return self._holding.is_event_set(self._is_due)
 
     async def wait(self) -> bool:
         while not self.is_set():
@@ -1827,7 +1861,7 @@ class AsyncLeader(_BaseLeader):
 
     async def _run(self) -> None:
         while not self._stopping.done():
-            self._term = holding = _TaskKeeper(self._elector, self._options)
+            self._term = holding = _TaskKeeper(self._elector, self._campaign_options())
             try:
                 term = await holding.take()
             except Exception as error:

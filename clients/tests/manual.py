@@ -15,9 +15,8 @@ SOURCES = {match[1]: block for block in BLOCKS if (match := re.match(r"(?:#|//) 
 
 
 def line_with(beginning):
-    return next(line for block in BLOCKS for line in block.splitlines() if line.startswith(beginning)).removesuffix(
-        " &"
-    )
+    lines = "".join(BLOCKS).replace("\\\n", "").splitlines()
+    return next(line for line in lines if line.startswith(beginning)).removesuffix(" &")
 
 
 def shell(line, folder, variables=os.environ):

@@ -1,15 +1,18 @@
 """The npm packages of the folder PACKAGES, shipped and used as docs/node.md says."""
 
+import json
 import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 import unittest
+import urllib.request
 from pathlib import Path
 
-from fleet import ROOT, Fleet, wait_for
+from fleet import ROOT, Fleet, is_listening, wait_for
 from manual import SOURCES, line_with, shell
 from python_scripts import table_that_checks_keys
 
@@ -94,11 +97,26 @@ class Shipping(Case):
             with self.subTest(kind):
                 deployed = self.fleet.replica(kind)
                 line = bundle.replace("=esm", f"={kind} --minify").replace("dist/app.mjs", f"{deployed}/{file}")
-                self.run_in(INSTALLED, line)
+                self.run_in(INSTALLED, line if kind == "esm" else line.partition("--banner")[0])
                 advice = r"^ElectorError: .*copy node_modules/dynamo-elector-linux-\w+ into a node_modules folder"
                 self.assertRegex(self.run_in(deployed, f"node {file}"), advice)
                 self.run_in(INSTALLED, copy.replace("dist/", f"{deployed}/"))
                 self.assertEqual(self.run_in(deployed, f"node {file}"), f"token {token}\n")
+
+    def test_bundled_express_recipe_starts_and_is_healthy_without_an_election(self):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        folder = self.fleet.replica("express")
+        (folder / "app.mjs").write_text(SOURCES["server.mjs"].replace("8000", str(port)))
+        modules = f"{INSTALLED}/node_modules:{tool('publint').parents[1]}/node_modules"
+        self.run_in(folder, f"NODE_PATH={modules} {line_with('esbuild')}")
+
+        self.fleet.start("express", "node", "dist/app.mjs")  # Its campaigns fail, because the binary was not copied.
+        wait_for("the failed campaign", lambda: "leading billing" in (folder / "log").read_text())
+        wait_for("the server", lambda: is_listening(("127.0.0.1", port), socket.AF_INET))
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://127.0.0.1:{port}/health", timeout=30) as response:
+            self.assertEqual(json.load(response), {"isLeader": False, "electionError": "ElectorError"})
 
     def test_lambda_layer_works_unless_it_has_lost_its_modes(self):
         function, layer = self.fleet.replica("function"), self.fleet.replica("layer")

@@ -13,12 +13,36 @@ from pathlib import Path
 from fleet import ROOT, Fleet
 from manual import SOURCES, line_with, shell
 
+#: Waits end in real time, and fake time does not end the lock.
+USE_LOCK = """
+async function useLock(advance) {
+  const { Busy, Elector } = require("dynamo-elector");
+  const assert = require("node:assert/strict");
+  const elector = new Elector({ embedded: "timers.db" });
+  await elector.withLock("k", { waitMs: 20_000 }, async (lock) => {
+    await assert.rejects(elector.withLock("k", { waitMs: 200 }, () => {}), Busy);
+    advance(3_600_000);
+    lock.ensure();
+    assert.ok(await lock.sleep(10));
+  });
+}
+"""
 JEST = """
-const { Busy, Elector } = require("dynamo-elector");
-test("lock", async () => {
-  const elector = new Elector({ embedded: "jest.db" });
-  await elector.withLock("k", {}, () => expect(elector.withLock("k", {}, () => {})).rejects.toBeInstanceOf(Busy));
-}, 60000);
+test("fake timers", () => (jest.useFakeTimers(), useLock(jest.advanceTimersByTime)), 60000);
+test("real timers", () => (jest.useRealTimers(), useLock(() => {})), 60000);
+"""
+NODE_TEST = """
+require("dynamo-elector");
+require("node:test")("fake timers", ({ mock }) => (mock.timers.enable(), useLock((ms) => mock.timers.tick(ms))));
+"""
+#: The library behind sinon and Vitest. Node's own sockets need the real nextTick.
+SINON = """
+const clock = require("@sinonjs/fake-timers").install({ toNotFake: ["nextTick"] });
+useLock(clock.tick).then(() => console.log("passed"));
+"""
+TYPED_PYTHON = """
+from dynamo_elector import AsyncLease, Lease
+def token(lease: "Lease | AsyncLease") -> int: return lease.fencing_token
 """
 TYPED = """
 import { Elector, type Leader, type Lease } from "dynamo-elector";
@@ -55,8 +79,12 @@ def check(fleet, folder):
     run(f'{tool("twine")} check --strict "$packages"/*.whl')
     run(f'for file in "$packages"/*.tgz; do {npm_tools}/publint --strict "$file"; done')
     run(f'{npm_tools}/attw --no-definitely-typed "$packages"/dynamo-elector-[0-9]*.tgz')
-    (folder / "lock.test.js").write_text(JEST)
-    run(f"{npm_tools}/jest lock.test.js")
+    (folder / "lock.test.js").write_text(USE_LOCK + JEST)
+    run(f"timeout 150 {npm_tools}/jest lock.test.js")
+    (folder / "mock.cjs").write_text(USE_LOCK + NODE_TEST)
+    run("timeout 60 node mock.cjs")
+    (folder / "sinon.cjs").write_text(USE_LOCK + SINON)
+    assert run(f"NODE_PATH={npm_tools.parent}/node_modules timeout 60 node sinon.cjs") == "passed\n"
     same = "import('dynamo-elector').then((it) => assert(it.Busy === require('dynamo-elector').Busy && it.Busy))"
     run(f'node -e "{same}"')
     for file in ["typed.mts", "typed.cts"]:
@@ -68,6 +96,7 @@ def check(fleet, folder):
     lenient = "[mypy-celery.*,apscheduler.*,django.*]\nignore_missing_imports = true\n"
     lenient += "[mypy-tasks]\ndisallow_untyped_decorators = false\n[mypy-bill]\ndisallow_subclassing_any = false\n"
     (folder / "mypy.ini").write_text(f"[mypy]\n{lenient}")
+    (folder / "typed.py").write_text(TYPED_PYTHON)
     run(f"{mypy} *.py")
     print("packages: twine, publint, attw, Jest, tsc and mypy pass")
 

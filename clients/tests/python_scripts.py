@@ -196,25 +196,27 @@ say(leader.error)
 
 
 @contextlib.contextmanager
-def table_that_checks_keys(url, valid):
+def table_that_checks_keys(url, valid, refusal=(400, "ExpiredTokenException")):
     """A proxy before the emulator, which refuses all access keys but those in the set `valid`."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
             request = self.rfile.read(int(self.headers["Content-Length"]))
-            status, body = 400, b'{"__type": "com.amazon.coral.service#ExpiredTokenException", "message": "expired"}'
+            status, kind = refusal
+            body = json.dumps({"__type": f"com.amazon.coral.service#{kind}", "message": "injected"}).encode()
             if any(f"Credential={key}/" in self.headers["Authorization"] for key in valid):
                 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
                 try:
                     response = opener.open(urllib.request.Request(url, request, dict(self.headers)))
-                except urllib.error.HTTPError as refusal:
-                    response = refusal
+                except urllib.error.HTTPError as error:
+                    response = error
                 with response:
                     status, body = response.status, response.read()
             self.send_response(status)
             self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+            with contextlib.suppress(ConnectionError):  # The sidecar was killed.
+                self.end_headers()
+                self.wfile.write(body)
 
         def log_message(self, *_): ...
 
@@ -258,7 +260,54 @@ import pickle; assert b'secret-of-old' not in pickle.dumps(old)
         assert statuses == [0, 0], statuses
 
 
+def error_of_a_follower_ends_with_the_outage():
+    threads = """
+leader = Elector().lead('k', lambda term: term.stopping.wait())
+while not leader.error: time.sleep(0.1)
+say('error')
+while leader.error: time.sleep(0.1)
+say('cleared')
+"""
+    tasks = """
+async def main():
+    leader = AsyncElector().lead('k', lambda term: term.stopping.wait())
+    while not leader.error: await asyncio.sleep(0.1)
+    say('error')
+    while leader.error: await asyncio.sleep(0.1)
+    say('cleared')
+asyncio.run(main())
+"""
+    node = """
+import { setTimeout as delay } from "node:timers/promises";
+import { Elector } from "./dynamo-elector.mjs";
+const leader = new Elector().lead("k", {}, (term) => term.sleep(1e9));
+while (!leader.error) await delay(100);
+console.log("error");
+while (leader.error) await delay(100);
+console.log("cleared");
+"""
+    valid = {"test"}
+    outage = (500, "InternalServerError")
+    with Fleet() as store, table_that_checks_keys(store.ministack(), valid, outage) as url, new_fleet() as fleet:
+        fleet.use_endpoint(url)
+        assert fleet.run("table", "create").returncode == 0
+        start_holder(fleet, "with Elector().term('k', wait=60): say('held'); time.sleep(600)")
+        fleet.variables["AWS_ACCESS_KEY_ID"] = "follower"
+        start(fleet, threads)
+        start(fleet, tasks)
+        fleet.start("a", "node", "--input-type=module", "-e", node, output="said")
+        wait_for("the errors", lambda: said(fleet).count("error") == 3, 120)
+
+        time.sleep(5)
+        assert "cleared" not in said(fleet), "an error has ended during the outage"
+        valid.add("follower")
+        ended_at = time.monotonic()
+        wait_for("the end of the errors", lambda: said(fleet).count("cleared") == 3, 15)  # A long wait lasts 30 s.
+        print(f"outage: the errors have ended after {time.monotonic() - ended_at:.1f} s")
+
+
 CASES = [
+    error_of_a_follower_ends_with_the_outage,
     block_that_keeps_the_gil_keeps_its_lock,
     blocking_driver_under_gevent_keeps_its_lock,
     blocked_event_loop_keeps_its_lock_and_is_not_cancelled,

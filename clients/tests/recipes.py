@@ -64,6 +64,7 @@ class Application:
         for old, new in changes.items():
             source = source.replace(old, new)
         (self.fleet.replica(replica) / self.file).write_text(source)
+        (self.fleet.replica(replica) / "hooks.py").write_text(SOURCES["hooks.py"])
         self.servers[replica] = self.fleet.start(replica, "sh", "-c", f"exec {line}", output="../work")
 
     def bills(self):
@@ -194,6 +195,15 @@ def frozen_function(installed):
         print("handler.py: it has its lock after a freeze")
 
 
+def flask_import(installed):
+    """The reloader's parent imports the application and never reloads it."""
+    with new_fleet(installed) as fleet:
+        (fleet.replica("a") / "app.py").write_text(SOURCES["app.py"])
+        script = "import app, threading; assert threading.active_count() == 1, threading.enumerate()"
+        assert fleet.start("a", sys.executable, "-c", script).wait(60) == 0
+        print("app.py: its import starts no leader")
+
+
 def unit_test(installed):
     with new_fleet(installed) as fleet:
         (fleet.replica("a") / "test_locks.py").write_text(SOURCES["test_locks.py"])
@@ -204,7 +214,7 @@ def unit_test(installed):
 
 def main(files):
     runs = [(file, second_day, [file]) for file in SERVICES] + [("app.py", second_day, ["app.py", True])]
-    runs += [("handler.py", frozen_function, []), ("test_locks.py", unit_test, [])]
+    runs += [("handler.py", frozen_function, []), ("test_locks.py", unit_test, []), ("app.py", flask_import, [])]
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(3) as threads:
         installed = install(Path(folder))
         (installed / "node_modules/express").symlink_to(Path(os.environ["NODE_MODULES"]) / "express")
