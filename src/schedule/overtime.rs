@@ -2,6 +2,8 @@
 //!
 //! It starts a job only if the run should finish at least 5 s before the drain timeout. The estimated length is twice
 //! the job's longest recent successful run, or its period if it has none, and at most its timeout.
+//!
+//! There is no overtime while an operator has paused the election, because the operator wants all work to stop.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -73,14 +75,40 @@ impl Overtime {
         self.term_ended.get_or_init(Instant::now);
         let lasts = async {
             tokio::time::sleep(BEGINS_AFTER).await;
-            while self.drain_left().is_some() {
-                self.begun.cancel();
-                tokio::time::sleep(RECHECK).await;
+            if self.drain_left().is_none() {
+                return;
+            }
+            self.until_election_has_pause(false).await;
+            tokio::select! { biased;
+                () = self.last_while_time_is_left() => {}
+                () = self.until_election_has_pause(true) => {}
             }
         };
         tokio::select! { biased;
             () = self.earlier_runs.closed() => {}
             () = lasts => {}
+        }
+    }
+
+    async fn last_while_time_is_left(&self) {
+        while self.drain_left().is_some() {
+            self.begun.cancel();
+            tokio::time::sleep(RECHECK).await;
+        }
+    }
+
+    /// Reads the election's record once per heartbeat, until it has a pause or has none. Heartbeats can't tell that: a
+    /// leader hears only the first request to step down.
+    async fn until_election_has_pause(&self, has_pause: bool) {
+        let locks = self.elector.locks();
+        loop {
+            // A failed read changes nothing. The heartbeats report the outage, and end the drain if it lasts.
+            if let Ok(Some(record)) = locks.get(self.elector.key().clone()).await
+                && record.pause().is_some() == has_pause
+            {
+                return;
+            }
+            tokio::time::sleep(locks.timing().heartbeat()).await;
         }
     }
 }

@@ -135,3 +135,25 @@ async fn lingering_work_extends_the_drain_and_holds_up_no_occurrence() {
     within(205_000, service.shutdown()).await.unwrap();
     assert_eq!(log.ids().len(), 5);
 }
+
+#[tokio::test(start_paused = true)]
+async fn paused_election_starts_no_job_beside_a_draining_run() {
+    for is_draining_already in [false, true] {
+        let locks = scheduler().await;
+        let log = Log::default();
+        let frequent = Job::every("frequent", SECOND * 10).at_most_once();
+        let _service = with_long_run(&locks).job(frequent, log.work()).build().unwrap().start().unwrap();
+        let operator = locks.operator("ada").wait(Duration::ZERO);
+        sleep(61_000).await;
+        if is_draining_already {
+            operator.hand_off("e").await.unwrap();
+            sleep(20_000).await;
+            assert_eq!(log.ids().len(), 8, "a handoff stops no short job");
+        }
+
+        let before = log.ids();
+        operator.pause("e").await.unwrap();
+        sleep(30_000).await;
+        assert_eq!(log.ids(), before, "draining already: {is_draining_already}");
+    }
+}
