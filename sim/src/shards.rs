@@ -30,7 +30,7 @@ pub(crate) fn one(seed: u64, prints: bool) -> Result<Counts, String> {
 #[cfg(test)]
 mod tests {
     use super::lasting::KINDS;
-    use crate::shard_plan::{History, Map, Set, Shares};
+    use crate::shard_plan::{Balance, FailureHistory, GroupMap, ShardSet};
 
     /// The limits of single seeds, with 2, 4 and 8 members. Averages need the seeds of `shards-trouble`.
     #[test]
@@ -43,9 +43,9 @@ mod tests {
     #[test]
     fn rebalance_does_not_delay_a_held_shard_again() {
         for held in 0..3 {
-            let mut map = Map::new(Set::Numbered(3));
-            map.cells[held].history.strikes = History::KILLS;
-            assert!(!Shares::choose(&map, &[0, 1, 2], 1).contains(&held));
+            let mut map = GroupMap::new(ShardSet::Numbered(3));
+            map.shards[held].history.strikes = FailureHistory::POISON;
+            assert!(!Balance::choose(&map, &[0, 1, 2], 1).contains(&held));
         }
     }
 

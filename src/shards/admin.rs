@@ -7,10 +7,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures::future::try_join_all;
 
 use super::checkpoint::check_value;
-use super::group::{BLANK, Group, Stored, check_name, check_size, invalid};
-use super::note::Note;
-use super::plan::{Cell, Entry, History, Map, Mark, MemberState, SLOTS, Set, Slot};
-use super::silence::have_stopped;
+use super::group_store::{BLANK, GroupStore, VersionedMap, check_name, check_size, invalid};
+use super::liveness_check::have_stopped;
+use super::member_metadata::MemberMetadata;
+use super::plan::{
+    DesiredState, FailureHistory, GroupMap, MemberEntry, MemberState, SLOTS, ShardEntry, ShardSet, Slot,
+};
 use super::status::{GroupStatus, MemberStatus, ShardMap};
 use crate::error::{Error, ErrorKind};
 use crate::lease::Context;
@@ -36,7 +38,7 @@ use crate::store::{DataChange, Key, StoredCheckpoint};
 /// A change may be applied although its future was dropped.
 #[derive(Debug, Clone)]
 pub struct ShardAdmin {
-    pub(super) group: Group,
+    pub(super) group: GroupStore,
 }
 
 impl ShardAdmin {
@@ -46,7 +48,7 @@ impl ShardAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] if the name can't be that of a group.
     pub fn new(locks: &LockClient, group: impl Into<Key>) -> Result<Self, Error> {
-        Ok(Self { group: Group::new(locks, group.into())? })
+        Ok(Self { group: GroupStore::new(locks, group.into())? })
     }
 
     /// Reads the map.
@@ -65,27 +67,28 @@ impl ShardAdmin {
     /// Those of [each method](Self#errors).
     pub async fn status(&self) -> Result<GroupStatus, Error> {
         let map = self.map().await?;
-        let members = try_join_all(map.map.entries.iter().map(|entry| self.member(&map.map, entry))).await?;
+        let members = try_join_all(map.map.members.iter().map(|entry| self.member(&map.map, entry))).await?;
         Ok(GroupStatus { map, members })
     }
 
-    async fn member(&self, map: &Map, entry: &Entry) -> Result<MemberStatus, Error> {
+    async fn member(&self, map: &GroupMap, entry: &MemberEntry) -> Result<MemberStatus, Error> {
         let record = self.tries().send(|| self.group.locks.get(self.group.slot_key(entry.term.slot))).await?;
         let record = record.filter(|record| !record.is_released() && record.fencing_token() == Some(entry.term.token));
-        let (note, advertised) = record.as_ref().and_then(|record| Note::decode(record.data()?)).unwrap_or_default();
+        let (metadata, advertised) =
+            record.as_ref().and_then(|record| MemberMetadata::decode(record.data()?)).unwrap_or_default();
         Ok(MemberStatus {
             slot: entry.term.slot.into(),
             state: entry.state,
             weight: entry.weight,
             max_shards: entry.max,
-            is_limited: note.is_limited,
-            shards: map.cells.iter().filter(|cell| cell.owner == Some(entry.term.slot)).count(),
-            name: record.is_some().then_some(note.name),
+            is_limited: metadata.is_limited,
+            shards: map.shards.iter().filter(|cell| cell.owner == Some(entry.term.slot)).count(),
+            name: record.is_some().then_some(metadata.name),
             owner: record.as_ref().map(|record| record.owner().to_owned()),
             is_expired: record.is_some_and(|record| record.is_expired()),
             advertised,
-            failing_count: note.failing_count,
-            failing: note.failing,
+            failing_count: metadata.failing_count,
+            failing: metadata.failing,
         })
     }
 
@@ -149,11 +152,11 @@ impl ShardAdmin {
     async fn replace_checkpoint(&self, shard: &str, value: DataChange) -> Result<(), Error> {
         check_name(shard)?;
         let is_set = matches!(value, DataChange::Set(_));
-        let check = |map: &mut Map| {
+        let check = |map: &mut GroupMap| {
             map.revision += 1;
-            match map.find(shard).filter(|index| map.id(*index).to_string() == shard).map(|index| map.cells[index]) {
-                Some(Cell { owner: None, mark: Mark::Paused, .. }) => Ok(()),
-                Some(Cell { mark: Mark::Run, .. }) => {
+            match map.find(shard).filter(|index| map.id(*index).to_string() == shard).map(|index| map.shards[index]) {
+                Some(ShardEntry { owner: None, desired: DesiredState::Paused, .. }) => Ok(()),
+                Some(ShardEntry { desired: DesiredState::Run, .. }) => {
                     Err(held(format!("shard {shard} may be running: pause it first")))
                 }
                 Some(_) => {
@@ -163,9 +166,9 @@ impl ShardAdmin {
                 None => Ok(()),
             }
         };
-        let waits_for = |map: &Map| {
-            let cell = map.find(shard).map(|index| map.cells[index]);
-            cell.filter(|cell| cell.mark != Mark::Run).and_then(|cell| cell.owner).into_iter().collect()
+        let waits_for = |map: &GroupMap| {
+            let cell = map.find(shard).map(|index| map.shards[index]);
+            cell.filter(|cell| cell.desired != DesiredState::Run).and_then(|cell| cell.owner).into_iter().collect()
         };
         let token = match self.change_without_the_dead(check, waits_for).await {
             // The first owner loads with this token at least, and with a larger number.
@@ -195,10 +198,10 @@ impl ShardAdmin {
     /// [`ErrorKind::Held`] if a shard has a living owner. [`ErrorKind::InvalidInput`] if the shards have names, or for
     /// a count out of range.
     pub async fn set_count(&self, count: u32) -> Result<(), Error> {
-        let set = Set::Numbered(count as usize);
+        let set = ShardSet::Numbered(count as usize);
         check_size(&set)?;
-        let resize = |map: &mut Map| {
-            let owned = map.cells.iter().filter(|cell| cell.owner.is_some()).count();
+        let resize = |map: &mut GroupMap| {
+            let owned = map.shards.iter().filter(|cell| cell.owner.is_some()).count();
             if map.set.count().is_none() {
                 return Err(invalid(format!("the shards of {} have names: add or remove those", self.group.key)));
             } else if map.set == set {
@@ -206,13 +209,17 @@ impl ShardAdmin {
             } else if owned > 0 {
                 return Err(held(format!("{owned} shards have an owner: pause all, and wait until none has one")));
             }
-            let mark = if map.cells.iter().all(|cell| cell.mark == Mark::Paused) { Mark::Paused } else { Mark::Run };
-            map.cells.resize(count as usize, Cell { mark, ..Cell::default() });
+            let desired = if map.shards.iter().all(|cell| cell.desired == DesiredState::Paused) {
+                DesiredState::Paused
+            } else {
+                DesiredState::Run
+            };
+            map.shards.resize(count as usize, ShardEntry { desired, ..ShardEntry::default() });
             // G11: these members own nothing, and stop when they see the new count.
-            (map.set, map.entries, map.crashes) = (set.clone(), Vec::new(), None);
+            (map.set, map.members, map.crashes) = (set.clone(), Vec::new(), None);
             Ok(())
         };
-        let waits_for = |map: &Map| map.cells.iter().filter_map(|cell| cell.owner).collect();
+        let waits_for = |map: &GroupMap| map.shards.iter().filter_map(|cell| cell.owner).collect();
         self.change_without_the_dead(resize, waits_for).await.map(drop)
     }
 
@@ -243,7 +250,7 @@ impl ShardAdmin {
         self.change(|map| {
             self.check_named(map)?;
             let indices: Vec<usize> = names.iter().filter_map(|name| map.find(name)).collect();
-            indices.into_iter().for_each(|index| map.cells[index].mark = Mark::Removed);
+            indices.into_iter().for_each(|index| map.shards[index].desired = DesiredState::Removed);
             map.forget_removed();
             Ok(())
         })
@@ -257,7 +264,7 @@ impl ShardAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] if the group has no such shard.
     pub async fn pause(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
-        self.mark(checked(shards)?, Mark::Paused).await
+        self.mark(checked(shards)?, DesiredState::Paused).await
     }
 
     /// Lets paused shards run again. Their earlier failures and crashes are forgotten.
@@ -266,16 +273,16 @@ impl ShardAdmin {
     ///
     /// As [`pause`](Self::pause).
     pub async fn resume(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
-        self.mark(checked(shards)?, Mark::Run).await
+        self.mark(checked(shards)?, DesiredState::Run).await
     }
 
-    async fn mark(&self, names: Vec<String>, mark: Mark) -> Result<(), Error> {
+    async fn mark(&self, names: Vec<String>, desired: DesiredState) -> Result<(), Error> {
         self.change(|map| {
             for name in &names {
-                let index = map.find(name).filter(|index| map.cells[*index].mark != Mark::Removed);
-                let cell = &mut map.cells[index.ok_or_else(|| self.unknown(name))?];
-                if cell.mark != mark {
-                    (cell.mark, cell.history) = (mark, History::default());
+                let index = map.find(name).filter(|index| map.shards[*index].desired != DesiredState::Removed);
+                let cell = &mut map.shards[index.ok_or_else(|| self.unknown(name))?];
+                if cell.desired != desired {
+                    (cell.desired, cell.history) = (desired, FailureHistory::default());
                 }
             }
             Ok(())
@@ -309,15 +316,15 @@ impl ShardAdmin {
         let GroupStatus { map, members } = self.status().await?;
         let is_called =
             |status: &MemberStatus| [&status.name, &status.owner].into_iter().flatten().any(|it| it == member);
-        let called = map.map.entries.iter().zip(&members).filter(|(_, status)| is_called(status));
+        let called = map.map.members.iter().zip(&members).filter(|(_, status)| is_called(status));
         let mut terms: Vec<_> = called.map(|(entry, _)| entry.term).collect();
         if terms.is_empty() {
-            let entry = member.parse().ok().and_then(|slot| map.map.entry(slot));
+            let entry = member.parse().ok().and_then(|slot| map.map.member(slot));
             let unknown = || invalid(format!("the group {} has no member {member:?}", self.group.key));
             terms.push(entry.ok_or_else(unknown)?.term);
         }
         self.change(|map| {
-            let entries = map.entries.iter_mut().filter(|entry| terms.contains(&entry.term));
+            let entries = map.members.iter_mut().filter(|entry| terms.contains(&entry.term));
             entries.for_each(|entry| entry.state = next(entry.state));
             Ok(())
         })
@@ -340,14 +347,14 @@ impl ShardAdmin {
         let record =
             self.tries().send(|| document.read_text(Consistency::Strong)).await?.ok_or_else(|| self.no_group())?;
         let version = record.version.clone();
-        let (map, _slots) = match record.decode::<Map>(&document.key) {
+        let (map, _slots) = match record.decode::<GroupMap>(&document.key) {
             Err(error) if error.kind() == ErrorKind::MalformedRecord => {
-                (Map::new(BLANK), try_join_all((0..SLOTS).map(|slot| self.hold_slot(slot))).await?)
+                (GroupMap::new(BLANK), try_join_all((0..SLOTS).map(|slot| self.hold_slot(slot))).await?)
             }
             stored => (stored?.content, Vec::new()),
         };
         let revision = self.group.revision_after_loss(map.revision);
-        let raised = Map { revision, ..map };
+        let raised = GroupMap { revision, ..map };
         if self.tries().send(|| self.group.replace(Some(version.clone()), raised.clone())).await?.is_err() {
             self.change(|map| {
                 map.revision = map.revision.max(revision);
@@ -368,7 +375,7 @@ impl ShardAdmin {
         }
     }
 
-    async fn read(&self) -> Result<Stored, Error> {
+    async fn read(&self) -> Result<VersionedMap, Error> {
         let stored = self.group.read(Consistency::Strong).await?;
         if stored.map.set == BLANK { Err(self.no_group()) } else { Ok(stored) }
     }
@@ -376,23 +383,23 @@ impl ShardAdmin {
     /// A change that is refused while certain members own shards. If all those have stopped, it evicts them too.
     async fn change_without_the_dead(
         &self,
-        change: impl Fn(&mut Map) -> Result<(), Error> + Send + Sync,
-        waits_for: impl Fn(&Map) -> BTreeSet<Slot> + Send + Sync,
+        change: impl Fn(&mut GroupMap) -> Result<(), Error> + Send + Sync,
+        waits_for: impl Fn(&GroupMap) -> BTreeSet<Slot> + Send + Sync,
     ) -> Result<u64, Error> {
         let refusal = match self.change(&change).await {
             Err(error) if error.kind() == ErrorKind::Held => error,
             result => return result,
         };
         let map = self.map().await?.map;
-        let terms: Vec<_> = waits_for(&map).into_iter().filter_map(|slot| Some(map.entry(slot)?.term)).collect();
+        let terms: Vec<_> = waits_for(&map).into_iter().filter_map(|slot| Some(map.member(slot)?.term)).collect();
         if !have_stopped(&self.group, &terms).await? {
             return Err(refusal);
         }
         self.change(|map| {
             // G5: the slot may have a later member by now.
             for term in &terms {
-                if map.entry(term.slot).is_some_and(|entry| entry.term == *term) {
-                    map.vacate(term.slot);
+                if map.member(term.slot).is_some_and(|entry| entry.term == *term) {
+                    map.remove_member(term.slot);
                 }
             }
             map.forget_removed();
@@ -402,12 +409,12 @@ impl ShardAdmin {
     }
 
     /// Returns the revision that has the change.
-    async fn change(&self, change: impl Fn(&mut Map) -> Result<(), Error> + Send + Sync) -> Result<u64, Error> {
+    async fn change(&self, change: impl Fn(&mut GroupMap) -> Result<(), Error> + Send + Sync) -> Result<u64, Error> {
         let mut tries = self.tries();
         // From the read on, since members change the map all the time.
         let try_change = || async {
-            let Stored { version, map: known } = self.read().await?;
-            let mut map = Map::clone(&known);
+            let VersionedMap { version, map: known } = self.read().await?;
+            let mut map = GroupMap::clone(&known);
             change(&mut map)?;
             if map == *known {
                 return Ok(Some(map.revision));
@@ -426,8 +433,8 @@ impl ShardAdmin {
         self.group.locks.tries(OPERATOR_PATIENCE)
     }
 
-    fn check_named(&self, map: &Map) -> Result<(), Error> {
-        let Set::Numbered(count) = map.set else { return Ok(()) };
+    fn check_named(&self, map: &GroupMap) -> Result<(), Error> {
+        let ShardSet::Numbered(count) = map.set else { return Ok(()) };
         Err(invalid(format!("the group {} has {count} numbered shards: change their count instead", self.group.key)))
     }
 

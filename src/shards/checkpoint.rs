@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::group::invalid;
+use super::group_store::invalid;
 use super::shard::Shard;
 use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
 
-use super::group::Stored;
-use super::local::Local;
-use super::note::Note;
-use super::plan::{Act, Exit, Member, MemberState, Response, SlotTerm};
-use super::slots::Slots;
+use super::group_store::VersionedMap;
+use super::local_member::LocalMember;
+use super::member_metadata::MemberMetadata;
+use super::plan::{Action, ExitReason, Member, MemberState, Response, SlotTerm};
+use super::slot_watcher::SlotWatcher;
 use super::status::ShardMap;
-use super::tasks::{Tasks, Work};
+use super::tasks::{ShardTasks, WorkFn};
 use crate::error::Error;
 use crate::lock::Lock;
 use crate::protocol::{EndReason, Moment, Version};
@@ -23,48 +23,48 @@ use crate::telemetry::{ShardEvent, ShardGauges};
 const RECHECK: Duration = Duration::from_millis(50);
 
 /// `Err` inside has the map that refused a write.
-type Answer = Result<Result<Stored, Stored>, Error>;
+type MapResult = Result<Result<VersionedMap, VersionedMap>, Error>;
 
 enum Input {
-    Answer(Answer),
+    MapResult(MapResult),
     Takeover(SlotTerm),
     Other,
 }
 
 pub(super) struct Driver<'a> {
-    local: &'a Local,
+    local: &'a LocalMember,
     lock: &'a Lock,
     member: Member,
-    tasks: Tasks<'a>,
-    slots: Slots<'a>,
-    request: Fuse<BoxFuture<'a, Answer>>,
+    tasks: ShardTasks<'a>,
+    slots: SlotWatcher<'a>,
+    request: Fuse<BoxFuture<'a, MapResult>>,
     /// The version of the map in the latest response.
     version: Option<Version>,
     is_closing: bool,
     has_lease_ended: bool,
     is_limited: bool,
     /// When the data of the lease may change next.
-    note_from: Moment,
+    next_metadata_update: Moment,
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn new(local: &'a Local, work: &'a Work, lock: &'a Lock, member: Member) -> Self {
+    pub(super) fn new(local: &'a LocalMember, work: &'a WorkFn, lock: &'a Lock, member: Member) -> Self {
         Self {
             local,
             lock,
             member,
-            tasks: Tasks::new(local, work, lock.state()),
-            slots: Slots::new(local),
+            tasks: ShardTasks::new(local, work, lock.state()),
+            slots: SlotWatcher::new(local),
             request: Fuse::terminated(),
             version: None,
             is_closing: false,
             has_lease_ended: false,
             is_limited: false,
-            note_from: Moment::default(),
+            next_metadata_update: Moment::default(),
         }
     }
 
-    pub(super) async fn drive(mut self) -> Exit {
+    pub(super) async fn drive(mut self) -> ExitReason {
         let (clock, lease) = (self.local.clock(), self.lock.state());
         let mut input = Input::Other;
         loop {
@@ -74,9 +74,9 @@ impl<'a> Driver<'a> {
             if lease.hard_limit_in().is_zero() {
                 return self.lease_exit();
             }
-            let mut acts = Vec::new();
-            let next = self.member.step(now, &mut acts);
-            self.execute(acts);
+            let mut actions = Vec::new();
+            let next = self.member.step(now, &mut actions);
+            self.execute(actions);
             let wake_at = match next {
                 Ok(due) if self.has_lease_ended => due.min(now.after(RECHECK.min(lease.hard_limit_in()))),
                 Ok(due) => due,
@@ -85,7 +85,7 @@ impl<'a> Driver<'a> {
             input = tokio::select! { biased;
                 () = lease.cancelled(), if !self.has_lease_ended => Input::Other,
                 () = self.local.closing.cancelled(), if !self.is_closing => Input::Other,
-                answer = &mut self.request => Input::Answer(answer),
+                answer = &mut self.request => Input::MapResult(answer),
                 takeover = self.slots.takeover() => Input::Takeover(takeover),
                 () = self.tasks.changed() => Input::Other,
                 () = clock.sleep_until(wake_at), if wake_at != Moment::NEVER => Input::Other,
@@ -93,8 +93,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn lease_exit(&self) -> Exit {
-        Exit::LeaseEnded(self.lock.end_reason().unwrap_or(EndReason::Deadline))
+    fn lease_exit(&self) -> ExitReason {
+        ExitReason::LeaseEnded(self.lock.end_reason().unwrap_or(EndReason::Deadline))
     }
 
     fn take_in(&mut self, input: Input, now: Moment) {
@@ -105,18 +105,18 @@ impl<'a> Driver<'a> {
         }
         if !self.is_closing && self.local.closing.is_cancelled() {
             self.is_closing = true;
-            self.member.leave(Exit::ShutDown, now);
+            self.member.leave(ExitReason::ShutDown, now);
         }
         self.tasks.inform(&mut self.member, now);
         match input {
-            Input::Answer(answer) => self.answered(answer, now),
+            Input::MapResult(answer) => self.answered(answer, now),
             Input::Takeover(takeover) => self.member.on_takeover(takeover, now),
             Input::Other => {}
         }
     }
 
-    fn answered(&mut self, answer: Answer, now: Moment) {
-        let mut map_of = |stored: Stored| {
+    fn answered(&mut self, answer: MapResult, now: Moment) {
+        let mut map_of = |stored: VersionedMap| {
             self.version.clone_from(&stored.version);
             stored.or_new(&self.member.ownership().map().set)
         };
@@ -132,32 +132,32 @@ impl<'a> Driver<'a> {
         if number > 0 {
             self.local.report(ShardEvent::Evicted { number });
         }
-        if self.member.reaches_map() {
+        if self.member.can_access_map() {
             self.local.store_works();
         }
         self.publish(now);
     }
 
-    fn execute(&mut self, acts: Vec<Act>) {
+    fn execute(&mut self, actions: Vec<Action>) {
         let (group, mut started, mut dropped) = (&self.local.group, 0, 0);
-        for act in acts {
+        for act in actions {
             match act {
-                Act::Read(consistency) => {
+                Action::Read(consistency) => {
                     self.request = group.read(consistency).map(|read| read.map(Ok)).boxed().fuse()
                 }
-                Act::Write(map) => {
+                Action::Write(map) => {
                     self.request = group.replace(self.version.clone(), Arc::unwrap_or_clone(map)).boxed().fuse();
                 }
-                Act::Start { shard, token } => {
+                Action::Start { shard, token } => {
                     self.tasks.start(shard, token);
                     started += 1;
                 }
-                Act::Stop { shard, reason, until } => self.tasks.stop(&shard, reason, until),
-                Act::Drop(shard) => {
+                Action::Stop { shard, reason, until } => self.tasks.stop(&shard, reason, until),
+                Action::Drop(shard) => {
                     self.tasks.drop_work(&shard);
                     dropped += 1;
                 }
-                Act::Watch(terms) => self.slots.watch(&terms),
+                Action::Watch(terms) => self.slots.watch(&terms),
             }
         }
         if started > 0 {
@@ -176,7 +176,7 @@ impl<'a> Driver<'a> {
             self.local.report(ShardEvent::Limited(is_limited));
         }
         let (map, mut known) = (own.map(), self.local.known.lock());
-        known.entry = own.rank().map(|rank| map.entries[rank]);
+        known.entry = own.member_index().map(|member| map.members[member]);
         if map.revision > known.map.as_ref().map_or(0, ShardMap::revision) {
             known.map = Some(ShardMap::new(Arc::clone(map)));
         }
@@ -185,22 +185,23 @@ impl<'a> Driver<'a> {
         }
         known.failing = self.member.failing().chain(&hung).cloned().collect::<BTreeSet<_>>().into_iter().collect();
         self.local.report(ShardEvent::Gauges(ShardGauges {
-            shards: map.cells.len(),
-            owned: own.rank().map_or(0, |rank| own.shares().loads[rank]),
-            unowned: own.shares().unowned,
-            imbalance: own.shares().imbalance(),
+            shards: map.shards.len(),
+            owned: own.member_index().map_or(0, |member| own.balance().loads[member]),
+            unowned: own.balance().unowned,
+            imbalance: own.balance().imbalance(),
             failing: known.failing.len(),
             stalled: self.member.stalled() + hung.len(),
             is_limited,
             has_crash_loop: known.map.as_ref().is_some_and(ShardMap::has_crash_loop),
-            members: map.entries.len(),
+            members: map.members.len(),
             map_bytes: map.bytes,
         }));
-        if now >= self.note_from {
-            self.note_from = now.after(self.local.group.locks.timing().heartbeat());
-            let note = Some(Note::encode(&settings.name, &known.failing, is_limited, &settings.advertised));
-            if note != self.lock.data() {
-                self.lock.set_data(note);
+        if now >= self.next_metadata_update {
+            self.next_metadata_update = now.after(self.local.group.locks.timing().heartbeat());
+            let metadata =
+                Some(MemberMetadata::encode(&settings.name, &known.failing, is_limited, &settings.advertised));
+            if metadata != self.lock.data() {
+                self.lock.set_data(metadata);
             }
         }
     }
@@ -210,10 +211,10 @@ impl Drop for Driver<'_> {
     fn drop(&mut self) {
         let mut known = self.local.known.lock();
         known.entry = None;
-        known.past = self.member.past(self.local.clock().now());
+        known.rejoin_history = self.member.rejoin_history(self.local.clock().now());
         known.failing.clear();
         // It knows nothing current of the group from here on.
-        let shards = self.member.ownership().map().cells.len();
+        let shards = self.member.ownership().map().shards.len();
         self.local.report(ShardEvent::Gauges(ShardGauges { shards, ..ShardGauges::default() }));
     }
 }

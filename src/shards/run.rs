@@ -10,14 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::admin::ShardAdmin;
 use super::driver::Driver;
-use super::group::{Group, check_name, check_size, invalid};
+use super::group_store::{GroupStore, check_name, check_size, invalid};
 use super::join::join;
-use super::local::{Local, Settings};
-use super::plan::{Exit, Pace, Set, ShardId};
+use super::local_member::{LocalMember, MemberSettings};
+use super::map_encoding::{MAX_SHARDS, MAX_WEIGHT};
+use super::plan::{ExitReason, MemberTiming, ShardId, ShardSet};
 use super::shard::Shard;
 use super::status::{LocalStatus, ShardMap};
-use super::tasks::Work;
-use super::text::{MAX_SHARDS, MAX_WEIGHT};
+use super::tasks::WorkFn;
 use crate::elector::at_signal;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{CrashFile, ReleaseFiles, WATCHDOG_PERIOD, Watchdog, current_runtime, obstacle};
@@ -52,7 +52,7 @@ use crate::work::WorkResult;
 /// ```
 #[derive(Clone)]
 pub struct Shards {
-    local: Arc<Local>,
+    local: Arc<LocalMember>,
     /// Locked while it runs.
     running: Arc<Mutex<()>>,
 }
@@ -61,12 +61,17 @@ impl Shards {
     /// Builds a member of `group`. Processes that use the same name in one table share its shards.
     pub fn builder(locks: &LockClient, group: impl Into<Key>) -> ShardsBuilder {
         let (lease, poll) = (locks.timing().lease(), locks.timing().poll());
-        let settings = Settings {
+        let settings = MemberSettings {
             name: host_name(),
             advertised: Vec::new(),
             weight: 1,
             max: None,
-            pace: Pace { lease, poll, drain: Duration::from_secs(5), rebalance_delay: Duration::from_secs(10) },
+            timing: MemberTiming {
+                lease,
+                poll,
+                drain: Duration::from_secs(5),
+                rebalance_delay: Duration::from_secs(10),
+            },
             watchdog_timeout: Duration::from_secs(30),
             stall_timeout: None,
             release_files: ReleaseFiles::default(),
@@ -110,7 +115,7 @@ impl Shards {
         }
         let busy = |_| Error::new(ErrorKind::Busy, "this member already runs: build another one to join twice");
         let _running = self.running.try_lock().map_err(busy)?;
-        let work: Work = Arc::new(move |shard| work(shard).boxed());
+        let work: WorkFn = Arc::new(move |shard| work(shard).boxed());
         let watchdog = Arc::new(Watchdog::new(self.local.clock()));
         let result = tokio::select! { biased;
             never = watchdog.feed() => match never {},
@@ -120,7 +125,7 @@ impl Shards {
         result
     }
 
-    async fn run_memberships(&self, work: &Work, watchdog: &Arc<Watchdog>) -> Result<(), Error> {
+    async fn run_memberships(&self, work: &WorkFn, watchdog: &Arc<Watchdog>) -> Result<(), Error> {
         let (local, mut pause) = (&*self.local, Duration::ZERO);
         loop {
             let (lock, member) = tokio::select! { biased;
@@ -134,11 +139,11 @@ impl Shards {
             local.report(ShardEvent::Joined { key: lock.key().to_string() });
             let exit = Driver::new(local, work, &lock, member).drive().await;
             local.report(ShardEvent::Left { reason: exit.reason() });
-            if exit == Exit::Regressed {
+            if exit == ExitReason::Regressed {
                 let message = format!("the map of {} was deleted or restored: all shards start again", local.label);
                 local.store_failed(Error::new(ErrorKind::MalformedRecord, message));
             }
-            pause = exit.pause(local.settings.pace);
+            pause = exit.pause(local.settings.timing);
             lock.release().await?;
         }
     }
@@ -189,8 +194,8 @@ impl Shards {
     /// Use it in a request handler. Drop the shard after you have responded, because it can't move until then.
     pub fn get(&self, name: &str) -> Option<Shard> {
         let id = match self.local.set {
-            Set::Numbered(_) => ShardId::Number(name.parse().ok()?),
-            Set::Named(_) => ShardId::Name(name.into()),
+            ShardSet::Numbered(_) => ShardId::Number(name.parse().ok()?),
+            ShardSet::Named(_) => ShardId::Name(name.into()),
         };
         let handle = self.local.known.lock().running.get(&id)?.upgrade();
         handle.map(Shard).filter(|shard| shard.ensure(Duration::ZERO).is_ok())
@@ -227,7 +232,7 @@ pub struct ShardsBuilder {
     group: Key,
     count: Option<u32>,
     names: Option<BTreeSet<String>>,
-    settings: Settings,
+    settings: MemberSettings,
 }
 
 impl ShardsBuilder {
@@ -277,7 +282,7 @@ impl ShardsBuilder {
 
     /// How long work may wind down after it was cancelled. Then it is dropped. Default: 5 s.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.pace.drain = timeout;
+        self.settings.timing.drain = timeout;
         self
     }
 
@@ -285,7 +290,7 @@ impl ShardsBuilder {
     ///
     /// If a deploy stops an old process within this time of starting its replacement, each shard moves only once.
     pub fn rebalance_delay(mut self, delay: Duration) -> Self {
-        self.settings.pace.rebalance_delay = delay;
+        self.settings.timing.rebalance_delay = delay;
         self
     }
 
@@ -321,13 +326,13 @@ impl ShardsBuilder {
         self.check()?;
         let Self { locks, group, count, names, settings } = self;
         let set = match (count, names) {
-            (Some(count), None) => Set::Numbered(count as usize),
-            (None, Some(names)) => Set::Named(names.into_iter().map(Arc::from).collect()),
+            (Some(count), None) => ShardSet::Numbered(count as usize),
+            (None, Some(names)) => ShardSet::Named(names.into_iter().map(Arc::from).collect()),
             _ => return Err(invalid("shards have either numbers or names: set one of count and initial_names")),
         };
         check_size(&set)?;
-        let (label, group) = (group.to_string().into(), Group::new(&locks, group)?);
-        let local = Local {
+        let (label, group) = (group.to_string().into(), GroupStore::new(&locks, group)?);
+        let local = LocalMember {
             group,
             label,
             set,
@@ -341,7 +346,7 @@ impl ShardsBuilder {
 
     fn check(&self) -> Result<(), Error> {
         let client = &self.locks.context().settings;
-        let Settings { name, advertised, weight, max, pace, watchdog_timeout, stall_timeout, release_files } =
+        let MemberSettings { name, advertised, weight, max, timing, watchdog_timeout, stall_timeout, release_files } =
             &self.settings;
         release_files.for_successor.as_ref().map_or(Ok(()), |file| file.check())?;
         check_text("the member name", name)?;
@@ -356,10 +361,10 @@ impl ShardsBuilder {
             "a member with a limit of 0 shards would do nothing: choose 1 or more".to_owned()
         } else if advertised.len() > MAX_ADVERTISED_BYTES {
             format!("the member advertises {} bytes: at most {MAX_ADVERTISED_BYTES}", advertised.len())
-        } else if pace.rebalance_delay > MAX_REBALANCE_DELAY {
+        } else if timing.rebalance_delay > MAX_REBALANCE_DELAY {
             format!(
                 "a rebalance delay of {:?} would leave shards unbalanced for that long: use at most a day",
-                pace.rebalance_delay
+                timing.rebalance_delay
             )
         } else if *watchdog_timeout < MIN_WATCHDOG_TIMEOUT {
             format!("a watchdog timeout of {watchdog_timeout:?} is too short: at least {MIN_WATCHDOG_TIMEOUT:?}")

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::group::Group;
+use super::group_store::GroupStore;
 use super::plan::ShardId;
 use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;
@@ -17,12 +17,12 @@ use crate::protocol::{EndReason, Moment};
 use crate::work::SHARD_ENDED;
 
 /// What all shards of one membership share.
-pub(super) struct Membership {
-    pub(super) group: Group,
+pub(super) struct MembershipContext {
+    pub(super) group: GroupStore,
     pub(super) lease: Arc<LeaseState>,
     /// The number of numbered shards. A membership ends when it changes (G11).
     pub(super) count: Option<u32>,
-    pub(super) events: mpsc::UnboundedSender<(Arc<Run>, RunEvent)>,
+    pub(super) events: mpsc::UnboundedSender<(Arc<ShardRun>, RunEvent)>,
     /// G12: the number of the next request for a checkpoint. Work that restarts may have the same fencing token.
     pub(super) checkpoint_number: AtomicU64,
     pub(super) checkpoint_permits: Semaphore,
@@ -40,7 +40,7 @@ pub(super) enum RunEvent {
 }
 
 /// One start of a shard's work.
-pub(super) struct Run {
+pub(super) struct ShardRun {
     pub(super) id: ShardId,
     name: String,
     token: u64,
@@ -55,7 +55,7 @@ pub(super) struct Run {
     has_advanced: AtomicBool,
 }
 
-impl Run {
+impl ShardRun {
     pub(super) fn time_without_progress(&self, now: Moment) -> Duration {
         now.since(Moment::from_nanos(self.progress_at.load(Ordering::Relaxed)))
     }
@@ -66,15 +66,15 @@ impl Run {
     }
 }
 
-pub(super) struct Handle {
-    pub(super) run: Arc<Run>,
-    pub(super) membership: Arc<Membership>,
+pub(super) struct ShardInner {
+    pub(super) run: Arc<ShardRun>,
+    pub(super) membership: Arc<MembershipContext>,
     pub(super) checkpoint_turn: Mutex<()>,
     /// G5: the release of the slot frees all shards, so it waits for each handle.
     _work_guard: WorkGuard,
 }
 
-impl Handle {
+impl ShardInner {
     /// The work has saved its checkpoint.
     pub(super) fn saved(&self, is_new: bool) {
         self.run.progress_at.store(self.membership.lease.clock().now().nanos(), Ordering::Relaxed);
@@ -90,7 +90,7 @@ impl Handle {
     }
 }
 
-impl Drop for Handle {
+impl Drop for ShardInner {
     fn drop(&mut self) {
         self.send(RunEvent::Ended);
     }
@@ -107,15 +107,15 @@ impl Drop for Handle {
 /// dropped. A handle that outlasts the [drain timeout](super::ShardsBuilder::drain_timeout) becomes invalid, and the
 /// shard then moves one lease later.
 #[derive(Clone)]
-pub struct Shard(pub(super) Arc<Handle>);
+pub struct Shard(pub(super) Arc<ShardInner>);
 
 impl Shard {
-    pub(super) fn new(id: ShardId, token: u64, membership: &Arc<Membership>) -> Self {
+    pub(super) fn new(id: ShardId, token: u64, membership: &Arc<MembershipContext>) -> Self {
         // I5: in this order, either the keeper sees the guard, or the token is cancelled from the start.
         let work_guard = WorkGuard::new(&membership.lease);
         let cancel = membership.lease.user_token().child_token();
         let progress_at = AtomicU64::new(membership.lease.clock().now().nanos());
-        let run = Arc::new(Run {
+        let run = Arc::new(ShardRun {
             name: id.to_string(),
             id,
             token,
@@ -126,7 +126,7 @@ impl Shard {
             has_advanced: AtomicBool::new(false),
         });
         let membership = Arc::clone(membership);
-        Self(Arc::new(Handle { run, membership, checkpoint_turn: Mutex::new(()), _work_guard: work_guard }))
+        Self(Arc::new(ShardInner { run, membership, checkpoint_turn: Mutex::new(()), _work_guard: work_guard }))
     }
 
     /// Its name. Numbered shards are called `0`, `1` and so on.

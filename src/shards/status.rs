@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use super::plan::{Cell, Map, Mark, MemberState, Shares, is_loop};
+use super::plan::{Balance, DesiredState, GroupMap, MemberState, ShardEntry, is_crash_loop};
 use crate::error::Error;
 
 /// The number of the shard that `key` belongs to, in a group of `count` numbered shards.
@@ -30,13 +30,13 @@ pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
 /// Use it for routing and reporting. It may be stale, so only a [`Shard`](super::Shard) grants the right to act.
 #[derive(Debug, Clone)]
 pub struct ShardMap {
-    pub(super) map: Arc<Map>,
+    pub(super) map: Arc<GroupMap>,
     /// The indices of the shards that are about to move. Members get many maps for which no caller asks this.
     moving: Arc<OnceLock<BTreeSet<usize>>>,
 }
 
 impl ShardMap {
-    pub(super) fn new(map: Arc<Map>) -> Self {
+    pub(super) fn new(map: Arc<GroupMap>) -> Self {
         Self { map, moving: Arc::default() }
     }
 
@@ -57,7 +57,7 @@ impl ShardMap {
 
     /// All shards, in the order of their numbers or names.
     pub fn shards(&self) -> impl Iterator<Item = ShardStatus> + '_ {
-        (0..self.map.cells.len()).map(|index| self.status(index))
+        (0..self.map.shards.len()).map(|index| self.status(index))
     }
 
     /// The shard with this name or number.
@@ -82,41 +82,43 @@ impl ShardMap {
     /// [poison shard](ShardStatus::kills_owners). This clears two minutes after the last crash, or when a member that
     /// had only lost its lease returns.
     pub fn has_crash_loop(&self) -> bool {
-        is_loop(&self.map) || self.map.cells.iter().any(|cell| cell.history.kills())
+        is_crash_loop(&self.map) || self.map.shards.iter().any(|cell| cell.history.is_poison())
     }
 
     /// Whether it lists this many members, and each shard has an owner if one has room.
     #[cfg(feature = "test-util")]
     pub(crate) fn is_complete_with(&self, members: usize) -> bool {
-        self.map.entries.len() == members && !Shares::of(&self.map).can_assign()
+        self.map.members.len() == members && !Balance::of(&self.map).can_assign()
     }
 
     fn moving(&self) -> &BTreeSet<usize> {
         self.moving.get_or_init(|| {
-            let (map, shares) = (&self.map, Shares::of(&self.map));
-            let surplus = |rank: usize| {
-                let is_own = |cell: Cell| cell.owner == Some(map.entries[rank].term.slot) && cell.mark == Mark::Run;
-                let indices: Vec<usize> = (0..map.cells.len()).filter(|index| is_own(map.cells[*index])).collect();
-                Shares::choose(map, &indices, shares.targets[rank])
+            let (map, balance) = (&self.map, Balance::of(&self.map));
+            let surplus = |member: usize| {
+                let is_own = |cell: ShardEntry| {
+                    cell.owner == Some(map.members[member].term.slot) && cell.desired == DesiredState::Run
+                };
+                let indices: Vec<usize> = (0..map.shards.len()).filter(|index| is_own(map.shards[*index])).collect();
+                Balance::choose(map, &indices, balance.targets[member])
             };
-            (0..map.entries.len()).filter(|rank| shares.surplus(*rank) > 0).flat_map(surplus).collect()
+            (0..map.members.len()).filter(|member| balance.surplus(*member) > 0).flat_map(surplus).collect()
         })
     }
 
     fn status(&self, index: usize) -> ShardStatus {
-        let Cell { owner, mark, history } = self.map.cells[index];
-        let state = match mark {
-            Mark::Paused => ShardState::Paused,
-            Mark::Removed => ShardState::Removing,
-            Mark::Run if owner.is_none() => ShardState::Unowned,
-            Mark::Run if self.moving().contains(&index) => ShardState::Moving,
-            Mark::Run => ShardState::Owned,
+        let ShardEntry { owner, desired, history } = self.map.shards[index];
+        let state = match desired {
+            DesiredState::Paused => ShardState::Paused,
+            DesiredState::Removed => ShardState::Removing,
+            DesiredState::Run if owner.is_none() => ShardState::Unowned,
+            DesiredState::Run if self.moving().contains(&index) => ShardState::Moving,
+            DesiredState::Run => ShardState::Owned,
         };
         ShardStatus {
             name: self.map.id(index).to_string(),
             owner: owner.map(u32::from),
             state,
-            kills_owners: history.kills(),
+            kills_owners: history.is_poison(),
         }
     }
 }

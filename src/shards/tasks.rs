@@ -11,9 +11,9 @@ use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
-use super::local::Local;
+use super::local_member::LocalMember;
 use super::plan::{Member, ShardId};
-use super::shard::{Membership, Run, RunEvent, Shard};
+use super::shard::{MembershipContext, RunEvent, Shard, ShardRun};
 use crate::lease::LeaseState;
 use crate::protocol::{EndReason, Moment};
 use crate::store::truncated;
@@ -24,23 +24,23 @@ use crate::work::{self, Outcome, WorkResult};
 const MAX_CHECKPOINT_REQUESTS: usize = 128;
 const MAX_REASON_CHARS: usize = 1_000;
 
-pub(super) type Work = Arc<dyn Fn(Shard) -> BoxFuture<'static, WorkResult> + Send + Sync>;
+pub(super) type WorkFn = Arc<dyn Fn(Shard) -> BoxFuture<'static, WorkResult> + Send + Sync>;
 
-pub(super) struct Tasks<'a> {
-    local: &'a Local,
-    work: &'a Work,
-    membership: Arc<Membership>,
-    runs: BTreeMap<ShardId, (Arc<Run>, AbortHandle)>,
-    events: mpsc::UnboundedReceiver<(Arc<Run>, RunEvent)>,
-    received: Vec<(Arc<Run>, RunEvent)>,
+pub(super) struct ShardTasks<'a> {
+    local: &'a LocalMember,
+    work: &'a WorkFn,
+    membership: Arc<MembershipContext>,
+    runs: BTreeMap<ShardId, (Arc<ShardRun>, AbortHandle)>,
+    events: mpsc::UnboundedReceiver<(Arc<ShardRun>, RunEvent)>,
+    received: Vec<(Arc<ShardRun>, RunEvent)>,
     warnings: WarningLimit,
     stall_warnings: WarningLimit,
 }
 
-impl<'a> Tasks<'a> {
-    pub(super) fn new(local: &'a Local, work: &'a Work, lease: &Arc<LeaseState>) -> Self {
+impl<'a> ShardTasks<'a> {
+    pub(super) fn new(local: &'a LocalMember, work: &'a WorkFn, lease: &Arc<LeaseState>) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
-        let membership = Arc::new(Membership {
+        let membership = Arc::new(MembershipContext {
             group: local.group.clone(),
             lease: Arc::clone(lease),
             count: local.set.count().and_then(|count| count.try_into().ok()),
@@ -116,7 +116,7 @@ impl<'a> Tasks<'a> {
     }
 }
 
-impl Drop for Tasks<'_> {
+impl Drop for ShardTasks<'_> {
     fn drop(&mut self) {
         let (reason, now) = (self.membership.lease.reason().unwrap_or(EndReason::Resigned), self.local.clock().now());
         for (run, task) in self.runs.values() {
@@ -128,7 +128,7 @@ impl Drop for Tasks<'_> {
 }
 
 /// G3: this task keeps a handle until the future of the work is gone, whatever the work does with its own.
-async fn run_work(work: Work, shard: Shard) {
+async fn run_work(work: WorkFn, shard: Shard) {
     let must_stop = || shard.ensure(Duration::ZERO).is_err();
     // The task may begin late, for example after a pause of the process.
     let attempt = async {

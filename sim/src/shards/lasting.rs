@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 
-use crate::shard_plan::Set;
+use crate::shard_plan::ShardSet;
 
 pub(super) const MAX_MEMBERS: usize = 8;
 
@@ -156,16 +156,16 @@ impl Scenario {
     }
 
     /// A name ends with the number of its shard.
-    pub(super) fn set(&self) -> Set {
+    pub(super) fn set(&self) -> ShardSet {
         let name = |number: usize| match self.names {
             Names::Numbers => None,
             Names::TenantFirst(kinds) => Some(format!("{:03}/{}#{number}", number / kinds, number % kinds)),
             Names::KindFirst(kinds) => Some(format!("{}/{:03}#{number}", number % kinds, number / kinds)),
         };
         let names: Option<Vec<Arc<str>>> = (0..self.shards).map(|number| name(number).map(Arc::from)).collect();
-        names.map_or(Set::Numbered(self.shards), |mut names| {
+        names.map_or(ShardSet::Numbered(self.shards), |mut names| {
             names.sort();
-            Set::Named(names)
+            ShardSet::Named(names)
         })
     }
 

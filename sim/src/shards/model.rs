@@ -7,11 +7,13 @@ use std::sync::Arc;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::mutant::{Mutant, on};
-use crate::shard_plan::{Entry, Intent, Map, Mark, MemberState, Ownership, Set, ShardId, Slot, SlotTerm};
+use crate::shard_plan::{
+    DesiredState, GroupMap, MemberEntry, MemberState, Ownership, ShardId, ShardSet, Slot, SlotTerm, WriteIntent,
+};
 
 /// A third member therefore reuses a slot.
 const SLOTS: Slot = 2;
-const INTENT: Intent = Intent { activates: false, assigns: true, leaves: false };
+const INTENT: WriteIntent = WriteIntent { activates: false, assigns: true, leaves: false };
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
@@ -47,13 +49,13 @@ struct Node {
     /// The truth: work that has started and not ended.
     work: BTreeSet<ShardId>,
     /// Its writes that can still be applied.
-    in_flight: Vec<Arc<Map>>,
+    in_flight: Vec<Arc<GroupMap>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State {
     /// The stored map, and the one that a stale read returns.
-    maps: [Arc<Map>; 2],
+    maps: [Arc<GroupMap>; 2],
     slot_tokens: [u64; SLOTS as usize],
     nodes: Vec<Node>,
     /// The fencing token of the latest start of each shard, and its member.
@@ -68,7 +70,7 @@ struct State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Action {
     Join(Slot),
-    Mark(Mark),
+    Mark(DesiredState),
     Read {
         node: usize,
         age: usize,
@@ -91,7 +93,7 @@ impl State {
         SlotTerm { slot, token: self.slot_tokens[usize::from(slot)] }
     }
 
-    fn store(&mut self, map: Arc<Map>) {
+    fn store(&mut self, map: Arc<GroupMap>) {
         self.maps = [map, Arc::clone(&self.maps[0])];
         if !on(Mutant::UnconditionalMapWrite) {
             self.nodes.iter_mut().for_each(|node| node.in_flight.clear());
@@ -124,15 +126,20 @@ impl State {
         self.ends += u8::from(self.is_end(&action));
         match action {
             Action::Join(slot) => {
-                let entry =
-                    Entry { term: self.acquire(slot), joined: 0, weight: 1, max: None, state: MemberState::Active };
+                let entry = MemberEntry {
+                    term: self.acquire(slot),
+                    joined: 0,
+                    weight: 1,
+                    max: None,
+                    state: MemberState::Active,
+                };
                 let own = Ownership::new(entry, Arc::clone(&self.maps[0]), 0);
                 self.nodes.push(Node { own, slot, is_valid: true, work: BTreeSet::new(), in_flight: Vec::new() });
             }
             Action::Mark(mark) => {
                 let mut map = self.maps[0].successor();
                 map.add("0".into());
-                map.cells[0].mark = mark;
+                map.shards[0].desired = mark;
                 map.forget_removed();
                 self.changes += 1;
                 self.store(Arc::new(map));
@@ -181,7 +188,9 @@ impl Model for Group {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let map = Arc::new(Map::new(Set::Named((0..self.0.shards).map(|number| number.to_string().into()).collect())));
+        let map = Arc::new(GroupMap::new(ShardSet::Named(
+            (0..self.0.shards).map(|number| number.to_string().into()).collect(),
+        )));
         vec![State {
             maps: [Arc::clone(&map), map],
             slot_tokens: [0; _],
@@ -203,7 +212,7 @@ impl Model for Group {
             actions.extend(free().take(state.nodes.len() + 1).map(Action::Join));
         }
         if may_write && state.changes < bounds.changes {
-            actions.extend([Mark::Run, Mark::Paused, Mark::Removed].map(Action::Mark));
+            actions.extend([DesiredState::Run, DesiredState::Paused, DesiredState::Removed].map(Action::Mark));
         }
         for (node, it) in state.nodes.iter().enumerate() {
             actions.extend([0, 1].map(|age| Action::Read { node, age }));

@@ -16,7 +16,10 @@ use fastrand::Rng;
 use self::ledger::Account;
 use super::lasting::Scenario;
 use crate::protocol::{EndReason, Moment};
-use crate::shard_plan::{Act, Exit, Map, Member, Pace, Past, Response, SLOTS, Set, ShardId, Slot, SlotTerm};
+use crate::shard_plan::{
+    Action, ExitReason, GroupMap, Member, MemberTiming, RejoinHistory, Response, SLOTS, ShardId, ShardSet, Slot,
+    SlotTerm,
+};
 use crate::simulator::{Queue, grouped};
 
 pub(super) const SEEDS_AN_HOUR: u64 = 6;
@@ -36,7 +39,7 @@ enum Event {
     /// A write reaches the store, with the process that still waits for its response.
     Write {
         replaces: u64,
-        map: Arc<Map>,
+        map: Arc<GroupMap>,
         from: Option<(usize, u64)>,
     },
     Fault,
@@ -50,7 +53,7 @@ enum Event {
 enum Input {
     Join,
     /// With the map that it has read.
-    Acquire(Arc<Map>),
+    Acquire(Arc<GroupMap>),
     Wake,
     Response(Response),
     Claim(SlotTerm),
@@ -72,7 +75,7 @@ struct Node {
     epoch: u64,
     /// The number of the process on this host, and what it remembers.
     process: u64,
-    past: Past,
+    rejoin_history: RejoinHistory,
     /// Its release crashes this long after each start.
     dies_after: Option<u64>,
     term: Option<Term>,
@@ -210,17 +213,17 @@ pub(super) struct World {
     /// Those that the map has used in each second.
     write_units: Vec<u64>,
     queue: Queue<Event>,
-    pace: Pace,
+    timing: MemberTiming,
     faults: Vec<Fault>,
     /// The share of requests that meet a fault, in 256ths.
     loss: u8,
     throttled_until: u64,
     /// All revisions.
-    maps: Vec<Arc<Map>>,
+    maps: Vec<Arc<GroupMap>>,
     leases: Vec<Lease>,
     nodes: Vec<Node>,
     runs: Vec<Option<Run>>,
-    acts: Vec<Act>,
+    actions: Vec<Action>,
     counts: Counts,
 }
 
@@ -264,7 +267,8 @@ impl World {
     pub(super) fn new(seed: u64, prints: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
         let (shards, are_equal) = (rng.usize(1..=MAX_SHARDS), rng.u8(..4) > 0);
-        let set = if rng.u8(..3) > 0 { Set::Numbered(shards) } else { Set::Named((0..shards).map(name).collect()) };
+        let set =
+            if rng.u8(..3) > 0 { ShardSet::Numbered(shards) } else { ShardSet::Named((0..shards).map(name).collect()) };
         let members = [2, 2, 3, 3, 3, 4, 5, 8][rng.usize(..8)];
         // The first one has no limit, so that each shard can run.
         let node = |index| Node {
@@ -286,7 +290,7 @@ impl World {
             spared: None,
             write_units: Vec::new(),
             queue: Queue::default(),
-            pace: Pace {
+            timing: MemberTiming {
                 lease: Duration::from_millis(LEASE),
                 poll: Duration::from_secs(1),
                 drain: Duration::from_secs(5),
@@ -295,10 +299,10 @@ impl World {
             faults: Fault::ALL.into_iter().filter(|_| rng.bool()).collect(),
             loss: [0, 5, 25, 80][rng.usize(..4)],
             throttled_until: 0,
-            maps: vec![Arc::new(Map::new(set))],
+            maps: vec![Arc::new(GroupMap::new(set))],
             leases: vec![Lease::default(); SLOTS.into()],
             runs: vec![None; MAX_SHARDS],
-            acts: Vec::new(),
+            actions: Vec::new(),
             counts: Counts { seeds: 1, ..Counts::default() },
             rng,
         }
@@ -343,7 +347,7 @@ impl World {
         Ok(())
     }
 
-    fn map(&self) -> &Arc<Map> {
+    fn map(&self) -> &Arc<GroupMap> {
         &self.maps[self.maps.len() - 1]
     }
 
@@ -358,7 +362,7 @@ impl World {
 
     /// As the driver of the crate.
     fn take_in(&mut self, node: usize, input: Input) -> Result<(), String> {
-        let (now, lost) = (moment(self.now), Exit::LeaseEnded(EndReason::Deadline));
+        let (now, lost) = (moment(self.now), ExitReason::LeaseEnded(EndReason::Deadline));
         let Some(term) = &mut self.nodes[node].term else {
             self.join(node, input);
             return Ok(());
@@ -377,7 +381,7 @@ impl World {
                 return Ok(());
             }
             Input::TookOver(takeover) => term.member.on_takeover(takeover, now),
-            Input::Shutdown => term.member.leave(Exit::ShutDown, now),
+            Input::Shutdown => term.member.leave(ExitReason::ShutDown, now),
             Input::Returns { ref shard, start, has_failed } if is_current(shard, start) => {
                 term.member.on_returned(shard.clone(), has_failed, now);
             }
@@ -393,9 +397,9 @@ impl World {
             Input::Join | Input::Acquire(_) | Input::Wake => {}
             Input::Returns { .. } | Input::Saves(..) | Input::Ends(..) | Input::Kills(..) => return Ok(()),
         }
-        let mut acts = std::mem::take(&mut self.acts);
+        let mut actions = std::mem::take(&mut self.actions);
         let next =
-            if self.now >= term.hard_deadline { Err(lost) } else { term.member.step(now, &mut acts).map(millis) };
+            if self.now >= term.hard_deadline { Err(lost) } else { term.member.step(now, &mut actions).map(millis) };
         // An earlier timer asks again.
         let timer =
             next.ok().filter(|due| *due < NEVER / 1_000_000 && (*due < term.wake_at || term.wake_at <= self.now));
@@ -403,20 +407,20 @@ impl World {
             term.wake_at = due;
             self.send(due, node, Input::Wake);
         }
-        acts.drain(..).try_for_each(|act| self.execute(node, act))?;
-        self.acts = acts;
+        actions.drain(..).try_for_each(|act| self.execute(node, act))?;
+        self.actions = actions;
         next.map(drop).or_else(|exit| self.exit(node, exit))
     }
 
-    fn execute(&mut self, node: usize, act: Act) -> Result<(), String> {
+    fn execute(&mut self, node: usize, act: Action) -> Result<(), String> {
         if self.prints {
             println!("       {node}: {act:?}");
         }
         match act {
-            Act::Read(consistency) => self.read(node, consistency),
-            Act::Write(map) => self.write(node, map),
-            Act::Watch(terms) => self.watch(node, &terms),
-            Act::Start { shard, token } => {
+            Action::Read(consistency) => self.read(node, consistency),
+            Action::Write(map) => self.write(node, map),
+            Action::Watch(terms) => self.watch(node, &terms),
+            Action::Start { shard, token } => {
                 self.check_start(node, &shard, token)?;
                 if self.now < self.nodes[node].sick_until
                     || (self.now < WORK_HEALS && self.meets(Fault::FailingWork, 10))
@@ -426,7 +430,7 @@ impl World {
                     self.afflict(node, &shard);
                 }
             }
-            Act::Stop { shard, until, .. } => {
+            Action::Stop { shard, until, .. } => {
                 let longest = if self.meets(Fault::SlowDrain, 3) { 25_000 } else { 200 };
                 let run = self.runs[number(&shard)].as_mut().expect("it has started");
                 (run.is_cancelled, run.over_at) = (true, run.over_at.min(millis(until) + LEASE));
@@ -434,7 +438,7 @@ impl World {
                 self.note_work(number(&shard), false);
                 self.within(longest, node, Input::Ends(shard, start));
             }
-            Act::Drop(shard) => {
+            Action::Drop(shard) => {
                 if let Some(run) = self.runs[number(&shard)].filter(|run| !run.leaks_handle) {
                     self.within(0, node, Input::Ends(shard, run.number));
                 }
@@ -443,21 +447,21 @@ impl World {
         Ok(())
     }
 
-    fn exit(&mut self, node: usize, exit: Exit) -> Result<(), String> {
-        if matches!(exit, Exit::Displaced | Exit::Regressed) {
+    fn exit(&mut self, node: usize, exit: ExitReason) -> Result<(), String> {
+        if matches!(exit, ExitReason::Displaced | ExitReason::Regressed) {
             return Err(format!("O4: process {node} leaves as {exit:?}, although it had its lease"));
         }
         self.release(node);
         // On a bad network it may not have been able to say goodbye.
-        self.has_deaths |= exit == Exit::ShutDown;
+        self.has_deaths |= exit == ExitReason::ShutDown;
         let state = &mut self.nodes[node];
         state.epoch += 1;
-        let term = state.term.take().filter(|_| exit != Exit::ShutDown && self.blames);
-        state.past = term.map(|term| term.member.past(moment(self.now))).unwrap_or_default();
-        let at = millis(moment(self.now).after(exit.pause(self.pace)));
-        let at = if exit == Exit::ShutDown { self.fault_end(15_000) } else { at };
+        let term = state.term.take().filter(|_| exit != ExitReason::ShutDown && self.blames);
+        state.rejoin_history = term.map(|term| term.member.rejoin_history(moment(self.now))).unwrap_or_default();
+        let at = millis(moment(self.now).after(exit.pause(self.timing)));
+        let at = if exit == ExitReason::ShutDown { self.fault_end(15_000) } else { at };
         // In a deploy another process has taken its place.
-        if exit != Exit::ShutDown || self.scenario.is_none() {
+        if exit != ExitReason::ShutDown || self.scenario.is_none() {
             self.send(at, node, Input::Join);
         }
         Ok(())

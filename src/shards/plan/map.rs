@@ -46,7 +46,7 @@ impl MemberState {
 
 /// A member, as the map lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Entry {
+pub(crate) struct MemberEntry {
     pub(crate) term: SlotTerm,
     /// The revision that added it.
     pub(crate) joined: u64,
@@ -55,9 +55,9 @@ pub(crate) struct Entry {
     pub(crate) state: MemberState,
 }
 
-impl Entry {
+impl MemberEntry {
     /// The most shards that it takes.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         if self.state.receives() { self.max.map_or(usize::MAX, |max| max as usize) } else { 0 }
     }
 }
@@ -80,13 +80,13 @@ impl fmt::Display for ShardId {
 
 /// The shards of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Set {
+pub(crate) enum ShardSet {
     Numbered(usize),
     /// In ascending order.
     Named(Vec<Arc<str>>),
 }
 
-impl Set {
+impl ShardSet {
     pub(crate) fn count(&self) -> Option<usize> {
         match self {
             Self::Numbered(count) => Some(*count),
@@ -102,7 +102,7 @@ impl Set {
 
 /// What operators want of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) enum Mark {
+pub(crate) enum DesiredState {
     #[default]
     Run,
     Paused,
@@ -111,29 +111,29 @@ pub(crate) enum Mark {
 
 /// The trouble that a shard has had lately. Safety never depends on it, and writes of 894a76c drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct History {
+pub(crate) struct FailureHistory {
     /// G9: its work keeps failing on its present owner.
     pub(crate) fails: bool,
     /// How often it was given away while it failed.
     pub(crate) moves: u8,
-    /// G13: how many of its owners have died lately, or else [`KILLS`](Self::KILLS).
+    /// G13: how many of its owners have died lately, or else [`POISON`](Self::POISON).
     pub(crate) strikes: u8,
     /// It seems to kill, but has waited and may run. Writes of c69a586 drop this.
     pub(crate) is_on_trial: bool,
 }
 
-impl History {
+impl FailureHistory {
     pub(crate) const MAX_MOVES: u8 = 4;
-    pub(crate) const KILLS: u8 = 25;
+    pub(crate) const POISON: u8 = 25;
 
     /// Whether it seems to kill its process.
-    pub(crate) fn kills(self) -> bool {
-        self.strikes == Self::KILLS
+    pub(crate) fn is_poison(self) -> bool {
+        self.strikes == Self::POISON
     }
 
     /// Whether it must not start yet.
-    pub(crate) fn is_held(self) -> bool {
-        self.kills() && !self.is_on_trial
+    pub(crate) fn is_quarantined(self) -> bool {
+        self.is_poison() && !self.is_on_trial
     }
 
     pub(super) fn set_strikes(&mut self, strikes: u8) {
@@ -143,9 +143,9 @@ impl History {
 }
 
 /// G13: the crashes that a group has had lately. A generation ends when a member dies that has joined within it. As a
-/// [`History`], it may be lost.
+/// [`FailureHistory`], it may be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Crashes {
+pub(crate) struct CrashHistory {
     /// Those that have ended.
     pub(crate) generations: u32,
     /// The revisions with which the last two began.
@@ -157,53 +157,53 @@ pub(crate) struct Crashes {
 
 /// What the map has for one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Cell {
+pub(crate) struct ShardEntry {
     pub(crate) owner: Option<Slot>,
-    pub(crate) mark: Mark,
-    pub(crate) history: History,
+    pub(crate) desired: DesiredState,
+    pub(crate) history: FailureHistory,
 }
 
-impl Cell {
+impl ShardEntry {
     pub(crate) fn needs_owner(self) -> bool {
         self.owner.is_none() && self.is_wanted()
     }
 
     pub(super) fn is_wanted(self) -> bool {
-        self.mark == Mark::Run
+        self.desired == DesiredState::Run
     }
 
     pub(super) fn free(&mut self) {
-        let moves = (self.history.moves + u8::from(self.history.fails)).min(History::MAX_MOVES);
+        let moves = (self.history.moves + u8::from(self.history.fails)).min(FailureHistory::MAX_MOVES);
         self.owner = None;
-        self.history = History { fails: false, moves, ..self.history };
+        self.history = FailureHistory { fails: false, moves, ..self.history };
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Map {
+pub(crate) struct GroupMap {
     /// 0 while there is no record.
     pub(crate) revision: u64,
-    pub(crate) set: Set,
+    pub(crate) set: ShardSet,
     /// One for each shard, in the order of the set. Each owner has an entry.
-    pub(crate) cells: Vec<Cell>,
+    pub(crate) shards: Vec<ShardEntry>,
     /// In ascending order of slots.
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) crashes: Option<Crashes>,
+    pub(crate) members: Vec<MemberEntry>,
+    pub(crate) crashes: Option<CrashHistory>,
     /// G9: the work of this group saves checkpoints. A member on which it never gets that far can't know that otherwise. As
-    /// a [`History`], it may be lost.
+    /// a [`FailureHistory`], it may be lost.
     pub(crate) saves: bool,
     /// The length of its text, which sets the price of a request.
     pub(crate) bytes: usize,
 }
 
-impl Map {
-    pub(crate) fn new(set: Set) -> Self {
+impl GroupMap {
+    pub(crate) fn new(set: ShardSet) -> Self {
         let shards = match &set {
-            Set::Numbered(count) => *count,
-            Set::Named(names) => names.len(),
+            ShardSet::Numbered(count) => *count,
+            ShardSet::Named(names) => names.len(),
         };
-        let cells = vec![Cell::default(); shards];
-        Self { revision: 0, set, cells, entries: Vec::new(), crashes: None, saves: false, bytes: 0 }
+        let shards = vec![ShardEntry::default(); shards];
+        Self { revision: 0, set, shards, members: Vec::new(), crashes: None, saves: false, bytes: 0 }
     }
 
     /// G1: a copy to change and write.
@@ -213,72 +213,75 @@ impl Map {
 
     pub(crate) fn id(&self, index: usize) -> ShardId {
         match &self.set {
-            Set::Numbered(_) => ShardId::Number(index),
-            Set::Named(names) => ShardId::Name(Arc::clone(&names[index])),
+            ShardSet::Numbered(_) => ShardId::Number(index),
+            ShardSet::Named(names) => ShardId::Name(Arc::clone(&names[index])),
         }
     }
 
     pub(crate) fn index(&self, shard: &ShardId) -> Option<usize> {
         match (&self.set, shard) {
-            (Set::Numbered(count), ShardId::Number(number)) => Some(*number).filter(|number| number < count),
-            (Set::Named(names), ShardId::Name(name)) => names.binary_search(name).ok(),
-            (Set::Numbered(_), ShardId::Name(_)) | (Set::Named(_), ShardId::Number(_)) => None,
+            (ShardSet::Numbered(count), ShardId::Number(number)) => Some(*number).filter(|number| number < count),
+            (ShardSet::Named(names), ShardId::Name(name)) => names.binary_search(name).ok(),
+            (ShardSet::Numbered(_), ShardId::Name(_)) | (ShardSet::Named(_), ShardId::Number(_)) => None,
         }
     }
 
-    pub(super) fn history(&self, shard: &ShardId) -> History {
-        self.index(shard).map(|index| self.cells[index].history).unwrap_or_default()
+    pub(super) fn history(&self, shard: &ShardId) -> FailureHistory {
+        self.index(shard).map(|index| self.shards[index].history).unwrap_or_default()
     }
 
     /// The index of the shard that users call `name`.
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.index(&match self.set {
-            Set::Numbered(_) => ShardId::Number(name.parse().ok()?),
-            Set::Named(_) => ShardId::Name(name.into()),
+            ShardSet::Numbered(_) => ShardId::Number(name.parse().ok()?),
+            ShardSet::Named(_) => ShardId::Name(name.into()),
         })
     }
 
     /// The position of a slot among the entries.
-    pub(crate) fn rank(&self, slot: Slot) -> Option<usize> {
-        self.entries.binary_search_by_key(&slot, |entry| entry.term.slot).ok()
+    pub(crate) fn member_index(&self, slot: Slot) -> Option<usize> {
+        self.members.binary_search_by_key(&slot, |entry| entry.term.slot).ok()
     }
 
-    pub(crate) fn entry(&self, slot: Slot) -> Option<&Entry> {
-        self.rank(slot).map(|rank| &self.entries[rank])
+    pub(crate) fn member(&self, slot: Slot) -> Option<&MemberEntry> {
+        self.member_index(slot).map(|member| &self.members[member])
     }
 
     /// One of the lowest unlisted slots. The choice widens with each failed attempt, so that a crowd spreads out.
     #[allow(clippy::cast_possible_truncation, reason = "`jitter` is in 0.0..1.0")]
     pub(crate) fn free_slot(&self, attempt: u32, jitter: f64) -> Option<Slot> {
-        let free: Vec<Slot> = (0..SLOTS).filter(|slot| self.rank(*slot).is_none()).take(2 << attempt.min(6)).collect();
+        let free: Vec<Slot> =
+            (0..SLOTS).filter(|slot| self.member_index(*slot).is_none()).take(2 << attempt.min(6)).collect();
         free.get((free.len() as f64 * jitter) as usize).copied()
     }
 
     /// Removes the entry of a slot, and frees its shards.
-    pub(crate) fn vacate(&mut self, slot: Slot) {
-        self.entries.retain(|entry| entry.term.slot != slot);
-        self.cells.iter_mut().filter(|cell| cell.owner == Some(slot)).for_each(Cell::free);
+    pub(crate) fn remove_member(&mut self, slot: Slot) {
+        self.members.retain(|entry| entry.term.slot != slot);
+        self.shards.iter_mut().filter(|cell| cell.owner == Some(slot)).for_each(ShardEntry::free);
     }
 
     /// Adds a name, or takes its removal back.
     pub(crate) fn add(&mut self, name: Arc<str>) {
-        let Set::Named(names) = &mut self.set else { return };
+        let ShardSet::Named(names) = &mut self.set else { return };
         match names.binary_search(&name) {
-            Ok(index) if self.cells[index].mark == Mark::Removed => self.cells[index].mark = Mark::Run,
+            Ok(index) if self.shards[index].desired == DesiredState::Removed => {
+                self.shards[index].desired = DesiredState::Run
+            }
             Ok(_) => {}
             Err(index) => {
                 names.insert(index, name);
-                self.cells.insert(index, Cell::default());
+                self.shards.insert(index, ShardEntry::default());
             }
         }
     }
 
     /// G7: forgets removed names once they have no owner. Otherwise a name that is added again could get a second one.
     pub(crate) fn forget_removed(&mut self) {
-        let Set::Named(names) = &mut self.set else { return };
-        let stays = |cell: &Cell| cell.mark != Mark::Removed || cell.owner.is_some();
-        let mut cells = self.cells.iter();
-        names.retain(|_| cells.next().is_some_and(stays));
-        self.cells.retain(stays);
+        let ShardSet::Named(names) = &mut self.set else { return };
+        let stays = |cell: &ShardEntry| cell.desired != DesiredState::Removed || cell.owner.is_some();
+        let mut shards = self.shards.iter();
+        names.retain(|_| shards.next().is_some_and(stays));
+        self.shards.retain(stays);
     }
 }

@@ -9,37 +9,40 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | What may a member start, and what may it write? | [`Ownership`](ownership::Ownership) |
-//! | How many shards should each member have? | [`Shares`] |
-//! | When does work restart, and when is it given up? | [`Runs`](runs::Runs) |
-//! | Does a shard keep failing? | [`Series`](series::Series) |
-//! | Is failing work the fault of a shard, a member, or neither? | [`Blame`](blame::Blame) |
-//! | Whose fault is it that members keep dying? | [`crashes`] |
-//! | Has an evicted member died at all? | [`Past`] |
-//! | When is the map read and written? | [`Requests`](requests::Requests) |
-//! | Whose leases does a member wait for? | [`Watch`](watch::Watch) |
+//! | How many shards should each member have? | [`Balance`] |
+//! | When does work restart, and when is it given up? | [`WorkSupervisor`](work_supervisor::WorkSupervisor) |
+//! | Does a shard keep failing? | [`FailureStreak`](failure_streak::FailureStreak) |
+//! | Is failing work the fault of a shard, a member, or neither? | [`FailureIsolation`](failure_isolation::FailureIsolation) |
+//! | Whose fault is it that members keep dying? | [`crash_loop`] |
+//! | Has an evicted member died at all? | [`RejoinHistory`] |
+//! | When is the map read and written? | [`RequestScheduler`](request_scheduler::RequestScheduler) |
+//! | Whose leases does a member wait for? | [`WatchList`](watch_list::WatchList) |
 //!
 //! `docs/internals/rules.md` has the rules G1 to G13.
 
-mod act;
-mod blame;
-mod crashes;
+mod action;
+mod balance;
+mod crash_loop;
+mod failure_isolation;
+mod failure_streak;
 mod map;
 mod member;
 mod ownership;
-mod past;
-mod requests;
-mod runs;
-mod series;
-mod shares;
-mod watch;
+mod rejoin_history;
+mod request_scheduler;
+mod watch_list;
+mod work_supervisor;
 
-pub(crate) use act::{Act, Exit, Pace};
-pub(crate) use crashes::is_loop;
+pub(crate) use action::{Action, ExitReason, MemberTiming};
+pub(crate) use balance::Balance;
+pub(crate) use crash_loop::is_crash_loop;
 pub use map::MemberState;
-pub(crate) use map::{Cell, Crashes, Entry, History, Map, Mark, SLOTS, Set, ShardId, Slot, SlotTerm};
+pub(crate) use map::{
+    CrashHistory, DesiredState, FailureHistory, GroupMap, MemberEntry, SLOTS, ShardEntry, ShardId, ShardSet, Slot,
+    SlotTerm,
+};
 pub(crate) use member::Member;
 #[allow(unused_imports, reason = "the model check drives it without a member")]
-pub(crate) use ownership::{Intent, Ownership};
-pub(crate) use past::Past;
-pub(crate) use requests::Response;
-pub(crate) use shares::Shares;
+pub(crate) use ownership::{Ownership, WriteIntent};
+pub(crate) use rejoin_history::RejoinHistory;
+pub(crate) use request_scheduler::Response;

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::crashes;
-use super::map::{Entry, Map, Mark, MemberState, ShardId, SlotTerm};
-use super::shares::Shares;
+use super::balance::Balance;
+use super::crash_loop;
+use super::map::{DesiredState, GroupMap, MemberEntry, MemberState, ShardId, SlotTerm};
 use crate::protocol::invariant;
 
 /// The changes of the map that depend on time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Intent {
+pub(crate) struct WriteIntent {
     pub(crate) activates: bool,
     pub(crate) assigns: bool,
     pub(crate) leaves: bool,
@@ -20,11 +20,11 @@ pub(crate) struct Intent {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Ownership {
     /// The entry with which it joins.
-    me: Entry,
-    map: Arc<Map>,
-    shares: Shares,
+    me: MemberEntry,
+    map: Arc<GroupMap>,
+    balance: Balance,
     /// The lowest revision that it writes.
-    floor: u64,
+    min_revision: u64,
     has_joined: bool,
     /// It starts nothing any more.
     is_closed: bool,
@@ -39,14 +39,14 @@ pub(crate) struct Ownership {
 
 impl Ownership {
     /// `map` was read before the slot was acquired.
-    pub(crate) fn new(me: Entry, map: Arc<Map>, floor: u64) -> Self {
+    pub(crate) fn new(me: MemberEntry, map: Arc<GroupMap>, min_revision: u64) -> Self {
         Self {
             me,
-            shares: Shares::of(&map),
-            floor,
+            balance: Balance::of(&map),
+            min_revision,
             has_joined: false,
             is_closed: false,
-            is_displaced: map.entry(me.term.slot).is_some_and(|entry| entry.term.token >= me.term.token),
+            is_displaced: map.member(me.term.slot).is_some_and(|entry| entry.term.token >= me.term.token),
             map,
             running: BTreeSet::new(),
             draining: BTreeSet::new(),
@@ -55,12 +55,12 @@ impl Ownership {
         }
     }
 
-    pub(crate) fn map(&self) -> &Arc<Map> {
+    pub(crate) fn map(&self) -> &Arc<GroupMap> {
         &self.map
     }
 
-    pub(crate) fn shares(&self) -> &Shares {
-        &self.shares
+    pub(crate) fn balance(&self) -> &Balance {
+        &self.balance
     }
 
     pub(super) fn term(&self) -> SlotTerm {
@@ -68,13 +68,13 @@ impl Ownership {
     }
 
     /// The position of its entry. G2: the entry of an earlier term in the same slot is not its own.
-    pub(crate) fn rank(&self) -> Option<usize> {
-        let rank = self.map.rank(self.me.term.slot).filter(|_| !self.is_displaced)?;
-        (self.map.entries[rank].term == self.me.term).then_some(rank)
+    pub(crate) fn member_index(&self) -> Option<usize> {
+        let member = self.map.member_index(self.me.term.slot).filter(|_| !self.is_displaced)?;
+        (self.map.members[member].term == self.me.term).then_some(member)
     }
 
     pub(crate) fn state(&self) -> Option<MemberState> {
-        self.rank().map(|rank| self.map.entries[rank].state)
+        self.member_index().map(|member| self.map.members[member].state)
     }
 
     /// G2: the fencing token for work that starts now.
@@ -111,7 +111,7 @@ impl Ownership {
     }
 
     /// Takes in a map, and returns the shards to start. `None` if the map is nothing new.
-    pub(crate) fn observe(&mut self, map: &Arc<Map>) -> Option<Vec<ShardId>> {
+    pub(crate) fn observe(&mut self, map: &Arc<GroupMap>) -> Option<Vec<ShardId>> {
         // G1: an older map may list a shard that was given away since.
         if map.revision < self.map.revision {
             return None;
@@ -121,26 +121,26 @@ impl Ownership {
             return None;
         }
         self.is_displaced |= !map.set.agrees_with(&self.map.set);
-        (self.map, self.shares) = (Arc::clone(map), Shares::of(map));
+        (self.map, self.balance) = (Arc::clone(map), Balance::of(map));
         self.takeovers.retain(|takeover| evicts(map, *takeover));
         self.idle.clear();
-        let Some(rank) = self.rank() else {
-            let is_taken = map.rank(self.me.term.slot).is_some() && !evicts(map, self.me.term);
+        let Some(member) = self.member_index() else {
+            let is_taken = map.member_index(self.me.term.slot).is_some() && !evicts(map, self.me.term);
             self.is_displaced |= self.has_joined || is_taken;
             return Some(Vec::new());
         };
         self.has_joined = true;
         let owner = Some(self.me.term.slot);
         self.is_displaced |= !self.keeps_work(map);
-        let target = if self.is_closed || self.is_displaced { 0 } else { self.shares.targets[rank] };
-        let room = target.saturating_sub(self.marked(true).count());
+        let target = if self.is_closed || self.is_displaced { 0 } else { self.balance.targets[member] };
+        let capacity = target.saturating_sub(self.marked(true).count());
         let mut started = Vec::new();
-        for (index, cell) in map.cells.iter().enumerate().filter(|(_, cell)| cell.owner == owner) {
+        for (index, cell) in map.shards.iter().enumerate().filter(|(_, cell)| cell.owner == owner) {
             let shard = map.id(index);
             if self.running.contains(&shard) || self.draining.contains(&shard) {
                 continue;
             }
-            if cell.mark == Mark::Run && started.len() < room {
+            if cell.desired == DesiredState::Run && started.len() < capacity {
                 self.running.insert(shard.clone());
                 started.push(shard);
             } else {
@@ -173,15 +173,15 @@ impl Ownership {
     }
 
     /// Whether `map` lists all of those under the slot of this member.
-    pub(super) fn keeps_work(&self, map: &Map) -> bool {
+    pub(super) fn keeps_work(&self, map: &GroupMap) -> bool {
         let owner = Some(self.me.term.slot);
-        self.with_work().all(|shard| map.index(shard).is_some_and(|index| map.cells[index].owner == owner))
+        self.with_work().all(|shard| map.index(shard).is_some_and(|index| map.shards[index].owner == owner))
     }
 
     /// The indices of the running shards that operators want to run, or of the others.
     fn marked(&self, to_run: bool) -> impl Iterator<Item = usize> {
         let indices = self.running.iter().filter_map(|shard| self.map.index(shard));
-        indices.filter(move |index| (self.map.cells[*index].mark == Mark::Run) == to_run)
+        indices.filter(move |index| (self.map.shards[*index].desired == DesiredState::Run) == to_run)
     }
 
     /// Running shards that are paused or removed.
@@ -191,9 +191,9 @@ impl Ownership {
 
     /// Running shards above its target.
     pub(super) fn surplus(&self) -> Vec<ShardId> {
-        let target = self.rank().map_or(0, |rank| self.shares.targets[rank]);
+        let target = self.member_index().map_or(0, |member| self.balance.targets[member]);
         let indices: Vec<usize> = self.marked(true).collect();
-        Shares::choose(&self.map, &indices, target).into_iter().map(|index| self.map.id(index)).collect()
+        Balance::choose(&self.map, &indices, target).into_iter().map(|index| self.map.id(index)).collect()
     }
 
     /// The work of a shard is told to stop, for good.
@@ -216,13 +216,13 @@ impl Ownership {
         &self.takeovers
     }
 
-    pub(crate) fn wants_write(&self, intent: Intent) -> bool {
+    pub(crate) fn wants_write(&self, intent: WriteIntent) -> bool {
         let Some(state) = self.state() else { return !self.is_displaced && !self.is_closed };
         // G4: only a newer revision lets an idle shard start again, so the write is repeated even if it changes nothing.
         !self.idle.is_empty()
             || !self.takeovers.is_empty()
             || next_state(state, intent) != state
-            || (intent.assigns && self.shares.can_assign())
+            || (intent.assigns && self.balance.can_assign())
             || self.may_leave()
     }
 
@@ -233,31 +233,31 @@ impl Ownership {
 
     /// The map to write, with everything that is drained or proven so far. Only if it is listed, or
     /// [wants to](Self::wants_write) join.
-    pub(crate) fn next_map(&self, intent: Intent) -> Map {
+    pub(crate) fn next_map(&self, intent: WriteIntent) -> GroupMap {
         let (mut map, slot) = (self.map.successor(), self.me.term.slot);
-        map.revision = map.revision.max(self.floor);
-        if let Some(rank) = self.rank() {
-            map.entries[rank].state = next_state(map.entries[rank].state, intent);
+        map.revision = map.revision.max(self.min_revision);
+        if let Some(member) = self.member_index() {
+            map.members[member].state = next_state(map.members[member].state, intent);
         } else {
             // G5: an entry in its own slot is of an earlier term, or this member would be displaced.
-            crashes::evict(&mut map, slot);
-            map.entries.push(Entry { joined: map.revision, ..self.me });
-            map.entries.sort_by_key(|entry| entry.term.slot);
+            crash_loop::evict(&mut map, slot);
+            map.members.push(MemberEntry { joined: map.revision, ..self.me });
+            map.members.sort_by_key(|entry| entry.term.slot);
         }
-        self.takeovers.iter().for_each(|takeover| crashes::evict(&mut map, takeover.slot));
+        self.takeovers.iter().for_each(|takeover| crash_loop::evict(&mut map, takeover.slot));
         if self.may_leave() {
-            map.vacate(slot);
+            map.remove_member(slot);
         }
         if map.crashes != self.map.crashes {
-            crashes::assign_orphans(&mut map);
+            crash_loop::assign_orphans(&mut map);
         }
-        let shares = Shares::of(&map);
+        let balance = Balance::of(&map);
         // G3: only shards without work.
         for index in self.idle.iter().filter_map(|shard| self.map.index(shard)) {
-            map.cells[index].free();
+            map.shards[index].free();
         }
         if intent.assigns || !self.idle.is_empty() {
-            shares.assign(&mut map);
+            balance.assign(&mut map);
         }
         map.forget_removed();
         invariant!(!self.is_displaced, "G5: a member that has lost its place writes nothing");
@@ -268,11 +268,11 @@ impl Ownership {
 }
 
 /// G5: only a later term of the same slot proves that a member has stopped.
-fn evicts(map: &Map, takeover: SlotTerm) -> bool {
-    map.entry(takeover.slot).is_some_and(|entry| entry.term.token < takeover.token)
+fn evicts(map: &GroupMap, takeover: SlotTerm) -> bool {
+    map.member(takeover.slot).is_some_and(|entry| entry.term.token < takeover.token)
 }
 
-fn next_state(state: MemberState, intent: Intent) -> MemberState {
+fn next_state(state: MemberState, intent: WriteIntent) -> MemberState {
     match state {
         _ if intent.leaves => MemberState::Leaving,
         MemberState::New if intent.activates => MemberState::Active,

@@ -1,7 +1,7 @@
 //! The invariants, judged by what truly runs.
 
 use super::{CALM, Event, NEVER, Run, World, number};
-use crate::shard_plan::{Mark, MemberState, ShardId};
+use crate::shard_plan::{DesiredState, MemberState, ShardId};
 
 /// O3: all shards run this soon after the last fault.
 const RECOVERY: u64 = 45_000;
@@ -43,7 +43,7 @@ impl World {
     /// Whether exactly those shards run that operators want.
     fn all_run(&self) -> bool {
         let map = self.map();
-        let wanted = (0..map.cells.len()).filter(|index| map.cells[*index].mark == Mark::Run);
+        let wanted = (0..map.shards.len()).filter(|index| map.shards[*index].desired == DesiredState::Run);
         wanted.map(|index| number(&map.id(index))).eq(self.healthy().map(|(number, _)| number))
     }
 
@@ -54,8 +54,8 @@ impl World {
             return Ok(());
         }
         self.queue.push(self.now + 1_000, Event::Check);
-        let is_held = self.maps.iter().any(|map| map.cells.iter().any(|cell| cell.history.kills()));
-        let killers = self.map().cells.iter().filter(|cell| cell.history.kills());
+        let is_held = self.maps.iter().any(|map| map.shards.iter().any(|cell| cell.history.is_poison()));
+        let killers = self.map().shards.iter().filter(|cell| cell.history.is_poison());
         let owners: Vec<_> = killers.map(|cell| cell.owner).collect();
         if owners != self.held.0 {
             self.held = (owners, self.now);
@@ -69,11 +69,11 @@ impl World {
     pub(super) fn linger(&mut self) -> Result<(), String> {
         self.queue.push(self.now + 5_000, Event::Linger);
         let is_limited = self.nodes.iter().filter_map(|node| node.term.as_ref()).any(|term| term.member.is_limited());
-        let is_distrusted = self.map().entries.iter().any(|entry| entry.state == MemberState::New);
+        let is_distrusted = self.map().members.iter().any(|entry| entry.state == MemberState::New);
         if is_limited
             || (is_distrusted && self.now > CALM + RECOVERY)
             || self.map().crashes.is_some()
-            || self.map().cells.iter().any(|cell| cell.history.fails)
+            || self.map().shards.iter().any(|cell| cell.history.fails)
         {
             self.end = self.end.max(self.now + 60_000);
         }
@@ -92,13 +92,14 @@ impl World {
         }
         let load = |term| self.healthy().filter(|(_, run)| run.owner == term).map(|_| 1).sum::<u32>();
         let loads: Vec<_> =
-            map.entries.iter().map(|it| (load(it.term), it.weight, it.max.unwrap_or(u32::MAX))).collect();
+            map.members.iter().map(|it| (load(it.term), it.weight, it.max.unwrap_or(u32::MAX))).collect();
         // With one more shard, no member that has room would be lighter than another is now.
         let is_fair = |&(load, weight, max): &(u32, u32, u32)| {
             load == max || (load < max && loads.iter().all(|other| (load + 1) * other.1 >= other.0 * weight))
         };
-        let is_tidy =
-            map.cells.iter().all(|cell| cell.mark == Mark::Run || (cell.mark, cell.owner) == (Mark::Paused, None));
+        let is_tidy = map.shards.iter().all(|cell| {
+            cell.desired == DesiredState::Run || (cell.desired, cell.owner) == (DesiredState::Paused, None)
+        });
         let holds = loads.len() == self.nodes.len() && loads.iter().all(is_fair) && is_tidy;
         if holds { Ok(()) } else { Err(format!("O4: {map:?} has not settled")) }
     }

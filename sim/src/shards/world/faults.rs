@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{CALM, Event, Fault, Input, MAX_SHARDS, NEVER, WORK_HEALS, World, name};
-use crate::shard_plan::{Mark, MemberState, Past};
+use crate::shard_plan::{DesiredState, MemberState, RejoinHistory};
 
 impl World {
     pub(super) fn meets(&mut self, fault: Fault, one_in: u8) -> bool {
@@ -50,7 +50,7 @@ impl World {
         let state = &mut self.nodes[node];
         state.epoch += 1;
         state.process += 1;
-        state.past = Past::default();
+        state.rejoin_history = RejoinHistory::default();
         let dead = state.term.take().map(|term| term.id);
         for shard in 0..self.runs.len() {
             if self.runs[shard].is_some_and(|run| Some(run.owner) == dead) {
@@ -64,11 +64,13 @@ impl World {
     fn operate(&mut self) {
         let mut map = self.map().successor();
         let is_named = map.set.count().is_none();
-        let cell = self.rng.choice(&mut map.cells).filter(|cell| cell.mark != Mark::Removed);
-        match (self.rng.u8(..5), cell, self.rng.choice(&mut map.entries)) {
-            (0, Some(cell), _) => cell.mark = if cell.mark == Mark::Run { Mark::Paused } else { Mark::Run },
+        let cell = self.rng.choice(&mut map.shards).filter(|cell| cell.desired != DesiredState::Removed);
+        match (self.rng.u8(..5), cell, self.rng.choice(&mut map.members)) {
+            (0, Some(cell), _) => {
+                cell.desired = if cell.desired == DesiredState::Run { DesiredState::Paused } else { DesiredState::Run }
+            }
             (1, _, Some(entry)) if entry.state.receives() => entry.state = MemberState::Drained,
-            (2 | 3, Some(cell), _) if is_named => cell.mark = Mark::Removed,
+            (2 | 3, Some(cell), _) if is_named => cell.desired = DesiredState::Removed,
             _ => (0..MAX_SHARDS).filter(|_| self.rng.bool()).for_each(|number| map.add(name(number))),
         }
         map.forget_removed();
@@ -78,9 +80,9 @@ impl World {
     /// Without this no member might have room at the end.
     pub(super) fn undrain(&mut self) {
         let mut map = self.map().successor();
-        let drained = map.entries.iter_mut().filter(|entry| entry.state == MemberState::Drained);
+        let drained = map.members.iter_mut().filter(|entry| entry.state == MemberState::Drained);
         drained.for_each(|entry| entry.state = MemberState::Active);
-        if map.entries != self.map().entries {
+        if map.members != self.map().members {
             self.maps.push(Arc::new(map));
         }
     }

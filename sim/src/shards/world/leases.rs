@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Input, LEASE, LeaseState, NEVER, Term, World};
-use crate::shard_plan::{Entry, Member, MemberState, Slot, SlotTerm};
+use crate::shard_plan::{Member, MemberEntry, MemberState, Slot, SlotTerm};
 
 const HEARTBEAT: u64 = 2_500;
 const VALIDITY: u64 = 8_000;
@@ -27,8 +27,8 @@ impl World {
             return self.within(1_000, node, Input::Join);
         }
         let (id, state) = (self.acquire(slot, LeaseState::Renewed), &mut self.nodes[node]);
-        let entry = Entry { term: id, joined: 0, weight: state.weight, max: state.max, state: MemberState::New };
-        let member = Member::new(entry, map, 0, self.pace, state.past.clone());
+        let entry = MemberEntry { term: id, joined: 0, weight: state.weight, max: state.max, state: MemberState::New };
+        let member = Member::new(entry, map, 0, self.timing, state.rejoin_history.clone());
         state.term =
             Some(Term { id, member, valid_until: NEVER, hard_deadline: NEVER, wake_at: 0, watched: Vec::new() });
         self.within(0, node, Input::Wake);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{CALM, Event, Input, World};
 use crate::mutant::{Mutant, on};
 use crate::protocol::Consistency;
-use crate::shard_plan::{Map, Response};
+use crate::shard_plan::{GroupMap, Response};
 
 /// The longest time for which the store's client waits for a response.
 const TIMEOUT: u64 = 8_000;
@@ -42,7 +42,7 @@ impl World {
         self.respond(node, Response::Done(Arc::clone(&self.maps[self.maps.len().saturating_sub(1 + age)])));
     }
 
-    pub(super) fn write(&mut self, node: usize, map: Arc<Map>) {
+    pub(super) fn write(&mut self, node: usize, map: Arc<GroupMap>) {
         let replaces = map.revision - 1;
         if (self.now < self.throttled_until && self.rng.u8(..10) > 0) || !self.admits(&map) {
             return self.fail(100, node);
@@ -62,7 +62,7 @@ impl World {
         self.queue.push(self.now + self.rng.u64(1..=longest), Event::Write { replaces, map, from });
     }
 
-    pub(super) fn apply(&mut self, replaces: u64, map: Arc<Map>, from: Option<(usize, u64)>) {
+    pub(super) fn apply(&mut self, replaces: u64, map: Arc<GroupMap>, from: Option<(usize, u64)>) {
         let map = self.stored(map);
         if self.map().revision == replaces || on(Mutant::UnconditionalMapWrite) {
             self.counts.late_writes += u64::from(from.is_none());

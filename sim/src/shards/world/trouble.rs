@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::ledger::Account;
 use super::{Blow, Event, Input, Node, World, number};
-use crate::shard_plan::{History, Map, ShardId, is_loop};
+use crate::shard_plan::{FailureHistory, GroupMap, ShardId, is_crash_loop};
 use crate::shards::lasting::{Scenario, Trouble};
 
 /// The group has settled by then.
@@ -41,11 +41,11 @@ impl World {
             [Trouble::LargeDeploy { kilobytes }] => (kilobytes * 1_024, LENGTH / 5),
             _ => (0, LENGTH),
         };
-        world.maps = vec![Arc::new(Map { bytes, ..Map::new(scenario.set()) })];
+        world.maps = vec![Arc::new(GroupMap { bytes, ..GroupMap::new(scenario.set()) })];
         world.nodes = (0..scenario.members).map(|_| Node { weight: 1, max: scenario.max, ..Node::default() }).collect();
         world.runs = vec![None; scenario.shards];
         world.accounts = vec![Account::default(); scenario.shards];
-        world.pace.rebalance_delay = Duration::from_secs(10);
+        world.timing.rebalance_delay = Duration::from_secs(10);
         world.faults.clear();
         world.loss = 0;
         world.saves = scenario.saves;
@@ -134,7 +134,7 @@ impl World {
             }
         }
         let map = Arc::clone(self.map());
-        for shard in (0..map.cells.len()).map(|index| map.id(index)) {
+        for shard in (0..map.shards.len()).map(|index| map.id(index)) {
             let owner = self.runs[number(&shard)].filter(|run| !run.is_cancelled).map(|run| run.owner);
             let runs_it = |node: &Node| node.term.as_ref().is_some_and(|term| Some(term.id) == owner);
             if let Some(node) = self.nodes.iter().position(runs_it) {
@@ -190,21 +190,24 @@ impl World {
 
     /// The map that the table keeps of a write. To switch blame off, it drops all notes of crashes (G13), and gives each
     /// failing shard the patience of one that has moved often (G9). That is longer than a seed.
-    pub(super) fn stored(&self, map: Arc<Map>) -> Arc<Map> {
+    pub(super) fn stored(&self, map: Arc<GroupMap>) -> Arc<GroupMap> {
         if self.blames {
             return map;
         }
-        let mut map = Map { crashes: None, ..Arc::unwrap_or_clone(map) };
-        for cell in &mut map.cells {
-            let History { fails, moves, .. } = cell.history;
-            cell.history =
-                History { fails, moves: if fails { History::MAX_MOVES } else { moves }, ..History::default() };
+        let mut map = GroupMap { crashes: None, ..Arc::unwrap_or_clone(map) };
+        for cell in &mut map.shards {
+            let FailureHistory { fails, moves, .. } = cell.history;
+            cell.history = FailureHistory {
+                fails,
+                moves: if fails { FailureHistory::MAX_MOVES } else { moves },
+                ..FailureHistory::default()
+            };
         }
         Arc::new(map)
     }
 
     /// Whether the partition of the map has capacity for a write. One that is refused by its condition costs as much.
-    pub(super) fn admits(&mut self, map: &Map) -> bool {
+    pub(super) fn admits(&mut self, map: &GroupMap) -> bool {
         let (second, units) =
             (usize::try_from(self.now / 1_000).unwrap_or(usize::MAX), map.bytes.div_ceil(1_024) as u64);
         self.write_units.resize(second + 1, 0);
@@ -216,14 +219,14 @@ impl World {
     /// The shards that were blamed for crashes, in any revision.
     pub(super) fn blamed(&self) -> impl Iterator<Item = usize> {
         self.maps.iter().filter(|map| map.crashes.is_some()).flat_map(|map| {
-            let killers = (0..map.cells.len()).filter(|index| map.cells[*index].history.kills());
+            let killers = (0..map.shards.len()).filter(|index| map.shards[*index].history.is_poison());
             killers.map(|index| number(&map.id(index)))
         })
     }
 
     fn judge(mut self) -> Result<Outcome, String> {
         let has_deaths = self.troubles().iter().any(|trouble| trouble.kills_processes());
-        if !has_deaths && (self.blamed().next().is_some() || self.maps.iter().any(|map| is_loop(map))) {
+        if !has_deaths && (self.blamed().next().is_some() || self.maps.iter().any(|map| is_crash_loop(map))) {
             return Err("O6: the map tells of a crash loop, although no process has died".to_owned());
         }
         if self.write_units.split(|used| *used < PARTITION_UNITS).any(|full| full.len() >= FULL_SECONDS) {

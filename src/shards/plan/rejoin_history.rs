@@ -6,14 +6,14 @@
 //!
 //! If other members did crash, the group has to find their cause anew, and meanwhile works as it would without blame.
 
-use super::crashes::{self, MEMORY};
-use super::map::{Map, MemberState, SlotTerm};
+use super::crash_loop::{self, FORGET_CRASHES_AFTER};
+use super::map::{GroupMap, MemberState, SlotTerm};
 use super::ownership::Ownership;
 use crate::protocol::Moment;
 
 /// What a process carries from one membership into the next.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Past {
+pub(crate) struct RejoinHistory {
     /// Its earlier terms that the map may still list. Empty in its first membership.
     terms: Vec<SlotTerm>,
     /// The revision at which it joined last.
@@ -25,41 +25,41 @@ pub(crate) struct Past {
     relapse: Option<(u64, Moment)>,
 }
 
-impl Past {
+impl RejoinHistory {
     /// Notes that this process is listed.
     pub(super) fn listed(&mut self, joined: u64) {
         self.joined = Some(joined);
     }
 
     /// The past of the membership that follows this one.
-    pub(super) fn after(mut self, own: &Ownership, now: Moment) -> Self {
+    pub(super) fn after(mut self, ownership: &Ownership, now: Moment) -> Self {
         // A term that is not listed now may still be added by a late write, but not after a later term was.
         if self.joined.is_some() {
             self.terms.clear();
         }
-        self.terms.push(own.term());
+        self.terms.push(ownership.term());
         let Some(joined) = self.joined.take() else { return self };
-        let is_relapse = self.ended_at.is_some_and(|before| now.since(before) < MEMORY);
-        Self { ended_at: Some(now), relapse: is_relapse.then_some((joined, now.after(MEMORY))), ..self }
+        let is_relapse = self.ended_at.is_some_and(|before| now.since(before) < FORGET_CRASHES_AFTER);
+        Self { ended_at: Some(now), relapse: is_relapse.then_some((joined, now.after(FORGET_CRASHES_AFTER))), ..self }
     }
 
     /// Adds to the write with which it joins that it has not crashed.
-    pub(super) fn clear_name(&self, next: &mut Map) {
+    pub(super) fn retract_crashes(&self, next: &mut GroupMap) {
         if self.terms.is_empty() {
             return;
         }
-        crashes::forget(next);
+        crash_loop::forget(next);
         // G5 still decides when these shards move. But no release counts the eviction of a leaving member as a crash.
-        for entry in next.entries.iter_mut().filter(|entry| self.terms.contains(&entry.term)) {
+        for entry in next.members.iter_mut().filter(|entry| self.terms.contains(&entry.term)) {
             entry.state = MemberState::Leaving;
         }
     }
 
     /// Whether it keeps losing its lease while another member keeps its own. It then takes no shards from the others. If
-    /// the losses were chance, shares are uneven for [`MEMORY`].
-    pub(super) fn is_unsteady(&self, map: &Map, now: Moment) -> bool {
+    /// the losses were chance, shares are uneven for [`FORGET_CRASHES_AFTER`].
+    pub(super) fn is_flapping(&self, map: &GroupMap, now: Moment) -> bool {
         self.relapse.is_some_and(|(joined, until)| {
-            now < until && map.entries.iter().any(|other| other.state.receives() && other.joined < joined)
+            now < until && map.members.iter().any(|other| other.state.receives() && other.joined < joined)
         })
     }
 }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Cell, Crashes, Entry, History, Map, Mark, MemberState, SLOTS, Set, Slot, SlotTerm};
+use super::plan::{
+    CrashHistory, DesiredState, FailureHistory, GroupMap, MemberEntry, MemberState, SLOTS, ShardEntry, ShardSet, Slot,
+    SlotTerm,
+};
 use crate::lock::json_format;
 use crate::protocol::MAX_TOKEN;
 use crate::store::{Content, Key, TextKind};
@@ -26,17 +29,17 @@ const MAX_FRAME_BYTES: usize = 100;
 const NO_OWNER: u16 = 26 * 26 - 1;
 
 /// Slot, token, joining revision, weight, maximum and state.
-type EntryText = (Slot, u64, u64, u32, Option<u32>, String);
+type MemberJson = (Slot, u64, u64, u32, Option<u32>, String);
 
 #[derive(Serialize, Deserialize)]
-struct Text {
+struct MapJson {
     format: u64,
     revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     count: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     names: Option<Vec<Arc<str>>>,
-    members: Vec<EntryText>,
+    members: Vec<MemberJson>,
     owners: String,
     /// 894a76c ignores these two, and drops them when it writes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,7 +51,7 @@ struct Text {
     saves: bool,
 }
 
-impl Content for Map {
+impl Content for GroupMap {
     const KIND: TextKind = TextKind::Shards;
     const FORMAT: u64 = 1;
     const ADVICE: &str = "Stop the members, then repair the group";
@@ -77,20 +80,20 @@ pub(super) fn largest_size(names: &[Arc<str>]) -> usize {
     MAX_FRAME_BYTES + MAX_MEMBERS * MAX_ENTRY_BYTES + names.iter().map(size).sum::<usize>()
 }
 
-fn encode(map: &Map) -> String {
-    let entry = |&Entry { term, joined, weight, max, state }: &Entry| {
+fn encode(map: &GroupMap) -> String {
+    let entry = |&MemberEntry { term, joined, weight, max, state }: &MemberEntry| {
         (term.slot, term.token, joined, weight, max, state.as_str().to_owned())
     };
-    let has_history = map.cells.iter().any(|cell| cell.history != History::default());
-    let text = Text {
-        format: Map::FORMAT,
+    let has_history = map.shards.iter().any(|cell| cell.history != FailureHistory::default());
+    let text = MapJson {
+        format: GroupMap::FORMAT,
         revision: map.revision,
         count: map.set.count(),
-        names: if let Set::Named(names) = &map.set { Some(names.clone()) } else { None },
-        members: map.entries.iter().map(entry).collect(),
-        owners: encode_runs(map.cells.iter().map(owner_letters)),
+        names: if let ShardSet::Named(names) = &map.set { Some(names.clone()) } else { None },
+        members: map.members.iter().map(entry).collect(),
+        owners: encode_runs(map.shards.iter().map(owner_letters)),
         crashes: map.crashes.map(|it| (it.generations, it.previous, it.current, it.latest)),
-        history: has_history.then(|| encode_runs(map.cells.iter().map(history_letters))),
+        history: has_history.then(|| encode_runs(map.shards.iter().map(history_letters))),
         saves: map.saves,
     };
     serde_json::to_string(&text).expect("it has only numbers, texts and lists")
@@ -104,12 +107,12 @@ fn digit(letter: u8) -> Option<u8> {
     letter.is_ascii_alphabetic().then(|| letter.to_ascii_lowercase() - b'a')
 }
 
-fn owner_letters(cell: &Cell) -> [u8; 2] {
+fn owner_letters(cell: &ShardEntry) -> [u8; 2] {
     let [first, second] = cell.owner.map_or([25, 25], |slot| [slot / 26, slot % 26]);
-    [letter(first, cell.mark == Mark::Paused), letter(second, cell.mark == Mark::Removed)]
+    [letter(first, cell.desired == DesiredState::Paused), letter(second, cell.desired == DesiredState::Removed)]
 }
 
-fn history_letters(&Cell { history, .. }: &Cell) -> [u8; 2] {
+fn history_letters(&ShardEntry { history, .. }: &ShardEntry) -> [u8; 2] {
     [letter(history.moves, history.fails), letter(history.strikes, history.is_on_trial)]
 }
 
@@ -126,15 +129,15 @@ fn encode_runs(letters: impl Iterator<Item = [u8; 2]>) -> String {
 }
 
 /// Checks everything that the plan relies on.
-fn decode(content: &str) -> Result<Map, String> {
-    let Text { revision, count, names, members, owners, crashes, history, saves, .. } =
+fn decode(content: &str) -> Result<GroupMap, String> {
+    let MapJson { revision, count, names, members, owners, crashes, history, saves, .. } =
         serde_json::from_str(content).map_err(|error| error.to_string())?;
     let (shards, set) = match (count, names) {
-        (Some(count), None) => (count, Set::Numbered(count)),
-        (None, Some(names)) if names.is_sorted_by(|one, next| one < next) => (names.len(), Set::Named(names)),
+        (Some(count), None) => (count, ShardSet::Numbered(count)),
+        (None, Some(names)) if names.is_sorted_by(|one, next| one < next) => (names.len(), ShardSet::Named(names)),
         _ => return Err("it has neither just a count, nor just names in ascending order".into()),
     };
-    let entries = members.into_iter().map(decode_entry).collect::<Option<Vec<Entry>>>();
+    let entries = members.into_iter().map(decode_entry).collect::<Option<Vec<MemberEntry>>>();
     let entries = entries.filter(|entries| entries.is_sorted_by(|one, next| one.term.slot < next.term.slot));
     let entries = entries.ok_or("a member is invalid, or out of order")?;
     let cells = decode_runs(&owners, decode_owner).filter(|cells| cells.len() == shards);
@@ -143,9 +146,14 @@ fn decode(content: &str) -> Result<Map, String> {
     let history = history.and_then(|text| decode_runs(&text, decode_history)).filter(|all| all.len() == shards);
     cells.iter_mut().zip(history.unwrap_or_default()).for_each(|(cell, history)| cell.history = history);
     let crashes =
-        crashes.map(|(generations, previous, current, latest)| Crashes { generations, previous, current, latest });
-    let map = Map { revision, set, cells, entries, crashes, saves, bytes: content.len() };
-    if map.cells.chunk_by(PartialEq::eq).filter_map(|equal| equal[0].owner).any(|slot| map.rank(slot).is_none()) {
+        crashes.map(|(generations, previous, current, latest)| CrashHistory { generations, previous, current, latest });
+    let map = GroupMap { revision, set, shards: cells, members: entries, crashes, saves, bytes: content.len() };
+    if map
+        .shards
+        .chunk_by(PartialEq::eq)
+        .filter_map(|equal| equal[0].owner)
+        .any(|slot| map.member_index(slot).is_none())
+    {
         return Err("an owner is not a member".into());
     }
     if !(1..=MAX_TOKEN).contains(&revision) {
@@ -154,31 +162,31 @@ fn decode(content: &str) -> Result<Map, String> {
     Ok(map)
 }
 
-fn decode_entry((slot, token, joined, weight, max, state): EntryText) -> Option<Entry> {
+fn decode_entry((slot, token, joined, weight, max, state): MemberJson) -> Option<MemberEntry> {
     let states = [MemberState::New, MemberState::Active, MemberState::Drained, MemberState::Leaving];
     let state = states.into_iter().find(|known| known.as_str() == state)?;
     let is_valid = slot < SLOTS && token <= MAX_TOKEN && (1..=MAX_WEIGHT).contains(&weight);
-    is_valid.then_some(Entry { term: SlotTerm { slot, token }, joined, weight, max, state })
+    is_valid.then_some(MemberEntry { term: SlotTerm { slot, token }, joined, weight, max, state })
 }
 
-fn decode_owner(first: u8, second: u8) -> Option<Cell> {
+fn decode_owner(first: u8, second: u8) -> Option<ShardEntry> {
     let owner = match u16::from(digit(first)?) * 26 + u16::from(digit(second)?) {
         NO_OWNER => None,
         slot => Some(Slot::try_from(slot).ok()?),
     };
-    let mark = match (first.is_ascii_uppercase(), second.is_ascii_uppercase()) {
-        (false, false) => Mark::Run,
-        (true, false) => Mark::Paused,
-        (false, true) => Mark::Removed,
+    let desired = match (first.is_ascii_uppercase(), second.is_ascii_uppercase()) {
+        (false, false) => DesiredState::Run,
+        (true, false) => DesiredState::Paused,
+        (false, true) => DesiredState::Removed,
         (true, true) => return None,
     };
-    Some(Cell { owner, mark, history: History::default() })
+    Some(ShardEntry { owner, desired, history: FailureHistory::default() })
 }
 
-fn decode_history(first: u8, second: u8) -> Option<History> {
-    let moves = digit(first)?.min(History::MAX_MOVES);
+fn decode_history(first: u8, second: u8) -> Option<FailureHistory> {
+    let moves = digit(first)?.min(FailureHistory::MAX_MOVES);
     let (fails, is_on_trial) = (first.is_ascii_uppercase(), second.is_ascii_uppercase());
-    Some(History { fails, moves, strikes: digit(second)?, is_on_trial })
+    Some(FailureHistory { fails, moves, strikes: digit(second)?, is_on_trial })
 }
 
 /// `decode` accepts only letters of ASCII.
@@ -201,40 +209,44 @@ mod tests {
 
     use super::*;
 
-    fn crowded(set: Set) -> Map {
-        let entry = |slot| Entry {
+    fn crowded(set: ShardSet) -> GroupMap {
+        let entry = |slot| MemberEntry {
             term: SlotTerm { slot, token: MAX_TOKEN },
             joined: MAX_TOKEN,
             weight: MAX_WEIGHT,
             max: Some(10_000),
             state: MemberState::Leaving,
         };
-        let mut map =
-            Map { revision: MAX_TOKEN, saves: true, entries: (0..SLOTS).map(entry).collect(), ..Map::new(set) };
-        map.cells.iter_mut().zip((0..SLOTS).cycle()).for_each(|(cell, slot)| cell.owner = Some(slot));
+        let mut map = GroupMap {
+            revision: MAX_TOKEN,
+            saves: true,
+            members: (0..SLOTS).map(entry).collect(),
+            ..GroupMap::new(set)
+        };
+        map.shards.iter_mut().zip((0..SLOTS).cycle()).for_each(|(cell, slot)| cell.owner = Some(slot));
         map
     }
 
     #[test]
     fn most_scattered_maps_stay_within_their_sizes() {
-        assert!(encode(&crowded(Set::Numbered(MAX_SHARDS))).len() <= 28 * 1_024);
+        assert!(encode(&crowded(ShardSet::Numbered(MAX_SHARDS))).len() <= 28 * 1_024);
         let names: Vec<Arc<str>> = (1_000..3_000).map(|number| format!("\"tënant\\{number}").into()).collect();
-        let size = encode(&crowded(Set::Named(names.clone()))).len();
+        let size = encode(&crowded(ShardSet::Named(names.clone()))).len();
         assert!((size..size + 200).contains(&largest_size(&names)), "{size}, {}", largest_size(&names));
     }
 
-    fn history() -> impl Strategy<Value = History> {
-        (any::<bool>(), 0..=History::MAX_MOVES, 0..=History::KILLS, any::<bool>())
-            .prop_map(|(fails, moves, strikes, is_on_trial)| History { fails, moves, strikes, is_on_trial })
+    fn history() -> impl Strategy<Value = FailureHistory> {
+        (any::<bool>(), 0..=FailureHistory::MAX_MOVES, 0..=FailureHistory::POISON, any::<bool>())
+            .prop_map(|(fails, moves, strikes, is_on_trial)| FailureHistory { fails, moves, strikes, is_on_trial })
     }
 
     proptest! {
         #[test]
         fn map_is_read_as_it_was_written(cells in prop::collection::vec((prop::option::of(0..SLOTS), 0..3_usize, history(), 1..12_usize), 0..30)) {
-            let marks = [Mark::Run, Mark::Paused, Mark::Removed];
-            let cells: Vec<Cell> = cells.into_iter().flat_map(|(owner, mark, history, n)| vec![Cell { owner, mark: marks[mark], history }; n]).collect();
-            let map = Map { cells: cells.clone(), crashes: Some(Crashes { generations: 1, previous: 2, current: 3, latest: 4 }), ..crowded(Set::Numbered(cells.len())) };
-            prop_assert_eq!(Map { bytes: 0, ..decode(&encode(&map)).unwrap() }, map);
+            let marks = [DesiredState::Run, DesiredState::Paused, DesiredState::Removed];
+            let cells: Vec<ShardEntry> = cells.into_iter().flat_map(|(owner, desired, history, n)| vec![ShardEntry { owner, desired: marks[desired], history }; n]).collect();
+            let map = GroupMap { shards: cells.clone(), crashes: Some(CrashHistory { generations: 1, previous: 2, current: 3, latest: 4 }), ..crowded(ShardSet::Numbered(cells.len())) };
+            prop_assert_eq!(GroupMap { bytes: 0, ..decode(&encode(&map)).unwrap() }, map);
         }
 
         #[test]

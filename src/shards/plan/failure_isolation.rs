@@ -13,21 +13,21 @@
 
 use std::time::Duration;
 
-use super::crashes;
-use super::map::{Crashes, Entry, History, Map, MemberState, ShardId};
+use super::crash_loop;
+use super::map::{CrashHistory, FailureHistory, GroupMap, MemberEntry, MemberState, ShardId};
 use super::ownership::Ownership;
-use super::runs::Runs;
+use super::work_supervisor::WorkSupervisor;
 use crate::protocol::{Backoff, Moment};
 
 /// How long a shard is marked before it moves, by the moves that it has had. Within the first, others report too.
-const PATIENCE: [u64; History::MAX_MOVES as usize + 1] = [10, 60, 240, 960, 3_600];
+const PATIENCE: [u64; FailureHistory::MAX_MOVES as usize + 1] = [10, 60, 240, 960, 3_600];
 /// How long a member keeps its limit. Each return costs the shards that it gets about 20 s.
 const REST: Backoff = Backoff { first: Duration::from_secs(120), longest: Duration::from_secs(1_920) };
 /// Until then the next owners have marked the shards that fail at once.
 const VERDICT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
-struct Limit {
+struct LoweredLimit {
     max: u32,
     since: Moment,
     /// The shards that have failed here.
@@ -35,22 +35,22 @@ struct Limit {
 }
 
 #[derive(Debug)]
-pub(super) struct Blame {
+pub(super) struct FailureIsolation {
     /// The limit in its settings.
     max: Option<u32>,
-    limit: Option<Limit>,
+    limit: Option<LoweredLimit>,
     /// Limits in a row that it has lifted, and when the last one.
     lifted: (u32, Moment),
     /// What the map says about crashes, and since when.
-    crashes: (Option<Crashes>, Moment),
+    crashes: (Option<CrashHistory>, Moment),
     forgets_crashes: bool,
     /// Work has saved a checkpoint here, and the map does not say yet that the work of this group does so.
     tells_of_saves: bool,
     /// What the map should say about its shards, where it says something else.
-    changes: Vec<(ShardId, History)>,
+    changes: Vec<(ShardId, FailureHistory)>,
 }
 
-impl Blame {
+impl FailureIsolation {
     pub(super) fn new(max: Option<u32>) -> Self {
         let never = Moment::default();
         Self {
@@ -76,121 +76,140 @@ impl Blame {
     ///
     /// For example, four of its ten shards keep failing, and none does elsewhere. It marks the four, and 10 s later lowers
     /// its limit to six. If three of them fail on their next owners too, it was not the cause, and lifts the limit.
-    pub(super) fn review(&mut self, own: &Ownership, runs: &mut Runs, now: Moment) {
-        let Some(rank) = own.rank() else { return };
-        self.review_crashes(own.map(), rank, now);
-        self.changes = changes(own, rank, runs, self.crashes.1, now);
-        self.tells_of_saves = runs.has_made_progress() && !own.map().saves;
+    pub(super) fn review(&mut self, ownership: &Ownership, supervisor: &mut WorkSupervisor, now: Moment) {
+        let Some(member) = ownership.member_index() else { return };
+        self.review_crashes(ownership.map(), member, now);
+        self.changes = changes(ownership, member, supervisor, self.crashes.1, now);
+        self.tells_of_saves = supervisor.has_made_progress() && !ownership.map().saves;
 
-        let shares = own.shares();
-        let failing: usize = shares.failing.iter().sum();
-        let owned: usize = shares.loads.iter().sum();
+        let balance = ownership.balance();
+        let failing: usize = balance.failing.iter().sum();
+        let owned: usize = balance.loads.iter().sum();
         // If most shards of the whole group fail, they depend on something that is down, and will recover together.
         let is_shared = failing > 1 && failing * 2 > owned;
-        runs.expect_recovery(is_shared, now);
+        supervisor.expect_recovery(is_shared, now);
 
         // Never both in one review: a limit that was just lifted must first show its effect in the map.
-        if self.limit.as_ref().is_some_and(|limit| self.is_over(limit, own, rank, now)) {
+        if self.limit.as_ref().is_some_and(|limit| self.is_over(limit, ownership, member, now)) {
             self.limit = None;
             self.lifted = (self.lifted.0.saturating_add(1), now);
-        } else if shares.failing[rank] > 0 {
-            self.limit_if_due(own, rank, runs, is_shared, now);
+        } else if balance.failing[member] > 0 {
+            self.limit_if_due(ownership, member, supervisor, is_shared, now);
         }
     }
 
     /// G13: the map forgets crashes when its note about them has not changed for a while, by the clock of this member.
-    fn review_crashes(&mut self, map: &Map, rank: usize, now: Moment) {
+    fn review_crashes(&mut self, map: &GroupMap, member: usize, now: Moment) {
         if self.crashes.0 != map.crashes {
             self.crashes = (map.crashes, now);
         }
         let unchanged_for = now.since(self.crashes.1);
         // Each slot waits a little longer than the one before, so that the first write serves all.
-        let memory = crashes::MEMORY + Duration::from_millis(100) * u32::from(map.entries[rank].term.slot);
+        let memory =
+            crash_loop::FORGET_CRASHES_AFTER + Duration::from_millis(100) * u32::from(map.members[member].term.slot);
         self.forgets_crashes = map.crashes.is_some() && unchanged_for >= memory;
     }
 
     /// Whether this member takes its full share again.
-    fn is_over(&self, limit: &Limit, own: &Ownership, rank: usize, now: Moment) -> bool {
-        let (map, shares) = (own.map(), own.shares());
+    fn is_over(&self, limit: &LoweredLimit, ownership: &Ownership, member: usize, now: Moment) -> bool {
+        let (map, balance) = (ownership.map(), ownership.balance());
         let fails = |shard: &&ShardId| map.history(shard).fails;
-        let moved = limit.failed.iter().filter(|shard| !own.running().contains(shard));
+        let moved = limit.failed.iter().filter(|shard| !ownership.running().contains(shard));
         // Shards that are still on their way carry the mark that this member has set, which proves nothing.
-        let have_arrived = shares.surplus(rank) == 0 && !own.is_draining();
+        let have_arrived = balance.surplus(member) == 0 && !ownership.is_draining();
         let most_fail_elsewhere = moved.clone().filter(fails).count() * 2 > moved.count();
         let is_acquitted = have_arrived && most_fail_elsewhere;
         // A shard that may fail here is better than one that runs nowhere.
-        let is_needed = shares.unowned > 0 && !shares.can_assign();
+        let is_needed = balance.unowned > 0 && !balance.can_assign();
         let has_rested = now.since(limit.since) >= REST.pause(self.lifted.0, 1.0);
         is_acquitted || is_needed || has_rested
     }
 
-    fn limit_if_due(&mut self, own: &Ownership, rank: usize, runs: &Runs, is_shared: bool, now: Moment) {
-        let (map, shares) = (own.map(), own.shares());
-        let marked: Vec<&ShardId> = runs.fruitless().filter(|shard| map.history(shard).fails).collect();
+    fn limit_if_due(
+        &mut self,
+        ownership: &Ownership,
+        member: usize,
+        supervisor: &WorkSupervisor,
+        is_shared: bool,
+        now: Moment,
+    ) {
+        let (map, balance) = (ownership.map(), ownership.balance());
+        let marked: Vec<&ShardId> = supervisor.unproductive().filter(|shard| map.history(shard).fails).collect();
         let patience = |shard| Duration::from_secs(PATIENCE[usize::from(map.history(shard).moves)]);
-        let is_due = marked.iter().any(|shard| runs.still_fails_after(shard, patience(shard), now));
+        let is_due = marked.iter().any(|shard| supervisor.still_fails_after(shard, patience(shard), now));
         let is_too_soon = match (&self.limit, self.lifted) {
             (Some(limit), _) => now.since(limit.since) < VERDICT,
             (None, (lifted, at)) => is_shared && lifted > 0 && now.since(at) < REST.pause(lifted - 1, 1.0),
         };
         // Where most shards fail, a member without failures may just have no traffic. One shard finds that out.
         let most = if is_shared && self.limit.is_none() { 1 } else { marked.len() };
-        let moves = most.min(room_of_healthier(own, rank));
-        if !is_due || is_too_soon || moves == 0 || shares.surplus(rank) > 0 {
+        let moves = most.min(room_of_healthier(ownership, member));
+        if !is_due || is_too_soon || moves == 0 || balance.surplus(member) > 0 {
             return;
         }
         if self.limit.is_none() && now.since(self.lifted.1) > REST.longest * 2 {
             self.lifted.0 = 0;
         }
-        let max = u32::try_from(shares.loads[rank].saturating_sub(moves)).unwrap_or(u32::MAX);
-        self.limit = Some(Limit { max, since: now, failed: marked.into_iter().cloned().collect() });
+        let max = u32::try_from(balance.loads[member].saturating_sub(moves)).unwrap_or(u32::MAX);
+        self.limit = Some(LoweredLimit { max, since: now, failed: marked.into_iter().cloned().collect() });
     }
 
-    pub(super) fn wants_write(&self, own: &Ownership) -> bool {
-        let Some(rank) = own.rank().filter(|_| !own.is_closed()) else { return false };
+    pub(super) fn wants_write(&self, ownership: &Ownership) -> bool {
+        let Some(member) = ownership.member_index().filter(|_| !ownership.is_closed()) else { return false };
         let has_findings = self.forgets_crashes || self.tells_of_saves || !self.changes.is_empty();
-        has_findings || own.map().entries[rank].max != self.wanted_max()
+        has_findings || ownership.map().members[member].max != self.wanted_max()
     }
 
     /// Adds its findings to the successor of the map that it has reviewed. It changes no owner.
-    pub(super) fn amend(&self, own: &Ownership, next: &mut Map) {
-        let Some(slot) = own.rank().map(|rank| own.map().entries[rank].term.slot) else { return };
-        if let Some(rank) = next.rank(slot) {
-            next.entries[rank].max = self.wanted_max();
+    pub(super) fn amend(&self, ownership: &Ownership, next: &mut GroupMap) {
+        let Some(slot) = ownership.member_index().map(|member| ownership.map().members[member].term.slot) else {
+            return;
+        };
+        if let Some(member) = next.member_index(slot) {
+            next.members[member].max = self.wanted_max();
         }
         next.saves |= self.tells_of_saves;
-        for (shard, history) in self.changes.iter().filter(|(shard, _)| own.running().contains(shard)) {
+        for (shard, history) in self.changes.iter().filter(|(shard, _)| ownership.running().contains(shard)) {
             // An eviction in the same write may have changed its history, and the next review takes that in.
-            if let Some(index) = next.index(shard).filter(|_| next.history(shard) == own.map().history(shard)) {
-                next.cells[index].history = *history;
+            if let Some(index) = next.index(shard).filter(|_| next.history(shard) == ownership.map().history(shard)) {
+                next.shards[index].history = *history;
             }
         }
         if self.forgets_crashes && next.crashes == self.crashes.0 {
-            crashes::forget(next);
+            crash_loop::forget(next);
         }
     }
 }
 
 /// The histories of its own shards that are out of date. The member saw the latest crash at `crash_at`.
-fn changes(own: &Ownership, rank: usize, runs: &Runs, crash_at: Moment, now: Moment) -> Vec<(ShardId, History)> {
-    let (map, owner) = (own.map(), Some(own.term().slot));
-    let noted =
-        map.cells.iter().enumerate().filter(|(_, cell)| cell.owner == owner && cell.history != History::default());
-    let shards = noted.map(|(index, _)| map.id(index)).chain(runs.fruitless().cloned());
+fn changes(
+    ownership: &Ownership,
+    member: usize,
+    supervisor: &WorkSupervisor,
+    crash_at: Moment,
+    now: Moment,
+) -> Vec<(ShardId, FailureHistory)> {
+    let (map, owner) = (ownership.map(), Some(ownership.term().slot));
+    let noted = map
+        .shards
+        .iter()
+        .enumerate()
+        .filter(|(_, cell)| cell.owner == owner && cell.history != FailureHistory::default());
+    let shards = noted.map(|(index, _)| map.id(index)).chain(supervisor.unproductive().cloned());
     let change = |shard: ShardId| {
-        let stored = map.cells[map.index(&shard).filter(|_| own.running().contains(&shard))?].history;
-        let mut history = History { fails: runs.keeps_failing(&shard), ..stored };
-        if stored.moves > 0 && !history.fails && runs.has_proven_itself(&shard, map, now) {
+        let stored = map.shards[map.index(&shard).filter(|_| ownership.running().contains(&shard))?].history;
+        let mut history = FailureHistory { fails: supervisor.keeps_failing(&shard), ..stored };
+        if stored.moves > 0 && !history.fails && supervisor.has_proven_itself(&shard, map, now) {
             history.moves = 0;
         }
-        if stored.is_held() {
+        if stored.is_quarantined() {
             // The map says so before the shard starts, or nobody could tell whether it was running at the next crash.
-            history.is_on_trial = runs.is_long_suspected(&shard, now) || !would_harm_others(own, rank);
-        } else if stored.kills() {
-            if runs.is_long_suspected(&shard, now) {
+            history.is_on_trial = supervisor.is_long_suspected(&shard, now) || !would_harm_others(ownership, member);
+        } else if stored.is_poison() {
+            if supervisor.is_long_suspected(&shard, now) {
                 history.set_strikes(0);
             }
-        } else if runs.has_outlived(&shard, crash_at) {
+        } else if supervisor.has_outlived(&shard, crash_at) {
             history.set_strikes(0);
         }
         (history != stored).then_some((shard, history))
@@ -199,24 +218,24 @@ fn changes(own: &Ownership, rank: usize, runs: &Runs, crash_at: Moment, now: Mom
 }
 
 /// G13: whether this member has a second shard, or is going to get one. Otherwise a hold would protect nothing.
-fn would_harm_others(own: &Ownership, rank: usize) -> bool {
-    let (entries, shares) = (&own.map().entries, own.shares());
-    let members = entries.iter().filter(|entry| entry.room() > 0).count();
-    let is_crowded = shares.loads.iter().sum::<usize>() + shares.unowned > members;
-    shares.loads[rank] > 1 || (is_crowded && entries[rank].room() > 1)
+fn would_harm_others(ownership: &Ownership, member: usize) -> bool {
+    let (members, balance) = (&ownership.map().members, ownership.balance());
+    let receivers = members.iter().filter(|entry| entry.capacity() > 0).count();
+    let is_crowded = balance.loads.iter().sum::<usize>() + balance.unowned > receivers;
+    balance.loads[member] > 1 || (is_crowded && members[member].capacity() > 1)
 }
 
 /// How many more shards the members take on which less than half as large a share fails.
-fn room_of_healthier(own: &Ownership, rank: usize) -> usize {
-    let (loads, failing) = (&own.shares().loads, &own.shares().failing);
-    let is_healthier = |other: usize| failing[other] * loads[rank] * 2 < failing[rank] * loads[other].max(1);
-    let room = |(other, entry): (usize, &Entry)| {
-        let takes = entry.state == MemberState::Active && other != rank && is_healthier(other);
+fn room_of_healthier(ownership: &Ownership, member: usize) -> usize {
+    let (loads, failing) = (&ownership.balance().loads, &ownership.balance().failing);
+    let is_healthier = |other: usize| failing[other] * loads[member] * 2 < failing[member] * loads[other].max(1);
+    let capacity = |(other, entry): (usize, &MemberEntry)| {
+        let takes = entry.state == MemberState::Active && other != member && is_healthier(other);
         if takes {
-            entry.max.map_or(own.map().cells.len(), |max| (max as usize).saturating_sub(loads[other]))
+            entry.max.map_or(ownership.map().shards.len(), |max| (max as usize).saturating_sub(loads[other]))
         } else {
             0
         }
     };
-    own.map().entries.iter().enumerate().map(room).sum()
+    ownership.map().members.iter().enumerate().map(capacity).sum()
 }

@@ -6,18 +6,18 @@ use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use super::local::Local;
+use super::local_member::LocalMember;
 use super::plan::SlotTerm;
 use crate::lease::{AcquireRequest, Purpose};
 
-pub(super) struct Slots<'a> {
-    local: &'a Local,
+pub(super) struct SlotWatcher<'a> {
+    local: &'a LocalMember,
     watched: BTreeMap<SlotTerm, AbortHandle>,
     waits: FuturesUnordered<Abortable<BoxFuture<'a, SlotTerm>>>,
 }
 
-impl<'a> Slots<'a> {
-    pub(super) fn new(local: &'a Local) -> Self {
+impl<'a> SlotWatcher<'a> {
+    pub(super) fn new(local: &'a LocalMember) -> Self {
         Self { local, watched: BTreeMap::new(), waits: FuturesUnordered::new() }
     }
 
@@ -44,7 +44,7 @@ impl<'a> Slots<'a> {
     }
 }
 
-async fn take_over(local: &Local, term: SlotTerm) -> SlotTerm {
+async fn take_over(local: &LocalMember, term: SlotTerm) -> SlotTerm {
     loop {
         let request = AcquireRequest::new(local.group.slot_key(term.slot), Purpose::Eviction);
         let acquired = local.group.locks.request(request).await;
@@ -54,6 +54,6 @@ async fn take_over(local: &Local, term: SlotTerm) -> SlotTerm {
             Ok(_) => {}
             Err(error) => local.store_failed(error),
         }
-        tokio::time::sleep(local.settings.pace.poll).await;
+        tokio::time::sleep(local.settings.timing.poll).await;
     }
 }

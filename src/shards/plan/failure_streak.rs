@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use crate::protocol::{Backoff, Moment};
 
-pub(super) const RESTART: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
+pub(super) const RESTART_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 /// A run of this length counts as good work. G13: a shard that kills its process waits as long before it starts.
-pub(super) const PROOF: Duration = Duration::from_secs(60);
+pub(super) const HEALTHY_RUN: Duration = Duration::from_secs(60);
 /// Failures in a row that are no accident. As many shards that fail together may have one cause.
-pub(super) const SEVERAL: u32 = 3;
+pub(super) const STREAK_THRESHOLD: u32 = 3;
 /// A shard whose runs are shorter, and save nothing new, is reported as stalled.
 const GOOD_RUN: Duration = Duration::from_secs(10);
 /// Failures that are over sooner are not worth a write of the map.
@@ -30,7 +30,7 @@ pub(super) enum Progress {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Series {
+pub(super) struct FailureStreak {
     /// The runs since the last progress, and the end of the first.
     runs: u32,
     since: Moment,
@@ -49,20 +49,26 @@ pub(super) struct Series {
     pub(super) is_reported: bool,
 }
 
-impl Series {
+impl FailureStreak {
     pub(super) fn after_failure(earlier: Option<Self>, lasted: Duration, progress: Progress, now: Moment) -> Self {
         let earlier = earlier.filter(|_| progress != Progress::Made).unwrap_or_default();
         // An attempt may wait for any time until it times out. So without a save only a clearly longer run gives hope.
-        let proof = if progress == Progress::None { PROOF.max(lasted * 2) } else { PROOF };
+        let proof = if progress == Progress::None { HEALTHY_RUN.max(lasted * 2) } else { HEALTHY_RUN };
         let quick = if lasted < GOOD_RUN { earlier.quick.saturating_add(1) } else { 1 };
-        let pause = RESTART.after_work(earlier.pause, lasted);
+        let pause = RESTART_BACKOFF.after_work(earlier.pause, lasted);
         Self { quick, proof, pause, is_reported: true, ..earlier.extended(lasted, now) }
     }
 
     /// After a run that has returned `Ok` without a save. The shard may move for that, but is neither slowed nor reported.
     pub(super) fn after_empty_run(earlier: Option<Self>, lasted: Duration, now: Moment) -> Self {
         let extended = earlier.unwrap_or_default().extended(lasted, now);
-        Self { quick: 0, proof: PROOF.max(lasted * 2), pause: RESTART.first, is_reported: false, ..extended }
+        Self {
+            quick: 0,
+            proof: HEALTHY_RUN.max(lasted * 2),
+            pause: RESTART_BACKOFF.first,
+            is_reported: false,
+            ..extended
+        }
     }
 
     fn extended(self, lasted: Duration, now: Moment) -> Self {
@@ -73,16 +79,16 @@ impl Series {
 
     /// The work has made progress. All that stays is the report of its latest failure.
     pub(super) fn interrupt(&mut self) {
-        *self = Self { proof: PROOF, is_reported: self.is_reported, ..Self::default() };
+        *self = Self { proof: HEALTHY_RUN, is_reported: self.is_reported, ..Self::default() };
     }
 
     /// The length at which a run that has reached `ran` changes the series next.
     pub(super) fn next_review(self, ran: Duration) -> Duration {
         if self.is_stalled() {
             // It has then clearly come further than the last ones.
-            (self.lasted * 2).max(RESTART.first)
-        } else if ran < PROOF {
-            PROOF
+            (self.lasted * 2).max(RESTART_BACKOFF.first)
+        } else if ran < HEALTHY_RUN {
+            HEALTHY_RUN
         } else {
             self.proof
         }
@@ -90,12 +96,12 @@ impl Series {
 
     /// What is left of the series at a [review](Self::next_review).
     pub(super) fn after_running(self, ran: Duration) -> Option<Self> {
-        let is_reported = self.is_reported && ran < PROOF;
+        let is_reported = self.is_reported && ran < HEALTHY_RUN;
         (ran < self.proof).then_some(Self { quick: 0, pause: Duration::ZERO, is_reported, ..self })
     }
 
     pub(super) fn is_stalled(self) -> bool {
-        self.quick >= SEVERAL
+        self.quick >= STREAK_THRESHOLD
     }
 
     pub(super) fn lasts(self) -> bool {
@@ -103,6 +109,6 @@ impl Series {
     }
 
     pub(super) fn has_lasted(self, time: Duration, now: Moment) -> bool {
-        self.runs >= SEVERAL && self.lasts_since.is_some_and(|since| now.since(since) >= time)
+        self.runs >= STREAK_THRESHOLD && self.lasts_since.is_some_and(|since| now.since(since) >= time)
     }
 }

@@ -4,11 +4,11 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::map::{Cell, Entry, Map, Mark, MemberState, Set, Slot};
+use super::map::{DesiredState, GroupMap, MemberEntry, MemberState, ShardEntry, ShardSet, Slot};
 
 /// All lists are in the order of the map's entries. Paused and removed shards do not count.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Shares {
+pub(crate) struct Balance {
     pub(crate) loads: Vec<usize>,
     pub(crate) targets: Vec<usize>,
     /// The part of each load that keeps failing.
@@ -16,22 +16,23 @@ pub(crate) struct Shares {
     pub(crate) unowned: usize,
 }
 
-impl Shares {
+impl Balance {
     /// The order of ties is fixed, so the targets stay the same while members move towards them.
-    pub(crate) fn of(map: &Map) -> Self {
-        let (entries, loads, failing) = (&map.entries, count(map, |_| true), count(map, |cell| cell.history.fails));
-        let unowned = map.cells.iter().filter(|cell| cell.needs_owner()).count();
-        let mut targets: Vec<usize> = entries.iter().zip(&loads).map(|(entry, load)| entry.room().min(*load)).collect();
+    pub(crate) fn of(map: &GroupMap) -> Self {
+        let (members, loads, failing) = (&map.members, count(map, |_| true), count(map, |cell| cell.history.fails));
+        let unowned = map.shards.iter().filter(|cell| cell.needs_owner()).count();
+        let mut targets: Vec<usize> =
+            members.iter().zip(&loads).map(|(entry, load)| entry.capacity().min(*load)).collect();
         // New members take part here, so that a replacement inherits the shards of the member that it replaces.
         for _ in 0..unowned + loads.iter().sum::<usize>() - targets.iter().sum::<usize>() {
-            let Some(receiver) = lightest(entries, &targets, |_| true) else { break };
+            let Some(receiver) = lightest(members, &targets, |_| true) else { break };
             targets[receiver] += 1;
         }
         // They take no part here, so that a process in a crash loop disturbs no owner.
-        let is_active = |entry: &Entry| entry.state == MemberState::Active;
-        while let Some(receiver) = lightest(entries, &targets, is_active) {
-            let load = |rank: usize| (&entries[rank], targets[rank]);
-            let active = (0..entries.len()).filter(|rank| is_active(&entries[*rank]));
+        let is_active = |entry: &MemberEntry| entry.state == MemberState::Active;
+        while let Some(receiver) = lightest(members, &targets, is_active) {
+            let load = |member: usize| (&members[member], targets[member]);
+            let active = (0..members.len()).filter(|member| is_active(&members[*member]));
             // Among equals, one gives that has a failing shard, since its move interrupts nothing.
             let by_failures = |one: usize, other: usize| (failing[one] > 0).cmp(&(failing[other] > 0));
             let heaviest = active.max_by(|&one, &other| {
@@ -39,7 +40,7 @@ impl Shares {
                     .then(by_failures(one, other))
                     .then(by_load_then_age(load(one), load(other)))
             });
-            let gains = |donor: &usize| by_load((&entries[receiver], targets[receiver] + 1), load(*donor)).is_lt();
+            let gains = |donor: &usize| by_load((&members[receiver], targets[receiver] + 1), load(*donor)).is_lt();
             let Some(donor) = heaviest.filter(gains) else { break };
             targets[donor] -= 1;
             targets[receiver] += 1;
@@ -47,38 +48,38 @@ impl Shares {
         Self { loads, targets, failing, unowned }
     }
 
-    pub(crate) fn surplus(&self, rank: usize) -> usize {
-        self.loads[rank].saturating_sub(self.targets[rank])
+    pub(crate) fn surplus(&self, member: usize) -> usize {
+        self.loads[member].saturating_sub(self.targets[member])
     }
 
     /// How many shards their owners still have to give away.
     pub(crate) fn imbalance(&self) -> usize {
-        (0..self.loads.len()).map(|rank| self.surplus(rank)).sum()
+        (0..self.loads.len()).map(|member| self.surplus(member)).sum()
     }
 
-    pub(super) fn expects(&self, rank: usize) -> bool {
-        self.targets[rank] > self.loads[rank]
+    pub(super) fn expects(&self, member: usize) -> bool {
+        self.targets[member] > self.loads[member]
     }
 
     /// Whether a shard has no owner although a member has room for it.
     pub(crate) fn can_assign(&self) -> bool {
-        self.unowned > 0 && (0..self.loads.len()).any(|rank| self.expects(rank))
+        self.unowned > 0 && (0..self.loads.len()).any(|member| self.expects(member))
     }
 
     /// Gives free shards to the members below their targets.
     ///
     /// Numbered neighbours stay together, which keeps the text short. Names are dealt in rounds, since those that sort
     /// together often have the same load. Within a round their hashes decide, since so do names that recur in a pattern.
-    pub(super) fn assign(&self, map: &mut Map) {
+    pub(super) fn assign(&self, map: &mut GroupMap) {
         let loads = count(map, |_| true);
         let lacking = loads.into_iter().zip(&self.targets).map(|(load, target)| target.saturating_sub(load));
-        let turns = |(entry, lacks): (&Entry, usize)| {
+        let turns = |(entry, lacks): (&MemberEntry, usize)| {
             let slot = entry.term.slot;
             (0..lacks).map(move |turn| (2 * turn + 1, lacks, slot))
         };
-        let mut owners: Vec<(usize, usize, Slot)> = map.entries.iter().zip(lacking).flat_map(turns).collect();
-        let mut free: Vec<usize> = (0..map.cells.len()).filter(|index| map.cells[*index].needs_owner()).collect();
-        if let Set::Named(names) = &map.set {
+        let mut owners: Vec<(usize, usize, Slot)> = map.members.iter().zip(lacking).flat_map(turns).collect();
+        let mut free: Vec<usize> = (0..map.shards.len()).filter(|index| map.shards[*index].needs_owner()).collect();
+        if let ShardSet::Named(names) = &map.set {
             owners.sort_by(|one, other| (one.0 * other.1).cmp(&(other.0 * one.1)));
             // Each receiver has a turn in about each round.
             let dealt = free.len().min(owners.len());
@@ -86,22 +87,22 @@ impl Shares {
             shuffle_rounds(&mut free[..dealt], fewest_turns * dealt / owners.len().max(1), names);
         }
         for (index, (.., owner)) in free.into_iter().zip(owners) {
-            map.cells[index].owner = Some(owner);
+            map.shards[index].owner = Some(owner);
         }
     }
 
     /// Which of these ascending indices to give away. Failing shards go first. Then, for the same reasons as above,
     /// the numbers with the fewest neighbours, or names at about even distances. A shard that is held back goes
     /// last, since its next owner would begin the wait anew (G13).
-    pub(crate) fn choose(map: &Map, indices: &[usize], keep: usize) -> Vec<usize> {
+    pub(crate) fn choose(map: &GroupMap, indices: &[usize], keep: usize) -> Vec<usize> {
         let surplus = indices.len().saturating_sub(keep);
         let (mut chosen, others): (Vec<usize>, Vec<usize>) =
-            indices.iter().partition(|index| map.cells[**index].history.fails);
+            indices.iter().partition(|index| map.shards[**index].history.fails);
         let (held, mut sound): (Vec<usize>, Vec<usize>) =
-            others.iter().partition(|index| map.cells[**index].history.is_held());
+            others.iter().partition(|index| map.shards[**index].history.is_quarantined());
         chosen.truncate(surplus);
         let more = sound.len().min(surplus - chosen.len());
-        if let Set::Named(names) = &map.set {
+        if let ShardSet::Named(names) = &map.set {
             // Each round has about one name of the smaller part, be that the one which goes or the one which stays.
             let smaller = more.min(sound.len() - more);
             shuffle_rounds(&mut sound, smaller, names);
@@ -117,11 +118,13 @@ impl Shares {
 }
 
 /// How many of each member's shards are like this.
-fn count(map: &Map, counts: fn(&Cell) -> bool) -> Vec<usize> {
-    let mut loads = vec![0; map.entries.len()];
-    for cells in map.cells.chunk_by(PartialEq::eq).filter(|cells| cells[0].mark == Mark::Run && counts(&cells[0])) {
-        if let Some(rank) = cells[0].owner.and_then(|slot| map.rank(slot)) {
-            loads[rank] += cells.len();
+fn count(map: &GroupMap, counts: fn(&ShardEntry) -> bool) -> Vec<usize> {
+    let mut loads = vec![0; map.members.len()];
+    for shards in
+        map.shards.chunk_by(PartialEq::eq).filter(|shards| shards[0].desired == DesiredState::Run && counts(&shards[0]))
+    {
+        if let Some(member) = shards[0].owner.and_then(|slot| map.member_index(slot)) {
+            loads[member] += shards.len();
         }
     }
     loads
@@ -142,18 +145,18 @@ fn hash(name: &str) -> u64 {
 }
 
 /// The member that has the lowest load per weight with one more shard.
-fn lightest(entries: &[Entry], loads: &[usize], takes_part: impl Fn(&Entry) -> bool) -> Option<usize> {
-    let grown = |rank: &usize| (&entries[*rank], loads[*rank] + 1);
-    (0..entries.len())
-        .filter(|rank| takes_part(&entries[*rank]) && loads[*rank] < entries[*rank].room())
+fn lightest(members: &[MemberEntry], loads: &[usize], takes_part: impl Fn(&MemberEntry) -> bool) -> Option<usize> {
+    let grown = |member: &usize| (&members[*member], loads[*member] + 1);
+    (0..members.len())
+        .filter(|member| takes_part(&members[*member]) && loads[*member] < members[*member].capacity())
         .min_by(|one, other| by_load_then_age(grown(one), grown(other)))
 }
 
-fn by_load(one: (&Entry, usize), other: (&Entry, usize)) -> Ordering {
+fn by_load(one: (&MemberEntry, usize), other: (&MemberEntry, usize)) -> Ordering {
     (one.1 * other.0.weight as usize).cmp(&(other.1 * one.0.weight as usize))
 }
 
 /// The older member counts as heavier: a deploy stops it sooner.
-fn by_load_then_age(one: (&Entry, usize), other: (&Entry, usize)) -> Ordering {
+fn by_load_then_age(one: (&MemberEntry, usize), other: (&MemberEntry, usize)) -> Ordering {
     by_load(one, other).then(other.0.joined.cmp(&one.0.joined))
 }

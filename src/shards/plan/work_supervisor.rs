@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::act::{Act, Pace};
-use super::map::{Map, ShardId};
+use super::action::{Action, MemberTiming};
+use super::failure_streak::{FailureStreak, HEALTHY_RUN, Progress, RESTART_BACKOFF, STREAK_THRESHOLD};
+use super::map::{GroupMap, ShardId};
 use super::ownership::Ownership;
-use super::series::{PROOF, Progress, RESTART, SEVERAL, Series};
 use crate::protocol::{EndReason, Moment};
 
 /// While shards seem to have one cause, one of them tries this often whether it is over.
@@ -16,7 +16,7 @@ const WAKE_EVERY: Duration = Duration::from_secs(10);
 
 /// Each stage has its own meaning of the timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum WorkState {
     /// Since then. Until it seems to have recovered, and then until earlier failures are forgotten.
     Working(Moment),
     /// Until the work is dropped.
@@ -28,11 +28,11 @@ enum Stage {
 }
 
 #[derive(Debug)]
-pub(super) struct Runs {
-    pace: Pace,
-    stages: BTreeMap<ShardId, (Stage, Option<Moment>)>,
+pub(super) struct WorkSupervisor {
+    timing: MemberTiming,
+    stages: BTreeMap<ShardId, (WorkState, Option<Moment>)>,
     timers: BTreeSet<(Moment, ShardId)>,
-    failures: BTreeMap<ShardId, Series>,
+    failures: BTreeMap<ShardId, FailureStreak>,
     /// The present runs that have saved their checkpoints.
     saving: BTreeMap<ShardId, Progress>,
     /// When the last such run ended, and when the member joined.
@@ -52,13 +52,13 @@ pub(super) struct Runs {
     probe_at: Moment,
     wake_all_at: Moment,
     wake_all_from: Moment,
-    pub(super) acts: Vec<Act>,
+    pub(super) actions: Vec<Action>,
 }
 
-impl Runs {
-    pub(super) fn new(pace: Pace) -> Self {
+impl WorkSupervisor {
+    pub(super) fn new(timing: MemberTiming) -> Self {
         Self {
-            pace,
+            timing,
             stages: BTreeMap::new(),
             timers: BTreeSet::new(),
             failures: BTreeMap::new(),
@@ -74,15 +74,15 @@ impl Runs {
             probe_at: Moment::NEVER,
             wake_all_at: Moment::NEVER,
             wake_all_from: Moment::default(),
-            acts: Vec::new(),
+            actions: Vec::new(),
         }
     }
 
-    fn stage(&self, shard: &ShardId) -> Option<Stage> {
+    fn stage(&self, shard: &ShardId) -> Option<WorkState> {
         self.stages.get(shard).map(|(stage, _)| *stage)
     }
 
-    fn enter(&mut self, shard: &ShardId, stage: Stage, until: Option<Moment>) {
+    fn enter(&mut self, shard: &ShardId, stage: WorkState, until: Option<Moment>) {
         if let Some((_, Some(due))) = self.stages.insert(shard.clone(), (stage, until)) {
             self.timers.remove(&(due, shard.clone()));
         }
@@ -90,53 +90,53 @@ impl Runs {
     }
 
     /// Follows a new map, from which this member has got these shards.
-    pub(super) fn begin(&mut self, shards: Vec<ShardId>, own: &Ownership, now: Moment) {
-        let history = |shard: &ShardId| own.map().history(shard);
+    pub(super) fn begin(&mut self, shards: Vec<ShardId>, ownership: &Ownership, now: Moment) {
+        let history = |shard: &ShardId| ownership.map().history(shard);
         self.began_at = self.began_at.min(now);
         self.cured.retain(|shard| history(shard).moves > 0);
         self.suspects.retain(|shard, _| history(shard).strikes > 0);
-        let released: Vec<ShardId> = self.held.extract_if(.., |shard| !history(shard).is_held()).collect();
+        let released: Vec<ShardId> = self.held.extract_if(.., |shard| !history(shard).is_quarantined()).collect();
         for shard in released.into_iter().chain(shards) {
             if history(&shard).strikes > 0 {
                 self.suspects.insert(shard.clone(), now);
             }
             // G13: the other shards get time to work between two of its kills.
-            if history(&shard).is_held() {
-                self.enter(&shard, Stage::Waiting, None);
+            if history(&shard).is_quarantined() {
+                self.enter(&shard, WorkState::Waiting, None);
                 self.held.insert(shard);
             } else {
-                self.start(shard, own, now);
+                self.start(shard, ownership, now);
             }
         }
     }
 
-    fn start(&mut self, shard: ShardId, own: &Ownership, now: Moment) {
-        let review_at = self.failures.get(&shard).map(|series| now.after(series.next_review(Duration::ZERO)));
-        self.enter(&shard, Stage::Working(now), review_at);
-        self.acts.push(Act::Start { shard, token: own.token() });
+    fn start(&mut self, shard: ShardId, ownership: &Ownership, now: Moment) {
+        let review_at = self.failures.get(&shard).map(|streak| now.after(streak.next_review(Duration::ZERO)));
+        self.enter(&shard, WorkState::Working(now), review_at);
+        self.actions.push(Action::Start { shard, token: ownership.token() });
     }
 
     /// Stops shards in order to give them away.
-    pub(super) fn stop(&mut self, shards: Vec<ShardId>, reason: EndReason, own: &mut Ownership, now: Moment) {
+    pub(super) fn stop(&mut self, shards: Vec<ShardId>, reason: EndReason, ownership: &mut Ownership, now: Moment) {
         for shard in shards {
-            own.stop(&shard);
+            ownership.stop(&shard);
             match self.stage(&shard) {
-                Some(Stage::Working(_)) => self.cancel(shard, reason, now),
-                Some(Stage::Waiting) => self.ended(&shard, own, now),
-                Some(Stage::Cancelled | Stage::Dropped) | None => {}
+                Some(WorkState::Working(_)) => self.cancel(shard, reason, now),
+                Some(WorkState::Waiting) => self.ended(&shard, ownership, now),
+                Some(WorkState::Cancelled | WorkState::Dropped) | None => {}
             }
         }
     }
 
     fn cancel(&mut self, shard: ShardId, reason: EndReason, now: Moment) {
-        let until = now.after(self.pace.drain);
-        self.enter(&shard, Stage::Cancelled, Some(until));
-        self.acts.push(Act::Stop { shard, reason, until });
+        let until = now.after(self.timing.drain);
+        self.enter(&shard, WorkState::Cancelled, Some(until));
+        self.actions.push(Action::Stop { shard, reason, until });
     }
 
     /// The work of a shard has saved its checkpoint.
-    pub(super) fn saved(&mut self, shard: &ShardId, progress: Progress, map: &Map, now: Moment) {
-        if !matches!(self.stage(shard), Some(Stage::Working(_))) {
+    pub(super) fn saved(&mut self, shard: &ShardId, progress: Progress, map: &GroupMap, now: Moment) {
+        if !matches!(self.stage(shard), Some(WorkState::Working(_))) {
             return;
         }
         let best = self.saving.entry(shard.clone()).or_insert(progress);
@@ -146,8 +146,8 @@ impl Runs {
             if map.history(shard).moves > 0 {
                 self.cured.insert(shard.clone());
             }
-            let was_stalled = self.failures.get(shard).is_some_and(|series| series.is_stalled());
-            self.failures.entry(shard.clone()).and_modify(Series::interrupt);
+            let was_stalled = self.failures.get(shard).is_some_and(|streak| streak.is_stalled());
+            self.failures.entry(shard.clone()).and_modify(FailureStreak::interrupt);
             if was_stalled {
                 self.wake_all(now);
             }
@@ -155,20 +155,20 @@ impl Runs {
     }
 
     /// The future of the work has ended. Returns whether that counts as a failure.
-    pub(super) fn returned(&mut self, shard: ShardId, has_failed: bool, map: &Map, now: Moment) -> bool {
-        let Some(Stage::Working(since)) = self.stage(&shard) else { return false };
+    pub(super) fn returned(&mut self, shard: ShardId, has_failed: bool, map: &GroupMap, now: Moment) -> bool {
+        let Some(WorkState::Working(since)) = self.stage(&shard) else { return false };
         let progress = self.progress(&shard, map);
         self.end_saving(&shard, now);
         let (earlier, lasted) = (self.failures.remove(&shard), now.since(since));
         if has_failed {
-            self.failures.insert(shard.clone(), Series::after_failure(earlier, lasted, progress, now));
+            self.failures.insert(shard.clone(), FailureStreak::after_failure(earlier, lasted, progress, now));
         } else {
-            if earlier.is_some_and(Series::is_stalled) {
+            if earlier.is_some_and(FailureStreak::is_stalled) {
                 self.wake_all(now);
             }
             // Such work may just have no traffic. A shard that has moved for this shows at once whether that has helped.
             if progress == Progress::None && (self.is_barren(now) || map.history(&shard).moves > 0) {
-                self.failures.insert(shard.clone(), Series::after_empty_run(earlier, lasted, now));
+                self.failures.insert(shard.clone(), FailureStreak::after_empty_run(earlier, lasted, now));
             }
         }
         self.cancel(shard, if has_failed { EndReason::WorkFailed } else { EndReason::WorkEnded }, now);
@@ -176,7 +176,7 @@ impl Runs {
     }
 
     /// That of the present run.
-    fn progress(&self, shard: &ShardId, map: &Map) -> Progress {
+    fn progress(&self, shard: &ShardId, map: &GroupMap) -> Progress {
         self.saving.get(shard).copied().unwrap_or(if map.saves { Progress::None } else { Progress::Unknown })
     }
 
@@ -188,14 +188,14 @@ impl Runs {
 
     /// Whether no run here has saved anything for a long time.
     fn is_barren(&self, now: Moment) -> bool {
-        self.saving.is_empty() && now.since(self.saved_at.max(self.began_at)) >= PROOF
+        self.saving.is_empty() && now.since(self.saved_at.max(self.began_at)) >= HEALTHY_RUN
     }
 
     /// The work and all its handles are gone.
-    pub(super) fn ended(&mut self, shard: &ShardId, own: &mut Ownership, now: Moment) {
-        if own.running().contains(shard) {
-            let pause = self.failures.get(shard).map_or(RESTART.first, |series| series.pause);
-            return self.enter(shard, Stage::Waiting, Some(now.after(pause)));
+    pub(super) fn ended(&mut self, shard: &ShardId, ownership: &mut Ownership, now: Moment) {
+        if ownership.running().contains(shard) {
+            let pause = self.failures.get(shard).map_or(RESTART_BACKOFF.first, |streak| streak.pause);
+            return self.enter(shard, WorkState::Waiting, Some(now.after(pause)));
         }
         if let Some((_, Some(due))) = self.stages.remove(shard) {
             self.timers.remove(&(due, shard.clone()));
@@ -205,7 +205,7 @@ impl Runs {
         self.cured.remove(shard);
         self.suspects.remove(shard);
         self.held.remove(shard);
-        own.drained(shard);
+        ownership.drained(shard);
     }
 
     /// Begins or ends the probes. `is_shared` says that most shards of the group fail.
@@ -217,10 +217,10 @@ impl Runs {
         }
         let stalled = self.stalled();
         let is_all = stalled > 1 && stalled == self.stages.len();
-        if stalled < SEVERAL as usize && !is_all && !(is_shared && stalled > 0) {
+        if stalled < STREAK_THRESHOLD as usize && !is_all && !(is_shared && stalled > 0) {
             self.probe_at = Moment::NEVER;
         } else if self.probe_at == Moment::NEVER {
-            self.probe_at = now.after(RESTART.first);
+            self.probe_at = now.after(RESTART_BACKOFF.first);
         }
     }
 
@@ -230,11 +230,12 @@ impl Runs {
     }
 
     /// Starts this many failing shards before their time, the earliest first.
-    fn start_early(&mut self, most: usize, own: &Ownership, now: Moment) {
-        let waits = |shard: &&ShardId| self.stage(shard) == Some(Stage::Waiting) && self.failures.contains_key(shard);
+    fn start_early(&mut self, most: usize, ownership: &Ownership, now: Moment) {
+        let waits =
+            |shard: &&ShardId| self.stage(shard) == Some(WorkState::Waiting) && self.failures.contains_key(shard);
         let early: Vec<ShardId> =
             self.timers.iter().map(|(_, shard)| shard).filter(waits).take(most).cloned().collect();
-        early.into_iter().for_each(|shard| self.start(shard, own, now));
+        early.into_iter().for_each(|shard| self.start(shard, ownership, now));
     }
 
     /// A run that began at `since`, after failures, still goes on.
@@ -243,33 +244,33 @@ impl Runs {
         if earlier.is_stalled() {
             self.wake_all(now);
         }
-        if let Some(series) = earlier.after_running(ran) {
-            self.enter(shard, Stage::Working(since), Some(since.after(series.next_review(ran))));
-            self.failures.insert(shard.clone(), series);
+        if let Some(streak) = earlier.after_running(ran) {
+            self.enter(shard, WorkState::Working(since), Some(since.after(streak.next_review(ran))));
+            self.failures.insert(shard.clone(), streak);
         }
     }
 
-    pub(super) fn step(&mut self, own: &mut Ownership, now: Moment) {
+    pub(super) fn step(&mut self, ownership: &mut Ownership, now: Moment) {
         while self.timers.first().is_some_and(|(due, _)| *due <= now)
             && let Some((_, shard)) = self.timers.pop_first()
         {
             match self.stage(&shard) {
-                Some(Stage::Working(since)) => self.review(&shard, since, now),
+                Some(WorkState::Working(since)) => self.review(&shard, since, now),
                 None => {}
-                Some(Stage::Cancelled) => {
+                Some(WorkState::Cancelled) => {
                     // G10: a handle that survives is invalid by now. Its user gets as long to notice as a lost leader.
-                    self.enter(&shard, Stage::Dropped, Some(now.after(self.pace.lease)));
-                    self.acts.push(Act::Drop(shard));
+                    self.enter(&shard, WorkState::Dropped, Some(now.after(self.timing.lease)));
+                    self.actions.push(Action::Drop(shard));
                 }
-                Some(Stage::Dropped) => self.ended(&shard, own, now),
-                Some(Stage::Waiting) => self.start(shard, own, now),
+                Some(WorkState::Dropped) => self.ended(&shard, ownership, now),
+                Some(WorkState::Waiting) => self.start(shard, ownership, now),
             }
         }
         if now >= self.wake_all_at {
             (self.wake_all_at, self.wake_all_from) = (Moment::NEVER, now.after(WAKE_EVERY));
-            self.start_early(usize::MAX, own, now);
+            self.start_early(usize::MAX, ownership, now);
         } else if now >= self.probe_at {
-            self.start_early(1, own, now);
+            self.start_early(1, ownership, now);
         }
         if now >= self.probe_at {
             self.probe_at = now.after(PROBE_EVERY);
@@ -282,28 +283,29 @@ impl Runs {
 
     /// The shards whose work has failed lately.
     pub(super) fn failing(&self) -> impl Iterator<Item = &ShardId> {
-        self.failures.iter().filter(|(_, series)| series.is_reported).map(|(shard, _)| shard)
+        self.failures.iter().filter(|(_, streak)| streak.is_reported).map(|(shard, _)| shard)
     }
 
     /// Those, and the shards whose runs end without a result.
-    pub(super) fn fruitless(&self) -> impl Iterator<Item = &ShardId> {
+    pub(super) fn unproductive(&self) -> impl Iterator<Item = &ShardId> {
         self.failures.keys()
     }
 
     /// How many shards get nothing done, since they fail soon after each start.
     pub(super) fn stalled(&self) -> usize {
-        self.failures.values().filter(|series| series.is_stalled()).count()
+        self.failures.values().filter(|streak| streak.is_stalled()).count()
     }
 
     pub(super) fn keeps_failing(&self, shard: &ShardId) -> bool {
-        self.failures.get(shard).is_some_and(|series| series.lasts())
+        self.failures.get(shard).is_some_and(|streak| streak.lasts())
     }
 
     /// Whether it has [kept failing](Self::keeps_failing) for `time`, and no run gives hope.
     pub(super) fn still_fails_after(&self, shard: &ShardId, time: Duration, now: Moment) -> bool {
-        self.failures.get(shard).is_some_and(|series| {
-            let is_down = self.stage(shard) == Some(Stage::Waiting) || now.since(series.latest) < self.pace.poll * 2;
-            is_down && series.latest > self.others_recovered_at && series.has_lasted(time, now)
+        self.failures.get(shard).is_some_and(|streak| {
+            let is_down =
+                self.stage(shard) == Some(WorkState::Waiting) || now.since(streak.latest) < self.timing.poll * 2;
+            is_down && streak.latest > self.others_recovered_at && streak.has_lasted(time, now)
         })
     }
 
@@ -312,18 +314,18 @@ impl Runs {
     }
 
     /// Whether a shard that has moved for its failures works here.
-    pub(super) fn has_proven_itself(&self, shard: &ShardId, map: &Map, now: Moment) -> bool {
-        let is_long = matches!(self.stage(shard), Some(Stage::Working(since)) if now.since(since) >= PROOF);
+    pub(super) fn has_proven_itself(&self, shard: &ShardId, map: &GroupMap, now: Moment) -> bool {
+        let is_long = matches!(self.stage(shard), Some(WorkState::Working(since)) if now.since(since) >= HEALTHY_RUN);
         self.cured.contains(shard) || (is_long && self.progress(shard, map) == Progress::Unknown)
     }
 
     /// G13: whether a shard with strikes has been held back for long enough, or else has run for long enough.
     pub(super) fn is_long_suspected(&self, shard: &ShardId, now: Moment) -> bool {
-        self.suspects.get(shard).is_some_and(|since| now.since(*since) >= PROOF)
+        self.suspects.get(shard).is_some_and(|since| now.since(*since) >= HEALTHY_RUN)
     }
 
     /// G13: whether a shard with strikes already ran here when the member died that was evicted at `evicted_at`.
     pub(super) fn has_outlived(&self, shard: &ShardId, evicted_at: Moment) -> bool {
-        self.suspects.get(shard).is_some_and(|since| evicted_at.since(*since) >= self.pace.lease)
+        self.suspects.get(shard).is_some_and(|since| evicted_at.since(*since) >= self.timing.lease)
     }
 }

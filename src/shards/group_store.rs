@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::plan::{Map, Set, Slot};
-use super::text::{self, MAX_MAP_BYTES, MAX_SHARDS};
+use super::map_encoding::{self, MAX_MAP_BYTES, MAX_SHARDS};
+use super::plan::{GroupMap, ShardSet, Slot};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, no_randomness};
 use crate::lock::{Document, LockClient};
@@ -15,38 +15,38 @@ const MAX_NAME_BYTES: usize = 256;
 const MAX_GROUP_BYTES: usize = 1_024;
 
 /// The set of a map that was repaired. The next member replaces it with its own.
-pub(super) const BLANK: Set = Set::Numbered(0);
+pub(super) const BLANK: ShardSet = ShardSet::Numbered(0);
 
 #[derive(Debug, Clone)]
-pub(super) struct Group {
+pub(super) struct GroupStore {
     pub(super) locks: LockClient,
     pub(super) key: Key,
 }
 
 /// A map, and the version that a write must name to replace it.
 #[derive(Debug, Clone)]
-pub(super) struct Stored {
+pub(super) struct VersionedMap {
     /// `None` if there is no record. The map is [blank](BLANK) then.
     pub(super) version: Option<Version>,
-    pub(super) map: Arc<Map>,
+    pub(super) map: Arc<GroupMap>,
 }
 
-impl Stored {
-    fn of(record: Option<Versioned<Map>>) -> Self {
+impl VersionedMap {
+    fn of(record: Option<Versioned<GroupMap>>) -> Self {
         let (version, map) = record.map(|record| (record.version, record.content)).unzip();
-        Self { version, map: Arc::new(map.unwrap_or_else(|| Map::new(BLANK))) }
+        Self { version, map: Arc::new(map.unwrap_or_else(|| GroupMap::new(BLANK))) }
     }
 
     /// The map, or one of `set` in place of a blank one.
-    pub(super) fn or_new(self, set: &Set) -> Arc<Map> {
+    pub(super) fn or_new(self, set: &ShardSet) -> Arc<GroupMap> {
         if self.map.set != BLANK {
             return self.map;
         }
-        Arc::new(Map { revision: self.map.revision, ..Map::new(set.clone()) })
+        Arc::new(GroupMap { revision: self.map.revision, ..GroupMap::new(set.clone()) })
     }
 }
 
-impl Group {
+impl GroupStore {
     pub(super) fn new(locks: &LockClient, name: Key) -> Result<Self, Error> {
         let key = locks.key(name)?;
         let bytes = key.partition().len();
@@ -60,7 +60,7 @@ impl Group {
         self.key.with_suffix(&format!("#{suffix}"))
     }
 
-    pub(super) fn map(&self) -> Document<Map> {
+    pub(super) fn map(&self) -> Document<GroupMap> {
         Document::new(&self.locks, self.beside(format_args!("shards")))
     }
 
@@ -83,13 +83,17 @@ impl Group {
         (known + 1_000_000).max(millis)
     }
 
-    pub(super) async fn read(&self, consistency: Consistency) -> Result<Stored, Error> {
-        self.map().read(consistency).await.map(Stored::of)
+    pub(super) async fn read(&self, consistency: Consistency) -> Result<VersionedMap, Error> {
+        self.map().read(consistency).await.map(VersionedMap::of)
     }
 
     /// G1: replaces the version that was read. `Err` inside has what another write has left.
-    pub(super) async fn replace(&self, known: Option<Version>, map: Map) -> Result<Result<Stored, Stored>, Error> {
-        Ok(self.map().replace(known, map).await?.map(Some).map(Stored::of).map_err(Stored::of))
+    pub(super) async fn replace(
+        &self,
+        known: Option<Version>,
+        map: GroupMap,
+    ) -> Result<Result<VersionedMap, VersionedMap>, Error> {
+        Ok(self.map().replace(known, map).await?.map(Some).map(VersionedMap::of).map_err(VersionedMap::of))
     }
 
     /// G12: one try. `Err` inside has the record of a later request.
@@ -120,11 +124,13 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 }
 
 /// Checks that a map of this set stays within its limits, whoever owns what.
-pub(super) fn check_size(set: &Set) -> Result<(), Error> {
+pub(super) fn check_size(set: &ShardSet) -> Result<(), Error> {
     match set {
-        Set::Numbered(1..=MAX_SHARDS) => Ok(()),
-        Set::Numbered(count) => Err(invalid(format!("a group can't have {count} shards: choose 1 to {MAX_SHARDS}"))),
-        Set::Named(names) => match text::largest_size(names) {
+        ShardSet::Numbered(1..=MAX_SHARDS) => Ok(()),
+        ShardSet::Numbered(count) => {
+            Err(invalid(format!("a group can't have {count} shards: choose 1 to {MAX_SHARDS}")))
+        }
+        ShardSet::Named(names) => match map_encoding::largest_size(names) {
             ..=MAX_MAP_BYTES => Ok(()),
             bytes => Err(invalid(format!(
                 "with {} names the map could take {bytes} bytes, above its limit of {MAX_MAP_BYTES}: use shorter \

@@ -7,9 +7,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::group::Group;
-use super::plan::{Entry, Pace, Past, Set, ShardId};
-use super::shard::Handle;
+use super::group_store::GroupStore;
+use super::plan::{MemberEntry, MemberTiming, RejoinHistory, ShardId, ShardSet};
+use super::shard::ShardInner;
 use super::status::ShardMap;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
@@ -17,39 +17,39 @@ use crate::lease::ReleaseFiles;
 use crate::telemetry::{Event, Name, ShardEvent, Warnings};
 
 #[derive(Clone)]
-pub(super) struct Settings {
+pub(super) struct MemberSettings {
     pub(super) name: String,
     pub(super) advertised: Vec<u8>,
     pub(super) weight: u32,
     pub(super) max: Option<u32>,
-    pub(super) pace: Pace,
+    pub(super) timing: MemberTiming,
     pub(super) watchdog_timeout: Duration,
     pub(super) stall_timeout: Option<Duration>,
     pub(super) release_files: ReleaseFiles,
 }
 
-pub(super) struct Local {
-    pub(super) group: Group,
+pub(super) struct LocalMember {
+    pub(super) group: GroupStore,
     /// The group, as metrics name it.
     pub(super) label: Name,
     /// The shards of a map that this process creates.
-    pub(super) set: Set,
-    pub(super) settings: Settings,
+    pub(super) set: ShardSet,
+    pub(super) settings: MemberSettings,
     pub(super) closing: CancellationToken,
-    pub(super) known: Mutex<Known>,
+    pub(super) known: Mutex<LastKnownState>,
 }
 
 #[derive(Default)]
-pub(super) struct Known {
-    pub(super) entry: Option<Entry>,
+pub(super) struct LastKnownState {
+    pub(super) entry: Option<MemberEntry>,
     /// The newest map of any membership so far.
     pub(super) map: Option<ShardMap>,
     /// An operator's drain outlasts a lost lease.
     pub(super) is_drained: bool,
     /// What the next membership must know of the earlier ones.
-    pub(super) past: Past,
+    pub(super) rejoin_history: RejoinHistory,
     /// Weak, since a shard moves only when its last handle is gone.
-    pub(super) running: BTreeMap<ShardId, Weak<Handle>>,
+    pub(super) running: BTreeMap<ShardId, Weak<ShardInner>>,
     pub(super) failing: Vec<ShardId>,
     pub(super) last_error: Option<Error>,
     /// Why the latest load or save of a checkpoint was denied. Reading the map says nothing about that permission.
@@ -57,14 +57,14 @@ pub(super) struct Known {
     warnings: Warnings,
 }
 
-impl Drop for Local {
+impl Drop for LocalMember {
     fn drop(&mut self) {
         // Ends the task that waits for a signal.
         self.closing.cancel();
     }
 }
 
-impl Local {
+impl LocalMember {
     pub(super) fn clock(&self) -> Clock {
         self.group.locks.context().clock
     }

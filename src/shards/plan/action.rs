@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::map::{Map, ShardId, SlotTerm};
+use super::map::{GroupMap, ShardId, SlotTerm};
 use crate::protocol::{Consistency, EndReason, Moment};
 
 /// What the driver has to do now.
 #[derive(Debug, Clone)]
-pub(crate) enum Act {
+pub(crate) enum Action {
     Read(Consistency),
     /// Replace the map of the latest response, and no other (G1).
-    Write(Arc<Map>),
+    Write(Arc<GroupMap>),
     Start {
         shard: ShardId,
         token: u64,
@@ -30,7 +30,7 @@ pub(crate) enum Act {
 
 /// Why a membership ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exit {
+pub(crate) enum ExitReason {
     ShutDown,
     LeaseEnded(EndReason),
     /// The map has taken its entry or a running shard away, or has another count.
@@ -39,7 +39,7 @@ pub(crate) enum Exit {
     Regressed,
 }
 
-impl Exit {
+impl ExitReason {
     pub(crate) fn reason(self) -> EndReason {
         match self {
             Self::ShutDown => EndReason::ShutDown,
@@ -50,18 +50,18 @@ impl Exit {
     }
 
     /// How long the process waits before it joins again.
-    pub(crate) fn pause(self, pace: Pace) -> Duration {
+    pub(crate) fn pause(self, timing: MemberTiming) -> Duration {
         match self {
             Self::ShutDown | Self::LeaseEnded(_) => Duration::ZERO,
             // The map no longer shows who runs what, so the other members get time to notice and to stop.
-            Self::Displaced | Self::Regressed => pace.lease,
+            Self::Displaced | Self::Regressed => timing.lease,
         }
     }
 }
 
 /// The durations of a member.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pace {
+pub(crate) struct MemberTiming {
     pub(crate) lease: Duration,
     pub(crate) poll: Duration,
     pub(crate) drain: Duration,

@@ -9,7 +9,7 @@ const MAX_FAILING_BYTES: usize = 300;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Note {
+pub(super) struct MemberMetadata {
     pub(super) name: String,
     pub(super) failing_count: usize,
     pub(super) failing: Vec<String>,
@@ -17,14 +17,15 @@ pub(super) struct Note {
     pub(super) is_limited: bool,
 }
 
-impl Note {
+impl MemberMetadata {
     pub(super) fn encode(name: &str, failing: &[ShardId], is_limited: bool, advertised: &[u8]) -> Vec<u8> {
         let first = failing.iter().map(ToString::to_string).scan(0, |bytes, shard| {
             *bytes += shard.len() + 3;
             (*bytes <= MAX_FAILING_BYTES).then_some(shard)
         });
-        let note = Self { name: name.to_owned(), failing_count: failing.len(), failing: first.collect(), is_limited };
-        [&serde_json::to_vec(&note).unwrap_or_default(), advertised].join(&b'\n')
+        let metadata =
+            Self { name: name.to_owned(), failing_count: failing.len(), failing: first.collect(), is_limited };
+        [&serde_json::to_vec(&metadata).unwrap_or_default(), advertised].join(&b'\n')
     }
 
     pub(super) fn decode(data: &[u8]) -> Option<(Self, Vec<u8>)> {

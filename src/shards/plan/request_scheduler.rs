@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::map::Map;
+use super::map::GroupMap;
 use crate::protocol::{Backoff, Consistency, Moment};
 
 /// What became of the request in flight.
 #[derive(Debug, Clone)]
 pub(crate) enum Response {
     /// The map that was read or written.
-    Done(Arc<Map>),
+    Done(Arc<GroupMap>),
     /// The map that refused a write.
-    Refused(Arc<Map>),
+    Refused(Arc<GroupMap>),
     /// A write may still be applied.
     Failed,
 }
@@ -24,7 +24,7 @@ pub(super) enum Request {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Requests {
+pub(super) struct RequestScheduler {
     pub(super) in_flight: Option<Request>,
     /// The latest request has failed.
     pub(super) is_failing: bool,
@@ -38,17 +38,17 @@ pub(super) struct Requests {
     /// The latest read was older than what is known, so the next one is strong.
     doubts: bool,
     /// Refusals and failures since the last write that was applied, or became needless.
-    pub(super) setbacks: u32,
+    pub(super) failed_tries: u32,
 }
 
-impl Requests {
+impl RequestScheduler {
     /// The request to send now, or else when to ask again.
     pub(super) fn next(&mut self, wants_write: bool, period: Duration, now: Moment) -> Result<Request, Moment> {
         if self.in_flight.is_some() {
             return Err(Moment::NEVER);
         }
         if !wants_write {
-            self.setbacks = 0;
+            self.failed_tries = 0;
         }
         let is_fresh = std::mem::take(&mut self.is_fresh);
         let write_at = if wants_write { self.write_from } else { Moment::NEVER };
@@ -65,7 +65,7 @@ impl Requests {
     }
 
     /// Returns whether the response proves that the map went back behind `known`.
-    pub(super) fn answered(&mut self, response: &Response, known: &Map, jitter: f64, now: Moment) -> bool {
+    pub(super) fn answered(&mut self, response: &Response, known: &GroupMap, jitter: f64, now: Moment) -> bool {
         let request = self.in_flight.take();
         let is_poll = request == Some(Request::Read(Consistency::Eventual));
         self.is_failing = matches!(response, Response::Failed);
@@ -74,14 +74,14 @@ impl Requests {
             self.written_at = (!self.is_failing).then_some(now);
         }
         match response {
-            Response::Done(_) if request == Some(Request::Write) => self.setbacks = 0,
+            Response::Done(_) if request == Some(Request::Write) => self.failed_tries = 0,
             Response::Done(map) if is_poll || !is_busy(known, map, elapsed) => self.is_fresh = !is_poll,
             Response::Done(_) | Response::Refused(_) | Response::Failed => {
                 // Other members get on, unless it is a failure. That may mean that the table has no capacity left.
-                let first = spacing(known);
+                let first = write_spacing(known);
                 let longest = (first * if self.is_failing { 64 } else { 8 }).min(Duration::from_secs(4));
-                self.hold_writes(now.after(Backoff { first, longest }.pause(self.setbacks, jitter)));
-                self.setbacks = self.setbacks.saturating_add(1);
+                self.hold_writes(now.after(Backoff { first, longest }.pause(self.failed_tries, jitter)));
+                self.failed_tries = self.failed_tries.saturating_add(1);
             }
         }
         if let Response::Done(map) | Response::Refused(map) = response {
@@ -102,18 +102,18 @@ impl Requests {
 
 /// Whether the group has used 250 of a partition's 1,000 write units a second since `known` was read. Leases share that
 /// partition, and each member that wants to write sees the same, so the limit holds for any number of them.
-fn is_busy(known: &Map, map: &Map, elapsed: Duration) -> bool {
+fn is_busy(known: &GroupMap, map: &GroupMap, elapsed: Duration) -> bool {
     let units = map.revision.saturating_sub(known.revision).saturating_mul(map.bytes.div_ceil(1_024) as u64);
     Duration::from_micros(units.saturating_mul(4_000)) > elapsed
 }
 
 /// The time between two writes that uses a fifth of a partition's 1,000 write units a second, and 50 ms at least.
-pub(super) fn spacing(map: &Map) -> Duration {
+pub(super) fn write_spacing(map: &GroupMap) -> Duration {
     Duration::from_millis((5 * map.bytes.div_ceil(1_024) as u64).max(50))
 }
 
 /// The period of a member that expects shards. If all members do, they use 1,000 read units a second at most.
-pub(super) fn urgent_period(map: &Map, poll: Duration) -> Duration {
-    let affordable = Duration::from_micros(500 * (map.entries.len() * map.bytes.div_ceil(4_096)) as u64);
+pub(super) fn urgent_period(map: &GroupMap, poll: Duration) -> Duration {
+    let affordable = Duration::from_micros(500 * (map.members.len() * map.bytes.div_ceil(4_096)) as u64);
     affordable.clamp(poll / 10, poll)
 }

@@ -6,7 +6,7 @@
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::group::Group;
+use super::group_store::GroupStore;
 use super::plan::SlotTerm;
 use crate::error::Error;
 use crate::lock::OPERATOR_PATIENCE;
@@ -14,7 +14,7 @@ use crate::protocol::looks_alive;
 use crate::store::LockRecord;
 
 /// Whether all these members have stopped. That takes a lease at most.
-pub(super) async fn have_stopped(group: &Group, terms: &[SlotTerm]) -> Result<bool, Error> {
+pub(super) async fn have_stopped(group: &GroupStore, terms: &[SlotTerm]) -> Result<bool, Error> {
     let mut proofs = FuturesUnordered::new();
     for term in terms {
         proofs.push(has_stopped(group, *term));
@@ -28,7 +28,7 @@ pub(super) async fn have_stopped(group: &Group, terms: &[SlotTerm]) -> Result<bo
     Ok(true)
 }
 
-async fn has_stopped(group: &Group, term: SlotTerm) -> Result<bool, Error> {
+async fn has_stopped(group: &GroupStore, term: SlotTerm) -> Result<bool, Error> {
     let (locks, clock) = (&group.locks, group.locks.context().clock);
     let first = read(group, term).await?;
     let seen_at = clock.now();
@@ -55,7 +55,7 @@ async fn has_stopped(group: &Group, term: SlotTerm) -> Result<bool, Error> {
     }
 }
 
-async fn read(group: &Group, term: SlotTerm) -> Result<Option<LockRecord>, Error> {
+async fn read(group: &GroupStore, term: SlotTerm) -> Result<Option<LockRecord>, Error> {
     group.locks.tries(OPERATOR_PATIENCE).send(|| group.locks.get(group.slot_key(term.slot))).await
 }
 
