@@ -19,8 +19,8 @@ use super::table_state::TableState;
 use crate::clock::Clock;
 use crate::error::{Error, Occupant};
 use crate::protocol::{
-    AllKeys, Client, Consistency, HeartbeatGroups, HolderTiming, Jitter, Moment, ObserveOutcome, ReadResult,
-    ReceivedAt, ReleaseOutcome, Renewal, RightOfWay, SentAt, Sweep, Ticket, lease_to_wait,
+    AllKeys, Client, Consistency, HeartbeatGroups, HeartbeatPriority, HolderTiming, Jitter, Moment, ObserveOutcome,
+    ReadResult, ReceivedAt, ReleaseOutcome, Renewal, SentAt, Sweep, Ticket, lease_to_wait,
 };
 use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem, Use};
 use crate::telemetry::Telemetry;
@@ -69,7 +69,7 @@ pub(crate) struct Context {
     pub(crate) key_sets: KeySets,
     campaigns: parking_lot::Mutex<Campaigns>,
     pub(super) heartbeat_groups: parking_lot::Mutex<HeartbeatGroups>,
-    pub(super) right_of_way: parking_lot::Mutex<RightOfWay>,
+    pub(super) heartbeat_priority: parking_lot::Mutex<HeartbeatPriority>,
     pub(super) sweeps: parking_lot::Mutex<BTreeMap<Key, Sweep>>,
     records: RecordCache,
     report: Mutex<Vec<(Key, ReleaseOutcome)>>,
@@ -141,7 +141,7 @@ impl Context {
             key_sets: KeySets::default(),
             campaigns: parking_lot::Mutex::default(),
             heartbeat_groups: parking_lot::Mutex::default(),
-            right_of_way: parking_lot::Mutex::default(),
+            heartbeat_priority: parking_lot::Mutex::default(),
             sweeps: parking_lot::Mutex::default(),
             report: Mutex::default(),
         }
@@ -209,8 +209,8 @@ impl Context {
     }
 
     /// A caller with a limit has begun to wait for `key`, but has no campaign yet.
-    pub(crate) fn ask_for_look(&self, key: &Key, began: Moment) {
-        self.as_client(key, |client| client.ask_for_look(began));
+    pub(crate) fn request_fresh_read(&self, key: &Key, began: Moment) {
+        self.as_client(key, |client| client.request_fresh_read(began));
     }
 
     /// Whether the lock is known to have been held during the call of such a caller.

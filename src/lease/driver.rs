@@ -271,7 +271,7 @@ impl LeaseDriver {
             match step {
                 Step::Send => {
                     let urgency = Urgency::of_next_write(&self.holder, self.rank, now);
-                    let allowed_from = self.context.right_of_way.lock().allows_from(urgency);
+                    let allowed_from = self.context.heartbeat_priority.lock().allows_from(urgency);
                     if now < allowed_from {
                         break Some(self.holder.held_up(now).min(allowed_from));
                     }
@@ -477,7 +477,7 @@ impl LeaseDriver {
         }
         if write.kind == WriteKind::Renew && error.kind() == ErrorKind::Throttled {
             let (misses, heartbeat) = (self.holder.misses(), self.holder.timing().heartbeat);
-            self.context.right_of_way.lock().throttled(self.rank, misses, heartbeat, now);
+            self.context.heartbeat_priority.lock().throttled(self.rank, misses, heartbeat, now);
         }
         // A write that was late has been reported already.
         if self.holder.misses() > misses || error.kind() != ErrorKind::Unavailable {

@@ -88,7 +88,7 @@ async fn admitted<'a>(
 ) -> Result<Option<SemaphorePermit<'a>>, Error> {
     let out_of_time = async {
         // The campaigns of earlier callers look at the records for this one too.
-        on_keeper(locks, set, move |context, keys| keys.iter().for_each(|key| context.ask_for_look(key, began)))
+        on_keeper(locks, set, move |context, keys| keys.iter().for_each(|key| context.request_fresh_read(key, began)))
             .await?;
         locks.pause(end.since(locks.context().clock.now())).await?;
         if were_held(locks, set, began).await? {

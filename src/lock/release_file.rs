@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::client::LockClient;
 use crate::error::Error;
 use crate::lease::{Context, CrashFile, ReleaseFile, StoredRelease};
-use crate::protocol::{Moment, ReleaseOutcome, Succession, SuccessionStep, Urgency};
+use crate::protocol::{CrashRecovery, CrashRecoveryStep, Moment, ReleaseOutcome, Urgency};
 use crate::store::{Key, Written};
 use crate::telemetry::Event;
 
@@ -45,28 +45,28 @@ impl LockClient {
             return Moment::default();
         }
         let clock = self.context().clock;
-        let mut succession = Succession::new(clock.now());
+        let mut recovery = CrashRecovery::new(clock.now());
         let (mut release, mut claims_from) = (None, Moment::default());
         loop {
-            match succession.step(clock.now()) {
-                SuccessionStep::Lock => match file.succeed(self.timing(), clock.now()) {
+            match recovery.step(clock.now()) {
+                CrashRecoveryStep::Lock => match file.succeed(self.timing(), clock.now()) {
                     Some(left) => {
                         let (own, releases_at) = left.release.filter(|(release, _)| is_own(&release.key)).unzip();
-                        succession.locked(releases_at, self.timing().lease(), clock.now());
+                        recovery.locked(releases_at, self.timing().lease(), clock.now());
                         release = own;
                         claims_from = left.claims_from;
                     }
-                    None => succession.locked_out(clock.now()),
+                    None => recovery.locked_out(clock.now()),
                 },
-                SuccessionStep::Wait(until) => {
+                CrashRecoveryStep::Wait(until) => {
                     if self.pause(until.since(clock.now())).await.is_err() {
                         // The keeper has ended, which the campaign reports.
                         return claims_from;
                     }
                 }
-                SuccessionStep::Release => break,
-                SuccessionStep::Campaign => return claims_from,
-                SuccessionStep::FileIsShared => {
+                CrashRecoveryStep::Release => break,
+                CrashRecoveryStep::Campaign => return claims_from,
+                CrashRecoveryStep::FileIsShared => {
                     let why =
                         "another process has the crash file, so this one releases nothing: give each replica its own";
                     self.context().telemetry.send(Event::Advice { name: name.into(), why });

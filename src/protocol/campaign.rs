@@ -15,7 +15,7 @@
 //!
 //! Each step of a waiting request asks these in order, and the first that has an answer decides:
 //!
-//! 1. [`Patience`]: is the caller's time over, or does a try pause before its retry?
+//! 1. [`WaitDeadline`]: is the caller's time over, or does a try pause before its retry?
 //! 2. [`Waiter`]: does another caller of this client go first? Then this one sends nothing.
 //! 3. [`Candidate`]: is the record claimed now, read now, or later? It gets the times of early reads, and of the turns
 //!    that are left to other clients, from [`Contention`](super::pacing::Contention).
@@ -37,7 +37,7 @@ use super::follower::{Claimable, MAX_TOKEN, ObserveOutcome, Verdict};
 use super::holder::{Holder, Phase};
 use super::instructions::CandidateNames;
 use super::invariant::invariant;
-use super::pacing::{Patience, Position, Seen, Ticket, WaitPolicy, Waiter};
+use super::pacing::{ObservedLock, QueuePosition, Ticket, WaitDeadline, WaitPolicy, Waiter};
 use super::releases::Offer;
 use super::types::{Consistency, Moment, SentAt, Version};
 
@@ -93,16 +93,16 @@ pub(crate) struct Campaign<E> {
     policy: CampaignPolicy,
     stage: Stage,
     candidate: Candidate,
-    patience: Patience,
+    wait_deadline: WaitDeadline,
     /// Only callers that wait for their turn at a lock have one.
     waiter: Option<Waiter>,
     /// A read or a claim has ended, with or without an answer. Until then the client's knowledge may be outdated.
     has_read: bool,
-    /// The read in flight is a [look](super::pacing::Looks).
-    is_looking: bool,
+    /// The read in flight is a [fresh read](super::pacing::FreshReads).
+    is_fresh_read: bool,
     /// The [`Choice`](super::Choice) of its caller counts its claim as promising.
     pub(super) is_counted_by_choice: bool,
-    /// The client knows nothing of this lock, so the first response counts for [`NewKeys`](super::pacing::NewKeys).
+    /// The client knows nothing of this lock, so the first response counts for [`OptimisticClaims`](super::pacing::OptimisticClaims).
     is_new_key: bool,
     /// Of the latest request.
     last_failure: Option<Failure<E>>,
@@ -125,23 +125,23 @@ impl<E: RequestError> Campaign<E> {
         let may_create = lock.creation == Creation::Allowed;
         let is_new_key = lock.takes_turns && may_create && !policy.deletes && client.key.observation.is_unknown();
         let create_first =
-            if is_new_key { client.all_keys.new_keys.are_likely() } else { may_create && policy.deletes };
+            if is_new_key { client.all_keys.optimistic_claims.are_enabled() } else { may_create && policy.deletes };
         let probes = matches!(policy.goal, Goal::Election { may_lead: true, .. }) && !client.key.may_claim;
         // The SDK repeats a throttled request too. With its pauses, a try still fails within one operation timeout.
         let retries_until = client.now.after(policy.timing.late / 2);
         let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
-        let mut patience = Patience::new(policy.wait, lock.takeover, retries_until);
+        let mut wait_deadline = WaitDeadline::new(policy.wait, lock.takeover, retries_until);
         // A caller with a choice gives the other locks a head start. If the guess is wrong, that is all that it costs.
         let seems_sick = lock.choices > 1 && client.key.has_failed_claim;
         if seems_sick {
-            patience.pause_first(policy.attempt_timeout / 4, client.now);
+            wait_deadline.pause_first(policy.attempt_timeout / 4, client.now);
         }
         Self {
             stage: if seems_sick { Stage::HeldBack } else { Stage::Following },
             candidate: policy.candidate(create_first),
-            waiter: queues.then(|| Waiter::join(patience.end(), client)),
-            patience,
-            is_looking: false,
+            waiter: queues.then(|| Waiter::join(wait_deadline.end(), client)),
+            wait_deadline,
+            is_fresh_read: false,
             is_counted_by_choice: false,
             has_read: false,
             is_new_key,
@@ -175,7 +175,7 @@ impl<E: RequestError> Campaign<E> {
 
     /// When the caller's time is over. Each step may move it.
     pub(crate) fn deadline(&self) -> Option<Moment> {
-        self.patience.end()
+        self.wait_deadline.end()
     }
 
     /// Whether a claim has begun that was neither refused nor taken back for another try.
@@ -206,8 +206,8 @@ impl<E: RequestError> Campaign<E> {
             }
         };
         if let CampaignStep::Read { consistency, .. } = &mut step {
-            self.is_looking = client.key.looks.are_wanted() && self.policy.lock().takes_turns;
-            if self.is_looking {
+            self.is_fresh_read = client.key.fresh_reads.are_wanted() && self.policy.lock().takes_turns;
+            if self.is_fresh_read {
                 *consistency = Consistency::Strong;
             }
         }
@@ -247,13 +247,13 @@ impl<E: RequestError> Campaign<E> {
         if let Some(wait) = self.awaits_own_release(client) {
             return Some(wait);
         }
-        if let Some(until) = self.patience.pauses_until(client.now) {
+        if let Some(until) = self.wait_deadline.pauses_until(client.now) {
             return Some(CampaignStep::Wait(Some(until)));
         }
         let wakes_at = match self.position(client) {
-            Position::Head => return self.step_as_head(client, conditions),
-            Position::Behind => None,
-            Position::BehindOwnHolder(until) => Some(until),
+            QueuePosition::Head => return self.step_as_head(client, conditions),
+            QueuePosition::Behind => None,
+            QueuePosition::BehindOwnHolder(until) => Some(until),
         };
         if self.begin_wait() {
             // From now on the reads of others count for this caller, and the latest one may answer it already.
@@ -272,11 +272,11 @@ impl<E: RequestError> Campaign<E> {
         // While requests fail, later callers get that failure, and add no load.
         let is_failing = self.last_failure.is_some() || self.claim_failure.is_some();
         if let Some(waiter) = self.waiter.as_mut().filter(|_| !is_failing) {
-            if is_free && waiter.leaves_free_lock(end, client) {
+            if is_free && waiter.yields_free_lock(end, client) {
                 self.stage = Stage::Following;
                 return None;
             }
-            if !is_free && matches!(next, Next::Wait(_)) && waiter.looks_for_other(client) {
+            if !is_free && matches!(next, Next::Wait(_)) && waiter.reads_for_other(client) {
                 next = Next::Read(Consistency::Strong);
             }
         }
@@ -301,16 +301,16 @@ impl<E: RequestError> Campaign<E> {
         matches!(client.key.observation.verdict(client.now, self.policy.absence()), Verdict::Free { .. })
     }
 
-    /// What the response to a look has shown.
-    fn seen(&self, client: &Client<'_, E>) -> Seen {
-        if self.is_free(client) { Seen::Free(client.key.observation.turn_number()) } else { Seen::Held }
+    /// What the response to a fresh read has shown.
+    fn seen(&self, client: &Client<'_, E>) -> ObservedLock {
+        if self.is_free(client) { ObservedLock::Free(client.key.observation.turn_number()) } else { ObservedLock::Held }
     }
 
     /// Does what the candidate asks for.
     fn follow(&mut self, next: Next, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> CampaignStep<E> {
         let was_held_back = self.stage == Stage::HeldBack;
         self.stage = if matches!(next, Next::Claim(_)) { Stage::Preparing } else { Stage::Following };
-        let is_try = self.patience.is_try();
+        let is_try = self.wait_deadline.is_try();
         match next {
             Next::Claim(_) if conditions.is_held_back => {
                 self.stage = Stage::HeldBack;
@@ -321,7 +321,7 @@ impl<E: RequestError> Campaign<E> {
             Next::Claim(claimable) => self.prepare(claimable, client, conditions),
             Next::Read(_) | Next::Wait(_) if is_try && self.has_read => {
                 if self.tries_again(client) {
-                    return CampaignStep::Wait(self.patience.pauses_until(client.now));
+                    return CampaignStep::Wait(self.wait_deadline.pauses_until(client.now));
                 }
                 // Another caller's read has overtaken this one, and contradicts it.
                 let is_doubtful = self.last_failure.is_none() && client.key.observation.is_doubtful();
@@ -349,7 +349,7 @@ impl<E: RequestError> Campaign<E> {
     /// release, as long as for a request.
     fn awaits_own_release(&mut self, client: &Client<'_, E>) -> Option<CampaignStep<E>> {
         let releases = &client.key.releases;
-        if releases.running == 0 || !self.patience.is_try() {
+        if releases.running == 0 || !self.wait_deadline.is_try() {
             return None;
         }
         let limit = client.now.after(self.policy.timing.late);
@@ -365,7 +365,7 @@ impl<E: RequestError> Campaign<E> {
     fn tries_again(&mut self, client: &Client<'_, E>) -> bool {
         let is_throttled =
             matches!(&self.last_failure, Some(Failure::Request(error)) if error.class() == ClaimFailure::Throttled);
-        let again = is_throttled && self.patience.plan_retry(client.now, client.random.backoff());
+        let again = is_throttled && self.wait_deadline.plan_retry(client.now, client.random.backoff());
         if again {
             // The retry sets the pace, so the backoff of the last candidate must not count too.
             self.candidate = self.policy.candidate(false);
@@ -378,8 +378,8 @@ impl<E: RequestError> Campaign<E> {
 
     /// The end of the wait, if the caller is to be answered without a claim.
     fn answer(&mut self, client: &Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
-        let is_current = self.patience.watches() && self.knows_record(client);
-        if self.patience.watch(
+        let is_current = self.wait_deadline.watches() && self.knows_record(client);
+        if self.wait_deadline.watch(
             &client.key.observation,
             is_current,
             self.policy.timing.validity,
@@ -398,7 +398,7 @@ impl<E: RequestError> Campaign<E> {
         if let Some(failure) = self.last_failure.take_if(|failure| !failure.is_transient()) {
             return Some(CampaignStep::Fail(failure));
         }
-        if self.patience.is_over(client.now) {
+        if self.wait_deadline.is_over(client.now) {
             let failure = self.last_failure.take().or_else(|| self.claim_failure.take());
             return Some(CampaignStep::Fail(failure.unwrap_or_else(|| self.timed_out(client))));
         }
@@ -437,10 +437,10 @@ impl<E: RequestError> Campaign<E> {
     fn read(&self, consistency: Consistency) -> CampaignStep<E> {
         // A try needs to know whether the lock is held now, and a caller that must not create the record whether it
         // exists now.
-        let is_strong = self.patience.is_try() || self.policy.lock().creation == Creation::Refused;
+        let is_strong = self.wait_deadline.is_try() || self.policy.lock().creation == Creation::Refused;
         CampaignStep::Read {
             consistency: if is_strong { Consistency::Strong } else { consistency },
-            within: self.patience.is_try().then_some(self.policy.timing.late),
+            within: self.wait_deadline.is_try().then_some(self.policy.timing.late),
         }
     }
 
@@ -453,9 +453,9 @@ impl<E: RequestError> Campaign<E> {
         client: &mut Client<'_, E>,
     ) {
         self.note_response(is_absent, client);
-        if std::mem::take(&mut self.is_looking) {
-            let seen = if obstacle.is_some() { Seen::Nothing } else { self.seen(client) };
-            client.key.looks.taken(sent.0, seen);
+        if std::mem::take(&mut self.is_fresh_read) {
+            let seen = if obstacle.is_some() { ObservedLock::Nothing } else { self.seen(client) };
+            client.key.fresh_reads.on_result(sent.0, seen);
         }
         self.last_failure = obstacle.map(Failure::Request);
         if client.key.observation.held_until() > Some(client.now) {
@@ -467,8 +467,8 @@ impl<E: RequestError> Campaign<E> {
 
     pub(crate) fn read_failed(&mut self, error: E, client: &mut Client<'_, E>) {
         self.note_response(false, client);
-        if std::mem::take(&mut self.is_looking) {
-            client.key.looks.taken(client.now, Seen::Nothing);
+        if std::mem::take(&mut self.is_fresh_read) {
+            client.key.fresh_reads.on_result(client.now, ObservedLock::Nothing);
         }
         self.failed(Failure::Request(error), client);
     }
@@ -494,7 +494,7 @@ impl<E: RequestError> Campaign<E> {
     fn note_response(&mut self, is_absent: bool, client: &mut Client<'_, E>) {
         self.has_read = true;
         if std::mem::take(&mut self.is_new_key) {
-            client.all_keys.new_keys.found(is_absent);
+            client.all_keys.optimistic_claims.found(is_absent);
             self.candidate.read_first();
         }
     }
@@ -530,7 +530,9 @@ impl<E: RequestError> Campaign<E> {
         }
         let unusable = match &conditions.table {
             // R14: the table is checked before the first claim, as soon as the store answers.
-            Table::Unchecked if is_confirmed => return CampaignStep::CheckTable { is_try: self.patience.is_try() },
+            Table::Unchecked if is_confirmed => {
+                return CampaignStep::CheckTable { is_try: self.wait_deadline.is_try() };
+            }
             Table::Unchecked => return self.read(Consistency::Eventual),
             Table::Usable => None,
             Table::Unusable(error) => Some(error),
@@ -659,7 +661,7 @@ impl<E: RequestError> Campaign<E> {
             Stage::Claiming { began, seen, .. } => match holder.phase() {
                 Phase::Claiming => self.go_on(holder, client, |this, client| this.cut_short(began, client)),
                 Phase::Holding if self.policy.tokens == Tokens::FenceRecord => {
-                    self.patience.limit_try(client.now.after(self.policy.timing.late));
+                    self.wait_deadline.limit_try(client.now.after(self.policy.timing.late));
                     self.stage = Stage::Sealing { began };
                     ClaimStep::Seal { seen }
                 }
@@ -700,7 +702,7 @@ impl<E: RequestError> Campaign<E> {
         client: &mut Client<'_, E>,
         out_of_time: impl FnOnce(&mut Self, &Client<'_, E>) -> Failure<E>,
     ) -> ClaimStep<E> {
-        let failure = match (client.is_closing, self.patience.is_over(client.now)) {
+        let failure = match (client.is_closing, self.wait_deadline.is_over(client.now)) {
             (true, _) => Failure::ShutDown,
             (false, true) => out_of_time(self, client),
             (false, false) => return ClaimStep::Drive,
@@ -729,7 +731,7 @@ impl<E: RequestError> Campaign<E> {
         }
         self.note_response(false, client);
         self.candidate.claim_failed(error.class(), client.now, client.random.backoff());
-        let tries = if self.patience.is_try() { 1 } else { CLAIM_TRIES };
+        let tries = if self.wait_deadline.is_try() { 1 } else { CLAIM_TRIES };
         // A claim that the store has rejected is not repeated by its holder: the next one follows after the backoff.
         let is_spent = error.is_rejection() || holder.misses() >= tries;
         let failure = Failure::Request(error);
@@ -767,7 +769,7 @@ impl<E: RequestError> Campaign<E> {
     fn hand_out(&mut self, began: Moment, client: &mut Client<'_, E>) -> ClaimStep<E> {
         client.key.may_claim = true;
         client.key.has_failed_claim = false;
-        client.key.looks.taken(client.now, Seen::Held);
+        client.key.fresh_reads.on_result(client.now, ObservedLock::Held);
         if !self.policy.is_election() {
             let KnownKey { observation, contention, .. } = client.key;
             contention.won(observation, began, client.now, self.policy.poll, client.random.contention());
@@ -793,7 +795,7 @@ impl<E: RequestError> Campaign<E> {
         if is_refused {
             client.key.has_failed_claim = false;
             let seen = self.seen(client);
-            client.key.looks.taken(began, seen);
+            client.key.fresh_reads.on_result(began, seen);
         }
         if is_refused && was_guess {
             // A wrong guess is no lost race: the campaign begins as for any record that the client has seen.
@@ -855,12 +857,12 @@ impl<E: RequestError> Campaign<E> {
         // Before `tries_again`, which forgets the failure.
         let needs_operator = self.last_failure.as_ref().is_some_and(|failure| !failure.is_transient());
         // A try has one claim. It gets another only if the first was throttled, and is known to have left nothing behind.
-        let is_try_over = self.patience.is_try() && !(is_released && self.tries_again(client));
+        let is_try_over = self.wait_deadline.is_try() && !(is_released && self.tries_again(client));
         let may_claim_again = !is_try_over && !needs_operator;
         if may_claim_again && is_released {
             return self.try_again(setback, client);
         }
-        let caller_has_time = !client.is_closing && !self.patience.is_over(client.now);
+        let caller_has_time = !client.is_closing && !self.wait_deadline.is_over(client.now);
         if may_claim_again && caller_has_time {
             return ClaimStep::Drive;
         }

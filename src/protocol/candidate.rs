@@ -6,7 +6,7 @@ use super::end_reason::EndReason;
 use super::failure::ClaimFailure;
 use super::follower::{Absence, Claimable, Observation, ObserveOutcome, Verdict};
 use super::instructions::{CandidateNames, yields_for};
-use super::pacing::{EarlyReads, PollSchedule, WorkFailures, all_poll_within};
+use super::pacing::{EarlyReadLimiter, PollSchedule, WorkFailures, all_poll_within};
 use super::retry::Backoff;
 use super::types::{Consistency, HolderTiming, Moment, SentAt, Version};
 
@@ -151,7 +151,13 @@ impl Candidate {
 
     /// The waiter of a lock reads at `wanted` already, as far as `budget` allows. R13: it does not after a failure, nor
     /// where it waits for an operator.
-    pub(crate) fn read_early(&mut self, known: &Observation, wanted: Moment, budget: &mut EarlyReads, now: Moment) {
+    pub(crate) fn read_early(
+        &mut self,
+        known: &Observation,
+        wanted: Moment,
+        budget: &mut EarlyReadLimiter,
+        now: Moment,
+    ) {
         let needs_operator = known.is_paused() || matches!(known.verdict(now, self.absence), Verdict::Blocked(_));
         let is_failing = self.failures > 0 || self.claims_fail(now);
         let waits = known.held_until() > Some(now) || now < self.claim_backoff.not_before;

@@ -2,7 +2,7 @@
 
 use super::failure::Failure;
 use super::follower::Observation;
-use super::pacing::{Contention, EarlyReads, Looks, NewKeys, Queue, Seen, Tickets};
+use super::pacing::{Contention, EarlyReadLimiter, FreshReads, ObservedLock, OptimisticClaims, Queue, Tickets};
 use super::releases::Releases;
 use super::retry::Jitter;
 use super::types::Moment;
@@ -16,7 +16,7 @@ pub(crate) struct KnownKey<E> {
     pub(super) contention: Contention,
     pub(super) queue: Queue<Failure<E>>,
     pub(super) releases: Releases,
-    pub(super) looks: Looks,
+    pub(super) fresh_reads: FreshReads,
     /// The latest claim of this client has failed or was late. The key's partition may be sick.
     pub(super) has_failed_claim: bool,
 }
@@ -29,7 +29,7 @@ impl<E> Default for KnownKey<E> {
             contention: Contention::default(),
             queue: Queue::EMPTY,
             releases: Releases::default(),
-            looks: Looks::default(),
+            fresh_reads: FreshReads::default(),
             has_failed_claim: false,
         }
     }
@@ -51,8 +51,8 @@ impl<E> KnownKey<E> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct AllKeys {
     pub(crate) tickets: Tickets,
-    pub(crate) new_keys: NewKeys,
-    pub(super) early_reads: EarlyReads,
+    pub(crate) optimistic_claims: OptimisticClaims,
+    pub(super) early_reads: EarlyReadLimiter,
 }
 
 /// The client of a campaign, at the moment of one input.
@@ -68,11 +68,11 @@ pub(crate) struct Client<'a, E> {
 }
 
 impl<E> Client<'_, E> {
-    /// A call with a limit has begun at this moment. The head of the queue then [looks](Looks) at the record for it.
-    pub(crate) fn ask_for_look(&mut self, began: Moment) {
-        self.key.looks.ask(began);
+    /// A call with a limit has begun at this moment. The head of the queue then sends a [fresh read](FreshReads).
+    pub(crate) fn request_fresh_read(&mut self, began: Moment) {
+        self.key.fresh_reads.request(began);
         if self.holds_lock() {
-            self.key.looks.taken(self.now, Seen::Held);
+            self.key.fresh_reads.on_result(self.now, ObservedLock::Held);
         } else {
             self.key.queue.wake_head(&mut self.all_keys.tickets);
         }
@@ -80,7 +80,7 @@ impl<E> Client<'_, E> {
 
     /// Whether the lock is known to have been held during such a call.
     pub(crate) fn was_held_since(&self, began: Moment) -> bool {
-        self.key.looks.was_held_since(began)
+        self.key.fresh_reads.was_held_since(began)
     }
 
     /// A release that is on its way may have been applied.

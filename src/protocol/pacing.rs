@@ -6,32 +6,33 @@
 //!
 //! `docs/internals/pacing.md` lists each rule with its gain, its limit and its test.
 
-mod bulk;
 mod contention;
+mod crash_recovery;
 mod fitness;
-mod looks;
+mod fresh_reads;
+mod heartbeat_groups;
+mod heartbeat_priority;
 mod open_turns;
-mod patience;
+mod optimistic_claims;
 mod poll_schedule;
 mod queue;
-mod recent;
-mod renewal_phase;
+mod renewal_schedule;
 mod resends;
-mod right_of_way;
 mod sockets;
-mod succession;
 mod urgency;
 mod version_time;
+mod wait_deadline;
 mod waiter;
+mod windowed_max;
 mod work_failures;
 
-pub(crate) use bulk::HeartbeatGroups;
-pub(super) use bulk::NewKeys;
-pub(super) use contention::{Contention, EarlyReads};
+pub(super) use contention::{Contention, EarlyReadLimiter};
+pub(crate) use crash_recovery::{CrashRecovery, CrashRecoveryStep};
 pub(crate) use fitness::{Fitness, FitnessChecks};
-pub(super) use looks::{Looks, Seen};
-pub(super) use patience::Patience;
-pub(crate) use patience::{Takeover, WaitPolicy};
+pub(super) use fresh_reads::{FreshReads, ObservedLock};
+pub(crate) use heartbeat_groups::HeartbeatGroups;
+pub(crate) use heartbeat_priority::HeartbeatPriority;
+pub(super) use optimistic_claims::OptimisticClaims;
 pub(super) use poll_schedule::PollSchedule;
 pub(crate) use poll_schedule::{MOST_PAUSE, all_poll_within};
 #[allow(unused_imports, reason = "the simulator checks the order of a queue by it")]
@@ -39,14 +40,14 @@ pub(crate) use queue::OVERLOADED_AFTER;
 pub(crate) use queue::Ticket;
 pub(super) use queue::{Queue, Tickets};
 #[allow(unused_imports, reason = "the simulator measures delays itself")]
-pub(crate) use resends::Delays;
-pub(crate) use resends::Resends;
-pub(crate) use right_of_way::RightOfWay;
-pub(crate) use sockets::{Limits, Socket, SocketState, Sockets};
-pub(crate) use succession::{Succession, SuccessionStep};
+pub(crate) use resends::RecentLatencies;
+pub(crate) use resends::ResendSchedule;
+pub(crate) use sockets::{Socket, SocketLimits, SocketState, Sockets};
 pub(crate) use urgency::{Rank, Urgency};
 #[allow(unused_imports, reason = "only the feature `shards` names it from here")]
 pub(crate) use version_time::looks_alive;
 pub(crate) use version_time::written_at;
-pub(super) use waiter::{Position, Waiter};
+pub(super) use wait_deadline::WaitDeadline;
+pub(crate) use wait_deadline::{Takeover, WaitPolicy};
+pub(super) use waiter::{QueuePosition, Waiter};
 pub(crate) use work_failures::WorkFailures;

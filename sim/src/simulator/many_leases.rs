@@ -9,8 +9,8 @@ use fastrand::Rng;
 use super::Queue;
 use crate::client::claimable;
 use crate::protocol::{
-    Holder, Limits, Moment, ObservedRecord, Phase, Plan, Rank, ReadResult, Renewal, Resends, Response, RightOfWay,
-    SentAt, Socket, SocketState, Sockets, Step, Urgency, Version, Write, Writer,
+    HeartbeatPriority, Holder, Moment, ObservedRecord, Phase, Plan, Rank, ReadResult, Renewal, ResendSchedule,
+    Response, SentAt, Socket, SocketLimits, SocketState, Sockets, Step, Urgency, Version, Write, Writer,
 };
 use crate::timing::Timing;
 
@@ -50,7 +50,7 @@ enum Event {
 /// A write, or the read of a holder whose writes had no clear result.
 struct Request {
     write: Option<Write>,
-    resends: Resends,
+    resends: ResendSchedule,
     first: Socket,
     attempts: Vec<Socket>,
 }
@@ -74,7 +74,7 @@ pub(super) struct ManyLeases {
     leases: Vec<Lease>,
     sockets: Sockets,
     owners: BTreeMap<Socket, usize>,
-    right_of_way: RightOfWay,
+    heartbeat_priority: HeartbeatPriority,
     capacity: (f64, Moment),
     versions: u64,
     steady_writes: u32,
@@ -101,8 +101,8 @@ impl ManyLeases {
             Lease { holder, version, requests: Vec::new(), waiting: None, timer: claimed }
         };
         let leases = (0..=conditions.locks).map(lease).collect();
-        let (now, owners, right_of_way) = Default::default();
-        let (sockets, capacity) = (Sockets::new(Limits::LEASES, timing.attempt_timeout()), (0.0, now));
+        let (now, owners, heartbeat_priority) = Default::default();
+        let (sockets, capacity) = (Sockets::new(SocketLimits::LEASES, timing.attempt_timeout()), (0.0, now));
         let (versions, steady_writes, open) = (0, 0, 0);
         Self {
             conditions,
@@ -113,7 +113,7 @@ impl ManyLeases {
             leases,
             sockets,
             owners,
-            right_of_way,
+            heartbeat_priority,
             capacity,
             versions,
             steady_writes,
@@ -184,7 +184,7 @@ impl ManyLeases {
         loop {
             let lease = &mut self.leases[index];
             let (step, urgency) = (lease.holder.poll(now), Urgency::of_next_write(&lease.holder, rank(index), now));
-            let allowed_from = self.right_of_way.allows_from(urgency);
+            let allowed_from = self.heartbeat_priority.allows_from(urgency);
             let until = match step {
                 Step::Wait(until) => Some(until),
                 Step::Idle => Some(Moment::NEVER),
@@ -214,8 +214,13 @@ impl ManyLeases {
             if write.is_none() {
                 lease.holder.begin_read();
             }
-            let resends =
-                Resends::new(urgency, now, first.lease_ends(), self.timing.attempt_timeout(), self.sockets.delays());
+            let resends = ResendSchedule::new(
+                urgency,
+                now,
+                first.lease_ends(),
+                self.timing.attempt_timeout(),
+                self.sockets.delays(),
+            );
             let mut request = Request { write, resends, first, attempts: Vec::new() };
             self.attempt(index, first, &mut request);
             self.leases[index].requests.push(request);
@@ -288,7 +293,7 @@ impl ManyLeases {
             None => holder.on_read(None, now, jitter),
         }
         if is_throttled {
-            self.right_of_way.throttled(rank(index), holder.misses(), self.timing.heartbeat(), now);
+            self.heartbeat_priority.throttled(rank(index), holder.misses(), self.timing.heartbeat(), now);
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::client::{Failed, Memory};
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Campaign, Consistency, EndReason, FitnessChecks, Holder, LockRelease, Moment, ObserveOutcome, Sealing, SentAt,
-    Succession, Term, Version, Work, Write,
+    Campaign, Consistency, CrashRecovery, EndReason, FitnessChecks, Holder, LockRelease, Moment, ObserveOutcome,
+    Sealing, SentAt, Term, Version, Work, Write,
 };
 use crate::timing::Timing;
 
@@ -222,7 +222,7 @@ pub(crate) struct LastTerm {
 /// How far a process is with what precedes its first campaign.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Start {
-    Succeeding(Succession),
+    Succeeding(CrashRecovery),
     /// It campaigns, and repeats its check of fitness at `due`.
     Checking {
         checks: FitnessChecks,

@@ -443,9 +443,9 @@ impl World {
 
     fn restart(&mut self, index: usize) {
         // The first client of a lock has found so many keys new that it claims this one without a read.
-        let new_keys = &mut self.nodes[index].memory.all_keys.new_keys;
-        while index == 0 && !new_keys.are_likely() {
-            new_keys.found(true);
+        let optimistic_claims = &mut self.nodes[index].memory.all_keys.optimistic_claims;
+        while index == 0 && !optimistic_claims.are_enabled() {
+            optimistic_claims.found(true);
         }
         if self.scenario.prepares {
             self.begin_start(index);

@@ -3,13 +3,15 @@
 use super::{Campaign, Reentry};
 use crate::protocol::client::Client;
 use crate::protocol::failure::{Failure, RequestError};
-use crate::protocol::pacing::{Position, Waiter};
+use crate::protocol::pacing::{QueuePosition, Waiter};
 use crate::protocol::types::Moment;
 
 impl<E: RequestError> Campaign<E> {
-    pub(super) fn position(&self, client: &mut Client<'_, E>) -> Position {
-        let wants_news = self.policy.lock().reentry == Reentry::Allowed || self.patience.watches();
-        self.waiter.as_ref().map_or(Position::Head, |waiter| waiter.position(self.policy.period(), wants_news, client))
+    pub(super) fn position(&self, client: &mut Client<'_, E>) -> QueuePosition {
+        let wants_news = self.policy.lock().reentry == Reentry::Allowed || self.wait_deadline.watches();
+        self.waiter
+            .as_ref()
+            .map_or(QueuePosition::Head, |waiter| waiter.position(self.policy.period(), wants_news, client))
     }
 
     pub(super) fn has_waited(&self) -> bool {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::renewal_phase::Schedule;
+use super::renewal_schedule::RenewalSchedule;
 use crate::protocol::types::{Moment, ObservedRecord, Plan, SentAt};
 
 /// The longest pause between two reads, or a poll period if that is longer, however rarely the holder renews. Followers
@@ -41,7 +41,7 @@ pub(crate) struct PollSchedule {
     poll: Duration,
     /// `None` where the record is polled at a fixed period.
     read_budget: Option<ReadBudget>,
-    schedule: Option<Schedule>,
+    schedule: Option<RenewalSchedule>,
     release: Option<AnnouncedRelease>,
     /// The next read is early, or for an announced release. Such reads have their own limit and leave the budget for
     /// finding the next leader's schedule.
@@ -102,9 +102,9 @@ impl PollSchedule {
         // A heartbeat as long as the lease would let the lease expire, so it is no schedule.
         let usable = |found: &ObservedRecord| found.plan.heartbeat.filter(|heartbeat| *heartbeat < found.lease);
         let of = held.filter(|_| self.read_budget.is_some()).and_then(|(found, _)| Some((found.token, usable(found)?)));
-        let is_another = self.schedule.as_ref().map(Schedule::of) != of;
+        let is_another = self.schedule.as_ref().map(RenewalSchedule::of) != of;
         if is_another {
-            self.schedule = of.map(|(token, heartbeat)| Schedule::new(token, heartbeat, self.poll));
+            self.schedule = of.map(|(token, heartbeat)| RenewalSchedule::new(token, heartbeat, self.poll));
         }
         // A new version was written since the last read, and mostly on schedule. What the first read shows may be
         // older.

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::recent::Longest;
+use super::windowed_max::WindowedMax;
 use crate::protocol::types::Moment;
 
 /// A queue is overloaded once so many callers have given up.
@@ -43,7 +43,7 @@ impl Tickets {
 
 /// How the latest request of a waiter has ended. It tells the others why their time was not enough.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Progress<F> {
+pub(crate) enum RequestOutcome<F> {
     Answered(Moment),
     Failed(F),
 }
@@ -57,21 +57,21 @@ pub(crate) struct Queue<F>(
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Waiters<F> {
-    all: BTreeMap<Ticket, Place>,
+    all: BTreeMap<Ticket, QueueEntry>,
     head: Ticket,
     /// The head has got that role for its lack of time, and keeps it until its request has ended.
-    is_head_hurried: bool,
+    is_head_urgent: bool,
     /// Those that the next news wake. All others sleep until they are the head, so a long queue costs no time.
     listening: BTreeSet<Ticket>,
-    progress: Option<Progress<F>>,
+    last_outcome: Option<RequestOutcome<F>>,
     gave_up: u8,
     /// How long those have waited that gave up.
-    patience: Longest,
+    abandoned_waits: WindowedMax,
     served_in_a_row: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Place {
+struct QueueEntry {
     arrived: Moment,
     /// When its caller gives up. [`Moment::NEVER`] if it has set no limit.
     end: Moment,
@@ -93,38 +93,38 @@ impl<F> Queue<F> {
         let empty = || Waiters {
             all: BTreeMap::new(),
             head: ticket,
-            is_head_hurried: false,
+            is_head_urgent: false,
             listening: BTreeSet::new(),
-            progress: None,
+            last_outcome: None,
             gave_up: 0,
-            patience: Longest::default(),
+            abandoned_waits: WindowedMax::default(),
             served_in_a_row: 0,
         };
         self.0
             .get_or_insert_with(|| Box::new(empty()))
             .all
-            .insert(ticket, Place { arrived: now, end, is_aside: false });
+            .insert(ticket, QueueEntry { arrived: now, end, is_aside: false });
         ticket
     }
 
     /// If this waiter was the head, the earliest one takes its place and is woken.
     pub(crate) fn leave(&mut self, ticket: Ticket, is_served: bool, tickets: &mut Tickets, now: Moment) {
         let Some(waiters) = &mut self.0 else { return };
-        let Some(Place { arrived, .. }) = waiters.all.remove(&ticket) else { return };
+        let Some(QueueEntry { arrived, .. }) = waiters.all.remove(&ticket) else { return };
         waiters.listening.remove(&ticket);
         if !is_served {
             waiters.gave_up = waiters.gave_up.saturating_add(1);
             waiters.served_in_a_row = 0;
-            waiters.patience.add(now.since(arrived));
+            waiters.abandoned_waits.add(now.since(arrived));
         } else if waiters.served_in_a_row < RELIEVED_AFTER {
             waiters.served_in_a_row += 1;
         } else {
             waiters.gave_up = 0;
-            waiters.patience = Longest::default();
+            waiters.abandoned_waits = WindowedMax::default();
         }
         match waiters.all.first_key_value() {
             Some((&first, _)) if waiters.head == ticket => {
-                let earliest = waiters.present().next().map_or(first, |(earliest, _)| earliest);
+                let earliest = waiters.available().next().map_or(first, |(earliest, _)| earliest);
                 waiters.make_head(earliest, tickets);
             }
             Some(_) => {}
@@ -144,31 +144,31 @@ impl<F> Queue<F> {
     /// likely to give up soon.
     pub(crate) fn replace_head(&mut self, tickets: &mut Tickets, now: Moment) -> bool {
         let Some(waiters) = self.0.as_mut().filter(|waiters| waiters.gave_up >= OVERLOADED_AFTER) else { return false };
-        let Some(next) = waiters.better_head(now).filter(|_| !waiters.is_head_hurried) else { return false };
+        let Some(next) = waiters.better_head(now).filter(|_| !waiters.is_head_urgent) else { return false };
         waiters.make_head(next, tickets);
         true
     }
 
     /// The waiter with the earliest limit among the latest arrivals, and that limit.
-    pub(crate) fn most_hurried(&self, is_recent: impl Fn(Moment) -> bool) -> Option<(Ticket, Moment)> {
-        let recent = self.0.as_ref()?.present().rev().take_while(|(_, place)| is_recent(place.arrived));
-        let limits = recent.filter(|(_, place)| place.end != Moment::NEVER).map(|(ticket, place)| (ticket, place.end));
+    pub(crate) fn most_urgent(&self, is_recent: impl Fn(Moment) -> bool) -> Option<(Ticket, Moment)> {
+        let recent = self.0.as_ref()?.available().rev().take_while(|(_, entry)| is_recent(entry.arrived));
+        let limits = recent.filter(|(_, entry)| entry.end != Moment::NEVER).map(|(ticket, entry)| (ticket, entry.end));
         limits.min_by_key(|(ticket, end)| (*end, *ticket))
     }
 
     /// The head leaves a free lock to this waiter.
-    pub(crate) fn hurry(&mut self, ticket: Ticket, tickets: &mut Tickets) {
+    pub(crate) fn promote_urgent(&mut self, ticket: Ticket, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.make_head(ticket, tickets);
-            waiters.is_head_hurried = true;
+            waiters.is_head_urgent = true;
         }
     }
 
     /// The head can't claim at present. Returns whether another waiter has taken its role.
     pub(crate) fn step_aside(&mut self, tickets: &mut Tickets) -> bool {
         let Some(waiters) = &mut self.0 else { return false };
-        waiters.all.entry(waiters.head).and_modify(|place| place.is_aside = true);
-        let Some((next, _)) = waiters.present().next() else { return false };
+        waiters.all.entry(waiters.head).and_modify(|entry| entry.is_aside = true);
+        let Some((next, _)) = waiters.available().next() else { return false };
         waiters.make_head(next, tickets);
         true
     }
@@ -176,7 +176,7 @@ impl<F> Queue<F> {
     /// This waiter can claim. It has kept its place, but does not interrupt a head that can claim too.
     pub(crate) fn come_back(&mut self, ticket: Ticket) {
         let Some(waiters) = &mut self.0 else { return };
-        waiters.all.entry(ticket).and_modify(|place| place.is_aside = false);
+        waiters.all.entry(ticket).and_modify(|entry| entry.is_aside = false);
         if waiters.all.get(&waiters.head).is_some_and(|head| head.is_aside) {
             waiters.head = ticket;
         }
@@ -194,15 +194,15 @@ impl<F> Queue<F> {
         }
     }
 
-    pub(crate) fn progress(&self) -> Option<&Progress<F>> {
-        self.0.as_ref()?.progress.as_ref()
+    pub(crate) fn last_outcome(&self) -> Option<&RequestOutcome<F>> {
+        self.0.as_ref()?.last_outcome.as_ref()
     }
 
     /// News from the head.
-    pub(crate) fn report(&mut self, progress: Progress<F>, tickets: &mut Tickets) {
+    pub(crate) fn report(&mut self, last_outcome: RequestOutcome<F>, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
-            waiters.progress = Some(progress);
-            waiters.is_head_hurried = false;
+            waiters.last_outcome = Some(last_outcome);
+            waiters.is_head_urgent = false;
             tickets.woken.extend(std::mem::take(&mut waiters.listening));
         }
     }
@@ -218,18 +218,18 @@ impl<F> Queue<F> {
 
 impl<F> Waiters<F> {
     /// Those that have not stepped aside, in the order of their arrival.
-    fn present(&self) -> impl DoubleEndedIterator<Item = (Ticket, Place)> {
-        self.all.iter().filter(|(_, place)| !place.is_aside).map(|(ticket, place)| (*ticket, *place))
+    fn available(&self) -> impl DoubleEndedIterator<Item = (Ticket, QueueEntry)> {
+        self.all.iter().filter(|(_, entry)| !entry.is_aside).map(|(ticket, entry)| (*ticket, *entry))
     }
 
     /// In an overloaded queue: a waiter that is more likely than the head to be there when a response comes.
     fn better_head(&self, now: Moment) -> Option<Ticket> {
         let head_waited = now.since(self.all.get(&self.head)?.arrived);
-        let (earliest, Place { arrived: earliest_arrived, .. }) = self.present().next()?;
-        let (latest, Place { arrived: latest_arrived, .. }) = self.present().next_back()?;
+        let (earliest, QueueEntry { arrived: earliest_arrived, .. }) = self.available().next()?;
+        let (latest, QueueEntry { arrived: latest_arrived, .. }) = self.available().next_back()?;
         // A caller that has outwaited all who gave up is of another kind, and is not about to leave.
-        let is_patient = |waited: Duration| waited > self.patience.limit();
-        let has_time_left = head_waited < self.patience.get() / 4;
+        let is_patient = |waited: Duration| waited > self.abandoned_waits.limit();
+        let has_time_left = head_waited < self.abandoned_waits.get() / 4;
         if is_patient(head_waited) || has_time_left {
             None
         } else if is_patient(now.since(earliest_arrived)) {
@@ -242,7 +242,7 @@ impl<F> Waiters<F> {
 
     fn make_head(&mut self, ticket: Ticket, tickets: &mut Tickets) {
         self.head = ticket;
-        self.is_head_hurried = false;
+        self.is_head_urgent = false;
         tickets.woken.push(ticket);
     }
 }

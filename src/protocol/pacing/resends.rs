@@ -14,13 +14,13 @@ const LOSS_MEMORY: Duration = Duration::from_secs(60);
 
 /// How long the latest responses took, each from the send of its own attempt.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Delays {
+pub(crate) struct RecentLatencies {
     latest: [Duration; 4],
     /// Until when losses are likely, because a further attempt had its response before the first one.
     loses_until: Moment,
 }
 
-impl Delays {
+impl RecentLatencies {
     pub(crate) fn answered(&mut self, took: Duration, is_first_attempt: bool, now: Moment) {
         self.latest.rotate_right(1);
         self.latest[0] = took;
@@ -41,7 +41,7 @@ impl Delays {
 
 /// The further attempts at one request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Resends {
+pub(crate) struct ResendSchedule {
     period: Duration,
     /// The end of the lease that a heartbeat renews.
     lease_ends: Option<Moment>,
@@ -51,12 +51,18 @@ pub(crate) struct Resends {
     spare: [Moment; 2],
 }
 
-impl Resends {
+impl ResendSchedule {
     /// `period` is `p`, the time after which the response of a quick store is overdue. `lease_ends`: for a heartbeat.
     ///
     /// For example, with `p` = 0.8 s, a store that always takes 3 s, and 5.5 s left of the lease: a read is sent again
     /// after 3.75 s. For a heartbeat that would be too late, so it is also sent again after 2.4 s.
-    pub(crate) fn new(urgency: Urgency, sent: Moment, lease_ends: Moment, period: Duration, delays: &Delays) -> Self {
+    pub(crate) fn new(
+        urgency: Urgency,
+        sent: Moment,
+        lease_ends: Moment,
+        period: Duration,
+        delays: &RecentLatencies,
+    ) -> Self {
         let lease_ends = matches!(urgency, Urgency::Heartbeat(..)).then_some(lease_ends);
         let after_period = Self { period, lease_ends, next: sent.after(period), spare: [Moment::NEVER; 2] };
         if urgency == Urgency::Low {

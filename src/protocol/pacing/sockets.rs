@@ -9,15 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::recent::Longest;
-use super::resends::Delays;
+use super::resends::RecentLatencies;
 use super::urgency::{Rank, Urgency};
+use super::windowed_max::WindowedMax;
 use crate::protocol::invariant::invariant;
 use crate::protocol::types::Moment;
 
 /// How many attempts may be in flight.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct SocketLimits {
     /// First attempts of the rank [`Rank::Lock`]. What they leave is there for the other ranks.
     locks: usize,
     firsts: usize,
@@ -26,7 +26,7 @@ pub(crate) struct Limits {
     all: usize,
 }
 
-impl Limits {
+impl SocketLimits {
     /// For the requests of held leases. `docs/guarantees.md` derives from them how slow a store may be.
     pub(crate) const LEASES: Self = Self { locks: 512, firsts: 768, further: 256, all: 800 };
     /// For all other requests. They have their own sockets, so that reads that hang delay no heartbeat.
@@ -69,7 +69,7 @@ struct FirstAttempt {
 
 #[derive(Debug)]
 pub(crate) struct Sockets {
-    limits: Limits,
+    limits: SocketLimits,
     /// `p`: no attempt counts as lost before this time.
     period: Duration,
     issued: u64,
@@ -79,8 +79,8 @@ pub(crate) struct Sockets {
     locks: usize,
     /// With the moments of their sends.
     further: BTreeMap<Socket, Moment>,
-    delays: Delays,
-    longest: Longest,
+    delays: RecentLatencies,
+    longest: WindowedMax,
     /// The latest send of an attempt that has had its response.
     answered_send: Moment,
     /// When a further attempt may next replace one that is not known to be lost.
@@ -89,7 +89,7 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    pub(crate) fn new(limits: Limits, period: Duration) -> Self {
+    pub(crate) fn new(limits: SocketLimits, period: Duration) -> Self {
         Self {
             limits,
             period,
@@ -98,15 +98,15 @@ impl Sockets {
             firsts: BTreeMap::new(),
             locks: 0,
             further: BTreeMap::new(),
-            delays: Delays::default(),
-            longest: Longest::default(),
+            delays: RecentLatencies::default(),
+            longest: WindowedMax::default(),
             answered_send: Moment::default(),
             next_probe: Moment::default(),
             changed: Vec::new(),
         }
     }
 
-    pub(crate) fn delays(&self) -> &Delays {
+    pub(crate) fn delays(&self) -> &RecentLatencies {
         &self.delays
     }
 

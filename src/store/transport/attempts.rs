@@ -1,6 +1,6 @@
 //! Sends an operation in one or more attempts, so that slow answers and dead connections cost no lease (R11).
 //!
-//! [`Resends`] decides when a further attempt is due, and [`Sockets`](crate::protocol::Sockets) whether it is sent. It
+//! [`ResendSchedule`] decides when a further attempt is due, and [`Sockets`](crate::protocol::Sockets) whether it is sent. It
 //! uses a new connection, because the old ones may be dead.
 //!
 //! A refusal, a throttled request and a failed connection are answers too. The SDK's own retries handle those.
@@ -17,7 +17,7 @@ use tokio::time::{sleep_until, timeout, timeout_at};
 use super::operation::Op;
 use super::permits::{Permit, Permits};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Limits, Moment, Resends, Urgency};
+use crate::protocol::{Moment, ResendSchedule, SocketLimits, Urgency};
 use crate::timing::Timing;
 
 /// How long one client waits for answers.
@@ -71,8 +71,8 @@ impl Attempts {
             reconnect,
             timeouts,
             table: table.to_owned(),
-            for_leases: Permits::new(Limits::LEASES, timeouts.resend),
-            for_others: Permits::new(Limits::OTHERS, timeouts.resend),
+            for_leases: Permits::new(SocketLimits::LEASES, timeouts.resend),
+            for_others: Permits::new(SocketLimits::OTHERS, timeouts.resend),
         }
     }
 
@@ -170,7 +170,7 @@ impl Attempts {
         op: Op,
         first: Pin<Box<F>>,
         mut again: impl FnMut() -> Option<Pin<Box<F>>> + Send,
-        mut resends: Resends,
+        mut resends: ResendSchedule,
         permits: &Permits,
         over: Moment,
     ) -> Result<T, Error>

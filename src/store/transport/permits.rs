@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::protocol::{Limits, Moment, Resends, Socket, SocketState, Sockets, Urgency};
+use crate::protocol::{Moment, ResendSchedule, Socket, SocketLimits, SocketState, Sockets, Urgency};
 
 /// The sockets of one client, for one kind of requests.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct Permit {
 }
 
 impl Permits {
-    pub(super) fn new(limits: Limits, period: Duration) -> Arc<Self> {
+    pub(super) fn new(limits: SocketLimits, period: Duration) -> Arc<Self> {
         let state = State { sockets: Sockets::new(limits, period), wakers: BTreeMap::new() };
         Arc::new(Self { origin: Instant::now(), state: Mutex::new(state) })
     }
@@ -91,9 +91,9 @@ impl Permit {
     }
 
     /// The plan for further attempts, if the first one is `sent` then.
-    pub(super) fn resends(&self, sent: Moment, period: Duration) -> Resends {
+    pub(super) fn resends(&self, sent: Moment, period: Duration) -> ResendSchedule {
         let state = self.permits.state.lock();
-        Resends::new(self.urgency, sent, self.socket.lease_ends(), period, state.sockets.delays())
+        ResendSchedule::new(self.urgency, sent, self.socket.lease_ends(), period, state.sockets.delays())
     }
 
     /// Asks for the permit of a further attempt at the same request.

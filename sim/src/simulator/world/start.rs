@@ -2,7 +2,7 @@
 //! lease that its predecessor has left in the crash file, and it checks whether it could do the leader's work.
 
 use super::*;
-use crate::protocol::{Fitness, FitnessChecks, Succession, SuccessionStep};
+use crate::protocol::{CrashRecovery, CrashRecoveryStep, Fitness, FitnessChecks};
 use crate::simulator::node::{Awaits, Start};
 
 /// What a process promises about its children: they are dead so long after it. Longer than [`will::BURIAL`], since a clock
@@ -11,7 +11,7 @@ const SETTLE: Duration = Duration::from_millis(200);
 
 impl World {
     pub(super) fn begin_start(&mut self, index: usize) {
-        self.nodes[index].start = Start::Succeeding(Succession::new(self.local(index)));
+        self.nodes[index].start = Start::Succeeding(CrashRecovery::new(self.local(index)));
         self.step_start(index);
     }
 
@@ -19,7 +19,7 @@ impl World {
     pub(super) fn step_start(&mut self, index: usize) {
         let now = self.local(index);
         match self.nodes[index].start {
-            Start::Succeeding(succession) => self.succeed(index, succession, now),
+            Start::Succeeding(recovery) => self.succeed(index, recovery, now),
             Start::Checking { due, .. } if now < due => self.continue_start_at(index, due),
             Start::Checking { checks, .. } => self.check_fitness(index, checks, false, now),
             Start::Over => {}
@@ -32,32 +32,32 @@ impl World {
         self.queue.push(at, Event::Start { node: index, life: node.life });
     }
 
-    fn succeed(&mut self, index: usize, mut succession: Succession, now: Moment) {
+    fn succeed(&mut self, index: usize, mut recovery: CrashRecovery, now: Moment) {
         loop {
             let node = &mut self.nodes[index];
-            match succession.step(now) {
-                SuccessionStep::Lock if self.now < node.crash_file.locked_until => succession.locked_out(now),
-                SuccessionStep::Lock => {
+            match recovery.step(now) {
+                CrashRecoveryStep::Lock if self.now < node.crash_file.locked_until => recovery.locked_out(now),
+                CrashRecoveryStep::Lock => {
                     let settle = if on(Mutant::ReleasedBeforeBurial) { Duration::ZERO } else { SETTLE };
                     let releases_at = node.crash_file.will.as_ref().map(|_| now.after(settle));
-                    succession.locked(releases_at, node.timing.lease(), now);
+                    recovery.locked(releases_at, node.timing.lease(), now);
                 }
-                SuccessionStep::Wait(until) => {
-                    node.start = Start::Succeeding(succession);
+                CrashRecoveryStep::Wait(until) => {
+                    node.start = Start::Succeeding(recovery);
                     return self.continue_start_at(index, until);
                 }
-                SuccessionStep::Release => {
+                CrashRecoveryStep::Release => {
                     self.stats.counts.successions += 1;
                     if let Some(will) = node.crash_file.will.take() {
                         self.send_will(index, will, self.now);
                     }
                     break;
                 }
-                SuccessionStep::FileIsShared => {
+                CrashRecoveryStep::FileIsShared => {
                     self.stats.counts.crash_files_shared += 1;
                     break;
                 }
-                SuccessionStep::Campaign => break,
+                CrashRecoveryStep::Campaign => break,
             }
         }
         let timing = self.nodes[index].timing;

@@ -5,17 +5,17 @@ use fastrand::Rng;
 use super::*;
 
 /// Returns the last step of a restarted process, and when it came.
-fn succeed(rng: &mut Rng, unlocked_at: u64, settle: Option<u64>) -> (SuccessionStep, Moment, Option<Moment>) {
-    let (mut succession, mut now, mut releases_at) = (Succession::new(at(0)), at(0), None);
+fn succeed(rng: &mut Rng, unlocked_at: u64, settle: Option<u64>) -> (CrashRecoveryStep, Moment, Option<Moment>) {
+    let (mut recovery, mut now, mut releases_at) = (CrashRecovery::new(at(0)), at(0), None);
     for _ in 0..1_000 {
-        match succession.step(now) {
-            SuccessionStep::Lock if now < at(unlocked_at) => succession.locked_out(now),
-            SuccessionStep::Lock => {
+        match recovery.step(now) {
+            CrashRecoveryStep::Lock if now < at(unlocked_at) => recovery.locked_out(now),
+            CrashRecoveryStep::Lock => {
                 releases_at = settle.map(|settle| now.after(ms(settle)));
-                succession.locked(releases_at, ms(L), now);
+                recovery.locked(releases_at, ms(L), now);
             }
-            SuccessionStep::Wait(until) if rng.u8(..4) == 0 => now = now.after(until.since(now) / 2),
-            SuccessionStep::Wait(until) => now = until.after(ms(rng.u64(..10))),
+            CrashRecoveryStep::Wait(until) if rng.u8(..4) == 0 => now = now.after(until.since(now) / 2),
+            CrashRecoveryStep::Wait(until) => now = until.after(ms(rng.u64(..10))),
             last => return (last, now, releases_at),
         }
     }
@@ -30,11 +30,11 @@ fn successor_releases_as_soon_as_it_may_or_campaigns_at_once() {
         let (last, now, releases_at) = succeed(&mut rng, unlocked_at, settle);
         let is_worth_it = settle.is_some_and(|settle| settle < L);
         match last {
-            SuccessionStep::Release => {
+            CrashRecoveryStep::Release => {
                 let allowed = releases_at.unwrap();
                 assert!(is_worth_it && allowed <= now && now <= allowed.after(ms(10)), "seed {seed}");
             }
-            SuccessionStep::Campaign => assert!(!is_worth_it && now <= at(unlocked_at + 15), "seed {seed}"),
+            CrashRecoveryStep::Campaign => assert!(!is_worth_it && now <= at(unlocked_at + 15), "seed {seed}"),
             _ => assert!(unlocked_at > 250 && now <= at(265), "seed {seed}: {last:?} at {now:?}"),
         }
     }

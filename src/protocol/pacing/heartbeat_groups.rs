@@ -1,14 +1,10 @@
-//! What a client of many leases does to save round trips and wake-ups.
+//! Sends the heartbeats of a client's many leases in groups, so that the keeper thread wakes up less often.
 //!
-//! Both choices are among those that the protocol has anyway. A claim without a read is the one that follows a stale
-//! read of no record, and the first heartbeat stays within its jitter.
+//! Grouping only chooses the jitter of each lease's first heartbeat, within the range that the protocol allows anyway.
 
 use std::time::Duration;
 
 use crate::protocol::types::Moment;
-
-/// A wrong guess wastes a write, which costs as much as ten reads. So guessing pays if nine keys in ten are new.
-const NEW_IN_A_ROW: u32 = 32;
 
 /// So many heartbeats leave together. They share the keeper's wake-up, and find the SDK's code in the processor's cache.
 const GROUP: u32 = 20;
@@ -17,23 +13,6 @@ const TICK: Duration = Duration::from_millis(40);
 /// The heartbeats a second at which groups are formed. Fewer cost little. With more, the groups of one tick would need
 /// more connections than a client keeps open.
 const RATE: std::ops::RangeInclusive<f64> = 50.0..=1_000.0;
-
-/// Whether the keys that a client has not seen before tend to have no record, as with a lock for each order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct NewKeys {
-    in_a_row: u32,
-}
-
-impl NewKeys {
-    pub(crate) fn found(&mut self, no_record: bool) {
-        self.in_a_row = if no_record { self.in_a_row.saturating_add(1) } else { 0 };
-    }
-
-    /// Whether the next such key is claimed without a read.
-    pub(crate) fn are_likely(&self) -> bool {
-        self.in_a_row >= NEW_IN_A_ROW
-    }
-}
 
 /// Places the first heartbeats of a client's leases in groups, on one tick after the other.
 #[derive(Debug, Default)]

@@ -11,11 +11,11 @@ use crate::protocol::types::Moment;
 
 /// For one key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Looks {
+pub(crate) struct FreshReads {
     /// When the latest call with a limit began.
-    asked_at: Option<Moment>,
+    requested_at: Option<Moment>,
     /// When the latest look was sent that has ended, with or without a response.
-    taken_at: Option<Moment>,
+    last_sent_at: Option<Moment>,
     /// The lock was held at this moment or later.
     held_at: Option<Moment>,
     /// The turn number of the record, if the latest look has found the lock free.
@@ -24,7 +24,7 @@ pub(crate) struct Looks {
 
 /// What a look has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum ObservedLock {
     Held,
     /// With the number of the next turn, which changes with each holder.
     Free(u64),
@@ -32,36 +32,36 @@ pub(crate) enum Seen {
     Nothing,
 }
 
-impl Looks {
+impl FreshReads {
     /// A call with a limit has begun.
-    pub(crate) fn ask(&mut self, began: Moment) {
-        self.asked_at = self.asked_at.max(Some(began));
+    pub(crate) fn request(&mut self, began: Moment) {
+        self.requested_at = self.requested_at.max(Some(began));
     }
 
     /// Whether a caller still lacks its proof, so that reads must be strongly consistent.
     pub(crate) fn are_wanted(&self) -> bool {
-        self.asked_at > self.held_at
+        self.requested_at > self.held_at
     }
 
     /// Whether nobody has even tried since that caller came, so that a read must not wait for its schedule.
     pub(crate) fn is_due(&self) -> bool {
-        self.are_wanted() && self.asked_at > self.taken_at
+        self.are_wanted() && self.requested_at > self.last_sent_at
     }
 
     /// A look that was sent at `sent` has ended.
-    pub(crate) fn taken(&mut self, sent: Moment, seen: Seen) {
+    pub(crate) fn on_result(&mut self, sent: Moment, seen: ObservedLock) {
         // Nothing is noted then, so that the state of elections stays small for the model check.
         if !self.are_wanted() {
             return;
         }
         let held_at = match seen {
-            Seen::Held => Some(sent),
-            Seen::Free(turn) if self.free_turn.is_some_and(|earlier| earlier != turn) => self.taken_at,
-            Seen::Free(_) | Seen::Nothing => None,
+            ObservedLock::Held => Some(sent),
+            ObservedLock::Free(turn) if self.free_turn.is_some_and(|earlier| earlier != turn) => self.last_sent_at,
+            ObservedLock::Free(_) | ObservedLock::Nothing => None,
         };
         self.held_at = self.held_at.max(held_at);
-        self.taken_at = self.taken_at.max(Some(sent));
-        self.free_turn = if let Seen::Free(turn) = seen { Some(turn) } else { None };
+        self.last_sent_at = self.last_sent_at.max(Some(sent));
+        self.free_turn = if let ObservedLock::Free(turn) = seen { Some(turn) } else { None };
     }
 
     pub(crate) fn was_held_since(&self, began: Moment) -> bool {

@@ -6,13 +6,13 @@ use std::time::Duration;
 const COUNT: u8 = 32;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(super) struct Longest {
+pub(super) struct WindowedMax {
     earlier: Duration,
     latest: Duration,
     count: u8,
 }
 
-impl Longest {
+impl WindowedMax {
     pub(super) fn add(&mut self, duration: Duration) {
         if self.count == COUNT {
             *self = Self { earlier: self.latest, ..Self::default() };

@@ -15,12 +15,12 @@ const THROTTLED_IN_A_ROW: u32 = 2;
 const LONGEST_HOLD: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Default)]
-pub(crate) struct RightOfWay {
+pub(crate) struct HeartbeatPriority {
     claims_from: Moment,
     locks_from: Moment,
 }
 
-impl RightOfWay {
+impl HeartbeatPriority {
     /// DynamoDB has throttled a heartbeat, which has now missed so many writes.
     pub(crate) fn throttled(&mut self, rank: Rank, misses: u32, heartbeat: Duration, now: Moment) {
         let length = (heartbeat / 6).min(LONGEST_HOLD);

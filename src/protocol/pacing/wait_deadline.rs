@@ -33,19 +33,19 @@ pub(crate) enum Takeover {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Patience {
+pub(crate) struct WaitDeadline {
     /// Only a try has one.
     retry: Option<Retry>,
     /// Nothing is sent before this moment, for example the repetition of a try that DynamoDB has refused.
     resumes_at: Moment,
     end: Option<Moment>,
     takeover: Takeover,
-    watch: Watch,
+    watch: WaitExtension,
 }
 
 /// Whether the wait is extended for a holder that may be dead.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Watch {
+enum WaitExtension {
     Off,
     /// It begins as soon as the record is known.
     Wanted,
@@ -58,7 +58,7 @@ enum Watch {
     },
 }
 
-impl Patience {
+impl WaitDeadline {
     /// A try is repeated until `retries_until` at most.
     pub(crate) fn new(wait: WaitPolicy, takeover: Takeover, retries_until: Moment) -> Self {
         Self {
@@ -66,7 +66,7 @@ impl Patience {
             resumes_at: Moment::default(),
             end: if let WaitPolicy::Until(end) = wait { Some(end) } else { None },
             takeover,
-            watch: if takeover == Takeover::WithinLimit { Watch::Off } else { Watch::Wanted },
+            watch: if takeover == Takeover::WithinLimit { WaitExtension::Off } else { WaitExtension::Wanted },
         }
     }
 
@@ -110,7 +110,7 @@ impl Patience {
 
     /// Whether each read of the record concerns this caller, even if another one has sent it.
     pub(crate) fn watches(&self) -> bool {
-        self.watch != Watch::Off
+        self.watch != WaitExtension::Off
     }
 
     /// Follows the holder. `is_current`: `known` was read during this wait. `wall`: the wall clock, as the time since 1970.
@@ -124,15 +124,15 @@ impl Patience {
         wall: Duration,
         now: Moment,
     ) -> bool {
-        if self.watch == Watch::Wanted && is_current {
+        if self.watch == WaitExtension::Wanted && is_current {
             self.begin_watch(known, validity, now);
         }
-        let Watch::Silent { version, own_end, extended_end } = &self.watch else { return false };
+        let WaitExtension::Silent { version, own_end, extended_end } = &self.watch else { return false };
         let (own_end, extended_end) = (*own_end, *extended_end);
         // A release is a sign of life too: a try must not repeat the work that it found in progress.
         let Some((_, expires)) = known.expiring().filter(|(latest, _)| *latest == version) else {
             self.end = Some(own_end);
-            self.watch = Watch::Off;
+            self.watch = WaitExtension::Off;
             return self.is_over(now);
         };
         if self.takeover == Takeover::IfStale {
@@ -142,7 +142,7 @@ impl Patience {
             }
             if !is_current {
                 // The store fails, so the silence says nothing. The caller gets that failure in time.
-                self.watch = Watch::Off;
+                self.watch = WaitExtension::Off;
                 return false;
             }
             let has_expired = now >= expires;
@@ -157,13 +157,13 @@ impl Patience {
 
     /// The record is known. There is nothing to watch if nobody holds it, or if the caller waits for ever anyway.
     fn begin_watch(&mut self, known: &Observation, validity: Duration, now: Moment) {
-        self.watch = Watch::Off;
+        self.watch = WaitExtension::Off;
         let own_end = if self.is_try() { Some(now) } else { self.end };
         let (Some((version, expires)), Some(own_end)) = (known.expiring(), own_end) else { return };
         // The claim gets as long as its answer is of use.
         let extended_end = own_end.max(expires.max(now).after(validity));
         self.retry = None;
         self.end = Some(own_end);
-        self.watch = Watch::Silent { version: version.clone(), own_end, extended_end };
+        self.watch = WaitExtension::Silent { version: version.clone(), own_end, extended_end };
     }
 }

@@ -12,8 +12,8 @@ const LAST_PROCESSES: Duration = Duration::from_millis(250);
 const TRY_EVERY: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SuccessionStep {
-    /// Try to lock the crash file, and report it by [`Succession::locked`] or [`Succession::locked_out`].
+pub(crate) enum CrashRecoveryStep {
+    /// Try to lock the crash file, and report it by [`CrashRecovery::locked`] or [`CrashRecovery::locked_out`].
     Lock,
     Wait(Moment),
     /// Send the release of the predecessor, and then campaign.
@@ -24,27 +24,27 @@ pub(crate) enum SuccessionStep {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Succession {
+pub(crate) struct CrashRecovery {
     gives_up_at: Moment,
     /// What comes next, and from when.
-    next: SuccessionStep,
+    next: CrashRecoveryStep,
     due: Moment,
 }
 
-impl Succession {
+impl CrashRecovery {
     pub(crate) fn new(now: Moment) -> Self {
-        Self { gives_up_at: now.after(LAST_PROCESSES), next: SuccessionStep::Lock, due: now }
+        Self { gives_up_at: now.after(LAST_PROCESSES), next: CrashRecoveryStep::Lock, due: now }
     }
 
-    pub(crate) fn step(&self, now: Moment) -> SuccessionStep {
-        if now < self.due { SuccessionStep::Wait(self.due) } else { self.next }
+    pub(crate) fn step(&self, now: Moment) -> CrashRecoveryStep {
+        if now < self.due { CrashRecoveryStep::Wait(self.due) } else { self.next }
     }
 
     pub(crate) fn locked_out(&mut self, now: Moment) {
         if now < self.gives_up_at {
             self.due = now.after(TRY_EVERY);
         } else {
-            self.next = SuccessionStep::FileIsShared;
+            self.next = CrashRecoveryStep::FileIsShared;
         }
     }
 
@@ -53,10 +53,10 @@ impl Succession {
         // After a whole lease the record is free anyway, and only a campaign that has read it can know that.
         match releases_at.filter(|at| at.since(now) < lease) {
             Some(at) => {
-                self.next = SuccessionStep::Release;
+                self.next = CrashRecoveryStep::Release;
                 self.due = at;
             }
-            None => self.next = SuccessionStep::Campaign,
+            None => self.next = CrashRecoveryStep::Campaign,
         }
     }
 }

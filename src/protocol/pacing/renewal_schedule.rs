@@ -23,11 +23,11 @@ const MIN_STEP: Duration = Duration::from_millis(2);
 const STREAK: u32 = 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Schedule {
+pub(super) struct RenewalSchedule {
     token: Option<u64>,
     heartbeat: Duration,
     poll: Duration,
-    next: Option<Expected>,
+    next: Option<ExpectedRenewal>,
     /// Reads that came too early since the last renewal.
     early: u32,
     /// Renewals in a row that the first read found.
@@ -36,7 +36,7 @@ pub(super) struct Schedule {
 
 /// The next renewal comes between these two moments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Expected {
+struct ExpectedRenewal {
     after: Moment,
     by: Moment,
     /// When the first read for it is sent, and how much later the next one is while the renewal may still be on time.
@@ -44,7 +44,7 @@ struct Expected {
     step: Duration,
 }
 
-impl Schedule {
+impl RenewalSchedule {
     pub(super) fn new(token: Option<u64>, heartbeat: Duration, poll: Duration) -> Self {
         Self { token, heartbeat, poll, next: None, early: 0, streak: 0 }
     }
@@ -87,7 +87,7 @@ impl Schedule {
     }
 
     /// A renewal came between `after` and `sent`; returns when the next one comes, unless several may have come.
-    fn renewed(&mut self, after: Moment, sent: Moment, now: Moment) -> Option<Expected> {
+    fn renewed(&mut self, after: Moment, sent: Moment, now: Moment) -> Option<ExpectedRenewal> {
         let at_first = self.early == 0;
         // A read that this process sent late must not move the schedule.
         let by = self.next.filter(|_| at_first).map_or(sent, |next| next.by.min(sent));
@@ -109,6 +109,6 @@ impl Schedule {
         let (after, read_at) = if is_found { (by.before(step), by.before(step)) } else { (after, after.after(step)) };
         let next_read = read_at.after(self.heartbeat).next_after(now, self.heartbeat);
         let later = next_read.since(read_at);
-        Some(Expected { after: after.after(later), by: by.after(later), read_at: next_read, step })
+        Some(ExpectedRenewal { after: after.after(later), by: by.after(later), read_at: next_read, step })
     }
 }
