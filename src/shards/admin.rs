@@ -1,4 +1,4 @@
-//! Reads and changes a group from outside.
+//! [`ShardAdmin`], with which operators read and change a group without being a member of it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl ShardAdmin {
     ///
     /// # Errors
     ///
-    /// Those of [each method](Self#errors).
+    /// Only the errors that are [common to all methods](Self#errors).
     pub async fn map(&self) -> Result<ShardMap, Error> {
         Ok(ShardMap::new(self.tries().send(|| self.read()).await?.map))
     }
@@ -64,7 +64,7 @@ impl ShardAdmin {
     ///
     /// # Errors
     ///
-    /// Those of [each method](Self#errors).
+    /// Only the errors that are [common to all methods](Self#errors).
     pub async fn status(&self) -> Result<GroupStatus, Error> {
         let map = self.map().await?;
         let members = try_join_all(map.map.members.iter().map(|entry| self.member(&map.map, entry))).await?;
@@ -76,13 +76,14 @@ impl ShardAdmin {
         let record = record.filter(|record| !record.is_released() && record.fencing_token() == Some(entry.term.token));
         let (metadata, advertised) =
             record.as_ref().and_then(|record| MemberMetadata::decode(record.data()?)).unwrap_or_default();
+
         Ok(MemberStatus {
             slot: entry.term.slot.into(),
             state: entry.state,
             weight: entry.weight,
             max_shards: entry.max,
             is_limited: metadata.is_limited,
-            shards: map.shards.iter().filter(|cell| cell.owner == Some(entry.term.slot)).count(),
+            shards: map.shards.iter().filter(|shard| shard.owner == Some(entry.term.slot)).count(),
             name: record.is_some().then_some(metadata.name),
             owner: record.as_ref().map(|record| record.owner().to_owned()),
             is_expired: record.is_some_and(|record| record.is_expired()),
@@ -147,14 +148,20 @@ impl ShardAdmin {
         self.replace_checkpoint(shard, DataChange::Clear).await
     }
 
-    /// G12: a revision in which the shard has no owner is above the tokens of its earlier owners, and below those of
-    /// later ones. Each call writes a new one, so that a late request of one call can't undo the next.
+    /// Writes a checkpoint as an operator, using a new revision of the map as the fencing token (G12).
+    ///
+    /// The shard has no owner in that revision, so the token is above those of earlier owners and below those of later ones.
+    /// Each call creates its own revision, so that a delayed request of one call can't undo the next call.
     async fn replace_checkpoint(&self, shard: &str, value: DataChange) -> Result<(), Error> {
         check_name(shard)?;
         let is_set = matches!(value, DataChange::Set(_));
+
         let check = |map: &mut GroupMap| {
+            // An unchanged map is not written, so force a new revision.
             map.revision += 1;
-            match map.find(shard).filter(|index| map.id(*index).to_string() == shard).map(|index| map.shards[index]) {
+
+            let index = map.find(shard).filter(|index| map.id(*index).to_string() == shard);
+            match index.map(|index| map.shards[index]) {
                 Some(ShardEntry { owner: None, desired: DesiredState::Paused, .. }) => Ok(()),
                 Some(ShardEntry { desired: DesiredState::Run, .. }) => {
                     Err(held(format!("shard {shard} may be running: pause it first")))
@@ -166,15 +173,18 @@ impl ShardAdmin {
                 None => Ok(()),
             }
         };
-        let waits_for = |map: &GroupMap| {
-            let cell = map.find(shard).map(|index| map.shards[index]);
-            cell.filter(|cell| cell.desired != DesiredState::Run).and_then(|cell| cell.owner).into_iter().collect()
+        let blocking_slots = |map: &GroupMap| {
+            let entry = map.find(shard).map(|index| map.shards[index]);
+            entry.filter(|entry| entry.desired != DesiredState::Run).and_then(|entry| entry.owner).into_iter().collect()
         };
-        let token = match self.change_without_the_dead(check, waits_for).await {
-            // The first owner loads with this token at least, and with a larger number.
+
+        let token = match self.change_evicting_dead(check, blocking_slots).await {
+            // The group does not exist yet. Its first owner will have a fencing token of at least 1 and a higher sequence
+            // number, so this write does not fence that owner off.
             Err(error) if error.kind() == ErrorKind::NoRecord => 1,
             revision => revision?,
         };
+
         if !is_set && self.read_checkpoint(shard).await?.is_none() {
             return Ok(());
         }
@@ -200,27 +210,31 @@ impl ShardAdmin {
     pub async fn set_count(&self, count: u32) -> Result<(), Error> {
         let set = ShardSet::Numbered(count as usize);
         check_size(&set)?;
+
         let resize = |map: &mut GroupMap| {
-            let owned = map.shards.iter().filter(|cell| cell.owner.is_some()).count();
             if map.set.count().is_none() {
                 return Err(invalid(format!("the shards of {} have names: add or remove those", self.group.key)));
-            } else if map.set == set {
+            }
+            if map.set == set {
                 return Ok(());
-            } else if owned > 0 {
+            }
+            let owned = map.shards.iter().filter(|entry| entry.owner.is_some()).count();
+            if owned > 0 {
                 return Err(held(format!("{owned} shards have an owner: pause all, and wait until none has one")));
             }
-            let desired = if map.shards.iter().all(|cell| cell.desired == DesiredState::Paused) {
-                DesiredState::Paused
-            } else {
-                DesiredState::Run
-            };
+
+            let are_all_paused = map.shards.iter().all(|entry| entry.desired == DesiredState::Paused);
+            let desired = if are_all_paused { DesiredState::Paused } else { DesiredState::Run };
             map.shards.resize(count as usize, ShardEntry { desired, ..ShardEntry::default() });
-            // G11: these members own nothing, and stop when they see the new count.
-            (map.set, map.members, map.crashes) = (set.clone(), Vec::new(), None);
+            map.set = set.clone();
+
+            // G11: removing the members is safe, because they own no shards and stop when they see the new count.
+            map.members.clear();
+            map.crashes = None;
             Ok(())
         };
-        let waits_for = |map: &GroupMap| map.shards.iter().filter_map(|cell| cell.owner).collect();
-        self.change_without_the_dead(resize, waits_for).await.map(drop)
+        let blocking_slots = |map: &GroupMap| map.shards.iter().filter_map(|entry| entry.owner).collect();
+        self.change_evicting_dead(resize, blocking_slots).await.map(drop)
     }
 
     /// Adds named shards. Those that exist stay as they are.
@@ -230,10 +244,12 @@ impl ShardAdmin {
     /// [`ErrorKind::InvalidInput`] if the shards are numbered, if a name is invalid, or if the map could exceed
     /// [`MAX_MAP_BYTES`](super::MAX_MAP_BYTES).
     pub async fn add(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
-        let names = checked(shards)?;
+        let names = sorted_valid_names(shards)?;
         self.change(|map| {
             self.check_named(map)?;
-            names.iter().for_each(|name| map.add(name.as_str().into()));
+            for name in &names {
+                map.add(name.as_str().into());
+            }
             check_size(&map.set)
         })
         .await
@@ -246,11 +262,14 @@ impl ShardAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] if the shards are numbered, or if a name is invalid.
     pub async fn remove(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
-        let names = checked(shards)?;
+        let names = sorted_valid_names(shards)?;
         self.change(|map| {
             self.check_named(map)?;
-            let indices: Vec<usize> = names.iter().filter_map(|name| map.find(name)).collect();
-            indices.into_iter().for_each(|index| map.shards[index].desired = DesiredState::Removed);
+            for name in &names {
+                if let Some(index) = map.find(name) {
+                    map.shards[index].desired = DesiredState::Removed;
+                }
+            }
             map.forget_removed();
             Ok(())
         })
@@ -264,7 +283,7 @@ impl ShardAdmin {
     ///
     /// [`ErrorKind::InvalidInput`] if the group has no such shard.
     pub async fn pause(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
-        self.mark(checked(shards)?, DesiredState::Paused).await
+        self.set_desired_state(sorted_valid_names(shards)?, DesiredState::Paused).await
     }
 
     /// Lets paused shards run again. Their earlier failures and crashes are forgotten.
@@ -273,16 +292,17 @@ impl ShardAdmin {
     ///
     /// As [`pause`](Self::pause).
     pub async fn resume(&self, shards: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
-        self.mark(checked(shards)?, DesiredState::Run).await
+        self.set_desired_state(sorted_valid_names(shards)?, DesiredState::Run).await
     }
 
-    async fn mark(&self, names: Vec<String>, desired: DesiredState) -> Result<(), Error> {
+    async fn set_desired_state(&self, names: Vec<String>, desired: DesiredState) -> Result<(), Error> {
         self.change(|map| {
             for name in &names {
                 let index = map.find(name).filter(|index| map.shards[*index].desired != DesiredState::Removed);
-                let cell = &mut map.shards[index.ok_or_else(|| self.unknown(name))?];
-                if cell.desired != desired {
-                    (cell.desired, cell.history) = (desired, FailureHistory::default());
+                let entry = &mut map.shards[index.ok_or_else(|| self.unknown(name))?];
+                if entry.desired != desired {
+                    entry.desired = desired;
+                    entry.history = FailureHistory::default();
                 }
             }
             Ok(())
@@ -314,18 +334,26 @@ impl ShardAdmin {
 
     async fn change_state(&self, member: &str, next: fn(MemberState) -> MemberState) -> Result<(), Error> {
         let GroupStatus { map, members } = self.status().await?;
-        let is_called =
-            |status: &MemberStatus| [&status.name, &status.owner].into_iter().flatten().any(|it| it == member);
-        let called = map.map.members.iter().zip(&members).filter(|(_, status)| is_called(status));
-        let mut terms: Vec<_> = called.map(|(entry, _)| entry.term).collect();
-        if terms.is_empty() {
-            let entry = member.parse().ok().and_then(|slot| map.map.member(slot));
-            let unknown = || invalid(format!("the group {} has no member {member:?}", self.group.key));
-            terms.push(entry.ok_or_else(unknown)?.term);
+
+        let mut terms = Vec::new();
+        for (entry, status) in map.map.members.iter().zip(&members) {
+            if status.name.as_deref() == Some(member) || status.owner.as_deref() == Some(member) {
+                terms.push(entry.term);
+            }
         }
+        if terms.is_empty() {
+            let Some(entry) = member.parse().ok().and_then(|slot| map.map.member(slot)) else {
+                return Err(invalid(format!("the group {} has no member {member:?}", self.group.key)));
+            };
+            terms.push(entry.term);
+        }
+
         self.change(|map| {
-            let entries = map.members.iter_mut().filter(|entry| terms.contains(&entry.term));
-            entries.for_each(|entry| entry.state = next(entry.state));
+            for entry in &mut map.members {
+                if terms.contains(&entry.term) {
+                    entry.state = next(entry.state);
+                }
+            }
             Ok(())
         })
         .await
@@ -347,15 +375,18 @@ impl ShardAdmin {
         let record =
             self.tries().send(|| document.read_text(Consistency::Strong)).await?.ok_or_else(|| self.no_group())?;
         let version = record.version.clone();
+
         let (map, _slots) = match record.decode::<GroupMap>(&document.key) {
             Err(error) if error.kind() == ErrorKind::MalformedRecord => {
                 (GroupMap::new(BLANK), try_join_all((0..SLOTS).map(|slot| self.hold_slot(slot))).await?)
             }
             stored => (stored?.content, Vec::new()),
         };
+
         let revision = self.group.revision_after_loss(map.revision);
         let raised = GroupMap { revision, ..map };
-        if self.tries().send(|| self.group.replace(Some(version.clone()), raised.clone())).await?.is_err() {
+        let written = self.tries().send(|| self.group.replace(Some(version.clone()), raised.clone())).await?;
+        if written.is_err() {
             self.change(|map| {
                 map.revision = map.revision.max(revision);
                 Ok(())
@@ -365,7 +396,7 @@ impl ShardAdmin {
         Ok(revision)
     }
 
-    /// G5: proves that the member in a slot has stopped. `None` if the slot was never used.
+    /// Acquires a slot, which proves that its member has stopped (G5). Returns `None` if the slot was never used.
     async fn hold_slot(&self, slot: Slot) -> Result<Option<Lock>, Error> {
         let key = self.group.slot_key(slot);
         match self.group.locks.acquire(&key).only_if_exists().take_over_if_dead().try_now().await {
@@ -380,23 +411,25 @@ impl ShardAdmin {
         if stored.map.set == BLANK { Err(self.no_group()) } else { Ok(stored) }
     }
 
-    /// A change that is refused while certain members own shards. If all those have stopped, it evicts them too.
-    async fn change_without_the_dead(
+    /// Applies a change that fails with [`ErrorKind::Held`] while the members in `blocking_slots` own shards. If all those
+    /// members turn out to be dead, evicts them and applies the change in the same write.
+    async fn change_evicting_dead(
         &self,
         change: impl Fn(&mut GroupMap) -> Result<(), Error> + Send + Sync,
-        waits_for: impl Fn(&GroupMap) -> BTreeSet<Slot> + Send + Sync,
+        blocking_slots: impl Fn(&GroupMap) -> BTreeSet<Slot> + Send + Sync,
     ) -> Result<u64, Error> {
         let refusal = match self.change(&change).await {
             Err(error) if error.kind() == ErrorKind::Held => error,
             result => return result,
         };
+
         let map = self.map().await?.map;
-        let terms: Vec<_> = waits_for(&map).into_iter().filter_map(|slot| Some(map.member(slot)?.term)).collect();
+        let terms: Vec<_> = blocking_slots(&map).into_iter().filter_map(|slot| Some(map.member(slot)?.term)).collect();
         if !have_stopped(&self.group, &terms).await? {
             return Err(refusal);
         }
         self.change(|map| {
-            // G5: the slot may have a later member by now.
+            // G5: compare the fencing token too, because a new member may have taken the slot during the check.
             for term in &terms {
                 if map.member(term.slot).is_some_and(|entry| entry.term == *term) {
                     map.remove_member(term.slot);
@@ -408,10 +441,10 @@ impl ShardAdmin {
         .await
     }
 
-    /// Returns the revision that has the change.
+    /// Reads the map, applies `change` and writes the result, retrying on conflicts. Returns the resulting revision.
     async fn change(&self, change: impl Fn(&mut GroupMap) -> Result<(), Error> + Send + Sync) -> Result<u64, Error> {
         let mut tries = self.tries();
-        // From the read on, since members change the map all the time.
+        // Each retry reads the map again, because members change it all the time.
         let try_change = || async {
             let VersionedMap { version, map: known } = self.read().await?;
             let mut map = GroupMap::clone(&known);
@@ -419,8 +452,10 @@ impl ShardAdmin {
             if map == *known {
                 return Ok(Some(map.revision));
             }
-            Ok(self.group.replace(version, map.successor()).await?.ok().map(|stored| stored.map.revision))
+            let written = self.group.replace(version, map.successor()).await?;
+            Ok(written.ok().map(|stored| stored.map.revision))
         };
+
         loop {
             if let Some(revision) = tries.send(try_change).await? {
                 return Ok(revision);
@@ -451,10 +486,12 @@ fn held(message: String) -> Error {
     Error::new(ErrorKind::Held, message)
 }
 
-/// The names in ascending order, in which adding them is quick.
-fn checked(shards: impl IntoIterator<Item = impl Into<String>>) -> Result<Vec<String>, Error> {
+/// Validates the names and sorts them, because inserting them into the map's sorted list is fastest in ascending order.
+fn sorted_valid_names(shards: impl IntoIterator<Item = impl Into<String>>) -> Result<Vec<String>, Error> {
     let mut names: Vec<String> = shards.into_iter().map(Into::into).collect();
     names.sort_unstable();
-    names.iter().try_for_each(|name| check_name(name))?;
+    for name in &names {
+        check_name(name)?;
+    }
     Ok(names)
 }

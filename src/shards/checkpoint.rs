@@ -13,9 +13,9 @@ use crate::store::{DataChange, StoredCheckpoint};
 /// The maximum size of a checkpoint's value, in bytes.
 pub const MAX_CHECKPOINT_BYTES: usize = 4_096;
 
-/// How long a load or a save is repeated while its shard stays valid. Work that waited for longer would look healthy
-/// while it does nothing; its error shows in the status, and it starts again with a longer backoff.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a load or a save is retried while its shard stays valid. Without this limit, blocked work would look healthy.
+/// With it the work gets an error, which shows in the status.
+const RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The saved progress of a shard's work, from which the next owner resumes: see [`Shard::checkpoint`]. It holds a clone
 /// of its [`Shard`].
@@ -43,27 +43,32 @@ impl Shard {
     ///
     /// # Cancel safety
     ///
-    /// The value stays as it is.
+    /// Dropping the future leaves the stored value unchanged.
     pub async fn checkpoint(&self) -> Result<Checkpoint, Error> {
         Ok(Checkpoint { value: self.write_checkpoint(None).await?, shard: self.clone() })
     }
 
-    /// Returns the value after the write.
+    /// Writes this owner's fencing token to the checkpoint, and `value` if there is one. Returns the stored value.
     async fn write_checkpoint(&self, value: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, Error> {
-        let (membership, token) = (&self.0.membership, self.fencing_token());
-        let tries = membership.group.locks.tries(PATIENCE);
-        // One request of a shard at a time, so that none refuses another.
-        let _turn = self.0.checkpoint_turn.lock().await;
-        // Kept during the pauses too. So a member with thousands of shards has few that retry, and leaves capacity to
-        // its heartbeats.
+        let membership = &self.0.membership;
+        let token = self.fencing_token();
+        let tries = membership.group.locks.tries(RETRY_FOR);
+
+        // Send one request per shard at a time. If two overtook each other, DynamoDB would refuse the earlier one.
+        let _guard = self.0.checkpoint_mutex.lock().await;
+        // The permit is held during backoff too. That limits how many shards retry at once, and leaves write capacity for
+        // the member's heartbeats.
         let _permit = membership.checkpoint_permits.acquire().await;
-        // The number first: a handle that is paused here gets none above those of the work that replaces it.
+
+        // Take the sequence number before checking validity. Otherwise a thread that stalls after the check could get a
+        // higher number than the restarted work, and overwrite that work's checkpoint.
         let number = membership.checkpoint_number.fetch_add(1, Ordering::SeqCst);
         if !self.is_valid() {
             return Err(self.not_held());
         }
-        // Boxed: the task of each shard would otherwise reserve the memory of a request.
-        let written = Box::pin(self.repeat_checkpoint(tries, number, value)).await?;
+
+        // The future is boxed, because every shard's task would otherwise be as large as a DynamoDB request.
+        let written = Box::pin(self.write_with_retries(tries, number, value)).await?;
         written.map(|new| new.value).map_err(|found| {
             let message = format!(
                 "a later owner has the checkpoint of shard {} (fencing token {}, here {token}): stop its work. If the \
@@ -75,15 +80,18 @@ impl Shard {
         })
     }
 
-    /// G12: all tries have the same number, so each is accepted after an earlier one, and none after a later request.
-    async fn repeat_checkpoint(
+    /// Retries the write after transient errors. All tries have the same sequence number, so a retry is accepted after an
+    /// earlier try, but never overwrites a later request (G12).
+    async fn write_with_retries(
         &self,
         mut tries: Tries<'_>,
         number: u64,
         value: Option<Vec<u8>>,
     ) -> Result<Result<StoredCheckpoint, StoredCheckpoint>, Error> {
-        let (group, value) = (&self.0.membership.group, value.map_or(DataChange::Keep, DataChange::Set));
+        let group = &self.0.membership.group;
+        let value = value.map_or(DataChange::Keep, DataChange::Set);
         let timing = group.locks.timing();
+
         loop {
             let error = match group.write_checkpoint(self.name(), self.fencing_token(), number, value.clone()).await {
                 Err(error) if error.kind().is_transient() => error,
@@ -96,6 +104,7 @@ impl Shard {
                     return result;
                 }
             };
+
             // The last try must end before the drain does: work that outlasts it delays the move by a lease.
             tries.end_within(self.drain_left(Duration::ZERO).saturating_sub(timing.attempt_timeout()));
             tries.back_off(error.clone()).await?;
@@ -154,7 +163,7 @@ pub(super) fn check_value(shard: &str, value: &[u8]) -> Result<(), Error> {
 
 impl std::fmt::Debug for Checkpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without the value, which may be secret.
+        // The value is left out, because it may be secret.
         f.debug_struct("Checkpoint").field("shard", &self.shard).finish_non_exhaustive()
     }
 }

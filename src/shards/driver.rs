@@ -19,10 +19,11 @@ use crate::lock::Lock;
 use crate::protocol::{EndReason, Moment, Version};
 use crate::telemetry::{ShardEvent, ShardGauges};
 
-/// How often the hard deadline is checked once the lease is ending. Timers stand still in a suspend (R9).
+/// How often the hard deadline is checked once the lease is ending. One long timer would fire too late after the machine
+/// was suspended, because timers do not count suspended time (R9).
 const RECHECK: Duration = Duration::from_millis(50);
 
-/// `Err` inside has the map that refused a write.
+/// The result of reading or writing the map. `Ok(Err(stored))` means that a write's condition failed.
 type MapResult = Result<Result<VersionedMap, VersionedMap>, Error>;
 
 enum Input {
@@ -43,7 +44,7 @@ pub(super) struct Driver<'a> {
     is_closing: bool,
     has_lease_ended: bool,
     is_limited: bool,
-    /// When the data of the lease may change next.
+    /// When the member's metadata may next be updated in its lease, which happens at most once per heartbeat.
     next_metadata_update: Moment,
 }
 
@@ -65,18 +66,21 @@ impl<'a> Driver<'a> {
     }
 
     pub(super) async fn drive(mut self) -> ExitReason {
-        let (clock, lease) = (self.local.clock(), self.lock.state());
+        let clock = self.local.clock();
+        let lease = self.lock.state();
         let mut input = Input::Other;
         loop {
             let now = clock.now();
-            self.take_in(input, now);
-            // G10: what is left of the work is dropped with the tasks.
+            self.handle_input(input, now);
+            // G10: returning drops `self.tasks`, which aborts any work that is still running at the hard deadline.
             if lease.hard_limit_in().is_zero() {
                 return self.lease_exit();
             }
+
             let mut actions = Vec::new();
             let next = self.member.step(now, &mut actions);
             self.execute(actions);
+
             let wake_at = match next {
                 Ok(due) if self.has_lease_ended => due.min(now.after(RECHECK.min(lease.hard_limit_in()))),
                 Ok(due) => due,
@@ -85,7 +89,7 @@ impl<'a> Driver<'a> {
             input = tokio::select! { biased;
                 () = lease.cancelled(), if !self.has_lease_ended => Input::Other,
                 () = self.local.closing.cancelled(), if !self.is_closing => Input::Other,
-                answer = &mut self.request => Input::MapResult(answer),
+                result = &mut self.request => Input::MapResult(result),
                 takeover = self.slots.takeover() => Input::Takeover(takeover),
                 () = self.tasks.changed() => Input::Other,
                 () = clock.sleep_until(wake_at), if wake_at != Moment::NEVER => Input::Other,
@@ -97,8 +101,8 @@ impl<'a> Driver<'a> {
         ExitReason::LeaseEnded(self.lock.end_reason().unwrap_or(EndReason::Deadline))
     }
 
-    fn take_in(&mut self, input: Input, now: Moment) {
-        // G2: the lease first, so that no response starts a shard after its end.
+    fn handle_input(&mut self, input: Input, now: Moment) {
+        // G2: check the lease before handling the input, so that no response starts a shard after the lease has ended.
         if !self.has_lease_ended && !self.lock.state().lasts(Duration::ZERO) {
             self.has_lease_ended = true;
             self.member.leave(self.lease_exit(), now);
@@ -107,20 +111,21 @@ impl<'a> Driver<'a> {
             self.is_closing = true;
             self.member.leave(ExitReason::ShutDown, now);
         }
-        self.tasks.inform(&mut self.member, now);
+
+        self.tasks.forward_events(&mut self.member, now);
         match input {
-            Input::MapResult(answer) => self.answered(answer, now),
+            Input::MapResult(result) => self.handle_response(result, now),
             Input::Takeover(takeover) => self.member.on_takeover(takeover, now),
             Input::Other => {}
         }
     }
 
-    fn answered(&mut self, answer: MapResult, now: Moment) {
+    fn handle_response(&mut self, result: MapResult, now: Moment) {
         let mut map_of = |stored: VersionedMap| {
             self.version.clone_from(&stored.version);
             stored.or_new(&self.member.ownership().map().set)
         };
-        let response = match answer {
+        let response = match result {
             Ok(Ok(stored)) => Response::Done(map_of(stored)),
             Ok(Err(stored)) => Response::Refused(map_of(stored)),
             Err(error) => {
@@ -128,6 +133,7 @@ impl<'a> Driver<'a> {
                 Response::Failed
             }
         };
+
         let number = self.member.on_response(&response, self.local.group.jitter(), now);
         if number > 0 {
             self.local.report(ShardEvent::Evicted { number });
@@ -139,9 +145,12 @@ impl<'a> Driver<'a> {
     }
 
     fn execute(&mut self, actions: Vec<Action>) {
-        let (group, mut started, mut dropped) = (&self.local.group, 0, 0);
-        for act in actions {
-            match act {
+        let group = &self.local.group;
+        let mut started = 0;
+        let mut dropped = 0;
+
+        for action in actions {
+            match action {
                 Action::Read(consistency) => {
                     self.request = group.read(consistency).map(|read| read.map(Ok)).boxed().fuse()
                 }
@@ -160,6 +169,7 @@ impl<'a> Driver<'a> {
                 Action::Watch(terms) => self.slots.watch(&terms),
             }
         }
+
         if started > 0 {
             self.local.report(ShardEvent::Started { number: started });
         }
@@ -168,27 +178,38 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Updates the status, the gauges and the data of the lease. Each poll does, so a dropped event does no harm.
+    /// Updates the status, the gauges and the metadata in the lease. This runs after every poll, so the gauges recover if
+    /// telemetry drops an event.
     fn publish(&mut self, now: Moment) {
-        let (own, settings, hung) = (self.member.ownership(), &self.local.settings, self.tasks.hung(now));
+        let ownership = self.member.ownership();
+        let map = ownership.map();
+        let settings = &self.local.settings;
+        let hung = self.tasks.hung(now);
+
         let is_limited = self.member.is_limited();
-        if std::mem::replace(&mut self.is_limited, is_limited) != is_limited {
+        if self.is_limited != is_limited {
+            self.is_limited = is_limited;
             self.local.report(ShardEvent::Limited(is_limited));
         }
-        let (map, mut known) = (own.map(), self.local.known.lock());
-        known.entry = own.member_index().map(|member| map.members[member]);
+
+        let mut known = self.local.known.lock();
+        known.entry = ownership.member_index().map(|member| map.members[member]);
         if map.revision > known.map.as_ref().map_or(0, ShardMap::revision) {
             known.map = Some(ShardMap::new(Arc::clone(map)));
         }
-        if let Some(state) = own.state().filter(|state| *state != MemberState::Leaving) {
+        if let Some(state) = ownership.state()
+            && state != MemberState::Leaving
+        {
             known.is_drained = state == MemberState::Drained;
         }
-        known.failing = self.member.failing().chain(&hung).cloned().collect::<BTreeSet<_>>().into_iter().collect();
+        let failing: BTreeSet<_> = self.member.failing().chain(&hung).cloned().collect();
+        known.failing = failing.into_iter().collect();
+
         self.local.report(ShardEvent::Gauges(ShardGauges {
             shards: map.shards.len(),
-            owned: own.member_index().map_or(0, |member| own.balance().loads[member]),
-            unowned: own.balance().unowned,
-            imbalance: own.balance().imbalance(),
+            owned: ownership.member_index().map_or(0, |member| ownership.balance().loads[member]),
+            unowned: ownership.balance().unowned,
+            imbalance: ownership.balance().imbalance(),
             failing: known.failing.len(),
             stalled: self.member.stalled() + hung.len(),
             is_limited,
@@ -196,6 +217,7 @@ impl<'a> Driver<'a> {
             members: map.members.len(),
             map_bytes: map.bytes,
         }));
+
         if now >= self.next_metadata_update {
             self.next_metadata_update = now.after(self.local.group.locks.timing().heartbeat());
             let metadata =
@@ -213,7 +235,8 @@ impl Drop for Driver<'_> {
         known.entry = None;
         known.rejoin_history = self.member.rejoin_history(self.local.clock().now());
         known.failing.clear();
-        // It knows nothing current of the group from here on.
+
+        // Reset the gauges, because this process no longer reads the map and their values would go stale.
         let shards = self.member.ownership().map().shards.len();
         self.local.report(ShardEvent::Gauges(ShardGauges { shards, ..ShardGauges::default() }));
     }

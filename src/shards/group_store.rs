@@ -11,10 +11,10 @@ use crate::protocol::{Consistency, Version};
 use crate::store::{CheckpointWrite, DataChange, Key, StoredCheckpoint, Versioned, breaks_a_line};
 
 const MAX_NAME_BYTES: usize = 256;
-/// With the longest name of a shard, all keys stay below DynamoDB's 2,048 bytes.
+/// The maximum length of a group's name. Even with the longest shard name appended, keys fit into DynamoDB's 2,048 bytes.
 const MAX_GROUP_BYTES: usize = 1_024;
 
-/// The set of a map that was repaired. The next member replaces it with its own.
+/// The placeholder shard set of a map that is missing, or was reset by a repair. The next member fills in its own set.
 pub(super) const BLANK: ShardSet = ShardSet::Numbered(0);
 
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub(super) struct GroupStore {
     pub(super) key: Key,
 }
 
-/// A map, and the version that a write must name to replace it.
+/// A map with the version of its record, which the next conditional write needs.
 #[derive(Debug, Clone)]
 pub(super) struct VersionedMap {
     /// `None` if there is no record. The map is [blank](BLANK) then.
@@ -33,11 +33,13 @@ pub(super) struct VersionedMap {
 
 impl VersionedMap {
     fn of(record: Option<Versioned<GroupMap>>) -> Self {
-        let (version, map) = record.map(|record| (record.version, record.content)).unzip();
-        Self { version, map: Arc::new(map.unwrap_or_else(|| GroupMap::new(BLANK))) }
+        match record {
+            Some(record) => Self { version: Some(record.version), map: Arc::new(record.content) },
+            None => Self { version: None, map: Arc::new(GroupMap::new(BLANK)) },
+        }
     }
 
-    /// The map, or one of `set` in place of a blank one.
+    /// Returns the stored map. If that is [blank](BLANK), returns a new map with the shards of `set` and the same revision.
     pub(super) fn or_new(self, set: &ShardSet) -> Arc<GroupMap> {
         if self.map.set != BLANK {
             return self.map;
@@ -56,28 +58,30 @@ impl GroupStore {
         Ok(Self { locks: locks.clone(), key })
     }
 
-    fn beside(&self, suffix: std::fmt::Arguments<'_>) -> Key {
+    fn record_key(&self, suffix: std::fmt::Arguments<'_>) -> Key {
         self.key.with_suffix(&format!("#{suffix}"))
     }
 
     pub(super) fn map(&self) -> Document<GroupMap> {
-        Document::new(&self.locks, self.beside(format_args!("shards")))
+        Document::new(&self.locks, self.record_key(format_args!("shards")))
     }
 
     pub(super) fn slot_key(&self, slot: Slot) -> Key {
-        self.beside(format_args!("member#{slot}"))
+        self.record_key(format_args!("member#{slot}"))
     }
 
     pub(super) fn checkpoint_key(&self, shard: &str) -> Key {
-        self.beside(format_args!("shard#{shard}"))
+        self.record_key(format_args!("shard#{shard}"))
     }
 
     pub(super) fn jitter(&self) -> f64 {
         self.locks.context().background_random.jitter()
     }
 
-    /// A revision above those that a lost map has reached. A group takes less than one write a millisecond, so the
-    /// wall clock outruns it. That keeps two restores of one backup apart.
+    /// Returns a revision above any that the map can have reached before it was deleted or restored from a backup.
+    ///
+    /// A group writes less than once per millisecond, so the wall clock in milliseconds is ahead of its revisions. Using the
+    /// clock also gives different revisions if the same backup is restored twice.
     pub(super) fn revision_after_loss(&self, known: u64) -> u64 {
         let millis = u64::try_from(self.locks.context().clock.wall().as_millis()).unwrap_or(0);
         (known + 1_000_000).max(millis)
@@ -87,16 +91,20 @@ impl GroupStore {
         self.map().read(consistency).await.map(VersionedMap::of)
     }
 
-    /// G1: replaces the version that was read. `Err` inside has what another write has left.
+    /// Writes `map` if the stored version is still `known` (G1). Otherwise returns the stored map as `Ok(Err(_))`.
     pub(super) async fn replace(
         &self,
         known: Option<Version>,
         map: GroupMap,
     ) -> Result<Result<VersionedMap, VersionedMap>, Error> {
-        Ok(self.map().replace(known, map).await?.map(Some).map(VersionedMap::of).map_err(VersionedMap::of))
+        match self.map().replace(known, map).await? {
+            Ok(written) => Ok(Ok(VersionedMap::of(Some(written)))),
+            Err(stored) => Ok(Err(VersionedMap::of(stored))),
+        }
     }
 
-    /// G12: one try. `Err` inside has the record of a later request.
+    /// Writes a checkpoint, without retries. If the stored checkpoint has a larger `(token, number)`, the write
+    /// is refused, and that checkpoint is returned as `Ok(Err(_))` (G12).
     pub(super) async fn write_checkpoint(
         &self,
         shard: &str,
@@ -107,7 +115,8 @@ impl GroupStore {
         let key = self.checkpoint_key(shard);
         let write = |context: Arc<Context>| async move {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
-            let (owner, time) = (&context.settings.owner, context.store.corrected(context.clock.wall()));
+            let owner = &context.settings.owner;
+            let time = context.store.corrected(context.clock.wall());
             let write = CheckpointWrite { token, number, value: &value, time, version: &version, owner };
             context.store.write_checkpoint(&key, &write).await
         };
@@ -123,7 +132,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that a map of this set stays within its limits, whoever owns what.
+/// Checks that a map with these shards stays within the size limits under every possible assignment.
 pub(super) fn check_size(set: &ShardSet) -> Result<(), Error> {
     match set {
         ShardSet::Numbered(1..=MAX_SHARDS) => Ok(()),

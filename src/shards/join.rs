@@ -1,4 +1,4 @@
-//! The way into a group: reads the map, checks it, and acquires a slot.
+//! Joins a group: reads the map, checks it against the settings, and acquires a slot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,48 +16,56 @@ use crate::lock::Lock;
 use crate::protocol::{Backoff, Consistency};
 use crate::telemetry::ShardEvent;
 
-/// After this many slots that others were faster at, the free ones may be held by processes that died as they joined.
+/// How many times a process tries a single unlisted slot before it tries all slots. Unlisted slots may be held by processes
+/// that died while joining, and taking those over means waiting for their leases.
 const QUICK_ATTEMPTS: u32 = 30;
-/// How many members of a full group a process waits for, before it waits for all.
-const SAMPLE: usize = 2;
+/// How many members of a full group a joining process checks for being dead, before it checks all of them.
+const SAMPLED_SLOTS: usize = 2;
 
-/// Tries until it has a slot. Once the process has been a member, it outlasts all errors that an operator can correct.
+/// Retries until this process has a slot. The first join fails on errors that need an operator, such as denied access. A
+/// process that rejoins keeps retrying after those too.
 pub(super) async fn join(local: &LocalMember, watchdog: &Arc<Watchdog>) -> Result<(Lock, Member), Error> {
-    let is_start = local.known.lock().map.is_none();
+    let is_first_join = local.known.lock().map.is_none();
     let MemberTiming { poll, lease, .. } = local.settings.timing;
+
     if let Some(file) = &local.settings.release_files.for_successor {
         let is_slot = |key: &_| {
             (0..SLOTS).any(|slot| local.group.locks.key(local.group.slot_key(slot)).is_ok_and(|own| own == *key))
         };
-        // G13 keeps shards from a member in a crash loop, so it need not wait here.
+        // The restart delay that this returns is ignored, because the group itself keeps shards away from a member in a
+        // crash loop (G13).
         local.group.locks.succeed(file, &local.label, is_slot).await;
     }
-    let (mut beaten, mut failures) = (0, 0);
+
+    let mut lost_races = 0;
+    let mut failures = 0;
     loop {
-        let (backoff, earlier) = match try_join(local, watchdog, beaten).await {
+        let (backoff, attempts) = match try_join(local, watchdog, lost_races).await {
             Ok(Some((lock, member))) => {
-                if is_start {
+                if is_first_join {
                     report_missing_names(local, member.ownership().map());
                 }
                 return Ok((lock, member));
             }
-            Ok(None) => (Backoff { first: poll / 4, longest: poll * 2 }, &mut beaten),
+            Ok(None) => (Backoff { first: poll / 4, longest: poll * 2 }, &mut lost_races),
             Err(error) => {
                 let kind = error.kind();
                 let is_final = matches!(kind, ErrorKind::InvalidInput | ErrorKind::ShutDown | ErrorKind::KeeperFailed);
-                if is_final || (is_start && !kind.is_transient()) {
+                if is_final || (is_first_join && !kind.is_transient()) {
                     return Err(error);
                 }
                 local.store_failed(error);
-                (Backoff { first: poll, longest: if kind.is_transient() { poll * 2 } else { lease } }, &mut failures)
+                let longest = if kind.is_transient() { poll * 2 } else { lease };
+                (Backoff { first: poll, longest }, &mut failures)
             }
         };
-        tokio::time::sleep(backoff.pause(*earlier, local.group.jitter())).await;
-        *earlier = earlier.saturating_add(1);
+
+        tokio::time::sleep(backoff.pause(*attempts, local.group.jitter())).await;
+        *attempts = attempts.saturating_add(1);
     }
 }
 
-/// G11: the map defines the shards, so a name that a deploy has added to the settings does not run.
+/// Warns about configured shard names that the map lacks. They do not run, because only the map defines the shards (G11).
 fn report_missing_names(local: &LocalMember, map: &GroupMap) {
     let ShardSet::Named(names) = &local.set else { return };
     let names: Vec<String> = names.iter().filter(|name| map.find(name).is_none()).map(ToString::to_string).collect();
@@ -66,29 +74,37 @@ fn report_missing_names(local: &LocalMember, map: &GroupMap) {
     }
 }
 
-/// `None` if another process was faster.
-async fn try_join(local: &LocalMember, watchdog: &Arc<Watchdog>, beaten: u32) -> Result<Option<(Lock, Member)>, Error> {
-    let (group, settings) = (&local.group, &local.settings);
+/// Makes one attempt to join. Returns `None` if another process got the slot first.
+async fn try_join(
+    local: &LocalMember,
+    watchdog: &Arc<Watchdog>,
+    lost_races: u32,
+) -> Result<Option<(Lock, Member)>, Error> {
+    let LocalMember { group, settings, .. } = local;
     let last = local.known.lock().map.clone().map(|known| known.map);
-    // A deleted map comes back with the names that it had.
-    let map = group.read(Consistency::Strong).await?.or_new(last.as_ref().map_or(&local.set, |last| &last.set));
+
+    // If the map was deleted, recreate it with the shards that this process saw last, so that added names are kept.
+    let set = last.as_ref().map_or(&local.set, |last| &last.set);
+    let map = group.read(Consistency::Strong).await?.or_new(set);
     check_set(local, &map)?;
     let lost = last.filter(|last| last.revision > map.revision);
     let min_revision = lost.map_or(0, |lost| group.revision_after_loss(lost.revision));
-    let won = match map.free_slot(beaten, group.jitter()) {
-        Some(slot) if beaten < QUICK_ATTEMPTS => acquire(local, watchdog, slot, GiveUpIf::Held).await?,
+
+    let won = match map.free_slot(lost_races, group.jitter()) {
+        Some(slot) if lost_races < QUICK_ATTEMPTS => acquire(local, watchdog, slot, GiveUpIf::Held).await?,
         Some(_) => acquire_any(local, watchdog, 0..SLOTS).await?,
         None => replace_dead(local, watchdog, &map).await?,
     };
-    Ok(won.map(|(term, lock)| {
-        let known = local.known.lock();
-        let state = if known.is_drained { MemberState::Drained } else { MemberState::New };
-        let entry = MemberEntry { term, joined: 0, weight: settings.weight, max: settings.max, state };
-        (lock, Member::new(entry, map, min_revision, settings.timing, known.rejoin_history.clone()))
-    }))
+    let Some((term, lock)) = won else { return Ok(None) };
+
+    let known = local.known.lock();
+    let state = if known.is_drained { MemberState::Drained } else { MemberState::New };
+    let entry = MemberEntry { term, joined: 0, weight: settings.weight, max: settings.max, state };
+    let member = Member::new(entry, map, min_revision, settings.timing, known.rejoin_history.clone());
+    Ok(Some((lock, member)))
 }
 
-/// G11: a process with another count would look for keys in other shards.
+/// Refuses to join a group with a different shard count, because this process would map keys to the wrong shards (G11).
 fn check_set(local: &LocalMember, map: &GroupMap) -> Result<(), Error> {
     if local.set.agrees_with(&map.set) {
         return Ok(());
@@ -104,7 +120,7 @@ fn check_set(local: &LocalMember, map: &GroupMap) -> Result<(), Error> {
     )))
 }
 
-/// Which holder makes an acquisition give up.
+/// When an attempt to acquire a slot gives up: as soon as the slot is held, or only once its holder proves to be alive.
 enum GiveUpIf {
     Held,
     HolderIsAlive,
@@ -114,7 +130,7 @@ async fn acquire(
     local: &LocalMember,
     watchdog: &Arc<Watchdog>,
     slot: Slot,
-    yields_to: GiveUpIf,
+    give_up_if: GiveUpIf,
 ) -> Result<Option<(SlotTerm, Lock)>, Error> {
     let settings = &local.settings;
     let acquire = local.group.locks.acquire(local.group.slot_key(slot));
@@ -125,21 +141,24 @@ async fn acquire(
         watchdog: Some((Arc::clone(watchdog), settings.watchdog_timeout)),
         release_files: settings.release_files.clone(),
     });
-    let acquire = match yields_to {
+    let acquire = match give_up_if {
         GiveUpIf::Held => acquire,
         GiveUpIf::HolderIsAlive => acquire.take_over_if_dead(),
     };
+
     match acquire.try_now().await {
         Ok(Some(lock)) => Ok(Some((SlotTerm { slot, token: lock.fencing_token()? }, lock))),
         Ok(None) => Ok(None),
-        // Another slot does as well.
+        // This slot's record is unusable, so let the caller try another slot.
         Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// A full map may list only dead members, and then no member is left to evict them. Where many have died, many
-/// processes start. So each tries a few slots, and all of them only if no member comes or goes meanwhile.
+/// Joins a full group by taking over the slot of a dead member. If all members are dead, nobody else can evict them.
+///
+/// After a mass crash many processes do this at once. To save requests, each first tries a few of the older members'
+/// slots. It tries all slots only if the list of members has not changed meanwhile.
 async fn replace_dead(
     local: &LocalMember,
     watchdog: &Arc<Watchdog>,
@@ -150,18 +169,20 @@ async fn replace_dead(
     #[allow(clippy::cast_possible_truncation, reason = "`jitter` is in 0.0..1.0")]
     let pick = |_| oldest[(local.group.jitter() * f64::from(SLOTS / 2)) as usize].term.slot;
     let terms = |map: &GroupMap| map.members.iter().map(|entry| entry.term).collect::<Vec<_>>();
-    let rounds: [BTreeSet<Slot>; 2] = [(0..SAMPLE).map(pick).collect(), (0..SLOTS).collect()];
+    let rounds: [BTreeSet<Slot>; 2] = [(0..SAMPLED_SLOTS).map(pick).collect(), (0..SLOTS).collect()];
+
     for slots in rounds {
         let won = acquire_any(local, watchdog, slots).await?;
         if won.is_some() || terms(&local.group.read(Consistency::Strong).await?.map) != terms(map) {
             return Ok(won);
         }
     }
+
     let message = format!("the group {} has {SLOTS} members, which is the limit: stop one first", local.label);
     Err(Error::new(ErrorKind::Refused, message))
 }
 
-/// The first of these slots that is free, or whose holder is dead.
+/// Tries these slots concurrently, and returns the first that turns out to be free or to have a dead holder.
 async fn acquire_any(
     local: &LocalMember,
     watchdog: &Arc<Watchdog>,
@@ -171,6 +192,7 @@ async fn acquire_any(
     for slot in slots {
         tries.push(acquire(local, watchdog, slot, GiveUpIf::HolderIsAlive));
     }
+
     while let Some(tried) = tries.next().await {
         if let Some(won) = tried? {
             return Ok(Some(won));

@@ -1,7 +1,7 @@
-//! Proves to an operator that members have stopped, when no member is left to evict them (G5).
+//! Lets an operator prove that members have stopped, when no live member is left to evict them (G5).
 //!
-//! It only reads, because an operator may not write slots. A strong read that is sent a lease after a version was seen, and
-//! finds it still there, shows that the holder has reached its deadline (R2). A later heartbeat does not revive it (R8).
+//! The check only reads, because operators have no permission to write slots. If a strongly consistent read finds a slot's
+//! version unchanged after a whole lease, the holder has passed its deadline (R2). A late heartbeat can't revive it (R8).
 
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
@@ -15,13 +15,14 @@ use crate::store::LockRecord;
 
 /// Whether all these members have stopped. That takes a lease at most.
 pub(super) async fn have_stopped(group: &GroupStore, terms: &[SlotTerm]) -> Result<bool, Error> {
-    let mut proofs = FuturesUnordered::new();
+    let mut checks = FuturesUnordered::new();
     for term in terms {
-        proofs.push(has_stopped(group, *term));
+        checks.push(has_stopped(group, *term));
     }
-    // The first sign of life ends all waits.
-    while let Some(is_proven) = proofs.try_next().await? {
-        if !is_proven {
+
+    // One live member settles the answer, so the other checks need not finish.
+    while let Some(is_stopped) = checks.try_next().await? {
+        if !is_stopped {
             return Ok(false);
         }
     }
@@ -29,25 +30,30 @@ pub(super) async fn have_stopped(group: &GroupStore, terms: &[SlotTerm]) -> Resu
 }
 
 async fn has_stopped(group: &GroupStore, term: SlotTerm) -> Result<bool, Error> {
-    let (locks, clock) = (&group.locks, group.locks.context().clock);
+    let locks = &group.locks;
+    let clock = locks.context().clock;
+
     let first = read(group, term).await?;
     let seen_at = clock.now();
-    if is_over(first.as_ref(), term) {
+    if has_term_ended(first.as_ref(), term) {
         return Ok(true);
     }
-    // A guess that keeps the answer quick while members live. If it is wrong, the operator is told to wait.
+
+    // If the last heartbeat has a recent timestamp, assume that the member is alive instead of waiting for the next one.
+    // If that is wrong, the operator only has to try again.
     let is_fresh = |record: &LockRecord| looks_alive(&record.observed(), locks.context().version_time());
     if first.as_ref().is_some_and(is_fresh) {
         return Ok(false);
     }
-    // Without a record no heartbeat is applied either, since each names the version before it.
+
+    // A deleted record is watched for a lease too. Its holder can't renew, because a heartbeat needs the previous version.
     let lease = first.as_ref().map_or(locks.timing().lease(), LockRecord::lease);
     loop {
         tokio::time::sleep(locks.timing().poll()).await;
         let sent_at = clock.now();
         let latest = read(group, term).await?;
         if latest.as_ref().map(LockRecord::version) != first.as_ref().map(LockRecord::version) {
-            return Ok(is_over(latest.as_ref(), term));
+            return Ok(has_term_ended(latest.as_ref(), term));
         }
         if sent_at.since(seen_at) >= lease {
             return Ok(true);
@@ -59,10 +65,9 @@ async fn read(group: &GroupStore, term: SlotTerm) -> Result<Option<LockRecord>, 
     group.locks.tries(OPERATOR_PATIENCE).send(|| group.locks.get(group.slot_key(term.slot))).await
 }
 
-/// Whether the slot was released after this term (I5), or has a later one (I1).
-fn is_over(record: Option<&LockRecord>, term: SlotTerm) -> bool {
-    record.is_some_and(|record| {
-        let token = record.fencing_token().unwrap_or(0);
-        token > term.token || (token == term.token && record.is_released())
-    })
+/// Whether the record shows that the member has released its slot (I5), or that another process has acquired it (I1).
+fn has_term_ended(record: Option<&LockRecord>, term: SlotTerm) -> bool {
+    let Some(record) = record else { return false };
+    let token = record.fencing_token().unwrap_or(0);
+    token > term.token || (token == term.token && record.is_released())
 }

@@ -1,4 +1,4 @@
-//! What outlives each membership of this process: its settings, and what it reports to callers and to telemetry.
+//! The state of this process that survives losing the lease and rejoining: its settings, and the status that it reports.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -30,9 +30,9 @@ pub(super) struct MemberSettings {
 
 pub(super) struct LocalMember {
     pub(super) group: GroupStore,
-    /// The group, as metrics name it.
+    /// The name of the group in metrics and logs.
     pub(super) label: Name,
-    /// The shards of a map that this process creates.
+    /// The configured shards, which this process writes into the map if it creates the group.
     pub(super) set: ShardSet,
     pub(super) settings: MemberSettings,
     pub(super) closing: CancellationToken,
@@ -42,24 +42,25 @@ pub(super) struct LocalMember {
 #[derive(Default)]
 pub(super) struct LastKnownState {
     pub(super) entry: Option<MemberEntry>,
-    /// The newest map of any membership so far.
+    /// The newest map that this process has seen as a member.
     pub(super) map: Option<ShardMap>,
-    /// An operator's drain outlasts a lost lease.
+    /// Whether an operator has drained this member. If so, it rejoins as drained after a lost lease.
     pub(super) is_drained: bool,
     /// What the next membership must know of the earlier ones.
     pub(super) rejoin_history: RejoinHistory,
-    /// Weak, since a shard moves only when its last handle is gone.
+    /// The handles of the running shards. They are weak, because a shard can move only when its last handle is dropped.
     pub(super) running: BTreeMap<ShardId, Weak<ShardInner>>,
     pub(super) failing: Vec<ShardId>,
     pub(super) last_error: Option<Error>,
-    /// Why the latest load or save of a checkpoint was denied. Reading the map says nothing about that permission.
+    /// The error of the latest checkpoint request, if access was denied. It is kept apart from `last_error`, which each
+    /// successful read of the map clears.
     pub(super) checkpoint_denied: Arc<Mutex<Option<Error>>>,
     warnings: Warnings,
 }
 
 impl Drop for LocalMember {
     fn drop(&mut self) {
-        // Ends the task that waits for a signal.
+        // This ends the task that `shutdown_on_signal` has spawned.
         self.closing.cancel();
     }
 }
@@ -74,13 +75,16 @@ impl LocalMember {
     }
 
     pub(super) fn store_failed(&self, error: Error) {
-        let (kind, why) = (error.kind(), error.to_string());
+        let kind = error.kind();
         if kind == ErrorKind::ShutDown {
             return;
         }
+
+        let why = error.to_string();
         let mut known = self.known.lock();
         known.last_error = Some(error);
-        self.report(ShardEvent::StoreFailed { kind, why, first: known.warnings.failed(kind, self.clock().now()) });
+        let first = known.warnings.failed(kind, self.clock().now());
+        self.report(ShardEvent::StoreFailed { kind, why, first });
     }
 
     pub(super) fn store_works(&self) {

@@ -1,4 +1,4 @@
-//! The text of a map, and the limits that keep it small. `docs/internals/wire.md` describes it.
+//! Encodes a group's map as JSON, and defines the limits that keep it small. `docs/internals/wire.md` has the format.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -17,18 +17,19 @@ use crate::store::{Content, Key, TextKind};
 pub const MAX_SHARDS: usize = 10_000;
 /// The most members in a group.
 pub const MAX_MEMBERS: usize = SLOTS as usize;
-/// The size that a map never exceeds, apart from its notes of failures and crashes. It limits named shards to about 2,200 names of 20 bytes.
+/// The maximum size of an encoded map, not counting its history of failures and crashes. It limits named shards to about
+/// 2,200 names of 20 bytes.
 pub const MAX_MAP_BYTES: usize = 65_536;
 pub(super) const MAX_WEIGHT: u32 = 1_000;
 
-/// `[127,TOKEN,JOINED,1000,10000,"leaving"],` with two numbers of 19 digits.
+/// The size of the longest member entry: `[127,TOKEN,JOINED,1000,10000,"leaving"],` with two numbers of 19 digits.
 const MAX_ENTRY_BYTES: usize = 67;
-/// Field names, brackets and the revision.
+/// The fixed overhead of the JSON: field names, brackets and the revision.
 const MAX_FRAME_BYTES: usize = 100;
-/// The two letters of an owner are a number to the base 26. This one is `zz`.
+/// An owner's slot is encoded as two letters, in base 26. The largest value, `zz`, means that the shard has no owner.
 const NO_OWNER: u16 = 26 * 26 - 1;
 
-/// Slot, token, joining revision, weight, maximum and state.
+/// A member's slot, fencing token, joining revision, weight, shard limit and state.
 type MemberJson = (Slot, u64, u64, u32, Option<u32>, String);
 
 #[derive(Serialize, Deserialize)]
@@ -41,12 +42,12 @@ struct MapJson {
     names: Option<Vec<Arc<str>>>,
     members: Vec<MemberJson>,
     owners: String,
-    /// 894a76c ignores these two, and drops them when it writes.
+    /// Release 894a76c ignores `crashes` and `history`, and drops them when it writes the map.
     #[serde(skip_serializing_if = "Option::is_none")]
     crashes: Option<(u32, u64, u64, u64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<String>,
-    /// c69a586 does the same with this.
+    /// Release c69a586 ignores this field, and drops it when it writes the map.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     saves: bool,
 }
@@ -73,9 +74,10 @@ impl Content for GroupMap {
     }
 }
 
-/// The size of a map with these names and all members, if no two neighbours have the same owner.
+/// The worst-case size of a map with these names: the group is full, and no two consecutive shards have the same owner.
 pub(super) fn largest_size(names: &[Arc<str>]) -> usize {
-    // Quotes, a comma and two letters. Names have no other characters that JSON escapes.
+    // Each name adds two quotes, a comma and two letters for its owner. Of the characters that names may contain, JSON
+    // escapes only quotes and backslashes.
     let size = |name: &Arc<str>| name.len() + name.matches(['"', '\\']).count() + 5;
     MAX_FRAME_BYTES + MAX_MEMBERS * MAX_ENTRY_BYTES + names.iter().map(size).sum::<usize>()
 }
@@ -84,7 +86,9 @@ fn encode(map: &GroupMap) -> String {
     let entry = |&MemberEntry { term, joined, weight, max, state }: &MemberEntry| {
         (term.slot, term.token, joined, weight, max, state.as_str().to_owned())
     };
-    let has_history = map.shards.iter().any(|cell| cell.history != FailureHistory::default());
+
+    let has_history = map.shards.iter().any(|shard| shard.history != FailureHistory::default());
+    let history = if has_history { Some(encode_runs(map.shards.iter().map(history_letters))) } else { None };
     let text = MapJson {
         format: GroupMap::FORMAT,
         revision: map.revision,
@@ -93,7 +97,7 @@ fn encode(map: &GroupMap) -> String {
         members: map.members.iter().map(entry).collect(),
         owners: encode_runs(map.shards.iter().map(owner_letters)),
         crashes: map.crashes.map(|it| (it.generations, it.previous, it.current, it.latest)),
-        history: has_history.then(|| encode_runs(map.shards.iter().map(history_letters))),
+        history,
         saves: map.saves,
     };
     serde_json::to_string(&text).expect("it has only numbers, texts and lists")
@@ -104,19 +108,19 @@ fn letter(digit: u8, is_capital: bool) -> u8 {
 }
 
 fn digit(letter: u8) -> Option<u8> {
-    letter.is_ascii_alphabetic().then(|| letter.to_ascii_lowercase() - b'a')
+    if letter.is_ascii_alphabetic() { Some(letter.to_ascii_lowercase() - b'a') } else { None }
 }
 
-fn owner_letters(cell: &ShardEntry) -> [u8; 2] {
-    let [first, second] = cell.owner.map_or([25, 25], |slot| [slot / 26, slot % 26]);
-    [letter(first, cell.desired == DesiredState::Paused), letter(second, cell.desired == DesiredState::Removed)]
+fn owner_letters(shard: &ShardEntry) -> [u8; 2] {
+    let [first, second] = shard.owner.map_or([25, 25], |slot| [slot / 26, slot % 26]);
+    [letter(first, shard.desired == DesiredState::Paused), letter(second, shard.desired == DesiredState::Removed)]
 }
 
 fn history_letters(&ShardEntry { history, .. }: &ShardEntry) -> [u8; 2] {
     [letter(history.moves, history.fails), letter(history.strikes, history.is_on_trial)]
 }
 
-/// Two letters for each shard, or for as many as the number after them says.
+/// Run-length encodes one pair of letters per shard. For example, `aa aa aa ab` becomes `aa3ab`.
 fn encode_runs(letters: impl Iterator<Item = [u8; 2]>) -> String {
     let mut text = String::new();
     for equal in letters.collect::<Vec<_>>().chunk_by(PartialEq::eq) {
@@ -128,32 +132,39 @@ fn encode_runs(letters: impl Iterator<Item = [u8; 2]>) -> String {
     text
 }
 
-/// Checks everything that the plan relies on.
+/// Parses a map, and validates everything that the state machines in `plan` rely on.
 fn decode(content: &str) -> Result<GroupMap, String> {
     let MapJson { revision, count, names, members, owners, crashes, history, saves, .. } =
         serde_json::from_str(content).map_err(|error| error.to_string())?;
-    let (shards, set) = match (count, names) {
+    let (shard_count, set) = match (count, names) {
         (Some(count), None) => (count, ShardSet::Numbered(count)),
         (None, Some(names)) if names.is_sorted_by(|one, next| one < next) => (names.len(), ShardSet::Named(names)),
         _ => return Err("it has neither just a count, nor just names in ascending order".into()),
     };
-    let entries = members.into_iter().map(decode_entry).collect::<Option<Vec<MemberEntry>>>();
-    let entries = entries.filter(|entries| entries.is_sorted_by(|one, next| one.term.slot < next.term.slot));
-    let entries = entries.ok_or("a member is invalid, or out of order")?;
-    let cells = decode_runs(&owners, decode_owner).filter(|cells| cells.len() == shards);
-    let mut cells = cells.ok_or("its owners do not match its shards")?;
-    // The group can do without a history that does not fit.
-    let history = history.and_then(|text| decode_runs(&text, decode_history)).filter(|all| all.len() == shards);
-    cells.iter_mut().zip(history.unwrap_or_default()).for_each(|(cell, history)| cell.history = history);
+
+    let members: Option<Vec<MemberEntry>> = members.into_iter().map(decode_entry).collect();
+    let members = match members {
+        Some(members) if members.is_sorted_by(|one, next| one.term.slot < next.term.slot) => members,
+        _ => return Err("a member is invalid, or out of order".into()),
+    };
+    let mut shards = match decode_runs(&owners, decode_owner) {
+        Some(shards) if shards.len() == shard_count => shards,
+        _ => return Err("its owners do not match its shards".into()),
+    };
+
+    // A malformed failure history is ignored, because the group can work without it.
+    let histories = history.and_then(|text| decode_runs(&text, decode_history)).unwrap_or_default();
+    if histories.len() == shard_count {
+        for (shard, history) in shards.iter_mut().zip(histories) {
+            shard.history = history;
+        }
+    }
     let crashes =
         crashes.map(|(generations, previous, current, latest)| CrashHistory { generations, previous, current, latest });
-    let map = GroupMap { revision, set, shards: cells, members: entries, crashes, saves, bytes: content.len() };
-    if map
-        .shards
-        .chunk_by(PartialEq::eq)
-        .filter_map(|equal| equal[0].owner)
-        .any(|slot| map.member_index(slot).is_none())
-    {
+
+    let map = GroupMap { revision, set, shards, members, crashes, saves, bytes: content.len() };
+    let mut owners = map.shards.chunk_by(PartialEq::eq).filter_map(|equal| equal[0].owner);
+    if owners.any(|slot| map.member_index(slot).is_none()) {
         return Err("an owner is not a member".into());
     }
     if !(1..=MAX_TOKEN).contains(&revision) {
@@ -166,7 +177,10 @@ fn decode_entry((slot, token, joined, weight, max, state): MemberJson) -> Option
     let states = [MemberState::New, MemberState::Active, MemberState::Drained, MemberState::Leaving];
     let state = states.into_iter().find(|known| known.as_str() == state)?;
     let is_valid = slot < SLOTS && token <= MAX_TOKEN && (1..=MAX_WEIGHT).contains(&weight);
-    is_valid.then_some(MemberEntry { term: SlotTerm { slot, token }, joined, weight, max, state })
+    if !is_valid {
+        return None;
+    }
+    Some(MemberEntry { term: SlotTerm { slot, token }, joined, weight, max, state })
 }
 
 fn decode_owner(first: u8, second: u8) -> Option<ShardEntry> {
@@ -184,12 +198,15 @@ fn decode_owner(first: u8, second: u8) -> Option<ShardEntry> {
 }
 
 fn decode_history(first: u8, second: u8) -> Option<FailureHistory> {
-    let moves = digit(first)?.min(FailureHistory::MAX_MOVES);
-    let (fails, is_on_trial) = (first.is_ascii_uppercase(), second.is_ascii_uppercase());
-    Some(FailureHistory { fails, moves, strikes: digit(second)?, is_on_trial })
+    Some(FailureHistory {
+        fails: first.is_ascii_uppercase(),
+        moves: digit(first)?.min(FailureHistory::MAX_MOVES),
+        strikes: digit(second)?,
+        is_on_trial: second.is_ascii_uppercase(),
+    })
 }
 
-/// `decode` accepts only letters of ASCII.
+/// The inverse of [`encode_runs`]. `decode` must reject bytes that are not ASCII, or slicing the text could panic.
 fn decode_runs<T: Clone>(mut text: &str, decode: fn(u8, u8) -> Option<T>) -> Option<Vec<T>> {
     let mut values = Vec::new();
     while let [first, second, ..] = *text.as_bytes() {
@@ -197,10 +214,15 @@ fn decode_runs<T: Clone>(mut text: &str, decode: fn(u8, u8) -> Option<T>) -> Opt
         let rest = text[2..].trim_start_matches(|c: char| c.is_ascii_digit());
         let digits = &text[2..text.len() - rest.len()];
         let length: usize = if digits.is_empty() { 1 } else { digits.parse().ok()? };
-        values.resize(length.checked_add(values.len()).filter(|total| *total <= MAX_SHARDS)?, value);
+
+        let total = length.checked_add(values.len())?;
+        if total > MAX_SHARDS {
+            return None;
+        }
+        values.resize(total, value);
         text = rest;
     }
-    text.is_empty().then_some(values)
+    if text.is_empty() { Some(values) } else { None }
 }
 
 #[cfg(test)]
@@ -209,7 +231,7 @@ mod tests {
 
     use super::*;
 
-    fn crowded(set: ShardSet) -> GroupMap {
+    fn worst_case_map(set: ShardSet) -> GroupMap {
         let entry = |slot| MemberEntry {
             term: SlotTerm { slot, token: MAX_TOKEN },
             joined: MAX_TOKEN,
@@ -223,15 +245,18 @@ mod tests {
             members: (0..SLOTS).map(entry).collect(),
             ..GroupMap::new(set)
         };
-        map.shards.iter_mut().zip((0..SLOTS).cycle()).for_each(|(cell, slot)| cell.owner = Some(slot));
+        for (shard, slot) in map.shards.iter_mut().zip((0..SLOTS).cycle()) {
+            shard.owner = Some(slot);
+        }
         map
     }
 
     #[test]
-    fn most_scattered_maps_stay_within_their_sizes() {
-        assert!(encode(&crowded(ShardSet::Numbered(MAX_SHARDS))).len() <= 28 * 1_024);
+    fn worst_case_maps_stay_within_size_limits() {
+        assert!(encode(&worst_case_map(ShardSet::Numbered(MAX_SHARDS))).len() <= 28 * 1_024);
+
         let names: Vec<Arc<str>> = (1_000..3_000).map(|number| format!("\"tënant\\{number}").into()).collect();
-        let size = encode(&crowded(ShardSet::Named(names.clone()))).len();
+        let size = encode(&worst_case_map(ShardSet::Named(names.clone()))).len();
         assert!((size..size + 200).contains(&largest_size(&names)), "{size}, {}", largest_size(&names));
     }
 
@@ -240,18 +265,29 @@ mod tests {
             .prop_map(|(fails, moves, strikes, is_on_trial)| FailureHistory { fails, moves, strikes, is_on_trial })
     }
 
+    /// Generates a run of equal shards, so that the run-length encoding is exercised.
+    fn equal_shards() -> impl Strategy<Value = Vec<ShardEntry>> {
+        let states = [DesiredState::Run, DesiredState::Paused, DesiredState::Removed];
+        (prop::option::of(0..SLOTS), 0..3_usize, history(), 1..12_usize).prop_map(
+            move |(owner, state, history, length)| vec![ShardEntry { owner, desired: states[state], history }; length],
+        )
+    }
+
     proptest! {
         #[test]
-        fn map_is_read_as_it_was_written(cells in prop::collection::vec((prop::option::of(0..SLOTS), 0..3_usize, history(), 1..12_usize), 0..30)) {
-            let marks = [DesiredState::Run, DesiredState::Paused, DesiredState::Removed];
-            let cells: Vec<ShardEntry> = cells.into_iter().flat_map(|(owner, desired, history, n)| vec![ShardEntry { owner, desired: marks[desired], history }; n]).collect();
-            let map = GroupMap { shards: cells.clone(), crashes: Some(CrashHistory { generations: 1, previous: 2, current: 3, latest: 4 }), ..crowded(ShardSet::Numbered(cells.len())) };
-            prop_assert_eq!(GroupMap { bytes: 0, ..decode(&encode(&map)).unwrap() }, map);
+        fn map_survives_a_round_trip(runs in prop::collection::vec(equal_shards(), 0..30)) {
+            let shards = runs.concat();
+            let set = ShardSet::Numbered(shards.len());
+            let crashes = Some(CrashHistory { generations: 1, previous: 2, current: 3, latest: 4 });
+            let map = GroupMap { shards, crashes, ..worst_case_map(set) };
+
+            let decoded = decode(&encode(&map)).unwrap();
+            prop_assert_eq!(GroupMap { bytes: 0, ..decoded }, map);
         }
 
         #[test]
         fn arbitrary_owners_are_refused_or_bounded(text in "([abzAZé-]{1,2}[0-9]{0,21}){0,4}") {
-            prop_assert!(decode_runs(&text, decode_owner).is_none_or(|cells| cells.len() <= MAX_SHARDS));
+            prop_assert!(decode_runs(&text, decode_owner).is_none_or(|shards| shards.len() <= MAX_SHARDS));
         }
     }
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::ShardId;
 
-/// Each heartbeat pays for the whole record, and the first KB costs the least.
+/// Limits the list of failing shards, to help keep the lease record within 1 KB, for which a heartbeat costs one write unit.
 const MAX_FAILING_BYTES: usize = 300;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -19,17 +19,26 @@ pub(super) struct MemberMetadata {
 
 impl MemberMetadata {
     pub(super) fn encode(name: &str, failing: &[ShardId], is_limited: bool, advertised: &[u8]) -> Vec<u8> {
-        let first = failing.iter().map(ToString::to_string).scan(0, |bytes, shard| {
-            *bytes += shard.len() + 3;
-            (*bytes <= MAX_FAILING_BYTES).then_some(shard)
-        });
-        let metadata =
-            Self { name: name.to_owned(), failing_count: failing.len(), failing: first.collect(), is_limited };
-        [&serde_json::to_vec(&metadata).unwrap_or_default(), advertised].join(&b'\n')
+        let mut listed = Vec::new();
+        let mut bytes = 0;
+        for shard in failing.iter().map(ToString::to_string) {
+            // JSON adds two quotes and a comma to each name.
+            bytes += shard.len() + 3;
+            if bytes > MAX_FAILING_BYTES {
+                break;
+            }
+            listed.push(shard);
+        }
+
+        let metadata = Self { name: name.to_owned(), failing_count: failing.len(), failing: listed, is_limited };
+        let json = serde_json::to_vec(&metadata).unwrap_or_default();
+        [&json, advertised].join(&b'\n')
     }
 
     pub(super) fn decode(data: &[u8]) -> Option<(Self, Vec<u8>)> {
-        let end = data.iter().position(|byte| *byte == b'\n')?;
-        Some((serde_json::from_slice(&data[..end]).ok()?, data[end + 1..].to_vec()))
+        let newline = data.iter().position(|byte| *byte == b'\n')?;
+        let metadata = serde_json::from_slice(&data[..newline]).ok()?;
+        let advertised = data[newline + 1..].to_vec();
+        Some((metadata, advertised))
     }
 }

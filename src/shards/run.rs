@@ -1,4 +1,4 @@
-//! A process in a group: its settings, and one membership after the other until it is shut down.
+//! [`Shards`] and its builder. A running member joins its group, and rejoins after each lost lease until it is shut down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,14 +53,15 @@ use crate::work::WorkResult;
 #[derive(Clone)]
 pub struct Shards {
     local: Arc<LocalMember>,
-    /// Locked while it runs.
+    /// Held by [`run`](Self::run), so that a second call fails and [`shutdown`](Self::shutdown) can wait for the first.
     running: Arc<Mutex<()>>,
 }
 
 impl Shards {
     /// Builds a member of `group`. Processes that use the same name in one table share its shards.
     pub fn builder(locks: &LockClient, group: impl Into<Key>) -> ShardsBuilder {
-        let (lease, poll) = (locks.timing().lease(), locks.timing().poll());
+        let lease = locks.timing().lease();
+        let poll = locks.timing().poll();
         let settings = MemberSettings {
             name: host_name(),
             advertised: Vec::new(),
@@ -126,7 +127,8 @@ impl Shards {
     }
 
     async fn run_memberships(&self, work: &WorkFn, watchdog: &Arc<Watchdog>) -> Result<(), Error> {
-        let (local, mut pause) = (&*self.local, Duration::ZERO);
+        let local = &*self.local;
+        let mut pause = Duration::ZERO;
         loop {
             let (lock, member) = tokio::select! { biased;
                 () = local.closing.cancelled() => return Ok(()),
@@ -136,9 +138,11 @@ impl Shards {
                     joined => joined?,
                 },
             };
+
             local.report(ShardEvent::Joined { key: lock.key().to_string() });
             let exit = Driver::new(local, work, &lock, member).drive().await;
             local.report(ShardEvent::Left { reason: exit.reason() });
+
             if exit == ExitReason::Regressed {
                 let message = format!("the map of {} was deleted or restored: all shards start again", local.label);
                 local.store_failed(Error::new(ErrorKind::MalformedRecord, message));
@@ -218,11 +222,11 @@ impl std::fmt::Debug for Shards {
     }
 }
 
-/// Each heartbeat pays for the whole record.
+/// The advertised data is part of the lease record, and DynamoDB charges each heartbeat for the size of the whole record.
 const MAX_ADVERTISED_BYTES: usize = 512;
-/// Shares are uneven for this long, so a longer delay is taken for a mistake.
+/// The group stays unbalanced during the rebalance delay, so a delay of more than a day is rejected as a mistake.
 const MAX_REBALANCE_DELAY: Duration = Duration::from_secs(86_400);
-/// On a busy machine the watchdog may be fed this late.
+/// A shorter timeout could expire on a healthy but busy machine, where the task that feeds the watchdog runs late.
 const MIN_WATCHDOG_TIMEOUT: Duration = WATCHDOG_PERIOD.saturating_mul(4);
 
 /// Builds a [`Shards`]. Set either a [`count`](Self::count) or [`initial_names`](Self::initial_names).
@@ -263,7 +267,7 @@ impl ShardsBuilder {
     /// that, set the limit a little above the final share, with room for the shards of crashed members: for example, 32
     /// for 256 shards on ten members.
     pub fn max_shards(mut self, max: u32) -> Self {
-        self.settings.max = Some(max).filter(|max| *max as usize <= MAX_SHARDS);
+        self.settings.max = if max as usize <= MAX_SHARDS { Some(max) } else { None };
         self
     }
 
@@ -324,6 +328,7 @@ impl ShardsBuilder {
     /// and for a lock client without fencing tokens or heartbeats.
     pub fn build(self) -> Result<Shards, Error> {
         self.check()?;
+
         let Self { locks, group, count, names, settings } = self;
         let set = match (count, names) {
             (Some(count), None) => ShardSet::Numbered(count as usize),
@@ -331,7 +336,9 @@ impl ShardsBuilder {
             _ => return Err(invalid("shards have either numbers or names: set one of count and initial_names")),
         };
         check_size(&set)?;
-        let (label, group) = (group.to_string().into(), GroupStore::new(&locks, group)?);
+
+        let label = group.to_string().into();
+        let group = GroupStore::new(&locks, group)?;
         let local = LocalMember {
             group,
             label,
@@ -345,41 +352,63 @@ impl ShardsBuilder {
     }
 
     fn check(&self) -> Result<(), Error> {
-        let client = &self.locks.context().settings;
         let MemberSettings { name, advertised, weight, max, timing, watchdog_timeout, stall_timeout, release_files } =
             &self.settings;
-        release_files.for_successor.as_ref().map_or(Ok(()), |file| file.check())?;
+        if let Some(file) = &release_files.for_successor {
+            file.check()?;
+        }
         check_text("the member name", name)?;
-        self.names.iter().flatten().try_for_each(|name| check_name(name))?;
-        Err(invalid(if let Some(error) = obstacle(client.fencing, client.lease_format, true) {
-            format!("shards need fencing tokens, and {error}")
-        } else if !self.locks.renews() {
-            "this lock client sends no heartbeats: build the member on one without heartbeats(false)".to_owned()
-        } else if !(1..=MAX_WEIGHT).contains(weight) {
-            format!("a member can't have the weight {weight}: choose 1 to {MAX_WEIGHT}")
-        } else if *max == Some(0) {
-            "a member with a limit of 0 shards would do nothing: choose 1 or more".to_owned()
-        } else if advertised.len() > MAX_ADVERTISED_BYTES {
-            format!("the member advertises {} bytes: at most {MAX_ADVERTISED_BYTES}", advertised.len())
-        } else if timing.rebalance_delay > MAX_REBALANCE_DELAY {
-            format!(
+        for name in self.names.iter().flatten() {
+            check_name(name)?;
+        }
+
+        let client = &self.locks.context().settings;
+        if let Some(error) = obstacle(client.fencing, client.lease_format, true) {
+            return Err(invalid(format!("shards need fencing tokens, and {error}")));
+        }
+        if !self.locks.renews() {
+            return Err(invalid(
+                "this lock client sends no heartbeats: build the member on one without heartbeats(false)",
+            ));
+        }
+
+        if !(1..=MAX_WEIGHT).contains(weight) {
+            return Err(invalid(format!("a member can't have the weight {weight}: choose 1 to {MAX_WEIGHT}")));
+        }
+        if *max == Some(0) {
+            return Err(invalid("a member with a limit of 0 shards would do nothing: choose 1 or more"));
+        }
+        if advertised.len() > MAX_ADVERTISED_BYTES {
+            return Err(invalid(format!(
+                "the member advertises {} bytes: at most {MAX_ADVERTISED_BYTES}",
+                advertised.len()
+            )));
+        }
+
+        if timing.rebalance_delay > MAX_REBALANCE_DELAY {
+            return Err(invalid(format!(
                 "a rebalance delay of {:?} would leave shards unbalanced for that long: use at most a day",
                 timing.rebalance_delay
-            )
-        } else if *watchdog_timeout < MIN_WATCHDOG_TIMEOUT {
-            format!("a watchdog timeout of {watchdog_timeout:?} is too short: at least {MIN_WATCHDOG_TIMEOUT:?}")
-        } else if *stall_timeout == Some(Duration::ZERO) {
-            "with a stall timeout of 0 all shards would count as failing: choose more than the time between two saves"
-                .to_owned()
-        } else {
-            return Ok(());
-        }))
+            )));
+        }
+        if *watchdog_timeout < MIN_WATCHDOG_TIMEOUT {
+            return Err(invalid(format!(
+                "a watchdog timeout of {watchdog_timeout:?} is too short: at least {MIN_WATCHDOG_TIMEOUT:?}"
+            )));
+        }
+        if *stall_timeout == Some(Duration::ZERO) {
+            return Err(invalid(
+                "with a stall timeout of 0 all shards would count as failing: choose more than the time between two \
+                 saves",
+            ));
+        }
+        Ok(())
     }
 }
 
 impl std::fmt::Debug for ShardsBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without the advertised data, which may be secret.
+        // The advertised data is left out, because it may be secret.
         f.debug_struct("ShardsBuilder").field("group", &self.group).finish_non_exhaustive()
     }
 }

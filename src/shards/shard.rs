@@ -1,4 +1,4 @@
-//! The right to work on one shard, while it lasts.
+//! [`Shard`], the handle by which work knows whether this process still owns its shard.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,36 +23,36 @@ pub(super) struct MembershipContext {
     /// The number of numbered shards. A membership ends when it changes (G11).
     pub(super) count: Option<u32>,
     pub(super) events: mpsc::UnboundedSender<(Arc<ShardRun>, RunEvent)>,
-    /// G12: the number of the next request for a checkpoint. Work that restarts may have the same fencing token.
+    /// The sequence number of the next checkpoint request. The fencing token alone can't order requests, because work that
+    /// restarts on the same member may keep its token (G12).
     pub(super) checkpoint_number: AtomicU64,
     pub(super) checkpoint_permits: Semaphore,
-    /// Shared with the status of the member.
+    /// The error of the latest checkpoint request, if access was denied. The member's status reports it.
     pub(super) checkpoint_denied: Arc<parking_lot::Mutex<Option<Error>>>,
 }
 
 pub(super) enum RunEvent {
-    /// Its checkpoint was saved. Sent for the first save of a run, and for the first with a new value.
+    /// The work has saved its checkpoint. Sent only for a run's first save of an unchanged value, and its first of a new one.
     Saved { is_new: bool },
-    /// With the reason, if the work has failed.
+    /// The work has returned. Carries the error message if it failed.
     Returned(Option<String>),
     /// The last handle was dropped.
     Ended,
 }
 
-/// One start of a shard's work.
+/// One execution of a shard's work. Each restart creates a new run.
 pub(super) struct ShardRun {
     pub(super) id: ShardId,
     name: String,
     token: u64,
-    /// A child of the lease's token, so the keeper cancels it when the lease ends (R10).
+    /// A child of the lease's cancellation token, so that the keeper thread cancels the work when the lease ends (R10).
     cancel: CancellationToken,
-    /// Why it was told to stop, and when it becomes invalid.
+    /// Why the work was told to stop, and when its handles become invalid.
     stopped: OnceLock<(EndReason, Moment)>,
-    /// When it started or last saved its checkpoint, in nanoseconds.
+    /// When the run started or last saved its checkpoint, in nanoseconds.
     progress_at: AtomicU64,
-    /// Whether it has saved the value that was there, and whether it has saved a new one.
-    has_repeated: AtomicBool,
-    has_advanced: AtomicBool,
+    has_saved_same_value: AtomicBool,
+    has_saved_new_value: AtomicBool,
 }
 
 impl ShardRun {
@@ -66,26 +66,28 @@ impl ShardRun {
     }
 }
 
+/// The state that the clones of a [`Shard`] share. Dropping it tells the member that the last handle is gone.
 pub(super) struct ShardInner {
     pub(super) run: Arc<ShardRun>,
     pub(super) membership: Arc<MembershipContext>,
-    pub(super) checkpoint_turn: Mutex<()>,
-    /// G5: the release of the slot frees all shards, so it waits for each handle.
+    pub(super) checkpoint_mutex: Mutex<()>,
+    /// Keeps the member's slot from being released while this handle exists, because the release lets other members take
+    /// the shard (G5).
     _work_guard: WorkGuard,
 }
 
 impl ShardInner {
-    /// The work has saved its checkpoint.
+    /// Records that the work has saved its checkpoint, and tells the member about the first save of each kind.
     pub(super) fn saved(&self, is_new: bool) {
         self.run.progress_at.store(self.membership.lease.clock().now().nanos(), Ordering::Relaxed);
-        let is_known = if is_new { &self.run.has_advanced } else { &self.run.has_repeated };
-        if !is_known.swap(true, Ordering::Relaxed) {
+        let is_reported = if is_new { &self.run.has_saved_new_value } else { &self.run.has_saved_same_value };
+        if !is_reported.swap(true, Ordering::Relaxed) {
             self.send(RunEvent::Saved { is_new });
         }
     }
 
     pub(super) fn send(&self, event: RunEvent) {
-        // The membership may be over.
+        // Sending fails only if the membership has ended, and then nobody needs the event.
         let _ = self.membership.events.send((Arc::clone(&self.run), event));
     }
 }
@@ -111,9 +113,11 @@ pub struct Shard(pub(super) Arc<ShardInner>);
 
 impl Shard {
     pub(super) fn new(id: ShardId, token: u64, membership: &Arc<MembershipContext>) -> Self {
-        // I5: in this order, either the keeper sees the guard, or the token is cancelled from the start.
+        // I5: create the guard before the cancellation token. If the lease ends concurrently, then either the keeper thread
+        // sees the guard and delays the release, or the work starts out cancelled.
         let work_guard = WorkGuard::new(&membership.lease);
         let cancel = membership.lease.user_token().child_token();
+
         let progress_at = AtomicU64::new(membership.lease.clock().now().nanos());
         let run = Arc::new(ShardRun {
             name: id.to_string(),
@@ -122,19 +126,19 @@ impl Shard {
             cancel,
             stopped: OnceLock::new(),
             progress_at,
-            has_repeated: AtomicBool::new(false),
-            has_advanced: AtomicBool::new(false),
+            has_saved_same_value: AtomicBool::new(false),
+            has_saved_new_value: AtomicBool::new(false),
         });
         let membership = Arc::clone(membership);
-        Self(Arc::new(ShardInner { run, membership, checkpoint_turn: Mutex::new(()), _work_guard: work_guard }))
+        Self(Arc::new(ShardInner { run, membership, checkpoint_mutex: Mutex::new(()), _work_guard: work_guard }))
     }
 
-    /// Its name. Numbered shards are called `0`, `1` and so on.
+    /// The shard's name. Numbered shards are called `0`, `1` and so on.
     pub fn name(&self) -> &str {
         &self.0.run.name
     }
 
-    /// Its number. `None` in a group of named shards.
+    /// The shard's number. `None` in a group of named shards.
     pub fn number(&self) -> Option<u32> {
         match self.0.run.id {
             ShardId::Number(number) => number.try_into().ok(),
@@ -174,10 +178,11 @@ impl Shard {
         membership.lease.hard_limit_in().min(self.drain_left(membership.group.locks.timing().guard()))
     }
 
-    /// G10: read from the clock, since the runtime that would drop the work may be blocked.
+    /// The time until the drain timeout plus `margin`, or `Duration::MAX` if the work was not told to stop. This reads the
+    /// clock, because a timer would not fire on a blocked runtime (G10).
     pub(super) fn drain_left(&self, margin: Duration) -> Duration {
-        let left = |(_, until): &(_, Moment)| until.after(margin).since(self.0.membership.lease.clock().now());
-        self.0.run.stopped.get().map_or(Duration::MAX, left)
+        let Some((_, until)) = self.0.run.stopped.get() else { return Duration::MAX };
+        until.after(margin).since(self.0.membership.lease.clock().now())
     }
 
     /// Why the work must stop, or `None` if it need not: [`HandedOff`](EndReason::HandedOff) if the shard is moving,

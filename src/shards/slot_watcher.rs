@@ -1,6 +1,7 @@
-//! Waits for the slots of other members, in order to prove them gone (G5).
+//! Tries to acquire the slots of the watched members. Acquiring a slot proves that its member has stopped (G5).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
@@ -21,18 +22,22 @@ impl<'a> SlotWatcher<'a> {
         Self { local, watched: BTreeMap::new(), waits: FuturesUnordered::new() }
     }
 
+    /// Starts watching each of `terms` that is new, and stops watching all members that are not in `terms`.
     pub(super) fn watch(&mut self, terms: &[SlotTerm]) {
-        self.watched.extract_if(.., |term, _| !terms.contains(term)).for_each(|(_, wait)| wait.abort());
-        for term in terms {
-            self.watched.entry(*term).or_insert_with(|| {
-                let (wait, handle) = abortable(take_over(self.local, *term).boxed());
+        for (_, wait) in self.watched.extract_if(.., |term, _| !terms.contains(term)) {
+            wait.abort();
+        }
+
+        for &term in terms {
+            if let Entry::Vacant(entry) = self.watched.entry(term) {
+                let (wait, handle) = abortable(take_over(self.local, term).boxed());
                 self.waits.push(wait);
-                handle
-            });
+                entry.insert(handle);
+            }
         }
     }
 
-    /// The next acquisition of a watched slot. Cancel safe.
+    /// Waits until one of the watched slots is acquired, and returns it with its new fencing token. Cancel safe.
     pub(super) async fn takeover(&mut self) -> SlotTerm {
         loop {
             match self.waits.next().await {
@@ -50,7 +55,8 @@ async fn take_over(local: &LocalMember, term: SlotTerm) -> SlotTerm {
         let acquired = local.group.locks.request(request).await;
         match acquired.and_then(|lock| lock.map(|lock| lock.fencing_token()).transpose()) {
             Ok(Some(token)) if token > term.token => return SlotTerm { token, ..term },
-            // The record of the slot was deleted or restored. Each acquisition raises its token.
+            // A token that is too small proves nothing: the slot's record was deleted or restored from a backup. Try
+            // again, because each acquisition raises the token.
             Ok(_) => {}
             Err(error) => local.store_failed(error),
         }

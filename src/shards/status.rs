@@ -21,8 +21,14 @@ use crate::error::Error;
 /// assert_eq!(dynamo_elector::shards::shard_of("123456789", 10_000), 262);
 /// ```
 pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
-    let shift = |crc: u32, _| (crc >> 1) ^ (0xEDB8_8320 * (crc & 1));
-    !key.as_ref().iter().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift)) % count
+    let mut crc = u32::MAX;
+    for byte in key.as_ref() {
+        crc ^= u32::from(*byte);
+        for _ in 0..8 {
+            crc = (crc >> 1) ^ (0xEDB8_8320 * (crc & 1));
+        }
+    }
+    !crc % count
 }
 
 /// Who owned which shard when the map was read. Cheap to clone.
@@ -31,7 +37,7 @@ pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
 #[derive(Debug, Clone)]
 pub struct ShardMap {
     pub(super) map: Arc<GroupMap>,
-    /// The indices of the shards that are about to move. Members get many maps for which no caller asks this.
+    /// The indices of the shards that are about to move. They are computed lazily, because most maps are never asked for them.
     moving: Arc<OnceLock<BTreeSet<usize>>>,
 }
 
@@ -50,7 +56,7 @@ impl ShardMap {
         self.map.set.count().and_then(|count| count.try_into().ok())
     }
 
-    /// The size of its text, [`MAX_MAP_BYTES`](super::MAX_MAP_BYTES) at most.
+    /// The size of the encoded map in bytes, [`MAX_MAP_BYTES`](super::MAX_MAP_BYTES) at most.
     pub fn bytes(&self) -> usize {
         self.map.bytes
     }
@@ -82,10 +88,10 @@ impl ShardMap {
     /// [poison shard](ShardStatus::kills_owners). This clears two minutes after the last crash, or when a member that
     /// had only lost its lease returns.
     pub fn has_crash_loop(&self) -> bool {
-        is_crash_loop(&self.map) || self.map.shards.iter().any(|cell| cell.history.is_poison())
+        is_crash_loop(&self.map) || self.map.shards.iter().any(|shard| shard.history.is_poison())
     }
 
-    /// Whether it lists this many members, and each shard has an owner if one has room.
+    /// Whether the map lists this many members, and no shard is unowned while a member has room for it.
     #[cfg(feature = "test-util")]
     pub(crate) fn is_complete_with(&self, members: usize) -> bool {
         self.map.members.len() == members && !Balance::of(&self.map).can_assign()
@@ -93,15 +99,20 @@ impl ShardMap {
 
     fn moving(&self) -> &BTreeSet<usize> {
         self.moving.get_or_init(|| {
-            let (map, balance) = (&self.map, Balance::of(&self.map));
-            let surplus = |member: usize| {
-                let is_own = |cell: ShardEntry| {
-                    cell.owner == Some(map.members[member].term.slot) && cell.desired == DesiredState::Run
-                };
-                let indices: Vec<usize> = (0..map.shards.len()).filter(|index| is_own(map.shards[*index])).collect();
-                Balance::choose(map, &indices, balance.targets[member])
-            };
-            (0..map.members.len()).filter(|member| balance.surplus(*member) > 0).flat_map(surplus).collect()
+            let map = &self.map;
+            let balance = Balance::of(map);
+
+            let mut moving = BTreeSet::new();
+            for (member, entry) in map.members.iter().enumerate() {
+                if balance.surplus(member) == 0 {
+                    continue;
+                }
+                let is_owned =
+                    |shard: ShardEntry| shard.owner == Some(entry.term.slot) && shard.desired == DesiredState::Run;
+                let owned: Vec<usize> = (0..map.shards.len()).filter(|index| is_owned(map.shards[*index])).collect();
+                moving.extend(Balance::choose(map, &owned, balance.targets[member]));
+            }
+            moving
         })
     }
 
@@ -127,11 +138,11 @@ impl ShardMap {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShardStatus {
-    /// Its name, or its number as text.
+    /// The shard's name, or its number as text.
     pub name: String,
     /// The [slot](MemberStatus::slot) of its owner.
     pub owner: Option<u32>,
-    /// What happens to it.
+    /// Whether the shard is owned, moving, unowned, paused or being removed.
     pub state: ShardState,
     /// Whether this looks like a poison shard: its owners keep crashing, while those of other shards do not. Its
     /// restart is then delayed by a minute after each crash, unless it is the only shard of its member. This is a
@@ -139,19 +150,19 @@ pub struct ShardStatus {
     pub kills_owners: bool,
 }
 
-/// What happens to a shard.
+/// The state of a shard's assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ShardState {
-    /// It stays with its owner.
+    /// The shard stays with its owner.
     Owned,
-    /// Its owner must hand it off to another member.
+    /// The shard's owner must hand it off to another member.
     Moving,
-    /// It waits for an owner.
+    /// The shard is waiting for an owner.
     Unowned,
-    /// An operator has paused it. It has an owner until its work has stopped.
+    /// An operator has paused the shard. It has an owner until its work has stopped.
     Paused,
-    /// An operator has removed it, and its work has not stopped yet.
+    /// An operator has removed the shard, and its work has not stopped yet.
     Removing,
 }
 
@@ -174,7 +185,7 @@ impl ShardState {
 pub struct GroupStatus {
     /// Who owns which shard.
     pub map: ShardMap,
-    /// In the order of their slots.
+    /// The members, sorted by slot.
     pub members: Vec<MemberStatus>,
 }
 
@@ -192,15 +203,15 @@ impl GroupStatus {
 pub struct MemberStatus {
     /// The number of the member's lease. Later members reuse it.
     pub slot: u32,
-    /// Which shards it receives.
+    /// The member's state, which decides whether it receives shards.
     pub state: MemberState,
     /// See [`ShardsBuilder::weight`](super::ShardsBuilder::weight).
     pub weight: u32,
     /// See [`ShardsBuilder::max_shards`](super::ShardsBuilder::max_shards).
     pub max_shards: Option<u32>,
-    /// Whether it has lowered [`max_shards`](Self::max_shards) for a while, since work has kept failing on it.
+    /// Whether the member has lowered [`max_shards`](Self::max_shards) for a while, since work has kept failing on it.
     pub is_limited: bool,
-    /// How many shards it owns.
+    /// How many shards the member owns.
     pub shards: usize,
     /// See [`ShardsBuilder::member_name`](super::ShardsBuilder::member_name). `None` if it no longer has its slot.
     pub name: Option<String>,
@@ -213,7 +224,7 @@ pub struct MemberStatus {
     pub advertised: Vec<u8>,
     /// How many of its shards are [failing](LocalStatus::failing).
     pub failing_count: usize,
-    /// The first of them.
+    /// The names of the failing shards. A long list is truncated.
     pub failing: Vec<String>,
 }
 
@@ -221,9 +232,9 @@ pub struct MemberStatus {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct LocalStatus {
-    /// Its slot. `None` while it is no member.
+    /// The [slot](MemberStatus::slot) of this member. `None` while the process is not in the group.
     pub slot: Option<u32>,
-    /// Which shards it receives. `None` while it is no member.
+    /// The state of this member. `None` while the process is not in the group.
     pub state: Option<MemberState>,
     /// The shards whose work runs or drains here.
     pub running: Vec<String>,

@@ -20,7 +20,8 @@ use crate::store::truncated;
 use crate::telemetry::{ShardEvent, WarningLimit};
 use crate::work::{self, Outcome, WorkResult};
 
-/// Half of the client's requests. Thousands of shards load their checkpoints at once, and the map must not wait for them.
+/// Checkpoints may use half of the client's concurrent requests. Thousands of shards can load their checkpoints at once,
+/// and requests for the map must not queue behind them.
 const MAX_CHECKPOINT_REQUESTS: usize = 128;
 const MAX_REASON_CHARS: usize = 1_000;
 
@@ -49,15 +50,26 @@ impl<'a> ShardTasks<'a> {
             checkpoint_permits: Semaphore::new(MAX_CHECKPOINT_REQUESTS),
             checkpoint_denied: Arc::clone(&local.known.lock().checkpoint_denied),
         });
-        let (warnings, stall_warnings) = Default::default();
-        Self { local, work, membership, runs: BTreeMap::new(), events, received: Vec::new(), warnings, stall_warnings }
+
+        Self {
+            local,
+            work,
+            membership,
+            runs: BTreeMap::new(),
+            events,
+            received: Vec::new(),
+            warnings: WarningLimit::default(),
+            stall_warnings: WarningLimit::default(),
+        }
     }
 
     pub(super) fn start(&mut self, id: ShardId, token: u64) {
         let shard = Shard::new(id.clone(), token, &self.membership);
         let run = Arc::clone(&shard.0.run);
         self.local.known.lock().running.insert(id.clone(), Arc::downgrade(&shard.0));
-        self.runs.insert(id, (run, tokio::spawn(run_work(Arc::clone(self.work), shard)).abort_handle()));
+
+        let task = tokio::spawn(run_work(Arc::clone(self.work), shard));
+        self.runs.insert(id, (run, task.abort_handle()));
     }
 
     pub(super) fn stop(&self, id: &ShardId, reason: EndReason, until: Moment) {
@@ -78,7 +90,10 @@ impl<'a> ShardTasks<'a> {
         let Some(timeout) = self.local.settings.stall_timeout else { return Vec::new() };
         let hung = self.runs.iter().filter(|(_, (run, _))| run.time_without_progress(now) > timeout);
         let hung: Vec<ShardId> = hung.map(|(id, _)| id.clone()).collect();
-        if let Some(first) = hung.first().filter(|_| self.stall_warnings.allows(now)) {
+
+        if let Some(first) = hung.first()
+            && self.stall_warnings.allows(now)
+        {
             self.local.report(ShardEvent::Hung { number: hung.len(), first: first.to_string() });
         }
         hung
@@ -89,19 +104,27 @@ impl<'a> ShardTasks<'a> {
         self.events.recv_many(&mut self.received, usize::MAX).await;
     }
 
-    /// Passes on what has changed.
-    pub(super) fn inform(&mut self, member: &mut Member, now: Moment) {
-        let (mut number, mut last_failure) = (0, None);
+    /// Passes the events that [`changed`](Self::changed) has received on to `member`, and reports failed work.
+    pub(super) fn forward_events(&mut self, member: &mut Member, now: Moment) {
+        let mut failures = 0;
+        let mut last_failure = None;
+
         for (run, event) in std::mem::take(&mut self.received) {
-            // A handle that was given up may be dropped after its shard has started again.
+            // Ignore events of earlier runs. User code may drop an old handle after its shard has started again.
             if !self.runs.get(&run.id).is_some_and(|(current, _)| Arc::ptr_eq(current, &run)) {
                 continue;
             }
+
             match event {
                 RunEvent::Saved { is_new } => member.on_saved(&run.id, is_new, now),
                 RunEvent::Returned(failure) => {
-                    number += usize::from(member.on_returned(run.id.clone(), failure.is_some(), now));
-                    last_failure = failure.map(|why| format!("shard {}: {why}", run.id)).or(last_failure);
+                    let counts_as_failure = member.on_returned(run.id.clone(), failure.is_some(), now);
+                    if counts_as_failure {
+                        failures += 1;
+                    }
+                    if let Some(why) = failure {
+                        last_failure = Some(format!("shard {}: {why}", run.id));
+                    }
                 }
                 RunEvent::Ended => {
                     self.runs.remove(&run.id);
@@ -110,15 +133,17 @@ impl<'a> ShardTasks<'a> {
                 }
             }
         }
+
         if let Some(why) = last_failure {
-            self.local.report(ShardEvent::Failed { number, why, first: self.warnings.allows(now) });
+            self.local.report(ShardEvent::Failed { number: failures, why, first: self.warnings.allows(now) });
         }
     }
 }
 
 impl Drop for ShardTasks<'_> {
     fn drop(&mut self) {
-        let (reason, now) = (self.membership.lease.reason().unwrap_or(EndReason::Resigned), self.local.clock().now());
+        let reason = self.membership.lease.reason().unwrap_or(EndReason::Resigned);
+        let now = self.local.clock().now();
         for (run, task) in self.runs.values() {
             run.stop(reason, now);
             task.abort();

@@ -1,4 +1,4 @@
-//! What a member asks of its driver, and the times that it follows.
+//! The interface between a member and its driver: actions to execute, reasons to exit, and timing settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,22 @@ use crate::protocol::{Consistency, EndReason, Moment};
 #[derive(Debug, Clone)]
 pub(crate) enum Action {
     Read(Consistency),
-    /// Replace the map of the latest response, and no other (G1).
+    /// Write this map, on condition that the stored version is still that of the latest response (G1).
     Write(Arc<GroupMap>),
+    /// Spawn the shard's work, with this fencing token.
     Start {
         shard: ShardId,
         token: u64,
     },
-    /// Cancel the token of the work. Its handles are valid until then at most (G10).
+    /// Fire the cancellation token of the shard's work. Its handles become invalid at `until` at the latest (G10).
     Stop {
         shard: ShardId,
         reason: EndReason,
         until: Moment,
     },
-    /// Drop the future of the work.
+    /// Abort the shard's task, because its drain timeout has passed.
     Drop(ShardId),
-    /// From now on wait for the slots of these terms, and for no others.
+    /// Replace the list of members whose slots the driver tries to acquire, in order to detect their crashes.
     Watch(Vec<SlotTerm>),
 }
 
@@ -33,7 +34,7 @@ pub(crate) enum Action {
 pub(crate) enum ExitReason {
     ShutDown,
     LeaseEnded(EndReason),
-    /// The map has taken its entry or a running shard away, or has another count.
+    /// The map no longer lists this member, has taken a running shard from it, or has a different shard count.
     Displaced,
     /// The map was deleted, or restored from a backup.
     Regressed,
@@ -59,7 +60,7 @@ impl ExitReason {
     }
 }
 
-/// The durations of a member.
+/// The lease duration, poll period, drain timeout and rebalance delay that a member is configured with.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MemberTiming {
     pub(crate) lease: Duration,

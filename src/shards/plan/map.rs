@@ -3,11 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// The number of a member's lease.
+/// A group has [`SLOTS`] numbered leases, called slots. Each member holds one of them.
 pub(crate) type Slot = u8;
 pub(crate) const SLOTS: Slot = 128;
 
-/// One acquisition of a slot. Slots are reused, so only both parts identify a member.
+/// Identifies a member by its slot and the fencing token with which it acquired the slot. The slot alone is not enough,
+/// because later members reuse it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SlotTerm {
     pub(crate) slot: Slot,
@@ -18,13 +19,13 @@ pub(crate) struct SlotTerm {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MemberState {
-    /// It has just joined, and receives only shards that need a new owner anyway.
+    /// The member has just joined, and receives only shards that need a new owner anyway.
     New,
-    /// It gives and receives shards until the shares are even.
+    /// The member gives and receives shards until the group is balanced.
     Active,
-    /// An operator has asked it to give all its shards away.
+    /// An operator has asked the member to give all its shards away.
     Drained,
-    /// It gives all its shards away, and then leaves.
+    /// The member is giving all its shards away, and will then leave the group.
     Leaving,
 }
 
@@ -48,21 +49,25 @@ impl MemberState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct MemberEntry {
     pub(crate) term: SlotTerm,
-    /// The revision that added it.
+    /// The revision of the map in which the member joined.
     pub(crate) joined: u64,
     pub(crate) weight: u32,
+    /// The member's current limit on its number of shards.
     pub(crate) max: Option<u32>,
     pub(crate) state: MemberState,
 }
 
 impl MemberEntry {
-    /// The most shards that it takes.
+    /// The maximum number of shards that this member accepts in total.
     pub(super) fn capacity(&self) -> usize {
-        if self.state.receives() { self.max.map_or(usize::MAX, |max| max as usize) } else { 0 }
+        if !self.state.receives() {
+            return 0;
+        }
+        self.max.map_or(usize::MAX, |max| max as usize)
     }
 }
 
-/// Identifies a shard across maps. Its position does not, since names come and go.
+/// Identifies a shard across revisions of the map. An index can't do that, because adding or removing a name shifts it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ShardId {
     Number(usize),
@@ -82,7 +87,7 @@ impl fmt::Display for ShardId {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum ShardSet {
     Numbered(usize),
-    /// In ascending order.
+    /// The names are sorted, for binary search.
     Named(Vec<Arc<str>>),
 }
 
@@ -94,13 +99,13 @@ impl ShardSet {
         }
     }
 
-    /// G11: whether processes with these two sets find the same shard for a key.
+    /// Whether both sets map keys to shards in the same way: both are named, or both have the same count (G11).
     pub(crate) fn agrees_with(&self, other: &Self) -> bool {
         self.count() == other.count()
     }
 }
 
-/// What operators want of a shard.
+/// Whether a shard should run, or an operator has paused or removed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) enum DesiredState {
     #[default]
@@ -109,29 +114,31 @@ pub(crate) enum DesiredState {
     Removed,
 }
 
-/// The trouble that a shard has had lately. Safety never depends on it, and writes of 894a76c drop it.
+/// A shard's recent failures and crashes. Safety never depends on this data: members of release 894a76c drop it when
+/// they write the map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct FailureHistory {
-    /// G9: its work keeps failing on its present owner.
+    /// Whether the shard's work keeps failing on its current owner (G9).
     pub(crate) fails: bool,
-    /// How often it was given away while it failed.
+    /// How many times the shard was given away while it was failing.
     pub(crate) moves: u8,
-    /// G13: how many of its owners have died lately, or else [`POISON`](Self::POISON).
+    /// How many of the shard's owners have crashed recently, or [`POISON`](Self::POISON) (G13).
     pub(crate) strikes: u8,
-    /// It seems to kill, but has waited and may run. Writes of c69a586 drop this.
+    /// Whether a poison shard has finished its quarantine and may run again. Members of release c69a586 drop this flag.
     pub(crate) is_on_trial: bool,
 }
 
 impl FailureHistory {
     pub(crate) const MAX_MOVES: u8 = 4;
+    /// The value of `strikes` that marks a poison shard. It is stored as the letter `z`.
     pub(crate) const POISON: u8 = 25;
 
-    /// Whether it seems to kill its process.
+    /// Whether the shard's work is believed to crash the process that runs it.
     pub(crate) fn is_poison(self) -> bool {
         self.strikes == Self::POISON
     }
 
-    /// Whether it must not start yet.
+    /// Whether this is a poison shard that its owner must not start yet.
     pub(crate) fn is_quarantined(self) -> bool {
         self.is_poison() && !self.is_on_trial
     }
@@ -142,20 +149,23 @@ impl FailureHistory {
     }
 }
 
-/// G13: the crashes that a group has had lately. A generation ends when a member dies that has joined within it. As a
-/// [`FailureHistory`], it may be lost.
+/// The recent crashes of a group's members (G13). Like a [`FailureHistory`], it may be dropped by an older release.
+///
+/// Crashes are counted in *generations*, so that members that die together count once. A crash starts a new generation
+/// only if the crashed member joined during the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct CrashHistory {
-    /// Those that have ended.
+    /// How many generations have ended in a crash.
     pub(crate) generations: u32,
-    /// The revisions with which the last two began.
+    /// The revision at which the previous generation began.
     pub(crate) previous: u64,
+    /// The revision at which the current generation began.
     pub(crate) current: u64,
     /// The revision of the last eviction.
     pub(crate) latest: u64,
 }
 
-/// What the map has for one shard.
+/// A shard, as the map lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct ShardEntry {
     pub(crate) owner: Option<Slot>,
@@ -172,27 +182,31 @@ impl ShardEntry {
         self.desired == DesiredState::Run
     }
 
+    /// Takes the shard from its owner. If the shard was failing, that counts as a move in its history.
     pub(super) fn free(&mut self) {
-        let moves = (self.history.moves + u8::from(self.history.fails)).min(FailureHistory::MAX_MOVES);
         self.owner = None;
-        self.history = FailureHistory { fails: false, moves, ..self.history };
+        if self.history.fails {
+            self.history.fails = false;
+            self.history.moves = (self.history.moves + 1).min(FailureHistory::MAX_MOVES);
+        }
     }
 }
 
+/// The assignment of shards to members, which is stored in one record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct GroupMap {
-    /// 0 while there is no record.
+    /// Rises with each write. It is 0 until the map is first stored.
     pub(crate) revision: u64,
     pub(crate) set: ShardSet,
-    /// One for each shard, in the order of the set. Each owner has an entry.
+    /// One entry per shard, in the order of `set`. Every owner is listed in `members`.
     pub(crate) shards: Vec<ShardEntry>,
-    /// In ascending order of slots.
+    /// The members, sorted by slot.
     pub(crate) members: Vec<MemberEntry>,
     pub(crate) crashes: Option<CrashHistory>,
-    /// G9: the work of this group saves checkpoints. A member on which it never gets that far can't know that otherwise. As
-    /// a [`FailureHistory`], it may be lost.
+    /// Whether any work in this group has saved a new checkpoint (G9). This tells a member whose work always fails before
+    /// its first save that saves are expected. Older releases may drop the flag.
     pub(crate) saves: bool,
-    /// The length of its text, which sets the price of a request.
+    /// The size of the encoded map, which determines how many capacity units a request consumes.
     pub(crate) bytes: usize,
 }
 
@@ -206,7 +220,7 @@ impl GroupMap {
         Self { revision: 0, set, shards, members: Vec::new(), crashes: None, saves: false, bytes: 0 }
     }
 
-    /// G1: a copy to change and write.
+    /// Returns a copy with the next revision, for the caller to change and write (G1).
     pub(crate) fn successor(&self) -> Self {
         Self { revision: self.revision + 1, ..self.clone() }
     }
@@ -232,13 +246,19 @@ impl GroupMap {
 
     /// The index of the shard that users call `name`.
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
-        self.index(&match self.set {
+        let shard = match self.set {
             ShardSet::Numbered(_) => ShardId::Number(name.parse().ok()?),
             ShardSet::Named(_) => ShardId::Name(name.into()),
-        })
+        };
+        self.index(&shard)
     }
 
-    /// The position of a slot among the entries.
+    /// The indices of the shards that should run but have no owner.
+    pub(super) fn unowned(&self) -> Vec<usize> {
+        (0..self.shards.len()).filter(|index| self.shards[*index].needs_owner()).collect()
+    }
+
+    /// The index in `members` of the member in `slot`.
     pub(crate) fn member_index(&self, slot: Slot) -> Option<usize> {
         self.members.binary_search_by_key(&slot, |entry| entry.term.slot).ok()
     }
@@ -247,21 +267,27 @@ impl GroupMap {
         self.member_index(slot).map(|member| &self.members[member])
     }
 
-    /// One of the lowest unlisted slots. The choice widens with each failed attempt, so that a crowd spreads out.
+    /// Picks one of the lowest unused slots at random. The number of candidates doubles with each failed attempt, so that
+    /// processes that start together stop colliding.
     #[allow(clippy::cast_possible_truncation, reason = "`jitter` is in 0.0..1.0")]
     pub(crate) fn free_slot(&self, attempt: u32, jitter: f64) -> Option<Slot> {
-        let free: Vec<Slot> =
-            (0..SLOTS).filter(|slot| self.member_index(*slot).is_none()).take(2 << attempt.min(6)).collect();
-        free.get((free.len() as f64 * jitter) as usize).copied()
+        let max_candidates = 2 << attempt.min(6);
+        let unused = (0..SLOTS).filter(|slot| self.member_index(*slot).is_none());
+        let candidates: Vec<Slot> = unused.take(max_candidates).collect();
+        candidates.get((candidates.len() as f64 * jitter) as usize).copied()
     }
 
-    /// Removes the entry of a slot, and frees its shards.
+    /// Removes the member in `slot`, and leaves its shards without an owner.
     pub(crate) fn remove_member(&mut self, slot: Slot) {
         self.members.retain(|entry| entry.term.slot != slot);
-        self.shards.iter_mut().filter(|cell| cell.owner == Some(slot)).for_each(ShardEntry::free);
+        for shard in &mut self.shards {
+            if shard.owner == Some(slot) {
+                shard.free();
+            }
+        }
     }
 
-    /// Adds a name, or takes its removal back.
+    /// Adds a named shard. If the shard exists and is being removed, the removal is cancelled.
     pub(crate) fn add(&mut self, name: Arc<str>) {
         let ShardSet::Named(names) = &mut self.set else { return };
         match names.binary_search(&name) {
@@ -276,12 +302,13 @@ impl GroupMap {
         }
     }
 
-    /// G7: forgets removed names once they have no owner. Otherwise a name that is added again could get a second one.
+    /// Deletes removed shards from the map once they have no owner (G7). If a shard were deleted while its work still runs,
+    /// adding its name again could give it a second owner.
     pub(crate) fn forget_removed(&mut self) {
         let ShardSet::Named(names) = &mut self.set else { return };
-        let stays = |cell: &ShardEntry| cell.desired != DesiredState::Removed || cell.owner.is_some();
+        let is_kept = |shard: &ShardEntry| shard.desired != DesiredState::Removed || shard.owner.is_some();
         let mut shards = self.shards.iter();
-        names.retain(|_| shards.next().is_some_and(stays));
-        self.shards.retain(stays);
+        names.retain(|_| shards.next().is_some_and(is_kept));
+        self.shards.retain(is_kept);
     }
 }

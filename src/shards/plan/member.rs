@@ -14,14 +14,14 @@ use super::watch_list::WatchList;
 use super::work_supervisor::WorkSupervisor;
 use crate::protocol::{EndReason, Moment, invariant};
 
-/// A member without shards assigns none until no other has joined for this many polls. Otherwise the first member
-/// after a cold start or an outage would start them all.
-const GATHER_POLLS: u32 = 3;
-/// For how many polls a leaving member tries to write, before its drain and again after it. The release of its slot
-/// frees its shards too, only later.
+/// A member without shards waits until nobody has joined for this many polls before it assigns unowned shards. Otherwise
+/// the first member after a cold start or an outage would take all shards.
+const SETTLE_POLLS: u32 = 3;
+/// For how many polls a leaving member tries to write the map, before its drain and again after it. Giving up is safe:
+/// once the slot is released, another member evicts this one and frees its shards.
 const LEAVE_POLLS: u32 = 2;
 
-/// After each input the driver calls [`step`](Self::step), and does what it asks for.
+/// The state machine of one member. After each input the driver calls [`step`](Self::step), and executes its actions.
 #[derive(Debug)]
 pub(crate) struct Member {
     timing: MemberTiming,
@@ -31,16 +31,22 @@ pub(crate) struct Member {
     rejoin_history: RejoinHistory,
     requests: RequestScheduler,
     watch_list: WatchList,
-    /// G8: the revision at which the first of those joined that came with it, and until when it counts on them.
-    crowd: Option<(u64, Moment)>,
+    /// The members that joined together with this one, which share the watching of older members (G8). Holds the revision
+    /// at which the first of them joined, and until when they are assumed to be alive.
+    cohort: Option<(u64, Moment)>,
     exit: Option<ExitReason>,
-    // Each of these is `NEVER` while it does not apply.
+
+    /// When the rebalance delay ends. This timer and the next four are `NEVER` while they are not set.
     active_at: Moment,
+    /// From when the member may assign unowned shards.
     assign_at: Moment,
+    /// When the member stops its surplus shards, in order to hand them off.
     balance_at: Moment,
+    /// When a leaving member stops all its work.
     close_at: Moment,
+    /// When a leaving member stops trying to remove itself from the map.
     give_up_at: Moment,
-    /// Shards that it expects are late after this, so that reading more often no longer pays.
+    /// Until when the member polls faster if it expects shards. A handoff that takes longer is probably stuck.
     urgent_until: Moment,
 }
 
@@ -59,7 +65,7 @@ impl Member {
             supervisor: WorkSupervisor::new(timing),
             isolation: FailureIsolation::new(me.max),
             rejoin_history,
-            crowd: None,
+            cohort: None,
             requests: RequestScheduler::default(),
             watch_list: WatchList::default(),
             exit: None,
@@ -85,102 +91,120 @@ impl Member {
         self.supervisor.failing()
     }
 
-    /// How many of its shards get nothing done, since they fail soon after each start.
+    /// How many of this member's shards get nothing done, because they fail soon after each start.
     pub(crate) fn stalled(&self) -> usize {
         self.supervisor.stalled()
     }
 
-    /// Whether it has lowered its limit, since work has kept failing here (G9).
+    /// Whether this member has lowered its shard limit, because its work kept failing (G9).
     pub(crate) fn is_limited(&self) -> bool {
         self.isolation.is_limited()
     }
 
-    /// Whether its requests succeed, writes included.
+    /// Whether the latest request for the map succeeded, and no write is backing off.
     pub(crate) fn can_access_map(&self) -> bool {
         !self.requests.is_failing && self.requests.failed_tries == 0
     }
 
-    /// Returns how many members it has evicted. `jitter` is in `0.0..1.0`.
+    /// Handles the response to a read or write of the map. Returns how many members a write has evicted. `jitter` is in
+    /// `0.0..1.0`.
     pub(crate) fn on_response(&mut self, response: &Response, jitter: f64, now: Moment) -> usize {
         let has_written = self.requests.in_flight == Some(Request::Write) && matches!(response, Response::Done(_));
-        if self.requests.answered(response, self.ownership.map(), jitter, now) {
+        let has_regressed = self.requests.answered(response, self.ownership.map(), jitter, now);
+        if has_regressed {
             self.ownership.displace();
             self.leave(ExitReason::Regressed, now);
         }
         let (Response::Done(map) | Response::Refused(map)) = response else { return 0 };
-        let (before, takeovers) = (self.ownership.map().revision, self.ownership.takeovers().len());
+
+        let previous_revision = self.ownership.map().revision;
+        let takeovers = self.ownership.takeovers().len();
         if let Some(started) = self.ownership.observe(map) {
             self.supervisor.stop(self.ownership.unwanted(), EndReason::Paused, &mut self.ownership, now);
-            self.supervisor.begin(started, &self.ownership, now);
+            self.supervisor.on_new_map(started, &self.ownership, now);
             self.watch_list.is_outdated = true;
-            self.set_timers(before, now);
+            self.set_timers(previous_revision, now);
         }
         self.isolation.review(&self.ownership, &mut self.supervisor, now);
+
         if has_written && self.ownership.is_draining() {
-            // Shards that end one after the other share writes.
-            self.requests.hold_writes(now.after(write_spacing(map) * 3));
+            // Delay the next write, so that it can give away several drained shards at once.
+            self.requests.delay_writes(now.after(write_spacing(map) * 3));
         }
         if has_written { takeovers - self.ownership.takeovers().len() } else { 0 }
     }
 
-    /// The map has changed since the revision `before`.
-    fn set_timers(&mut self, before: u64, now: Moment) {
+    /// Updates the timers after the map has changed.
+    fn set_timers(&mut self, previous_revision: u64, now: Moment) {
         let Some(member) = self.ownership.member_index() else { return };
-        let (map, balance, timing) = (self.ownership.map(), self.ownership.balance(), self.timing);
         if self.active_at == Moment::NEVER {
-            self.active_at = now.after(timing.rebalance_delay);
-            self.rejoin_history.listed(map.members[member].joined);
-            // Only owners: in a cold start each member would otherwise read the lease of every other.
-            let (owners, others): (Vec<_>, Vec<_>) =
-                map.members.iter().zip(&balance.loads).partition(|(_, load)| **load > 0);
-            let new = others.iter().filter(|(entry, _)| entry.state == MemberState::New);
-            let crowd = new.map(|(entry, _)| entry.joined).min();
-            self.crowd = crowd.map(|from| (from, now.after(timing.lease + timing.lease / 2)));
-            self.watch_list.widen(
-                owners.iter().map(|(entry, _)| entry.term).collect(),
-                crowd,
-                now.after(timing.lease * 2),
-            );
+            self.on_joined(member, now);
         }
+
+        let map = self.ownership.map();
+        let balance = self.ownership.balance();
+        let timing = self.timing;
+
         if self.ownership.has_work() {
             self.assign_at = now;
-        } else if map.members.iter().any(|entry| entry.joined > before) {
-            self.assign_at = now.after(timing.poll * GATHER_POLLS).min(self.active_at);
+        } else if map.members.iter().any(|entry| entry.joined > previous_revision) {
+            self.assign_at = now.after(timing.poll * SETTLE_POLLS).min(self.active_at);
         }
         self.urgent_until = now.after(timing.drain).after(timing.lease);
-        // G6: work goes on until the receivers have read the map, and poll more often.
-        let noticed = now.after(timing.poll + timing.poll / 10);
+
+        // G6: a leaving or drained member works for one more poll period. By then the next owners have seen its state and
+        // poll faster, which shortens the gap in the work.
+        let noticed_at = now.after(timing.poll + timing.poll / 10);
         let state = map.members[member].state;
         if state == MemberState::Leaving {
-            self.close_at = self.close_at.min(noticed);
+            self.close_at = self.close_at.min(noticed_at);
         }
-        // Donors write one after the other, so that their writes do not refuse each other.
-        let delay = (0..member).filter(|other| balance.surplus(*other) > 0).map(|_| write_spacing(map)).sum();
-        self.balance_at = match state {
-            _ if balance.surplus(member) == 0 => Moment::NEVER,
-            MemberState::Leaving => Moment::NEVER,
-            MemberState::Drained => self.balance_at.min(noticed),
-            MemberState::New | MemberState::Active => self.balance_at.min(now.after(delay)),
-        };
+
+        if state == MemberState::Leaving || balance.surplus(member) == 0 {
+            self.balance_at = Moment::NEVER;
+        } else if state == MemberState::Drained {
+            self.balance_at = self.balance_at.min(noticed_at);
+        } else {
+            // Members with surplus shards hand them off in the order of their slots, so that their writes do not conflict.
+            let earlier_donors = (0..member).filter(|other| balance.surplus(*other) > 0);
+            let delay = earlier_donors.map(|_| write_spacing(map)).sum();
+            self.balance_at = self.balance_at.min(now.after(delay));
+        }
     }
 
-    /// This process has acquired the slot of a member that it watched.
+    /// Called when the map first lists this member. Starts the rebalance delay, and checks whether the owners are alive.
+    fn on_joined(&mut self, member: usize, now: Moment) {
+        let members = &self.ownership.map().members;
+        let lease = self.timing.lease;
+        self.active_at = now.after(self.timing.rebalance_delay);
+        self.rejoin_history.listed(members[member].joined);
+
+        let (owners, others): (Vec<_>, Vec<_>) =
+            members.iter().zip(&self.ownership.balance().loads).partition(|(_, load)| **load > 0);
+        let new_members = others.iter().filter(|(entry, _)| entry.state == MemberState::New);
+        let cohort_start = new_members.map(|(entry, _)| entry.joined).min();
+        self.cohort = cohort_start.map(|revision| (revision, now.after(lease + lease / 2)));
+
+        // Watch only members that own shards. In a cold start each member would otherwise read the lease of every other.
+        let suspects = owners.iter().map(|(entry, _)| entry.term).collect();
+        self.watch_list.widen(suspects, cohort_start, now.after(lease * 2));
+    }
+
+    /// Called when this process has acquired the slot of a watched member. Other members may have died at the same time, so
+    /// this member then watches more of them for a while.
     pub(crate) fn on_takeover(&mut self, takeover: SlotTerm, now: Moment) {
         if self.ownership.took_over(takeover) {
             let all = self.ownership.map().members.iter().map(|entry| entry.term).collect();
-            let crowd = self.crowd.filter(|(_, until)| now < *until).map(|(from, _)| from);
-            self.watch_list.widen(all, crowd, now.after(self.timing.lease * 2));
+            let cohort = self.cohort.filter(|(_, until)| now < *until).map(|(from, _)| from);
+            self.watch_list.widen(all, cohort, now.after(self.timing.lease * 2));
         }
     }
 
-    /// The work of a shard has saved its checkpoint. The first save of a run is enough, and the first with a new value.
+    /// Called when a shard's work has saved its checkpoint. The driver only needs to report each run's first save, and its
+    /// first save of a new value.
     pub(crate) fn on_saved(&mut self, shard: &ShardId, is_new: bool, now: Moment) {
-        self.supervisor.saved(
-            shard,
-            if is_new { Progress::Made } else { Progress::Unknown },
-            self.ownership.map(),
-            now,
-        );
+        let progress = if is_new { Progress::Made } else { Progress::Unknown };
+        self.supervisor.saved(shard, progress, self.ownership.map(), now);
     }
 
     /// The future of a shard's work has ended. Returns whether that counts as a failure.
@@ -193,12 +217,13 @@ impl Member {
         self.supervisor.ended(shard, &mut self.ownership, now);
     }
 
+    /// Whether another member could take over this member's shards.
     fn has_successor(&self) -> bool {
         let mut members = self.ownership.map().members.iter().enumerate();
         members.any(|(member, entry)| Some(member) != self.ownership.member_index() && entry.state.receives())
     }
 
-    /// Begins to leave. The first reason stands.
+    /// Begins to leave the group. If it is called more than once, the first exit reason is kept.
     pub(crate) fn leave(&mut self, exit: ExitReason, now: Moment) {
         self.exit.get_or_insert(exit);
         if exit == ExitReason::ShutDown && self.ownership.has_work() && self.has_successor() {
@@ -210,33 +235,40 @@ impl Member {
 
     fn close(&mut self, exit: ExitReason, now: Moment) {
         self.ownership.close();
-        self.supervisor.stop(
-            self.ownership.running().iter().cloned().collect(),
-            exit.reason(),
-            &mut self.ownership,
-            now,
-        );
+        let running = self.ownership.running().iter().cloned().collect();
+        self.supervisor.stop(running, exit.reason(), &mut self.ownership, now);
         self.watch_list.is_outdated = true;
     }
 
-    /// Adds what is to do now to `actions`. Returns when to call it again, or why the membership is over.
+    /// Appends the actions that are due to `actions`. Returns when to step again, or why the membership is over.
     pub(crate) fn step(&mut self, now: Moment, actions: &mut Vec<Action>) -> Result<Moment, ExitReason> {
         if self.ownership.is_displaced() {
             self.leave(ExitReason::Displaced, now);
         }
-        if let Some(exit) = self.exit.filter(|_| now >= self.close_at) {
+        if let Some(exit) = self.exit
+            && now >= self.close_at
+        {
             self.close(exit, now);
         }
-        // A shard that stops while the map can't be written would stay stopped (G4). So a write comes first.
+
+        // Stop surplus shards only if a write has recently got through. A shard that is stopped while the map can't be
+        // written could neither move nor restart (G4).
         if now >= self.balance_at && self.requests.can_write(now) {
             self.balance_at = Moment::NEVER;
             self.supervisor.stop(self.ownership.surplus(), EndReason::HandedOff, &mut self.ownership, now);
         }
+
         self.supervisor.step(&mut self.ownership, now);
-        self.check();
+        self.check_invariants();
         actions.append(&mut self.supervisor.actions);
-        actions.extend(self.watch_list.step(&self.ownership, now).map(Action::Watch));
-        if let Some(exit) = self.exit.filter(|_| self.ownership.is_closed() && !self.ownership.has_work()) {
+        if let Some(terms) = self.watch_list.step(&self.ownership, now) {
+            actions.push(Action::Watch(terms));
+        }
+
+        if let Some(exit) = self.exit
+            && self.ownership.is_closed()
+            && !self.ownership.has_work()
+        {
             self.give_up_at = self.give_up_at.min(now.after(self.timing.poll * LEAVE_POLLS));
             let may_be_listed =
                 self.ownership.member_index().is_some() || self.requests.in_flight == Some(Request::Write);
@@ -244,15 +276,20 @@ impl Member {
                 return Err(exit);
             }
         }
-        let request_at = self.request(now).map(|act| actions.push(act)).err();
+
+        let mut request_at = None;
+        match self.request(now) {
+            Ok(action) => actions.push(action),
+            Err(due) => request_at = Some(due),
+        }
+
         let timers = [self.active_at, self.assign_at, self.balance_at, self.close_at, self.give_up_at];
         let timers =
             timers.into_iter().chain(request_at).chain([self.supervisor.wake_at()]).chain(self.watch_list.wake_at());
         Ok(timers.filter(|due| *due > now).min().unwrap_or(Moment::NEVER))
     }
 
-    /// What is true at each step.
-    fn check(&self) {
+    fn check_invariants(&self) {
         invariant!(
             !self.ownership.is_displaced() || self.ownership.is_closed(),
             "G2: a member that has lost its place stops"
@@ -264,31 +301,38 @@ impl Member {
         invariant!(!self.ownership.is_closed() || self.exit.is_some(), "a member closes for a reason");
     }
 
+    /// Returns the read or write of the map to send now, or else when the next one is due.
     fn request(&mut self, now: Moment) -> Result<Action, Moment> {
-        let (map, entry) =
-            (self.ownership.map(), self.ownership.member_index().map(|member| &self.ownership.map().members[member]));
-        let is_distrusted =
-            entry.is_some_and(|entry| is_on_probation(map, entry)) || self.rejoin_history.is_flapping(map, now);
-        let activates = now >= self.active_at && !is_distrusted;
-        let tries_write = now >= self.balance_at && entry.is_some() && !self.ownership.is_closed();
-        let intent = WriteIntent { activates, assigns: now >= self.assign_at, leaves: self.exit.is_some() };
-        let is_urgent = now < self.urgent_until
-            && !self.requests.is_failing
-            && self.ownership.member_index().is_some_and(|member| self.ownership.balance().expects(member));
-        let period = if is_urgent { urgent_period(self.ownership.map(), self.timing.poll) } else { self.timing.poll };
+        let map = self.ownership.map();
+        let member = self.ownership.member_index();
+
+        let is_unreliable = member.is_some_and(|member| is_on_probation(map, &map.members[member]))
+            || self.rejoin_history.is_flapping(map, now);
+        let intent = WriteIntent {
+            activates: now >= self.active_at && !is_unreliable,
+            assigns: now >= self.assign_at,
+            leaves: self.exit.is_some(),
+        };
+        // A handoff that is still due is waiting for proof that the map can be written: see `step`.
+        let needs_test_write = now >= self.balance_at && member.is_some() && !self.ownership.is_closed();
         let wants_write =
-            self.ownership.wants_write(intent) || self.isolation.wants_write(&self.ownership) || tries_write;
-        Ok(match self.requests.next(wants_write, period, now)? {
-            Request::Read(consistency) => Action::Read(consistency),
+            self.ownership.wants_write(intent) || self.isolation.wants_write(&self.ownership) || needs_test_write;
+
+        let expects_shards = member.is_some_and(|member| self.ownership.balance().expects(member));
+        let is_urgent = expects_shards && now < self.urgent_until && !self.requests.is_failing;
+        let period = if is_urgent { urgent_period(map, self.timing.poll) } else { self.timing.poll };
+
+        match self.requests.next(wants_write, period, now)? {
+            Request::Read(consistency) => Ok(Action::Read(consistency)),
             Request::Write => {
                 let mut next = self.ownership.next_map(intent);
-                if entry.is_none() {
+                if member.is_none() {
                     self.rejoin_history.retract_crashes(&mut next);
                 }
                 self.isolation.amend(&self.ownership, &mut next);
-                invariant!(self.ownership.keeps_work(&next), "G9: blame gives no shard away that has work");
-                Action::Write(Arc::new(next))
+                invariant!(self.ownership.keeps_work(&next), "G9: failure isolation gives no shard away that has work");
+                Ok(Action::Write(Arc::new(next)))
             }
-        })
+        }
     }
 }

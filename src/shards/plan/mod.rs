@@ -6,6 +6,10 @@
 //! work that has ended ─┘                    └─▶ Watch              the leases of other members
 //! ```
 //!
+//! A *member* is a process in the group. It holds one lease, its *slot*. The group's *map* is one record that lists the
+//! members and the owner of each shard. There is no coordinator: every member polls the map, and changes it with a
+//! conditional write. To *evict* a dead member, another member acquires its slot and then removes it from the map.
+//!
 //! | question | answered by |
 //! | --- | --- |
 //! | What may a member start, and what may it write? | [`Ownership`](ownership::Ownership) |
@@ -13,8 +17,8 @@
 //! | When does work restart, and when is it given up? | [`WorkSupervisor`](work_supervisor::WorkSupervisor) |
 //! | Does a shard keep failing? | [`FailureStreak`](failure_streak::FailureStreak) |
 //! | Is failing work the fault of a shard, a member, or neither? | [`FailureIsolation`](failure_isolation::FailureIsolation) |
-//! | Whose fault is it that members keep dying? | [`crash_loop`] |
-//! | Has an evicted member died at all? | [`RejoinHistory`] |
+//! | Does a host or a poison shard cause repeated crashes? | [`crash_loop`] |
+//! | Did an evicted member crash, or only lose its lease? | [`RejoinHistory`] |
 //! | When is the map read and written? | [`RequestScheduler`](request_scheduler::RequestScheduler) |
 //! | Whose leases does a member wait for? | [`WatchList`](watch_list::WatchList) |
 //!

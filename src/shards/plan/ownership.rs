@@ -1,4 +1,6 @@
-//! What one member may start, and what it may write: G1 to G7. It knows no time, so the model check can try every order.
+//! The safety rules of shards, G1 to G7: which shards a member may start, and which maps it may write.
+//!
+//! Nothing here depends on time, so the model check can try every order of events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,32 +10,36 @@ use super::crash_loop;
 use super::map::{DesiredState, GroupMap, MemberEntry, MemberState, ShardId, SlotTerm};
 use crate::protocol::invariant;
 
-/// The changes of the map that depend on time.
+/// The changes that a member wants to make to the map. The caller decides them, because they depend on timers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteIntent {
+    /// Change the member's state from `New` to `Active`.
     pub(crate) activates: bool,
+    /// Assign the shards that have no owner.
     pub(crate) assigns: bool,
+    /// Change the member's state to `Leaving`.
     pub(crate) leaves: bool,
 }
 
 /// Each shard that the map lists under this member is running, draining or idle.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Ownership {
-    /// The entry with which it joins.
+    /// The entry that this member adds to the map when it joins.
     me: MemberEntry,
     map: Arc<GroupMap>,
     balance: Balance,
-    /// The lowest revision that it writes.
+    /// The lowest revision that this member writes. It keeps fencing tokens rising after the map was deleted or restored.
     min_revision: u64,
     has_joined: bool,
-    /// It starts nothing any more.
+    /// Whether the member is stopping, and so starts no more shards.
     is_closed: bool,
-    /// It writes nothing any more.
+    /// Whether the member has lost its place in the map, and so must not write the map again.
     is_displaced: bool,
     running: BTreeSet<ShardId>,
     draining: BTreeSet<ShardId>,
+    /// The shards that this member owns but has no work for. Its next write gives them away.
     idle: BTreeSet<ShardId>,
-    /// Acquisitions by this process that prove a listed member gone.
+    /// The slots of other members that this process has acquired, which proves that those members have stopped.
     takeovers: BTreeSet<SlotTerm>,
 }
 
@@ -67,10 +73,15 @@ impl Ownership {
         self.me.term
     }
 
-    /// The position of its entry. G2: the entry of an earlier term in the same slot is not its own.
+    /// This member's index in the map, if it is listed. An entry that an earlier holder of the slot left does not count (G2).
     pub(crate) fn member_index(&self) -> Option<usize> {
-        let member = self.map.member_index(self.me.term.slot).filter(|_| !self.is_displaced)?;
-        (self.map.members[member].term == self.me.term).then_some(member)
+        if self.is_displaced {
+            return None;
+        }
+
+        let index = self.map.member_index(self.me.term.slot)?;
+        let is_own_entry = self.map.members[index].term == self.me.term;
+        if is_own_entry { Some(index) } else { None }
     }
 
     pub(crate) fn state(&self) -> Option<MemberState> {
@@ -110,57 +121,64 @@ impl Ownership {
         self.is_displaced = true;
     }
 
-    /// Takes in a map, and returns the shards to start. `None` if the map is nothing new.
+    /// Adopts a newer map, and returns the shards to start. Returns `None` if the map is not newer than the known one.
     pub(crate) fn observe(&mut self, map: &Arc<GroupMap>) -> Option<Vec<ShardId>> {
         // G1: an older map may list a shard that was given away since.
         if map.revision < self.map.revision {
             return None;
         }
-        // G4: a write that gives idle shards away may still replace this revision.
+        // G4: idle shards must not restart from the same revision, because a delayed write may still give them away.
         if map.revision == self.map.revision {
             return None;
         }
-        self.is_displaced |= !map.set.agrees_with(&self.map.set);
-        (self.map, self.balance) = (Arc::clone(map), Balance::of(map));
+
+        if !map.set.agrees_with(&self.map.set) {
+            self.displace();
+        }
+        self.map = Arc::clone(map);
+        self.balance = Balance::of(map);
         self.takeovers.retain(|takeover| evicts(map, *takeover));
         self.idle.clear();
+
         let Some(member) = self.member_index() else {
             let is_taken = map.member_index(self.me.term.slot).is_some() && !evicts(map, self.me.term);
-            self.is_displaced |= self.has_joined || is_taken;
+            if self.has_joined || is_taken {
+                self.displace();
+            }
             return Some(Vec::new());
         };
         self.has_joined = true;
+        if !self.keeps_work(map) {
+            self.displace();
+        }
+
+        // Start the newly assigned shards, up to this member's target. The others stay idle, to be given away.
         let owner = Some(self.me.term.slot);
-        self.is_displaced |= !self.keeps_work(map);
         let target = if self.is_closed || self.is_displaced { 0 } else { self.balance.targets[member] };
-        let capacity = target.saturating_sub(self.marked(true).count());
+        let capacity = target.saturating_sub(self.running_indices(true).count());
         let mut started = Vec::new();
-        for (index, cell) in map.shards.iter().enumerate().filter(|(_, cell)| cell.owner == owner) {
+        for (index, entry) in map.shards.iter().enumerate().filter(|(_, entry)| entry.owner == owner) {
             let shard = map.id(index);
             if self.running.contains(&shard) || self.draining.contains(&shard) {
                 continue;
             }
-            if cell.desired == DesiredState::Run && started.len() < capacity {
+            if entry.desired == DesiredState::Run && started.len() < capacity {
                 self.running.insert(shard.clone());
                 started.push(shard);
             } else {
                 self.idle.insert(shard);
             }
         }
-        self.check(&started);
+
+        self.check_invariants(&started);
         Some(started)
     }
 
-    /// What is true after each new map, from which this member starts these shards.
-    fn check(&self, started: &[ShardId]) {
-        invariant!(
-            started.is_empty() || !(self.is_closed || self.is_displaced),
-            "G6: a member that leaves starts nothing"
-        );
-        invariant!(
-            self.running.is_disjoint(&self.draining) && self.with_work().all(|shard| !self.idle.contains(shard)),
-            "G4: a shard is running, draining or idle, and never two of them"
-        );
+    fn check_invariants(&self, started: &[ShardId]) {
+        invariant!(started.is_empty() || !self.is_closed, "G6: a member that leaves starts nothing");
+        invariant!(started.is_empty() || !self.is_displaced, "G6: a displaced member starts nothing");
+        invariant!(self.running.is_disjoint(&self.draining), "G4: no shard is both running and draining");
+        invariant!(self.with_work().all(|shard| !self.idle.contains(shard)), "G4: a shard with work is not idle");
         invariant!(
             started.iter().all(|shard| self.running.contains(shard)),
             "G3: a shard that starts counts as running"
@@ -172,42 +190,46 @@ impl Ownership {
         self.running.iter().chain(&self.draining)
     }
 
-    /// Whether `map` lists all of those under the slot of this member.
+    /// Whether `map` still assigns every running or draining shard to this member.
     pub(super) fn keeps_work(&self, map: &GroupMap) -> bool {
         let owner = Some(self.me.term.slot);
         self.with_work().all(|shard| map.index(shard).is_some_and(|index| map.shards[index].owner == owner))
     }
 
-    /// The indices of the running shards that operators want to run, or of the others.
-    fn marked(&self, to_run: bool) -> impl Iterator<Item = usize> {
+    /// The indices of the running shards that should run or, if `is_wanted` is false, that are paused or removed.
+    fn running_indices(&self, is_wanted: bool) -> impl Iterator<Item = usize> {
         let indices = self.running.iter().filter_map(|shard| self.map.index(shard));
-        indices.filter(move |index| (self.map.shards[*index].desired == DesiredState::Run) == to_run)
+        indices.filter(move |index| self.map.shards[*index].is_wanted() == is_wanted)
     }
 
     /// Running shards that are paused or removed.
     pub(super) fn unwanted(&self) -> Vec<ShardId> {
-        self.marked(false).map(|index| self.map.id(index)).collect()
+        self.running_indices(false).map(|index| self.map.id(index)).collect()
     }
 
-    /// Running shards above its target.
+    /// The running shards that this member should hand off to get down to its target.
     pub(super) fn surplus(&self) -> Vec<ShardId> {
         let target = self.member_index().map_or(0, |member| self.balance.targets[member]);
-        let indices: Vec<usize> = self.marked(true).collect();
+        let indices: Vec<usize> = self.running_indices(true).collect();
         Balance::choose(&self.map, &indices, target).into_iter().map(|index| self.map.id(index)).collect()
     }
 
-    /// The work of a shard is told to stop, for good.
+    /// Moves a shard from running to draining, because it is going to be given away.
     pub(crate) fn stop(&mut self, shard: &ShardId) {
-        self.draining.extend(self.running.take(shard));
+        if let Some(shard) = self.running.take(shard) {
+            self.draining.insert(shard);
+        }
     }
 
-    /// Its work and its handles have ended.
+    /// Moves a shard from draining to idle, once its work and all its handles are gone.
     pub(crate) fn drained(&mut self, shard: &ShardId) {
         invariant!(!self.running.contains(shard), "G3: work is told to stop before its shard counts as drained");
-        self.idle.extend(self.draining.take(shard));
+        if let Some(shard) = self.draining.take(shard) {
+            self.idle.insert(shard);
+        }
     }
 
-    /// This process has acquired another slot. Returns whether that evicts a member.
+    /// Records that this process has acquired another member's slot. Returns whether that adds an eviction to the next write.
     pub(crate) fn took_over(&mut self, takeover: SlotTerm) -> bool {
         evicts(&self.map, takeover) && self.takeovers.insert(takeover)
     }
@@ -226,33 +248,39 @@ impl Ownership {
             || self.may_leave()
     }
 
-    /// G6: the entry goes last.
+    /// Whether the member may remove itself from the map. It must first have stopped all its work (G6).
     fn may_leave(&self) -> bool {
         self.is_closed && !self.has_work()
     }
 
-    /// The map to write, with everything that is drained or proven so far. Only if it is listed, or
-    /// [wants to](Self::wants_write) join.
+    /// Builds the next map to write: updates this member's entry, evicts dead members, and gives idle shards away. Call it
+    /// only if the member is listed, or [wants to](Self::wants_write) join.
     pub(crate) fn next_map(&self, intent: WriteIntent) -> GroupMap {
-        let (mut map, slot) = (self.map.successor(), self.me.term.slot);
+        let slot = self.me.term.slot;
+        let mut map = self.map.successor();
         map.revision = map.revision.max(self.min_revision);
+
         if let Some(member) = self.member_index() {
             map.members[member].state = next_state(map.members[member].state, intent);
         } else {
-            // G5: an entry in its own slot is of an earlier term, or this member would be displaced.
+            // G5: any entry in this member's slot belongs to an earlier holder. A later one would have displaced this member.
             crash_loop::evict(&mut map, slot);
             map.members.push(MemberEntry { joined: map.revision, ..self.me });
             map.members.sort_by_key(|entry| entry.term.slot);
         }
-        self.takeovers.iter().for_each(|takeover| crash_loop::evict(&mut map, takeover.slot));
+
+        for takeover in &self.takeovers {
+            crash_loop::evict(&mut map, takeover.slot);
+        }
         if self.may_leave() {
             map.remove_member(slot);
         }
         if map.crashes != self.map.crashes {
             crash_loop::assign_orphans(&mut map);
         }
+
         let balance = Balance::of(&map);
-        // G3: only shards without work.
+        // G3: only idle shards are given away, because their work has ended.
         for index in self.idle.iter().filter_map(|shard| self.map.index(shard)) {
             map.shards[index].free();
         }
@@ -260,6 +288,7 @@ impl Ownership {
             balance.assign(&mut map);
         }
         map.forget_removed();
+
         invariant!(!self.is_displaced, "G5: a member that has lost its place writes nothing");
         invariant!(map.revision > self.map.revision, "G1: a write raises the revision");
         invariant!(self.keeps_work(&map), "G3: no shard is given away while it has work");
@@ -267,15 +296,17 @@ impl Ownership {
     }
 }
 
-/// G5: only a later term of the same slot proves that a member has stopped.
+/// Whether `takeover` proves that the member listed in its slot has stopped, which takes a larger fencing token (G5).
 fn evicts(map: &GroupMap, takeover: SlotTerm) -> bool {
     map.member(takeover.slot).is_some_and(|entry| entry.term.token < takeover.token)
 }
 
 fn next_state(state: MemberState, intent: WriteIntent) -> MemberState {
-    match state {
-        _ if intent.leaves => MemberState::Leaving,
-        MemberState::New if intent.activates => MemberState::Active,
-        state => state,
+    if intent.leaves {
+        MemberState::Leaving
+    } else if state == MemberState::New && intent.activates {
+        MemberState::Active
+    } else {
+        state
     }
 }

@@ -1,10 +1,10 @@
-//! G13: a process that joins again has not crashed, and tells the group so.
+//! Keeps a lost lease from being counted as a crash (G13).
 //!
-//! To the others, a member that was cut off from the table looks like a dead one. Only the process itself knows better. So
-//! the write with which it joins again makes the map forget all crashes. Blame needs a member that joined after a crash,
-//! and was evicted too: unless a new process has started, there is never such a member.
+//! To the other members, a member that was cut off from the table looks dead. Only the process itself knows that it has
+//! not crashed, so the write with which it rejoins clears the map's crash history. Lost leases alone therefore never look
+//! like a crash loop.
 //!
-//! If other members did crash, the group has to find their cause anew, and meanwhile works as it would without blame.
+//! This also erases any real crashes of other members. The group then has to find their cause again.
 
 use super::crash_loop::{self, FORGET_CRASHES_AFTER};
 use super::map::{GroupMap, MemberState, SlotTerm};
@@ -14,52 +14,64 @@ use crate::protocol::Moment;
 /// What a process carries from one membership into the next.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RejoinHistory {
-    /// Its earlier terms that the map may still list. Empty in its first membership.
+    /// The earlier memberships of this process that the map may still list.
     terms: Vec<SlotTerm>,
-    /// The revision at which it joined last.
+    /// The revision at which the current membership joined, once the map lists it.
     joined: Option<u64>,
-    /// When its latest membership ended.
+    /// When the previous membership ended.
     ended_at: Option<Moment>,
-    /// If two memberships have ended soon after each other: the revision at which the second began, and until when that
-    /// counts.
-    relapse: Option<(u64, Moment)>,
+    /// Set if the last two memberships ended soon after each other.
+    flapping: Option<Flapping>,
+}
+
+/// A period in which a process counts as unreliable, because it has repeatedly lost its lease.
+#[derive(Debug, Clone, Copy)]
+struct Flapping {
+    /// The revision at which the last lost membership had joined.
+    joined: u64,
+    until: Moment,
 }
 
 impl RejoinHistory {
-    /// Notes that this process is listed.
+    /// Records that the map has listed this process since the revision `joined`.
     pub(super) fn listed(&mut self, joined: u64) {
         self.joined = Some(joined);
     }
 
-    /// The past of the membership that follows this one.
+    /// Records the end of the current membership, and returns the history for the next one.
     pub(super) fn after(mut self, ownership: &Ownership, now: Moment) -> Self {
-        // A term that is not listed now may still be added by a late write, but not after a later term was.
+        // A delayed write may still add an earlier membership to the map, but not once a later membership has been listed.
         if self.joined.is_some() {
             self.terms.clear();
         }
         self.terms.push(ownership.term());
+
         let Some(joined) = self.joined.take() else { return self };
-        let is_relapse = self.ended_at.is_some_and(|before| now.since(before) < FORGET_CRASHES_AFTER);
-        Self { ended_at: Some(now), relapse: is_relapse.then_some((joined, now.after(FORGET_CRASHES_AFTER))), ..self }
+        let is_flapping = self.ended_at.is_some_and(|previous| now.since(previous) < FORGET_CRASHES_AFTER);
+        self.flapping =
+            if is_flapping { Some(Flapping { joined, until: now.after(FORGET_CRASHES_AFTER) }) } else { None };
+        self.ended_at = Some(now);
+        self
     }
 
-    /// Adds to the write with which it joins that it has not crashed.
+    /// If this process has been a member before, clears the crash history in `next`, the map with which it rejoins.
     pub(super) fn retract_crashes(&self, next: &mut GroupMap) {
         if self.terms.is_empty() {
             return;
         }
         crash_loop::forget(next);
-        // G5 still decides when these shards move. But no release counts the eviction of a leaving member as a crash.
+
+        // Mark the old entries of this process as leaving, so that their eviction does not count as a crash. Their shards
+        // still move only with that eviction (G5).
         for entry in next.members.iter_mut().filter(|entry| self.terms.contains(&entry.term)) {
             entry.state = MemberState::Leaving;
         }
     }
 
-    /// Whether it keeps losing its lease while another member keeps its own. It then takes no shards from the others. If
-    /// the losses were chance, shares are uneven for [`FORGET_CRASHES_AFTER`].
+    /// Whether this process keeps losing its lease while another member stays up. The process then takes no shards from
+    /// other members. If the losses were a coincidence, the group stays unbalanced for [`FORGET_CRASHES_AFTER`].
     pub(super) fn is_flapping(&self, map: &GroupMap, now: Moment) -> bool {
-        self.relapse.is_some_and(|(joined, until)| {
-            now < until && map.members.iter().any(|other| other.state.receives() && other.joined < joined)
-        })
+        let Some(Flapping { joined, until }) = self.flapping else { return false };
+        now < until && map.members.iter().any(|other| other.state.receives() && other.joined < joined)
     }
 }

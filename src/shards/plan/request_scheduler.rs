@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::map::GroupMap;
 use crate::protocol::{Backoff, Consistency, Moment};
 
-/// What became of the request in flight.
+/// The outcome of a read or write of the map.
 #[derive(Debug, Clone)]
 pub(crate) enum Response {
     /// The map that was read or written.
     Done(Arc<GroupMap>),
-    /// The map that refused a write.
+    /// The write's condition failed. This is the map that is stored instead.
     Refused(Arc<GroupMap>),
-    /// A write may still be applied.
+    /// The request failed. If it was a write, DynamoDB may still apply it.
     Failed,
 }
 
@@ -30,14 +30,15 @@ pub(super) struct RequestScheduler {
     pub(super) is_failing: bool,
     sent_at: Moment,
     answered_at: Moment,
-    /// When the table last took a write, to apply or to refuse it. `None` after a failure.
+    /// When DynamoDB last answered a write, whether it applied or refused it. `None` after a failed request.
     written_at: Option<Moment>,
-    write_from: Moment,
-    /// A strong read has just arrived. A refused write costs as much as an applied one, so each write follows one.
-    is_fresh: bool,
-    /// The latest read was older than what is known, so the next one is strong.
-    doubts: bool,
-    /// Refusals and failures since the last write that was applied, or became needless.
+    next_write_at: Moment,
+    /// Whether a strongly consistent read has just returned. Every write follows such a read, because a write that is
+    /// refused for a stale version costs as much as a successful one.
+    has_fresh_read: bool,
+    /// Whether the latest response had an older revision than the member knows. If so, the next read is strongly consistent.
+    was_stale: bool,
+    /// How many times in a row the pending write had to back off.
     pub(super) failed_tries: u32,
 }
 
@@ -50,44 +51,62 @@ impl RequestScheduler {
         if !wants_write {
             self.failed_tries = 0;
         }
-        let is_fresh = std::mem::take(&mut self.is_fresh);
-        let write_at = if wants_write { self.write_from } else { Moment::NEVER };
+
+        let has_fresh_read = std::mem::take(&mut self.has_fresh_read);
+        let write_at = if wants_write { self.next_write_at } else { Moment::NEVER };
         let read_at = self.sent_at.after(period);
+
         let request = if now >= write_at {
-            if is_fresh { Request::Write } else { Request::Read(Consistency::Strong) }
+            if has_fresh_read { Request::Write } else { Request::Read(Consistency::Strong) }
         } else if now >= read_at {
-            Request::Read(if self.doubts { Consistency::Strong } else { Consistency::Eventual })
+            Request::Read(if self.was_stale { Consistency::Strong } else { Consistency::Eventual })
         } else {
             return Err(read_at.min(write_at));
         };
-        (self.in_flight, self.sent_at) = (Some(request), now);
+
+        self.in_flight = Some(request);
+        self.sent_at = now;
         Ok(request)
     }
 
-    /// Returns whether the response proves that the map went back behind `known`.
+    /// Records a response. Returns `true` if it proves that the stored map is older than `known`, which means that the map
+    /// was deleted or restored from a backup.
     pub(super) fn answered(&mut self, response: &Response, known: &GroupMap, jitter: f64, now: Moment) -> bool {
         let request = self.in_flight.take();
         let is_poll = request == Some(Request::Read(Consistency::Eventual));
+        let is_write = request == Some(Request::Write);
+        let elapsed = now.since(self.answered_at);
+        self.answered_at = now;
+
         self.is_failing = matches!(response, Response::Failed);
-        let elapsed = now.since(std::mem::replace(&mut self.answered_at, now));
-        if self.is_failing || request == Some(Request::Write) {
-            self.written_at = (!self.is_failing).then_some(now);
+        if self.is_failing {
+            self.written_at = None;
+        } else if is_write {
+            self.written_at = Some(now);
         }
+
         match response {
-            Response::Done(_) if request == Some(Request::Write) => self.failed_tries = 0,
-            Response::Done(map) if is_poll || !is_busy(known, map, elapsed) => self.is_fresh = !is_poll,
-            Response::Done(_) | Response::Refused(_) | Response::Failed => {
-                // Other members get on, unless it is a failure. That may mean that the table has no capacity left.
-                let first = write_spacing(known);
-                let longest = (first * if self.is_failing { 64 } else { 8 }).min(Duration::from_secs(4));
-                self.hold_writes(now.after(Backoff { first, longest }.pause(self.failed_tries, jitter)));
-                self.failed_tries = self.failed_tries.saturating_add(1);
-            }
+            Response::Done(_) if is_write => self.failed_tries = 0,
+            Response::Done(_) if is_poll => self.has_fresh_read = false,
+            Response::Done(map) if !is_busy(known, map, elapsed) => self.has_fresh_read = true,
+            Response::Done(_) | Response::Refused(_) | Response::Failed => self.back_off(known, jitter, now),
         }
-        if let Response::Done(map) | Response::Refused(map) = response {
-            self.doubts = map.revision < known.revision;
-        }
-        self.doubts && !is_poll && !self.is_failing
+
+        let (Response::Done(map) | Response::Refused(map)) = response else { return false };
+        self.was_stale = map.revision < known.revision;
+        // A poll is eventually consistent, so it may return an old map although nothing is wrong.
+        self.was_stale && !is_poll
+    }
+
+    fn back_off(&mut self, map: &GroupMap, jitter: f64, now: Moment) {
+        // A conflict only means that other members are writing. A failure may mean that the table is out of capacity, so
+        // the backoff grows further.
+        let max_factor = if self.is_failing { 64 } else { 8 };
+        let first = write_spacing(map);
+        let backoff = Backoff { first, longest: (first * max_factor).min(Duration::from_secs(4)) };
+
+        self.delay_writes(now.after(backoff.pause(self.failed_tries, jitter)));
+        self.failed_tries = self.failed_tries.saturating_add(1);
     }
 
     /// Whether a write is likely to get through.
@@ -95,24 +114,29 @@ impl RequestScheduler {
         self.written_at.is_some_and(|at| now.since(at) < Duration::from_secs(5))
     }
 
-    pub(super) fn hold_writes(&mut self, until: Moment) {
-        self.write_from = self.write_from.max(until);
+    pub(super) fn delay_writes(&mut self, until: Moment) {
+        self.next_write_at = self.next_write_at.max(until);
     }
 }
 
-/// Whether the group has used 250 of a partition's 1,000 write units a second since `known` was read. Leases share that
-/// partition, and each member that wants to write sees the same, so the limit holds for any number of them.
+/// Whether writes of the map have consumed more than 250 write units per second since `known` was read.
+///
+/// A partition allows 1,000, and the rest is left for heartbeats. The rate is computed from the map's revisions, so it
+/// covers the writes of all members.
 fn is_busy(known: &GroupMap, map: &GroupMap, elapsed: Duration) -> bool {
-    let units = map.revision.saturating_sub(known.revision).saturating_mul(map.bytes.div_ceil(1_024) as u64);
+    let writes = map.revision.saturating_sub(known.revision);
+    let units = writes.saturating_mul(map.bytes.div_ceil(1_024) as u64);
     Duration::from_micros(units.saturating_mul(4_000)) > elapsed
 }
 
-/// The time between two writes that uses a fifth of a partition's 1,000 write units a second, and 50 ms at least.
+/// The interval at which writes of this map consume 200 write units per second, a fifth of a partition's capacity. It is
+/// at least 50 ms.
 pub(super) fn write_spacing(map: &GroupMap) -> Duration {
     Duration::from_millis((5 * map.bytes.div_ceil(1_024) as u64).max(50))
 }
 
-/// The period of a member that expects shards. If all members do, they use 1,000 read units a second at most.
+/// The shortened poll period of a member that is about to receive shards. It is chosen so that the group stays within
+/// 1,000 read units per second, even if all members use it.
 pub(super) fn urgent_period(map: &GroupMap, poll: Duration) -> Duration {
     let affordable = Duration::from_micros(500 * (map.members.len() * map.bytes.div_ceil(4_096)) as u64);
     affordable.clamp(poll / 10, poll)

@@ -1,9 +1,13 @@
-//! G8: whose leases a member waits for. Waiting for all of them would cost reads by the square of the members.
+//! Chooses whose leases a member watches in order to detect crashes (G8).
+//!
+//! If every member watched all others, the number of reads would grow quadratically. So the members form a ring, ordered
+//! by slot, and each normally watches only the next few.
 
-use super::map::{MemberEntry, SlotTerm};
+use super::map::SlotTerm;
 use super::ownership::Ownership;
 use crate::protocol::Moment;
 
+/// How many of the following members in the ring each member always watches.
 const NEIGHBOURS: usize = 3;
 
 #[derive(Debug, Default)]
@@ -11,15 +15,17 @@ pub(super) struct WatchList {
     watched: Vec<SlotTerm>,
     /// Members that are watched besides the neighbours, and until when.
     suspects: Option<(Vec<SlotTerm>, Moment)>,
-    /// Members that have joined from this revision on are taken to be alive, and to watch those behind them.
+    /// Members that joined at this revision or later are assumed to be alive. Once the ring has passed [`NEIGHBOURS`] such
+    /// members, the remaining suspects are left for them to watch.
     alive_from: Option<u64>,
     pub(super) is_outdated: bool,
 }
 
 impl WatchList {
-    /// Members often die together, and then their watchers may be dead too.
+    /// Temporarily watches `suspects` too. Members often die together, so the usual watchers of a dead member may be dead.
     pub(super) fn widen(&mut self, suspects: Vec<SlotTerm>, alive_from: Option<u64>, until: Moment) {
-        (self.suspects, self.alive_from) = (Some((suspects, until)), alive_from);
+        self.suspects = Some((suspects, until));
+        self.alive_from = alive_from;
         self.is_outdated = true;
     }
 
@@ -29,26 +35,44 @@ impl WatchList {
 
     /// The members to watch, if they have changed.
     pub(super) fn step(&mut self, ownership: &Ownership, now: Moment) -> Option<Vec<SlotTerm>> {
-        self.is_outdated |= self.suspects.take_if(|(_, until)| now >= *until).is_some();
-        if !std::mem::take(&mut self.is_outdated) {
+        if self.wake_at().is_some_and(|until| now >= until) {
+            self.suspects = None;
+            self.is_outdated = true;
+        }
+        if !self.is_outdated {
             return None;
         }
+        self.is_outdated = false;
+
+        let watched = self.select(ownership);
+        if watched == self.watched {
+            return None;
+        }
+        self.watched.clone_from(&watched);
+        Some(watched)
+    }
+
+    fn select(&self, ownership: &Ownership) -> Vec<SlotTerm> {
+        if ownership.is_closed() {
+            return Vec::new();
+        }
+        let Some(me) = ownership.member_index() else { return Vec::new() };
+
         let members = &ownership.map().members;
-        let member = ownership.member_index().filter(|_| !ownership.is_closed());
-        let others = member.into_iter().flat_map(|member| members[member + 1..].iter().chain(&members[..member]));
-        let is_proven = |term: &SlotTerm| ownership.takeovers().iter().any(|takeover| takeover.slot == term.slot);
+        let ring = members[me + 1..].iter().chain(&members[..me]);
+        let is_taken_over = |slot| ownership.takeovers().iter().any(|takeover| takeover.slot == slot);
         let is_suspect = |term| self.suspects.as_ref().is_some_and(|(suspects, _)| suspects.contains(&term));
-        let is_alive = |entry: &MemberEntry| self.alive_from.is_some_and(|from| entry.joined >= from);
-        let (mut watched, mut alive) = (Vec::new(), 0);
-        for (distance, entry) in others.filter(|entry| !is_proven(&entry.term)).enumerate() {
+
+        let mut watched = Vec::new();
+        let mut alive = 0;
+        for (distance, entry) in ring.filter(|entry| !is_taken_over(entry.term.slot)).enumerate() {
             if distance < NEIGHBOURS || (alive < NEIGHBOURS && is_suspect(entry.term)) {
                 watched.push(entry.term);
             }
-            alive += usize::from(is_alive(entry));
+            if self.alive_from.is_some_and(|from| entry.joined >= from) {
+                alive += 1;
+            }
         }
-        (watched != self.watched).then(|| {
-            self.watched.clone_from(&watched);
-            watched
-        })
+        watched
     }
 }

@@ -1,57 +1,71 @@
-//! The work of a member's shards: when it restarts (G9), and when it is dropped and given up (G10).
+//! Supervises the work of a member's shards: restarts it after a failure (G9), and aborts it if it does not drain in
+//! time (G10).
+//!
+//! Shards that fail together probably depend on one service that is down. The supervisor then regularly restarts one of
+//! them ahead of its backoff, as a *probe*. When a probe works, it restarts all the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::action::{Action, MemberTiming};
-use super::failure_streak::{FailureStreak, HEALTHY_RUN, Progress, RESTART_BACKOFF, STREAK_THRESHOLD};
+use super::failure_streak::{FailureStreak, HEALTHY_RUN, Progress, RESTART_BACKOFF};
 use super::map::{GroupMap, ShardId};
 use super::ownership::Ownership;
 use crate::protocol::{EndReason, Moment};
 
-/// While shards seem to have one cause, one of them tries this often whether it is over.
-const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// The least time between two restarts of all failing shards, since a probe may only seem to work.
-const WAKE_EVERY: Duration = Duration::from_secs(10);
+/// Probing starts when this many shards of the member are stalled.
+const PROBE_THRESHOLD: usize = 3;
+/// How often one failing shard is restarted early, to test whether a shared outage is over.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum time between two restarts of all failing shards. It limits the load if a probe only seemed to succeed.
+const RESTART_ALL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each stage has its own meaning of the timer.
+/// The state of one shard's work. Each shard has at most one timer, whose purpose depends on the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WorkState {
-    /// Since then. Until it seems to have recovered, and then until earlier failures are forgotten.
+    /// The work has been running since this moment. If it has failed before, the timer checks whether it has recovered.
     Working(Moment),
-    /// Until the work is dropped.
+    /// The work was told to stop. The timer aborts it at the drain timeout.
     Cancelled,
-    /// Until a handle that survives is given up.
+    /// The work was aborted. The timer ends the wait for handles that user code still holds.
     Dropped,
-    /// Until the restart. A shard that is held back has no timer.
+    /// The work is not running, and the timer restarts it. A quarantined shard has no timer.
     Waiting,
 }
 
 #[derive(Debug)]
 pub(super) struct WorkSupervisor {
     timing: MemberTiming,
-    stages: BTreeMap<ShardId, (WorkState, Option<Moment>)>,
+    /// The state of each shard, and when its timer fires.
+    states: BTreeMap<ShardId, (WorkState, Option<Moment>)>,
     timers: BTreeSet<(Moment, ShardId)>,
     failures: BTreeMap<ShardId, FailureStreak>,
-    /// The present runs that have saved their checkpoints.
-    saving: BTreeMap<ShardId, Progress>,
-    /// When the last such run ended, and when the member joined.
-    saved_at: Moment,
-    began_at: Moment,
+
+    /// The progress of each current run that has saved a checkpoint.
+    run_progress: BTreeMap<ShardId, Progress>,
+    /// When a run that had saved a checkpoint last ended.
+    saving_run_ended_at: Moment,
+    joined_at: Moment,
+    /// Whether any work on this member has ever saved a new checkpoint.
     has_made_progress: bool,
-    /// The shards that have moved for their failures, and have made progress here. Their runs may be too short for a review.
-    cured: BTreeSet<ShardId>,
-    /// G13: the shards with strikes, and since when each is held back, or else runs.
+    /// Shards that were moved because they failed, and have since saved a new checkpoint on this member. They are remembered
+    /// because the run may be over before the member next updates the map.
+    recovered_after_move: BTreeSet<ShardId>,
+
+    /// The shards whose earlier owners crashed, and when each was quarantined or started on this member (G13).
     suspects: BTreeMap<ShardId, Moment>,
-    /// Those that the map holds back.
-    held: BTreeSet<ShardId>,
-    /// Whether most shards of the group fail, and when that last ended.
-    is_shared: bool,
-    others_recovered_at: Moment,
-    /// When the next failing shard starts before its time, and when all do. `NEVER` while that does not apply.
+    /// The poison shards that this member owns, but must not start yet.
+    quarantined: BTreeSet<ShardId>,
+
+    /// Whether most shards of the whole group are failing.
+    is_group_outage: bool,
+    outage_ended_at: Moment,
+    /// When to restart one failing shard ahead of its backoff. `NEVER` while the member is not probing.
     probe_at: Moment,
-    wake_all_at: Moment,
-    wake_all_from: Moment,
+    /// When to restart all failing shards ahead of their backoff. `NEVER` unless that is scheduled.
+    restart_all_at: Moment,
+    restart_all_not_before: Moment,
+
     pub(super) actions: Vec<Action>,
 }
 
@@ -59,51 +73,57 @@ impl WorkSupervisor {
     pub(super) fn new(timing: MemberTiming) -> Self {
         Self {
             timing,
-            stages: BTreeMap::new(),
+            states: BTreeMap::new(),
             timers: BTreeSet::new(),
             failures: BTreeMap::new(),
-            saving: BTreeMap::new(),
-            saved_at: Moment::default(),
-            began_at: Moment::NEVER,
+            run_progress: BTreeMap::new(),
+            saving_run_ended_at: Moment::default(),
+            joined_at: Moment::NEVER,
             has_made_progress: false,
-            cured: BTreeSet::new(),
+            recovered_after_move: BTreeSet::new(),
             suspects: BTreeMap::new(),
-            held: BTreeSet::new(),
-            is_shared: false,
-            others_recovered_at: Moment::default(),
+            quarantined: BTreeSet::new(),
+            is_group_outage: false,
+            outage_ended_at: Moment::default(),
             probe_at: Moment::NEVER,
-            wake_all_at: Moment::NEVER,
-            wake_all_from: Moment::default(),
+            restart_all_at: Moment::NEVER,
+            restart_all_not_before: Moment::default(),
             actions: Vec::new(),
         }
     }
 
-    fn stage(&self, shard: &ShardId) -> Option<WorkState> {
-        self.stages.get(shard).map(|(stage, _)| *stage)
+    fn state(&self, shard: &ShardId) -> Option<WorkState> {
+        self.states.get(shard).map(|(state, _)| *state)
     }
 
-    fn enter(&mut self, shard: &ShardId, stage: WorkState, until: Option<Moment>) {
-        if let Some((_, Some(due))) = self.stages.insert(shard.clone(), (stage, until)) {
+    /// Sets the state of a shard, and replaces its timer with one that fires at `until`.
+    fn enter(&mut self, shard: &ShardId, state: WorkState, until: Option<Moment>) {
+        let previous = self.states.insert(shard.clone(), (state, until));
+        if let Some((_, Some(due))) = previous {
             self.timers.remove(&(due, shard.clone()));
         }
-        self.timers.extend(until.map(|due| (due, shard.clone())));
+        if let Some(due) = until {
+            self.timers.insert((due, shard.clone()));
+        }
     }
 
-    /// Follows a new map, from which this member has got these shards.
-    pub(super) fn begin(&mut self, shards: Vec<ShardId>, ownership: &Ownership, now: Moment) {
+    /// Starts the `shards` that a new map has assigned to this member, and the shards whose quarantine it has lifted.
+    pub(super) fn on_new_map(&mut self, shards: Vec<ShardId>, ownership: &Ownership, now: Moment) {
         let history = |shard: &ShardId| ownership.map().history(shard);
-        self.began_at = self.began_at.min(now);
-        self.cured.retain(|shard| history(shard).moves > 0);
+        self.joined_at = self.joined_at.min(now);
+        self.recovered_after_move.retain(|shard| history(shard).moves > 0);
         self.suspects.retain(|shard, _| history(shard).strikes > 0);
-        let released: Vec<ShardId> = self.held.extract_if(.., |shard| !history(shard).is_quarantined()).collect();
+
+        let released: Vec<ShardId> =
+            self.quarantined.extract_if(.., |shard| !history(shard).is_quarantined()).collect();
         for shard in released.into_iter().chain(shards) {
             if history(&shard).strikes > 0 {
                 self.suspects.insert(shard.clone(), now);
             }
-            // G13: the other shards get time to work between two of its kills.
+            // G13: a poison shard starts late, so that the other shards get work done before the next crash.
             if history(&shard).is_quarantined() {
                 self.enter(&shard, WorkState::Waiting, None);
-                self.held.insert(shard);
+                self.quarantined.insert(shard);
             } else {
                 self.start(shard, ownership, now);
             }
@@ -120,7 +140,7 @@ impl WorkSupervisor {
     pub(super) fn stop(&mut self, shards: Vec<ShardId>, reason: EndReason, ownership: &mut Ownership, now: Moment) {
         for shard in shards {
             ownership.stop(&shard);
-            match self.stage(&shard) {
+            match self.state(&shard) {
                 Some(WorkState::Working(_)) => self.cancel(shard, reason, now),
                 Some(WorkState::Waiting) => self.ended(&shard, ownership, now),
                 Some(WorkState::Cancelled | WorkState::Dropped) | None => {}
@@ -134,131 +154,160 @@ impl WorkSupervisor {
         self.actions.push(Action::Stop { shard, reason, until });
     }
 
-    /// The work of a shard has saved its checkpoint.
+    /// Records that the work of a shard has saved its checkpoint.
     pub(super) fn saved(&mut self, shard: &ShardId, progress: Progress, map: &GroupMap, now: Moment) {
-        if !matches!(self.stage(shard), Some(WorkState::Working(_))) {
+        if !matches!(self.state(shard), Some(WorkState::Working(_))) {
             return;
         }
-        let best = self.saving.entry(shard.clone()).or_insert(progress);
+
+        let best = self.run_progress.entry(shard.clone()).or_insert(progress);
         *best = progress.max(*best);
-        if progress == Progress::Made {
-            self.has_made_progress = true;
-            if map.history(shard).moves > 0 {
-                self.cured.insert(shard.clone());
-            }
-            let was_stalled = self.failures.get(shard).is_some_and(|streak| streak.is_stalled());
-            self.failures.entry(shard.clone()).and_modify(FailureStreak::interrupt);
+        if progress != Progress::Made {
+            return;
+        }
+
+        self.has_made_progress = true;
+        if map.history(shard).moves > 0 {
+            self.recovered_after_move.insert(shard.clone());
+        }
+
+        if let Some(streak) = self.failures.get_mut(shard) {
+            let was_stalled = streak.is_stalled();
+            streak.reset();
             if was_stalled {
-                self.wake_all(now);
+                self.schedule_restart_all(now);
             }
         }
     }
 
-    /// The future of the work has ended. Returns whether that counts as a failure.
+    /// Records that the work has returned. Returns whether it has failed; a failure after cancellation does not count.
     pub(super) fn returned(&mut self, shard: ShardId, has_failed: bool, map: &GroupMap, now: Moment) -> bool {
-        let Some(WorkState::Working(since)) = self.stage(&shard) else { return false };
+        let Some(WorkState::Working(since)) = self.state(&shard) else { return false };
+        let run_length = now.since(since);
         let progress = self.progress(&shard, map);
-        self.end_saving(&shard, now);
-        let (earlier, lasted) = (self.failures.remove(&shard), now.since(since));
+        self.clear_progress(&shard, now);
+        let earlier = self.failures.remove(&shard);
+
         if has_failed {
-            self.failures.insert(shard.clone(), FailureStreak::after_failure(earlier, lasted, progress, now));
-        } else {
-            if earlier.is_some_and(FailureStreak::is_stalled) {
-                self.wake_all(now);
-            }
-            // Such work may just have no traffic. A shard that has moved for this shows at once whether that has helped.
-            if progress == Progress::None && (self.is_barren(now) || map.history(&shard).moves > 0) {
-                self.failures.insert(shard.clone(), FailureStreak::after_empty_run(earlier, lasted, now));
-            }
+            self.failures.insert(shard.clone(), FailureStreak::after_failure(earlier, run_length, progress, now));
+            self.cancel(shard, EndReason::WorkFailed, now);
+            return true;
         }
-        self.cancel(shard, if has_failed { EndReason::WorkFailed } else { EndReason::WorkEnded }, now);
-        has_failed
+
+        if earlier.is_some_and(FailureStreak::is_stalled) {
+            self.schedule_restart_all(now);
+        }
+
+        // Work that returns `Ok` without a save may just be idle. So the run counts as unproductive only if nothing on this
+        // member saves, or if the shard was already moved for being unproductive.
+        if progress == Progress::None && (self.has_no_recent_saves(now) || map.history(&shard).moves > 0) {
+            self.failures.insert(shard.clone(), FailureStreak::after_empty_run(earlier, run_length, now));
+        }
+        self.cancel(shard, EndReason::WorkEnded, now);
+        false
     }
 
-    /// That of the present run.
+    /// The progress of the shard's current run.
     fn progress(&self, shard: &ShardId, map: &GroupMap) -> Progress {
-        self.saving.get(shard).copied().unwrap_or(if map.saves { Progress::None } else { Progress::Unknown })
-    }
-
-    fn end_saving(&mut self, shard: &ShardId, now: Moment) {
-        if self.saving.remove(shard).is_some() {
-            self.saved_at = now;
+        match self.run_progress.get(shard) {
+            Some(progress) => *progress,
+            None if map.saves => Progress::None,
+            None => Progress::Unknown,
         }
     }
 
-    /// Whether no run here has saved anything for a long time.
-    fn is_barren(&self, now: Moment) -> bool {
-        self.saving.is_empty() && now.since(self.saved_at.max(self.began_at)) >= HEALTHY_RUN
+    fn clear_progress(&mut self, shard: &ShardId, now: Moment) {
+        if self.run_progress.remove(shard).is_some() {
+            self.saving_run_ended_at = now;
+        }
     }
 
-    /// The work and all its handles are gone.
+    /// Whether no current run has saved a checkpoint, nor any run that ended within the last [`HEALTHY_RUN`].
+    fn has_no_recent_saves(&self, now: Moment) -> bool {
+        self.run_progress.is_empty() && now.since(self.saving_run_ended_at.max(self.joined_at)) >= HEALTHY_RUN
+    }
+
+    /// Called when the work and all its handles are gone. Schedules a restart if the shard should still run on this member.
+    /// Otherwise marks the shard as drained, so that it can be given away.
     pub(super) fn ended(&mut self, shard: &ShardId, ownership: &mut Ownership, now: Moment) {
         if ownership.running().contains(shard) {
             let pause = self.failures.get(shard).map_or(RESTART_BACKOFF.first, |streak| streak.pause);
-            return self.enter(shard, WorkState::Waiting, Some(now.after(pause)));
+            self.enter(shard, WorkState::Waiting, Some(now.after(pause)));
+            return;
         }
-        if let Some((_, Some(due))) = self.stages.remove(shard) {
+
+        if let Some((_, Some(due))) = self.states.remove(shard) {
             self.timers.remove(&(due, shard.clone()));
         }
-        self.end_saving(shard, now);
+        self.clear_progress(shard, now);
         self.failures.remove(shard);
-        self.cured.remove(shard);
+        self.recovered_after_move.remove(shard);
         self.suspects.remove(shard);
-        self.held.remove(shard);
+        self.quarantined.remove(shard);
         ownership.drained(shard);
     }
 
-    /// Begins or ends the probes. `is_shared` says that most shards of the group fail.
-    pub(super) fn expect_recovery(&mut self, is_shared: bool, now: Moment) {
-        // The others work again, so these shards get another try before this member takes the blame for them.
-        if std::mem::replace(&mut self.is_shared, is_shared) && !is_shared {
-            self.others_recovered_at = now;
-            self.wake_all(now);
+    /// Starts or stops probing. `is_group_outage` says whether most shards of the group are failing.
+    pub(super) fn update_probing(&mut self, is_group_outage: bool, now: Moment) {
+        if self.is_group_outage && !is_group_outage {
+            // The rest of the group has recovered. Retry the local shards before concluding that this member is at fault.
+            self.outage_ended_at = now;
+            self.schedule_restart_all(now);
         }
+        self.is_group_outage = is_group_outage;
+
         let stalled = self.stalled();
-        let is_all = stalled > 1 && stalled == self.stages.len();
-        if stalled < STREAK_THRESHOLD as usize && !is_all && !(is_shared && stalled > 0) {
+        let are_all_stalled = stalled > 1 && stalled == self.states.len();
+        let should_probe = stalled >= PROBE_THRESHOLD || are_all_stalled || (is_group_outage && stalled > 0);
+        if !should_probe {
             self.probe_at = Moment::NEVER;
         } else if self.probe_at == Moment::NEVER {
             self.probe_at = now.after(RESTART_BACKOFF.first);
         }
     }
 
-    /// What one shard has waited for, the others may wait for too.
-    fn wake_all(&mut self, now: Moment) {
-        self.wake_all_at = self.wake_all_from.max(now);
+    /// Schedules an early restart of all failing shards. When one shard recovers, the cause may be gone for the others too.
+    fn schedule_restart_all(&mut self, now: Moment) {
+        self.restart_all_at = self.restart_all_not_before.max(now);
     }
 
-    /// Starts this many failing shards before their time, the earliest first.
-    fn start_early(&mut self, most: usize, ownership: &Ownership, now: Moment) {
-        let waits =
-            |shard: &&ShardId| self.stage(shard) == Some(WorkState::Waiting) && self.failures.contains_key(shard);
-        let early: Vec<ShardId> =
-            self.timers.iter().map(|(_, shard)| shard).filter(waits).take(most).cloned().collect();
-        early.into_iter().for_each(|shard| self.start(shard, ownership, now));
-    }
+    /// Restarts up to `max_shards` failing shards ahead of their backoff, beginning with the shard that is due first.
+    fn start_early(&mut self, max_shards: usize, ownership: &Ownership, now: Moment) {
+        let is_backing_off =
+            |shard: &&ShardId| self.state(shard) == Some(WorkState::Waiting) && self.failures.contains_key(shard);
+        let by_due_time = self.timers.iter().map(|(_, shard)| shard);
+        let shards: Vec<ShardId> = by_due_time.filter(is_backing_off).take(max_shards).cloned().collect();
 
-    /// A run that began at `since`, after failures, still goes on.
-    fn review(&mut self, shard: &ShardId, since: Moment, now: Moment) {
-        let (Some(earlier), ran) = (self.failures.remove(shard), now.since(since)) else { return };
-        if earlier.is_stalled() {
-            self.wake_all(now);
+        for shard in shards {
+            self.start(shard, ownership, now);
         }
+    }
+
+    /// Updates or ends the failure streak of a shard whose work has been running without failure from `since` until now.
+    fn review(&mut self, shard: &ShardId, since: Moment, now: Moment) {
+        let Some(earlier) = self.failures.remove(shard) else { return };
+        if earlier.is_stalled() {
+            self.schedule_restart_all(now);
+        }
+
+        let ran = now.since(since);
         if let Some(streak) = earlier.after_running(ran) {
             self.enter(shard, WorkState::Working(since), Some(since.after(streak.next_review(ran))));
             self.failures.insert(shard.clone(), streak);
         }
     }
 
+    /// Fires the timers that are due.
     pub(super) fn step(&mut self, ownership: &mut Ownership, now: Moment) {
         while self.timers.first().is_some_and(|(due, _)| *due <= now)
             && let Some((_, shard)) = self.timers.pop_first()
         {
-            match self.stage(&shard) {
+            match self.state(&shard) {
                 Some(WorkState::Working(since)) => self.review(&shard, since, now),
                 None => {}
                 Some(WorkState::Cancelled) => {
-                    // G10: a handle that survives is invalid by now. Its user gets as long to notice as a lost leader.
+                    // G10: any surviving handle is invalid by now. Wait one more lease before the shard moves, so
+                    // that the code that holds the handle has time to notice.
                     self.enter(&shard, WorkState::Dropped, Some(now.after(self.timing.lease)));
                     self.actions.push(Action::Drop(shard));
                 }
@@ -266,19 +315,22 @@ impl WorkSupervisor {
                 Some(WorkState::Waiting) => self.start(shard, ownership, now),
             }
         }
-        if now >= self.wake_all_at {
-            (self.wake_all_at, self.wake_all_from) = (Moment::NEVER, now.after(WAKE_EVERY));
+
+        if now >= self.restart_all_at {
+            self.restart_all_at = Moment::NEVER;
+            self.restart_all_not_before = now.after(RESTART_ALL_INTERVAL);
             self.start_early(usize::MAX, ownership, now);
         } else if now >= self.probe_at {
             self.start_early(1, ownership, now);
         }
         if now >= self.probe_at {
-            self.probe_at = now.after(PROBE_EVERY);
+            self.probe_at = now.after(PROBE_INTERVAL);
         }
     }
 
     pub(super) fn wake_at(&self) -> Moment {
-        self.timers.first().map_or(Moment::NEVER, |(due, _)| *due).min(self.probe_at).min(self.wake_all_at)
+        let next_timer = self.timers.first().map_or(Moment::NEVER, |(due, _)| *due);
+        next_timer.min(self.probe_at).min(self.restart_all_at)
     }
 
     /// The shards whose work has failed lately.
@@ -286,7 +338,7 @@ impl WorkSupervisor {
         self.failures.iter().filter(|(_, streak)| streak.is_reported).map(|(shard, _)| shard)
     }
 
-    /// Those, and the shards whose runs end without a result.
+    /// The shards whose work fails, or keeps returning without saving a checkpoint.
     pub(super) fn unproductive(&self) -> impl Iterator<Item = &ShardId> {
         self.failures.keys()
     }
@@ -297,34 +349,37 @@ impl WorkSupervisor {
     }
 
     pub(super) fn keeps_failing(&self, shard: &ShardId) -> bool {
-        self.failures.get(shard).is_some_and(|streak| streak.lasts())
+        self.failures.get(shard).is_some_and(|streak| streak.is_persistent())
     }
 
-    /// Whether it has [kept failing](Self::keeps_failing) for `time`, and no run gives hope.
+    /// Whether the shard has [kept failing](Self::keeps_failing) for `time`, and shows no sign of recovery.
     pub(super) fn still_fails_after(&self, shard: &ShardId, time: Duration, now: Moment) -> bool {
-        self.failures.get(shard).is_some_and(|streak| {
-            let is_down =
-                self.stage(shard) == Some(WorkState::Waiting) || now.since(streak.latest) < self.timing.poll * 2;
-            is_down && streak.latest > self.others_recovered_at && streak.has_lasted(time, now)
-        })
+        let Some(streak) = self.failures.get(shard) else { return false };
+
+        let has_just_failed = now.since(streak.last_ended_at) < self.timing.poll * 2;
+        let is_down = self.state(shard) == Some(WorkState::Waiting) || has_just_failed;
+        let has_failed_since_outage = streak.last_ended_at > self.outage_ended_at;
+        is_down && has_failed_since_outage && streak.has_persisted_for(time, now)
     }
 
     pub(super) fn has_made_progress(&self) -> bool {
         self.has_made_progress
     }
 
-    /// Whether a shard that has moved for its failures works here.
-    pub(super) fn has_proven_itself(&self, shard: &ShardId, map: &GroupMap, now: Moment) -> bool {
-        let is_long = matches!(self.stage(shard), Some(WorkState::Working(since)) if now.since(since) >= HEALTHY_RUN);
-        self.cured.contains(shard) || (is_long && self.progress(shard, map) == Progress::Unknown)
+    /// Whether a shard that was moved because it failed works on this member.
+    pub(super) fn has_recovered(&self, shard: &ShardId, map: &GroupMap, now: Moment) -> bool {
+        let is_long = matches!(self.state(shard), Some(WorkState::Working(since)) if now.since(since) >= HEALTHY_RUN);
+        self.recovered_after_move.contains(shard) || (is_long && self.progress(shard, map) == Progress::Unknown)
     }
 
-    /// G13: whether a shard with strikes has been held back for long enough, or else has run for long enough.
-    pub(super) fn is_long_suspected(&self, shard: &ShardId, now: Moment) -> bool {
+    /// Whether a shard that is suspected of causing crashes has spent [`HEALTHY_RUN`] in its current phase, which is either
+    /// quarantine or running (G13).
+    pub(super) fn is_observation_over(&self, shard: &ShardId, now: Moment) -> bool {
         self.suspects.get(shard).is_some_and(|since| now.since(*since) >= HEALTHY_RUN)
     }
 
-    /// G13: whether a shard with strikes already ran here when the member died that was evicted at `evicted_at`.
+    /// Whether a suspected shard was already on this member when another member crashed, and so did not cause that crash
+    /// (G13). The crash happened about one lease before `evicted_at`.
     pub(super) fn has_outlived(&self, shard: &ShardId, evicted_at: Moment) -> bool {
         self.suspects.get(shard).is_some_and(|since| evicted_at.since(*since) >= self.timing.lease)
     }
