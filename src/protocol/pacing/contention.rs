@@ -1,11 +1,12 @@
-//! How the clients of one lock take turns: when a waiter reads early, and when a holder lets others go first.
+//! Shares a contended lock fairly between clients: how fast waiters poll, and when a holder lets others go first.
 //!
 //! Waiters write nothing, so a holder cannot see them. And the client that releases a lock knows first that it is free,
-//! so it would win every race. Both sides therefore use one measure, a tenth of the time for which the lock was kept:
-//! waiters read at least that often, and a client that wants the lock again leaves it free for that long.
+//! so it would win every race. Both sides therefore use the same interval, a tenth of the time for which the lock was held.
+//! Waiters read at least that often, by *early reads* between their regular polls. A client that wants the lock again
+//! *yields*: it leaves the lock free for that long.
 //!
-//! A change of clients takes longer than a turn within one. So a client whose callers queue up has several turns in a
-//! row. [`OpenTurns`] are for clients that would lose every race.
+//! Passing the lock to another client is slower than passing it between the callers of one client. So a client with queued
+//! callers acquires it several times in a row. [`OpenTurns`] help clients whose latency would make them lose every race.
 //!
 //! This only adds reads and delays claims, so it cannot harm safety (R13). Elections do not use it.
 
@@ -15,23 +16,23 @@ use super::open_turns::OpenTurns;
 use crate::protocol::follower::Observation;
 use crate::protocol::types::{Moment, Version};
 
-/// The time for which a lock was kept, divided by this, is the pause between reads and the time left to others.
+/// The hold time divided by this gives both a waiter's pause between reads, and how long a releasing client yields.
 const HOLD_DIVISOR: u32 = 10;
 /// The pause between reads after the lock has changed hands. A poll period above a second lengthens it in proportion.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// Each lost race adds this to the pause. All who read within a round trip of a release claim, so a crowd must read more
-/// rarely. Doubling would favour the last winner.
+/// Each lost race adds this to the pause between reads, so that fewer waiters see a release at once and waste a claim.
+/// The backoff is additive, because doubling would give the last winner too large an advantage.
 const BACKOFF_STEP: Duration = Duration::from_millis(8);
-/// Each won race takes the pause, divided by this, off it. A won open turn takes off more.
+/// Each won race reduces the backoff by an eighth, or by a third if the win was at an open turn.
 const WIN_DIVISOR: u32 = 8;
 const OPEN_TURN_WIN_DIVISOR: u32 = 3;
-/// A client that knows of no rival leaves the lock free after this many turns and this time, or up to twice as much.
-/// The jitter keeps a rival with a fixed period from missing every pause.
+/// A client that knows of no competitor still yields after this many acquisitions in a row and [`STREAK_TIME`]. Jitter
+/// raises both by up to 100 %, so that a competitor that polls at a fixed period does not miss every gap.
 const STREAK_TURNS: u32 = 3;
 const STREAK_TIME: Duration = Duration::from_secs(1);
-/// A client with waiting callers keeps the lock for so many times as long as a rival needs to notice a release.
+/// A client with queued callers keeps the lock for this multiple of the time that a competitor needs to notice a release.
 const TIME_SLICE_FACTOR: u32 = 6;
-/// What was read longer ago says nothing about who wants the lock now.
+/// The last holder and the backoff are forgotten if the lock was not read for this long, because demand may have changed.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The time between two early reads of a client, over all its keys.
 const EARLY_READ_SPACING: Duration = Duration::from_millis(2);
@@ -39,64 +40,65 @@ const EARLY_READ_SPACING: Duration = Duration::from_millis(2);
 /// What one client knows about the demand for one lock, across acquisitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Contention {
-    /// `None` if whatever is read next counts as a change of hands.
+    /// The holder at the latest read. If this is `None`, the next read counts as a change of holder.
     holder: Option<SeenHolder>,
     changed_hands: Moment,
     last_seen: Moment,
-    /// Since when the latest version without a token is known.
+    /// When the current version was first seen. Only used for locks without fencing tokens.
     version_seen: Moment,
-    /// The least pause between reads, learnt from lost races.
+    /// The minimum pause between reads, which grows with each lost race.
     race_backoff: Duration,
-    /// Another client has had the lock while this one wanted it.
-    has_rival: bool,
-    /// A whole turn of another client has fitted between a read and the latest claim of this one. It is so distant that
-    /// it claims only at open turns, or what it has found free twice. Earlier claims do not count: one slow message
-    /// would then keep a client of a crowd, where nobody holds back, out of most races.
+    /// Whether another client has held the lock while this client wanted it.
+    has_competitor: bool,
+    /// Whether this client's latency is so high that another client acquired and released the lock between this client's read
+    /// and its claim. A distant client claims only at open turns, or after finding the lock free twice.
+    ///
+    /// Only the latest claim counts. Otherwise one slow message would keep an ordinary client out of most races.
     is_distant: bool,
-    streak: Streak,
-    /// From a release until somebody takes the lock.
+    streak: WinStreak,
+    /// Set from a release until some client acquires the lock.
     window: Option<ReleaseWindow>,
     open_turns: OpenTurns,
     /// How long the last claim took.
     round_trip: Duration,
 }
 
-/// One of the two fields changes whenever the lock changes hands.
+/// Detects a change of holder: every acquisition raises `next_token`, and every release clears `is_held`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct SeenHolder {
     next_token: u64,
     is_held: bool,
 }
 
-/// Turns of this client between which no other one had a chance.
+/// Consecutive acquisitions by this client, between which no other client had a chance to claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-struct Streak {
+struct WinStreak {
     since: Moment,
     turns: u32,
-    /// By how many percent it is longer than the shortest.
+    /// The random percentage by which this streak may exceed [`STREAK_TURNS`] and [`STREAK_TIME`].
     jitter: u8,
 }
 
-/// The time after a release in which other clients can notice it.
+/// The time after a release that other clients need to notice it and claim the lock.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ReleaseWindow {
     version: Option<Version>,
     from: Moment,
     until: Moment,
-    /// This client claims nothing in that time.
+    /// Whether this client refrains from claiming during the window.
     yields: bool,
     is_open_turn: bool,
 }
 
 impl ReleaseWindow {
-    /// One that is no open turn.
+    /// Creates the window for an ordinary release, which is not followed by an open turn.
     fn usual(known: &Observation, from: Moment, until: Moment, yields: bool) -> Self {
         Self { version: known.version().cloned(), from, until, yields, is_open_turn: false }
     }
 }
 
 impl Contention {
-    /// A read or a refusal has shown the record, which this client does not hold. Returns when to read it early.
+    /// Records a response that shows the lock free or held by another client. Returns when to read the lock next.
     ///
     /// For example, a lock that changed hands 2 s ago is read again after 100 to 200 ms, and one that has just changed
     /// hands after 10 to 20 ms.
@@ -107,13 +109,14 @@ impl Contention {
             self.holder = None;
             self.race_backoff = Duration::ZERO;
         }
-        // First, because a new opening begins only when the last one is over.
+
+        // Close the old window first, because `found_free` opens a new one only if there is none.
         self.close_used_window(known, now, poll);
         let is_held = known.held_until().is_some();
-        self.has_rival |= is_held;
+        self.has_competitor |= is_held;
 
         let holder = Some(SeenHolder { next_token: known.next_token(), is_held });
-        // Called in any case, because it notes when each version was seen.
+        // This call must not be short-circuited, because it also updates `version_seen`.
         let has_new_holder_without_token = self.is_new_holder_without_token(known);
         let has_changed_hands = has_new_holder_without_token || holder != self.holder;
         self.holder = holder;
@@ -125,64 +128,79 @@ impl Contention {
                 self.found_free(known, unseen, now, poll);
             }
         }
-        // Between half of the pause and all of it, so that the waiters of a crowd do not read, and then claim, together.
+
+        // Jitter the pause to between 50 % and 100 %, so that many waiters do not all read and claim at the same time.
         now.after(self.pause(now.since(self.changed_hands), poll, 0.5 + 0.5 * jitter))
     }
 
-    /// Another version in the record shows that somebody has taken the lock during the opening.
+    /// Closes the release window if the record has a new version, which means that some client has acquired the lock.
     fn close_used_window(&mut self, known: &Observation, now: Moment, poll: Duration) {
         let Some(taken) = self.window.take_if(|window| window.version.as_ref() != known.version()) else { return };
         if taken.is_open_turn {
-            // A taker that comes at the very end of the open turn may be another near client, which has held back too.
+            // An acquisition at the very end of the open turn does not count as use by a distant client. It may come from
+            // another nearby client that has finished waiting.
             let is_used = now.after(shortest_pause(poll)) < taken.until;
             self.open_turns.held_back(is_used, taken.until.since(taken.from), now);
         }
-        // This client has claimed nothing in that time, so another one has.
-        self.has_rival |= taken.yields;
+
+        // If this client was yielding, the new holder must be another client.
+        if taken.yields {
+            self.has_competitor = true;
+        }
     }
 
-    /// Another client has released the lock. Decides whether this one lets others go first. `unseen`: the time since it
-    /// has last seen the record.
+    /// Decides whether this client delays its claim, after another client has released the lock. `unseen` is the time since
+    /// this client's previous read.
     fn found_free(&mut self, known: &Observation, unseen: Duration, now: Moment, poll: Duration) {
         let holds_back = self.open_turns.released(known, now);
         if self.window.is_some() {
             return;
         }
-        // A release that it has not watched may be long ago, and distant clients have then had their chance.
+
+        // If this client was not polling, the release may be old, and distant clients have already had their chance.
         let is_fresh = unseen <= poll;
         if holds_back && is_fresh {
             self.window = Some(self.open_turn(known, now, poll));
         } else if self.is_distant && !self.open_turns.is_open() {
-            // Its claim would come too late again. It reads once more, and claims only if the lock is still free.
+            // This client's claim would arrive too late again. Read once more, and claim only if the lock is still free.
             let until = now.after(self.first_pause(poll).saturating_add(self.round_trip / 2));
             self.window = Some(ReleaseWindow::usual(known, now, until, true));
         }
     }
 
-    /// Without tokens, a new holder shows by a new version that comes too soon for a heartbeat.
+    /// Detects a new holder of a lock without fencing tokens: the version has changed too soon to be a heartbeat.
     fn is_new_holder_without_token(&mut self, known: &Observation) -> bool {
-        let Some((record, since)) = known.held().filter(|(record, _)| record.token.is_none()) else { return false };
-        let gap = since.since(std::mem::replace(&mut self.version_seen, since));
+        let Some((record, since)) = known.held() else { return false };
+        if record.token.is_some() {
+            return false;
+        }
+
+        let gap = since.since(self.version_seen);
+        self.version_seen = since;
         !gap.is_zero() && record.plan.heartbeat.is_some_and(|heartbeat| gap < heartbeat / 4)
     }
 
-    /// The pause between early reads of a lock that was kept for this time, shortened by `factor`.
+    /// The pause between early reads of a lock that has been held for `held_for`, scaled by the jitter `factor`.
     fn pause(&self, held_for: Duration, poll: Duration, factor: f64) -> Duration {
-        // At its limit this pause is even, which gives the shortest delay per read. A crowd needs its jitter in any case.
+        // The first value is capped after the jitter, because evenly spaced reads notice the end of a long hold soonest.
+        // The second is capped before the jitter, because competing waiters must always be spread out.
         let for_hold = (held_for / HOLD_DIVISOR).mul_f64(factor).min(longest_pause(poll));
-        let for_crowd = self.first_pause(poll).min(poll * 4 / 5).mul_f64(factor);
-        for_hold.max(for_crowd)
+        let for_backoff = self.first_pause(poll).min(poll * 4 / 5).mul_f64(factor);
+        for_hold.max(for_backoff)
     }
 
     fn first_pause(&self, poll: Duration) -> Duration {
         shortest_pause(poll).max(self.race_backoff).min(poll)
     }
 
-    /// The claim for this token, which began at `claimed`, was refused. `known` shows the record that refused it.
+    /// Records a lost race. The claim for `token` was sent at `claimed`, and `known` has the record that was stored instead.
     pub(crate) fn lost(&mut self, known: &Observation, token: u64, claimed: Moment, now: Moment) {
-        let turns_over = known.next_token().saturating_sub(token).saturating_sub(known.held_until().is_some().into());
-        // A claim on what was seen long ago says nothing about distance.
-        self.is_distant = turns_over > 0 && claimed.since(self.last_seen) <= FIRST_PAUSE;
+        let started_turns = known.next_token().saturating_sub(token);
+        let is_held = known.held_until().is_some();
+        let completed_turns = started_turns.saturating_sub(u64::from(is_held));
+
+        // Being overtaken indicates high latency only if the claim was sent right after the read.
+        self.is_distant = completed_turns > 0 && claimed.since(self.last_seen) <= FIRST_PAUSE;
         if self.is_distant {
             self.round_trip = now.since(claimed);
         } else {
@@ -191,87 +209,102 @@ impl Contention {
         self.holder = None;
     }
 
-    /// The claim that began at `claimed` has succeeded, and `known` shows that.
+    /// Records that the claim that was sent at `claimed` has succeeded. `known` must already include that claim.
     pub(crate) fn won(&mut self, known: &Observation, claimed: Moment, now: Moment, poll: Duration, jitter: f64) {
         let window = self.window.take();
         let has_waited_out = |window: &ReleaseWindow| claimed >= window.until;
-        if let Some(unused) = window.as_ref().filter(|window| window.is_open_turn && has_waited_out(window)) {
+        if let Some(unused) = &window
+            && unused.is_open_turn
+            && has_waited_out(unused)
+        {
             self.open_turns.held_back(false, unused.until.since(unused.from), now);
         }
-        // A streak goes on only if this client has followed itself before anybody else could notice the release.
+
+        // A streak continues only if this client has reacquired the lock before other clients could notice the release.
         let others_had_chance = window.is_none_or(|window| window.yields || has_waited_out(&window));
         if others_had_chance {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "less than 100")]
             let jitter = (jitter * 100.0) as u8;
-            self.streak = Streak { since: now, turns: 0, jitter };
+            self.streak = WinStreak { since: now, turns: 0, jitter };
         }
         self.streak.turns = self.streak.turns.saturating_add(1);
         self.holder = None;
-        // Before the length of an open turn is calculated, which depends on it.
+
+        // Update the round trip first, because `open_turn_length` depends on it.
         self.round_trip = now.since(claimed);
-        if std::mem::take(&mut self.is_distant) {
+        if self.is_distant {
+            self.is_distant = false;
             self.open_turns.forget_wins();
         }
         let was_open_turn = self.open_turns.won(known, self.open_turn_length(poll), now);
-        // A client that wins only open turns has lost its races by its distance, and not to a crowd.
-        let relief =
+
+        // A win at an open turn suggests that earlier races were lost to latency. Backoff does not help against that, so
+        // it shrinks faster.
+        let reduction =
             if was_open_turn { self.race_backoff / OPEN_TURN_WIN_DIVISOR } else { self.race_backoff / WIN_DIVISOR };
-        self.race_backoff -= relief;
+        self.race_backoff -= reduction;
     }
 
-    /// For how long the release of a lock may wait for the claim of the next caller.
+    /// How long a release may be postponed, so that the claim of this client's next caller can replace it.
     pub(crate) fn claim_time(&self) -> Duration {
         self.round_trip.saturating_mul(4).saturating_add(FIRST_PAUSE)
     }
 
-    /// Whether other clients get a chance after the present turn of this one. `has_waiters`: its own callers do.
+    /// Whether this client should let other clients go first after its current hold. `has_waiters` says whether more of its
+    /// own callers are queued.
     pub(crate) fn yields(&self, has_waiters: bool, now: Moment, poll: Duration) -> bool {
-        let (held_for, factor) = (now.since(self.streak.since), 1.0 + f64::from(self.streak.jitter) / 100.0);
-        if self.has_rival {
-            !has_waiters
-                || held_for >= self.first_pause(poll).saturating_add(self.round_trip).saturating_mul(TIME_SLICE_FACTOR)
-        } else {
-            f64::from(self.streak.turns) > f64::from(STREAK_TURNS) * factor && held_for >= STREAK_TIME.mul_f64(factor)
+        let held_for = now.since(self.streak.since);
+        if self.has_competitor {
+            let time_slice = self.first_pause(poll).saturating_add(self.round_trip).saturating_mul(TIME_SLICE_FACTOR);
+            return !has_waiters || held_for >= time_slice;
         }
+
+        let factor = 1.0 + f64::from(self.streak.jitter) / 100.0;
+        f64::from(self.streak.turns) > f64::from(STREAK_TURNS) * factor && held_for >= STREAK_TIME.mul_f64(factor)
     }
 
-    /// Whether this client holds back at the turn with this token.
+    /// Whether the acquisition with this fencing token is an open turn that this client leaves to distant clients.
     pub(crate) fn holds_back(&self, token: u64, now: Moment) -> bool {
         self.open_turns.holds_back(token, now)
     }
 
-    /// This client has released the lock, and `known` shows that. `yields`: see [`yields`](Self::yields).
+    /// Records that this client has released the lock. `yields` is the result of [`yields`](Self::yields), and `known` must
+    /// already include the release.
     pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration) {
         let noticed_by = now.after(self.time_to_notice(now.since(self.streak.since), poll));
         if yields {
-            // A rival that is still there shows itself by taking the lock.
-            self.has_rival = false;
+            // If a competitor is still waiting, it will take the lock, which sets the flag again.
+            self.has_competitor = false;
         }
+
         let holds_back = self.open_turns.released(known, now);
-        self.window = Some(if holds_back {
-            let open = self.open_turn(known, now, poll);
-            // The open turn is for distant clients. It must not cut short the chance that near ones were to get.
-            ReleaseWindow { until: if yields { open.until.max(noticed_by) } else { open.until }, ..open }
+        let mut window = if holds_back {
+            self.open_turn(known, now, poll)
         } else {
             ReleaseWindow::usual(known, now, noticed_by, yields)
-        });
+        };
+        if holds_back && yields {
+            // A short open turn must not reduce the time for which this client would have yielded anyway.
+            window.until = window.until.max(noticed_by);
+        }
+        self.window = Some(window);
     }
 
-    /// How long other clients need to notice the release of a lock that this one has `held_for` for so long, and to claim it.
+    /// How long other clients need to notice a release and claim the lock, after this client has held it for `held_for`.
     ///
-    /// For example, after 2 s a rival reads every 200 ms at most. With a round trip of 10 ms it gets 260 ms.
+    /// For example, after a hold of 2 s a competitor reads at least every 200 ms. With a round trip of 10 ms it gets 260 ms.
     fn time_to_notice(&self, held_for: Duration, poll: Duration) -> Duration {
-        // Rivals may have lost more races than this client, and their reads take time.
+        // Add a margin, because competitors may have a longer backoff than this client, and their requests take time.
         let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
-        if self.has_rival {
+        if self.has_competitor {
             self.pause(held_for, poll, 1.0) + margin
         } else {
-            // There may be nobody, so the pause takes no more than its share of the time.
+            // Perhaps nobody is waiting, so waste only a tenth of the hold time, without adding the margin on top.
             (held_for / HOLD_DIVISOR).clamp(margin, longest_pause(poll) + margin)
         }
     }
 
-    /// The next caller of this client follows without a release.
+    /// Records that the lock goes directly to this client's next caller, without a release in between.
     pub(crate) fn passed_on(&mut self, known: &Observation, now: Moment) {
         self.window = Some(ReleaseWindow::usual(known, now, Moment::NEVER, false));
     }
@@ -285,25 +318,28 @@ impl Contention {
         OpenTurns::length(self.round_trip, shortest_pause(poll)).min(poll.saturating_mul(2))
     }
 
-    /// Until when a caller that waits until `end` lets others go first. It keeps enough of its time to claim.
+    /// Until when a caller with the deadline `end` lets other clients go first. The caller keeps enough time for its claim.
     pub(crate) fn yields_until(&self, end: Moment) -> Moment {
-        self.window.as_ref().filter(|window| window.yields).map_or_else(Moment::default, |window| {
-            let spare = end.since(window.from).saturating_sub(self.round_trip.saturating_mul(4));
-            window.until.min(window.from.after(spare / 2))
-        })
+        let Some(window) = &self.window else { return Moment::default() };
+        if !window.yields {
+            return Moment::default();
+        }
+
+        let spare = end.since(window.from).saturating_sub(self.round_trip.saturating_mul(4));
+        window.until.min(window.from.after(spare / 2))
     }
 }
 
-/// How many times longer a caller that wants any of so many locks pauses between early reads of one of them.
+/// The factor by which a caller that waits for any one of `choices` locks lengthens its pause between reads of each.
 ///
-/// It then reads about as often in all as the waiter for one lock. Their number alone would not be enough for that,
-/// because the pauses begin anew whenever any of the locks changes hands.
+/// In total, the caller then reads about as often as a waiter for one lock. The factor is larger than the number of locks,
+/// because each change of holder resets a lock's pause to the minimum.
 pub(crate) fn read_pause_factor(choices: u8) -> u32 {
     1 + 4 * u32::from(choices.saturating_sub(1))
 }
 
-/// At this pace a waiter notices a release sooner than other clients do with a strongly consistent read per poll period, and
-/// pays less.
+/// The cap on a waiter's pause between reads. Eventually consistent reads at this rate cost less than one strongly
+/// consistent read per poll period, and notice a release sooner.
 fn longest_pause(poll: Duration) -> Duration {
     poll * 2 / 3
 }
@@ -319,10 +355,15 @@ pub(crate) struct EarlyReadLimiter {
 }
 
 impl EarlyReadLimiter {
-    /// When a read may be sent that is `wanted` at that moment. `None` if the `scheduled` one comes first.
+    /// Reserves an early read at `wanted`, or as soon after as the rate limit allows. Returns `None` if the regular read at
+    /// `scheduled` would come first.
     pub(crate) fn book(&mut self, wanted: Moment, scheduled: Moment, now: Moment) -> Option<Moment> {
         let slot = self.booked_until.max(now).after(EARLY_READ_SPACING);
-        let at = Some(wanted.max(slot)).filter(|at| *at < scheduled)?;
+        let at = wanted.max(slot);
+        if at >= scheduled {
+            return None;
+        }
+
         self.booked_until = slot;
         Some(at)
     }

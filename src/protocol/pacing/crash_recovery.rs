@@ -1,15 +1,16 @@
-//! The waits of a restarted process before its first campaign: for its crash file, and for its predecessor's children.
+//! The steps by which a restarted process releases the lease of its crashed predecessor, before its first campaign.
 //!
-//! [`Mark`](crate::protocol::Mark) decides whether a release may be sent, and from when (R17). This decides for how long
-//! the process waits for that. Where it gives up, the lease expires as after any crash.
+//! The predecessor has left a prepared release in a *crash file*, which stays locked while it or its children live.
+//! [`Mark`](crate::protocol::Mark) decides whether that release may be sent, and from when (R17). This module decides how
+//! long to wait. If the process gives up, the lease expires as after any crash.
 
 use std::time::Duration;
 
 use crate::protocol::types::Moment;
 
 /// How long the children of a dead process may take to die, and so to unlock its crash file.
-const LAST_PROCESSES: Duration = Duration::from_millis(250);
-const TRY_EVERY: Duration = Duration::from_millis(5);
+const UNLOCK_TIMEOUT: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashRecoveryStep {
@@ -19,21 +20,21 @@ pub(crate) enum CrashRecoveryStep {
     /// Send the release of the predecessor, and then campaign.
     Release,
     Campaign,
-    /// Another process keeps the file, so it is probably alive. Warn, and campaign.
+    /// The crash file is still locked, so another live process probably uses it. Log a warning, and campaign.
     FileIsShared,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CrashRecovery {
     gives_up_at: Moment,
-    /// What comes next, and from when.
+    /// The step to take once `due` is reached.
     next: CrashRecoveryStep,
     due: Moment,
 }
 
 impl CrashRecovery {
     pub(crate) fn new(now: Moment) -> Self {
-        Self { gives_up_at: now.after(LAST_PROCESSES), next: CrashRecoveryStep::Lock, due: now }
+        Self { gives_up_at: now.after(UNLOCK_TIMEOUT), next: CrashRecoveryStep::Lock, due: now }
     }
 
     pub(crate) fn step(&self, now: Moment) -> CrashRecoveryStep {
@@ -42,21 +43,21 @@ impl CrashRecovery {
 
     pub(crate) fn locked_out(&mut self, now: Moment) {
         if now < self.gives_up_at {
-            self.due = now.after(TRY_EVERY);
+            self.due = now.after(RETRY_INTERVAL);
         } else {
             self.next = CrashRecoveryStep::FileIsShared;
         }
     }
 
-    /// `releases_at`: from when the release in the file may be sent, if there is one.
+    /// Records that the crash file is now locked. If it holds a release, `releases_at` is the earliest time to send that.
     pub(crate) fn locked(&mut self, releases_at: Option<Moment>, lease: Duration, now: Moment) {
-        // After a whole lease the record is free anyway, and only a campaign that has read it can know that.
-        match releases_at.filter(|at| at.since(now) < lease) {
-            Some(at) => {
+        match releases_at {
+            // Waiting a whole lease for the release would gain nothing: a campaign that starts now takes over just as soon.
+            Some(at) if at.since(now) < lease => {
                 self.next = CrashRecoveryStep::Release;
                 self.due = at;
             }
-            None => self.next = CrashRecoveryStep::Campaign,
+            Some(_) | None => self.next = CrashRecoveryStep::Campaign,
         }
     }
 }

@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use crate::protocol::types::Moment;
 
-/// What a check says about this process.
+/// Whether this process could do the leader's work, for example whether it has the permissions that the work needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fitness {
-    /// It can do the work as well as any other process.
+    /// This process can do the work as well as any other process.
     Fit,
-    /// It can't do the work, but a process with another role or a newer version may.
+    /// This process can't do the work, but one with another IAM role or a newer version may.
     Unfit,
-    /// DynamoDB has not answered, so what was known before still counts.
+    /// DynamoDB has not answered, so the result of the previous check still applies.
     Unknown,
 }
 
-/// The checks of one campaign.
+/// The timing of the fitness checks during one campaign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FitnessChecks {
-    /// Until then the campaign waits for the first check, which counts as [`Fitness::Unknown`] afterwards. A slow store
-    /// must not delay the campaign for long. A leader that turns out to be unfit steps down.
+    /// How long the campaign waits for the first check. After that it goes ahead with [`Fitness::Unknown`], so that a slow
+    /// store does not delay the election. A leader that turns out to be unfit steps down.
     pub(crate) first_until: Moment,
     every: Duration,
 }
@@ -29,8 +29,8 @@ impl FitnessChecks {
         Self { first_until: now.after(operation_timeout), every: lease }
     }
 
-    /// When to check again after this result. One check that has passed is enough for a campaign.
+    /// When to check again, or `None` once a check has passed.
     pub(crate) fn next(self, latest: Fitness, now: Moment) -> Option<Moment> {
-        (latest != Fitness::Fit).then(|| now.after(self.every))
+        if latest == Fitness::Fit { None } else { Some(now.after(self.every)) }
     }
 }

@@ -1,59 +1,60 @@
-//! What a client knows about *when* a lock was held, for callers whose wait has a limit.
+//! Finds out whether a lock was held *during* a call that has a timeout.
 //!
-//! Such a caller is told "held" only if the lock was held during its call. What the client has read before the call does
-//! not show that, and neither does an eventually consistent read, which may be older. A *look* does: a strongly
-//! consistent read, or a refused claim, that was sent during the call. One look serves all callers that came before it.
+//! A caller that times out is told "held" only if that was true during its call. Neither a read from before the call nor
+//! an eventually consistent read proves that. It takes a *fresh read*: a strongly consistent read, or a refused claim,
+//! that was sent during the call. One fresh read serves all callers that arrived before it.
 //!
-//! Other clients may take and release the lock between two looks, so that each look shows it free. The record then has
-//! another turn number, which shows that the lock was held after the first of the two.
+//! Other clients may acquire and release the lock between two reads, so that both find it free. The record's turn number
+//! has then changed, which proves that the lock was held after the first read.
 
 use crate::protocol::types::Moment;
 
-/// For one key.
+/// Tracks whether the callers of one lock need a fresh read, and what earlier fresh reads have proved.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FreshReads {
-    /// When the latest call with a limit began.
+    /// When the latest call with a timeout began.
     requested_at: Option<Moment>,
-    /// When the latest look was sent that has ended, with or without a response.
+    /// The send time of the latest fresh read that has completed or failed.
     last_sent_at: Option<Moment>,
     /// The lock was held at this moment or later.
     held_at: Option<Moment>,
-    /// The turn number of the record, if the latest look has found the lock free.
+    /// The turn number of the record, if the latest fresh read has found the lock free.
     free_turn: Option<u64>,
 }
 
-/// What a look has shown.
+/// The state in which a fresh read has found the lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ObservedLock {
     Held,
-    /// With the number of the next turn, which changes with each holder.
+    /// The lock is free. The number identifies the next acquisition, so it changes with each holder.
     Free(u64),
     /// The request has failed, or the record is unusable.
     Nothing,
 }
 
 impl FreshReads {
-    /// A call with a limit has begun.
+    /// Asks for a fresh read on behalf of a call with a timeout, which started at `began`.
     pub(crate) fn request(&mut self, began: Moment) {
         self.requested_at = self.requested_at.max(Some(began));
     }
 
-    /// Whether a caller still lacks its proof, so that reads must be strongly consistent.
+    /// Whether reads must be strongly consistent, because the lock has not been seen held since the latest caller arrived.
     pub(crate) fn are_wanted(&self) -> bool {
         self.requested_at > self.held_at
     }
 
-    /// Whether nobody has even tried since that caller came, so that a read must not wait for its schedule.
+    /// Whether a read should be sent immediately, because the latest caller needs a fresh read and has not had one yet.
     pub(crate) fn is_due(&self) -> bool {
         self.are_wanted() && self.requested_at > self.last_sent_at
     }
 
-    /// A look that was sent at `sent` has ended.
+    /// Records the result of a fresh read that was sent at `sent`.
     pub(crate) fn on_result(&mut self, sent: Moment, seen: ObservedLock) {
-        // Nothing is noted then, so that the state of elections stays small for the model check.
+        // Results that no caller needs are not stored, which keeps the state space of the model check small.
         if !self.are_wanted() {
             return;
         }
+
         let held_at = match seen {
             ObservedLock::Held => Some(sent),
             ObservedLock::Free(turn) if self.free_turn.is_some_and(|earlier| earlier != turn) => self.last_sent_at,

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use crate::protocol::types::Moment;
 
-/// So many heartbeats leave together. They share the keeper's wake-up, and find the SDK's code in the processor's cache.
-const GROUP: u32 = 20;
-/// The time between two groups. It is longer than a round trip, so that they use the same connections.
+/// How many heartbeats are sent together. They share one wake-up of the keeper thread, and a warm CPU cache.
+const GROUP_SIZE: u32 = 20;
+/// The time between two groups. It is longer than a round trip, so that a group can reuse the previous group's connections.
 const TICK: Duration = Duration::from_millis(40);
-/// The heartbeats a second at which groups are formed. Fewer cost little. With more, the groups of one tick would need
-/// more connections than a client keeps open.
+/// Heartbeats are grouped only at these rates per second. At lower rates there is little to save. At higher rates, one
+/// tick would need more connections than a client keeps open.
 const RATE: std::ops::RangeInclusive<f64> = 50.0..=1_000.0;
 
-/// Places the first heartbeats of a client's leases in groups, on one tick after the other.
+/// Aligns the first heartbeat of each new lease to a tick. When a tick has a full group, the next tick is filled.
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatGroups {
     tick: Moment,
@@ -22,22 +22,29 @@ pub(crate) struct HeartbeatGroups {
 }
 
 impl HeartbeatGroups {
-    /// The jitter for the response to a claim, if the client holds enough leases for groups. The first heartbeat is due
-    /// a period after `sent`, less this share of half a period.
+    /// Returns the jitter that puts a new lease into the current group, or `None` if heartbeats are not being grouped.
+    ///
+    /// The claim was sent at `sent`, and the first heartbeat is due at `sent + heartbeat - jitter * heartbeat / 2`. `held`
+    /// is the number of leases that the client holds.
     pub(crate) fn jitter(&mut self, sent: Moment, heartbeat: Duration, held: usize) -> Option<f64> {
-        if !RATE.contains(&(held as f64 / heartbeat.as_secs_f64())) || heartbeat < TICK * 10 {
+        let rate = held as f64 / heartbeat.as_secs_f64();
+        if !RATE.contains(&rate) || heartbeat < TICK * 10 {
             return None;
         }
-        let (latest, range) = (sent.after(heartbeat), heartbeat / 2);
-        if self.members == GROUP {
+
+        let latest = sent.after(heartbeat);
+        let range = heartbeat / 2;
+        if self.members == GROUP_SIZE {
             self.begin_group_after(self.tick);
         }
         if self.tick > latest {
             self.begin_group_after(latest.before(range));
         } else if self.tick < latest.before(range) {
-            // From the middle, claims may come faster or slower than ticks for a while.
+            // Restart in the middle of the allowed range, so that the tick stays in range for a while, whether groups fill
+            // quickly or slowly.
             self.begin_group_after(latest.before(range / 2));
         }
+
         self.members += 1;
         Some(latest.since(self.tick).div_duration_f64(range))
     }

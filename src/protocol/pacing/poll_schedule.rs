@@ -10,25 +10,24 @@ use std::time::Duration;
 use super::renewal_schedule::RenewalSchedule;
 use crate::protocol::types::{Moment, ObservedRecord, Plan, SentAt};
 
-/// The longest pause between two reads, or a poll period if that is longer, however rarely the holder renews. Followers
-/// read an announced release within this time.
+/// The maximum pause between a follower's reads, however rarely the holder renews, unless the poll period is longer. It
+/// bounds how long followers need to see an announced release.
 pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(5);
-/// How many reads may come earlier than polls would, to search for a renewal. In the long run there are no more reads
-/// than polls.
+/// The size of the read budget: how many reads a search for a renewal may send ahead of the regular poll rate.
 const BURST: u32 = 8;
-/// Urgent polling begins this long before the announced release, because the record is written later than the end is
-/// counted from.
+/// Fast polling begins this long before an announced release, because the holder's countdown starts before its
+/// announcement reaches the table.
 const URGENT_LEAD: Duration = Duration::from_millis(50);
 /// The shortest pause between urgent reads, while a holder that has announced its release drains.
 const URGENT_PAUSE: Duration = Duration::from_millis(15);
-/// The longer the drain takes, the rarer the reads: a release is noticed after this share of the drain at most.
-const URGENT_SHARE: u32 = 10;
+/// While the holder drains, the pause between reads is the drain time so far divided by this. Long drains thus cost few reads.
+const DRAIN_DIVISOR: u32 = 10;
 /// Maximum extra reads while the announced release time is uncertain.
 const URGENT_READS: u32 = 32;
 
-/// A holder whose heartbeat is overdue by this time has crashed with its machine. No release will follow, so followers
-/// wait for the end of the lease and read no more often than usual.
-const CLOSE_POLLS_AFTER: Duration = Duration::from_secs(1);
+/// If a heartbeat is this late, the holder's machine has probably crashed and no release will come. Followers then ignore
+/// the holder's request for faster polling.
+const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// All followers of a holder with this heartbeat read the record at least once within this time.
 pub(crate) fn all_poll_within(poll: Duration, heartbeat: Duration) -> Duration {
@@ -43,32 +42,32 @@ pub(crate) struct PollSchedule {
     read_budget: Option<ReadBudget>,
     schedule: Option<RenewalSchedule>,
     release: Option<AnnouncedRelease>,
-    /// The next read is early, or for an announced release. Such reads have their own limit and leave the budget for
-    /// finding the next leader's schedule.
+    /// Whether the next read is an extra one, for a contended lock or an announced release. Such reads have their own limits,
+    /// and are not charged to `read_budget`.
     urgent: bool,
 }
 
-/// Limits the reads to as many as polling would need.
+/// A token bucket that limits the reads to one per poll period on average.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ReadBudget {
     last: Option<Moment>,
-    /// Time that was not used for reads yet. Each read uses a poll period.
+    /// The balance of the bucket. It grows with elapsed time, and each read costs one poll period.
     unused: Duration,
 }
 
-/// An announced release, as far as its time is known.
+/// The estimated time of a release that the holder has announced in its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct AnnouncedRelease {
     by: Moment,
-    /// The release may come this much sooner. It was announced between two reads, and this is the time between them.
-    sooner: Duration,
+    /// How much earlier than `by` the release may come. The follower only knows that it was announced between two reads.
+    uncertainty: Duration,
 }
 
 impl PollSchedule {
     pub(crate) fn new(poll: Duration, phase_locked: bool) -> Self {
         Self {
             poll,
-            read_budget: phase_locked.then(|| ReadBudget::new(poll)),
+            read_budget: if phase_locked { Some(ReadBudget::new(poll)) } else { None },
             schedule: None,
             release: None,
             urgent: false,
@@ -87,8 +86,10 @@ impl PollSchedule {
         self.urgent
     }
 
-    /// A read was answered; returns when to read next. `held`: the record, if this crate holds it, and since when its
-    /// version is known. `is_new`: the version had not been seen before.
+    /// Records an answered read, and returns when to read next.
+    ///
+    /// If a client of this crate holds the lease, `held` has the record, and when its version was first seen. `is_new` says
+    /// whether this read is the first to show that version.
     pub(crate) fn polled(
         &mut self,
         sent: SentAt,
@@ -97,60 +98,86 @@ impl PollSchedule {
         is_new: bool,
     ) -> Moment {
         let SentAt(sent) = sent;
-        let used = if self.urgent { Duration::ZERO } else { self.poll };
-        let last = self.read_budget.as_mut().and_then(|budget| budget.polled(sent, used, self.poll));
-        // A heartbeat as long as the lease would let the lease expire, so it is no schedule.
-        let usable = |found: &ObservedRecord| found.plan.heartbeat.filter(|heartbeat| *heartbeat < found.lease);
-        let of = held.filter(|_| self.read_budget.is_some()).and_then(|(found, _)| Some((found.token, usable(found)?)));
-        let is_another = self.schedule.as_ref().map(RenewalSchedule::of) != of;
-        if is_another {
-            self.schedule = of.map(|(token, heartbeat)| RenewalSchedule::new(token, heartbeat, self.poll));
+        let cost = if self.urgent { Duration::ZERO } else { self.poll };
+        let previous_sent = self.read_budget.as_mut().and_then(|budget| budget.polled(sent, cost, self.poll));
+        let tracked = if self.read_budget.is_some() { held } else { None };
+
+        // Start learning anew if the holder or its heartbeat period has changed.
+        let schedule_key = tracked.and_then(|(record, _)| schedule_key(record));
+        let is_new_schedule = self.schedule.as_ref().map(RenewalSchedule::key) != schedule_key;
+        if is_new_schedule {
+            self.schedule = schedule_key.map(|(token, heartbeat)| RenewalSchedule::new(token, heartbeat, self.poll));
         }
-        // A new version was written since the last read, and mostly on schedule. What the first read shows may be
-        // older.
-        let after = self.schedule.as_ref().map_or(last, |schedule| schedule.last_renewal_after(last, sent));
-        let release = held.and_then(|(found, since)| AnnouncedRelease::new(found.plan, since, after));
-        let is_announced = release.is_some() && self.release.is_none();
-        self.release = release.map(|release| self.release.map_or(release, |before| before.sooner_of(release)));
+
+        // A new version was written after the previous read, and a known schedule narrows that down. The first read gives
+        // no such bound.
+        let written_after = match &self.schedule {
+            Some(schedule) => schedule.last_renewal_after(previous_sent, sent),
+            None => previous_sent,
+        };
+        let release = held.and_then(|(record, since)| AnnouncedRelease::new(record.plan, since, written_after));
+        let is_newly_announced = release.is_some() && self.release.is_none();
+        self.release = match (self.release, release) {
+            (Some(known), Some(release)) => Some(known.earlier_of(release)),
+            _ => release,
+        };
 
         let scheduled = match &mut self.schedule {
-            // The schedule of a new holder begins after its claim.
-            Some(_) if is_another => None,
-            // The write that carries the announcement is off the schedule, and the renewal may be still to come.
-            Some(schedule) if is_announced => schedule.read_again(now),
-            Some(schedule) => schedule.polled(after.filter(|_| is_new), sent, now),
+            // The new version may be a claim, whose time says nothing about the holder's renewals.
+            Some(_) if is_new_schedule => None,
+            // An announcement is an extra write between heartbeats, so the expected renewal may still be to come.
+            Some(schedule) if is_newly_announced => schedule.read_again(now),
+            Some(schedule) if is_new => schedule.polled(written_after, sent, now),
+            Some(schedule) => schedule.polled(None, sent, now),
             None => None,
         };
-        // A search that has used up its budget goes on at the poll period.
-        let polled = now.after(self.poll);
+
+        // Once the read budget is used up, the search for the renewal continues at the regular poll period.
+        let regular = now.after(self.poll);
+        let is_budget_spent = self.read_budget.as_ref().is_some_and(|budget| budget.unused < self.poll);
         let next = match scheduled {
-            Some(at) if self.read_budget.as_ref().is_some_and(|budget| budget.unused < self.poll) => at.max(polled),
+            Some(at) if is_budget_spent => at.max(regular),
             Some(at) => at,
-            None => polled,
+            None => regular,
         };
         let next = next.min(now.after(MOST_PAUSE.max(self.poll)));
-        // Reads that are more frequent than polls see each renewal soon enough, and need no search for it.
-        let next = match held.filter(|_| self.read_budget.is_some()).and_then(|held| close_poll(held, now)) {
+
+        // If the holder has asked for faster polling, those reads see each renewal soon enough, and replace the search.
+        let next = match tracked.and_then(|held| requested_period(held, now)) {
             Some(pause) if pause < self.poll => now.after(pause),
             Some(pause) => next.min(now.after(pause)),
             None => next,
         };
+
         let urgent = self.release.map_or(Moment::NEVER, |release| release.poll_at(now, self.poll));
-        self.urgent = urgent < next.min(polled);
+        self.urgent = urgent < next.min(regular);
         next.min(urgent)
     }
 
-    /// When to read a record again that has been free since `since`, while others may claim it first. Usually one of them
-    /// does so at once. The longer nobody does, the rarer the reads.
+    /// When to reread a record that has been free since `since`, while this candidate lets others claim first. Another candidate
+    /// usually claims immediately, so the first read comes soon, and the pauses then double.
     pub(crate) fn free(&self, since: Moment, now: Moment) -> Moment {
         if self.read_budget.is_some() { now.after(now.since(since).max(Plan::MIN_POLL)) } else { Moment::NEVER }
     }
 }
 
-/// How often to read, if the holder has asked for that and still renews.
-fn close_poll((found, since): (&ObservedRecord, Moment), now: Moment) -> Option<Duration> {
-    let overdue = since.after(found.plan.heartbeat?).after(CLOSE_POLLS_AFTER);
-    found.plan.poll.filter(|_| now < overdue).map(|poll| poll.max(Plan::MIN_POLL))
+/// The poll period that the holder has asked for in its record, unless its heartbeat is overdue.
+fn requested_period((found, since): (&ObservedRecord, Moment), now: Moment) -> Option<Duration> {
+    let overdue_at = since.after(found.plan.heartbeat?).after(OVERDUE_AFTER);
+    if now >= overdue_at {
+        return None;
+    }
+    found.plan.poll.map(|poll| poll.max(Plan::MIN_POLL))
+}
+
+/// The fencing token and heartbeat period of the record's holder, if it renews on a schedule.
+fn schedule_key(record: &ObservedRecord) -> Option<(Option<u64>, Duration)> {
+    let heartbeat = record.plan.heartbeat?;
+    // A period as long as the lease would let the lease expire, so it can't be the holder's real schedule.
+    if heartbeat >= record.lease {
+        return None;
+    }
+    Some((record.token, heartbeat))
 }
 
 impl ReadBudget {
@@ -158,7 +185,7 @@ impl ReadBudget {
         Self { last: None, unused: poll.saturating_mul(BURST) }
     }
 
-    /// A read was sent that uses this much of the budget. Returns when the read before it was sent.
+    /// Refills the budget for the elapsed time, and charges `used` for a read. Returns when the previous read was sent.
     fn polled(&mut self, sent: Moment, used: Duration, poll: Duration) -> Option<Moment> {
         let last = self.last.replace(sent);
         let since_last = last.map_or(Duration::ZERO, |last| sent.since(last));
@@ -168,22 +195,22 @@ impl ReadBudget {
 }
 
 impl AnnouncedRelease {
-    /// The announcement in a record that was written after `after`, and at `by` at the latest.
+    /// Returns the release that `plan` announces, if any. The record was written between `after` and `by`.
     fn new(plan: Plan, by: Moment, after: Option<Moment>) -> Option<Self> {
         let heartbeat = plan.heartbeat.unwrap_or(Duration::MAX);
-        let sooner = after.map_or(heartbeat, |after| by.since(after).min(heartbeat));
-        plan.ending.map(|ending| Self { by: by.after(ending), sooner })
+        let uncertainty = after.map_or(heartbeat, |after| by.since(after).min(heartbeat));
+        plan.ending.map(|ending| Self { by: by.after(ending), uncertainty })
     }
 
-    /// The earlier of two announcements. Renewals go on during the drain, and the first announcement counts.
-    fn sooner_of(self, other: Self) -> Self {
+    /// The earlier of two estimates. Heartbeats during the drain repeat the announcement, which must not postpone the estimate.
+    fn earlier_of(self, other: Self) -> Self {
         if other.by < self.by { other } else { self }
     }
 
     /// When to read next while the holder is about to step down, or drains.
     fn poll_at(self, now: Moment, poll: Duration) -> Moment {
-        let drained = now.since(self.by) / URGENT_SHARE;
-        let pause = drained.max(self.sooner / URGENT_READS).clamp(URGENT_PAUSE.min(poll), poll);
-        self.by.before(self.sooner).before(URGENT_LEAD).max(now.after(pause))
+        let drained = now.since(self.by) / DRAIN_DIVISOR;
+        let pause = drained.max(self.uncertainty / URGENT_READS).clamp(URGENT_PAUSE.min(poll), poll);
+        self.by.before(self.uncertainty).before(URGENT_LEAD).max(now.after(pause))
     }
 }

@@ -1,16 +1,15 @@
-//! The callers of one client that wait for the same lock.
+//! The queue of one client's callers that wait for the same lock.
 //!
-//! One of them is the *head*, and only that one reads and claims. The queue grants nothing: each caller gets the lock
-//! by a claim of its own in the store.
+//! Only one of them, the *head*, reads and claims. The queue grants nothing: each caller gets the lock by its own claim
+//! in the store.
 //!
-//! The earliest caller is the head, until callers give up. If more of them come than the lock can serve, the
-//! earliest one is always about to give up, so each request would be for a caller that has gone when it is answered. The
-//! latest caller then goes first. A caller may drop its future at any time, so how long callers wait is learnt from those
-//! that have given up. One that has waited longer than they did keeps its place.
+//! The order is normally FIFO. Under overload, however, the oldest caller is always about to time out, and would be gone
+//! before its request is answered. The queue then switches to LIFO. A caller may drop its future at any time, so the queue
+//! estimates timeouts from the callers that have given up. A caller that has waited longer than those keeps its place.
 //!
-//! The head also changes in two cases in which a free lock would stay unused. A caller that is claiming another lock
-//! *steps aside* meanwhile. And a head that has not noticed the release, or holds back for other clients, leaves the lock
-//! to a caller that has just come with little time, which would have got it by a try.
+//! The head also changes in two cases in which a free lock would stay unused. A head that is busy claiming another lock
+//! *steps aside*. And a head that has not noticed a release, or is yielding to other clients, makes way for a new caller
+//! with a short timeout, because `try_acquire` would have given that caller the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,16 +17,16 @@ use std::time::Duration;
 use super::windowed_max::WindowedMax;
 use crate::protocol::types::Moment;
 
-/// A queue is overloaded once so many callers have given up.
+/// A queue is overloaded once this many callers have given up.
 pub(crate) const OVERLOADED_AFTER: u8 = 3;
-/// It stays so until it is empty, or so many callers in a row have got the lock.
-const RELIEVED_AFTER: u8 = 64;
+/// The overload ends when the queue is empty, or after this many callers in a row have got the lock.
+const RECOVERED_AFTER: u8 = 64;
 
-/// Names one waiting caller within its client. Earlier callers have smaller tickets.
+/// Identifies one waiting caller within its client. Earlier callers have smaller tickets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Ticket(u64);
 
-/// The tickets of one client, over all its keys.
+/// Issues the tickets for all queues of one client, and collects the callers that must be woken.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Tickets {
     issued: u64,
@@ -35,13 +34,13 @@ pub(crate) struct Tickets {
 }
 
 impl Tickets {
-    /// The campaigns whose wait has ended early. The driver calls this after each input, and lets them step again.
+    /// Drains the list of callers to wake. The driver calls this after each input, and steps their campaigns again.
     pub(crate) fn woken(&mut self) -> impl Iterator<Item = Ticket> {
         self.woken.drain(..)
     }
 }
 
-/// How the latest request of a waiter has ended. It tells the others why their time was not enough.
+/// The outcome of the head's latest request. A queued caller that times out uses it to report the right error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum RequestOutcome<F> {
     Answered(Moment),
@@ -59,13 +58,14 @@ pub(crate) struct Queue<F>(
 struct Waiters<F> {
     all: BTreeMap<Ticket, QueueEntry>,
     head: Ticket,
-    /// The head has got that role for its lack of time, and keeps it until its request has ended.
+    /// Whether the head was promoted because its deadline is near. If so, overload does not replace it until its request ends.
     is_head_urgent: bool,
-    /// Those that the next news wake. All others sleep until they are the head, so a long queue costs no time.
+    /// The waiters to wake after the head's next request. All others sleep until they become the head, so a long queue costs
+    /// no CPU time.
     listening: BTreeSet<Ticket>,
     last_outcome: Option<RequestOutcome<F>>,
     gave_up: u8,
-    /// How long those have waited that gave up.
+    /// How long recent callers waited before they gave up.
     abandoned_waits: WindowedMax,
     served_in_a_row: u8,
 }
@@ -73,9 +73,9 @@ struct Waiters<F> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct QueueEntry {
     arrived: Moment,
-    /// When its caller gives up. [`Moment::NEVER`] if it has set no limit.
+    /// The caller's deadline, or [`Moment::NEVER`] if it has none.
     end: Moment,
-    /// Its caller is claiming another lock.
+    /// Whether the caller has stepped aside, because it is busy claiming another lock.
     is_aside: bool,
 }
 
@@ -86,42 +86,44 @@ impl<F> Queue<F> {
         self.0.is_none()
     }
 
-    /// `end`: when the caller gives up.
+    /// Adds a caller with the deadline `end` to the queue.
     pub(crate) fn join(&mut self, tickets: &mut Tickets, end: Moment, now: Moment) -> Ticket {
         tickets.issued = tickets.issued.saturating_add(1);
         let ticket = Ticket(tickets.issued);
-        let empty = || Waiters {
-            all: BTreeMap::new(),
-            head: ticket,
-            is_head_urgent: false,
-            listening: BTreeSet::new(),
-            last_outcome: None,
-            gave_up: 0,
-            abandoned_waits: WindowedMax::default(),
-            served_in_a_row: 0,
-        };
-        self.0
-            .get_or_insert_with(|| Box::new(empty()))
-            .all
-            .insert(ticket, QueueEntry { arrived: now, end, is_aside: false });
+
+        let waiters = self.0.get_or_insert_with(|| {
+            Box::new(Waiters {
+                all: BTreeMap::new(),
+                head: ticket,
+                is_head_urgent: false,
+                listening: BTreeSet::new(),
+                last_outcome: None,
+                gave_up: 0,
+                abandoned_waits: WindowedMax::default(),
+                served_in_a_row: 0,
+            })
+        });
+        waiters.all.insert(ticket, QueueEntry { arrived: now, end, is_aside: false });
         ticket
     }
 
-    /// If this waiter was the head, the earliest one takes its place and is woken.
+    /// Removes a waiter. If it was the head, the oldest available waiter becomes the head and is woken.
     pub(crate) fn leave(&mut self, ticket: Ticket, is_served: bool, tickets: &mut Tickets, now: Moment) {
         let Some(waiters) = &mut self.0 else { return };
         let Some(QueueEntry { arrived, .. }) = waiters.all.remove(&ticket) else { return };
         waiters.listening.remove(&ticket);
+
         if !is_served {
             waiters.gave_up = waiters.gave_up.saturating_add(1);
             waiters.served_in_a_row = 0;
             waiters.abandoned_waits.add(now.since(arrived));
-        } else if waiters.served_in_a_row < RELIEVED_AFTER {
+        } else if waiters.served_in_a_row < RECOVERED_AFTER {
             waiters.served_in_a_row += 1;
         } else {
             waiters.gave_up = 0;
             waiters.abandoned_waits = WindowedMax::default();
         }
+
         match waiters.all.first_key_value() {
             Some((&first, _)) if waiters.head == ticket => {
                 let earliest = waiters.available().next().map_or(first, |(earliest, _)| earliest);
@@ -140,23 +142,27 @@ impl<F> Queue<F> {
         self.0.as_ref().is_some_and(|waiters| waiters.head == ticket)
     }
 
-    /// The head is about to send a request. Returns whether another waiter has become the head instead, because this one is
-    /// likely to give up soon.
+    /// Called before the head sends a request. In an overloaded queue, replaces a head that is likely to give up soon. Returns
+    /// whether the head has changed.
     pub(crate) fn replace_head(&mut self, tickets: &mut Tickets, now: Moment) -> bool {
-        let Some(waiters) = self.0.as_mut().filter(|waiters| waiters.gave_up >= OVERLOADED_AFTER) else { return false };
-        let Some(next) = waiters.better_head(now).filter(|_| !waiters.is_head_urgent) else { return false };
+        let Some(waiters) = &mut self.0 else { return false };
+        if waiters.gave_up < OVERLOADED_AFTER || waiters.is_head_urgent {
+            return false;
+        }
+
+        let Some(next) = waiters.better_head(now) else { return false };
         waiters.make_head(next, tickets);
         true
     }
 
-    /// The waiter with the earliest limit among the latest arrivals, and that limit.
+    /// Among the waiters that have arrived recently, returns the one with the earliest deadline, and that deadline.
     pub(crate) fn most_urgent(&self, is_recent: impl Fn(Moment) -> bool) -> Option<(Ticket, Moment)> {
         let recent = self.0.as_ref()?.available().rev().take_while(|(_, entry)| is_recent(entry.arrived));
         let limits = recent.filter(|(_, entry)| entry.end != Moment::NEVER).map(|(ticket, entry)| (ticket, entry.end));
         limits.min_by_key(|(ticket, end)| (*end, *ticket))
     }
 
-    /// The head leaves a free lock to this waiter.
+    /// Makes a waiter whose deadline is near the head, so that it can claim the free lock.
     pub(crate) fn promote_urgent(&mut self, ticket: Ticket, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.make_head(ticket, tickets);
@@ -164,30 +170,36 @@ impl<F> Queue<F> {
         }
     }
 
-    /// The head can't claim at present. Returns whether another waiter has taken its role.
+    /// Marks the head as busy with another lock. Returns whether another waiter has become the head.
     pub(crate) fn step_aside(&mut self, tickets: &mut Tickets) -> bool {
         let Some(waiters) = &mut self.0 else { return false };
-        waiters.all.entry(waiters.head).and_modify(|entry| entry.is_aside = true);
+        if let Some(head) = waiters.all.get_mut(&waiters.head) {
+            head.is_aside = true;
+        }
+
         let Some((next, _)) = waiters.available().next() else { return false };
         waiters.make_head(next, tickets);
         true
     }
 
-    /// This waiter can claim. It has kept its place, but does not interrupt a head that can claim too.
+    /// Marks a waiter as available again, at its old position. It becomes the head only if the current head has stepped aside.
     pub(crate) fn come_back(&mut self, ticket: Ticket) {
         let Some(waiters) = &mut self.0 else { return };
-        waiters.all.entry(ticket).and_modify(|entry| entry.is_aside = false);
+        if let Some(entry) = waiters.all.get_mut(&ticket) {
+            entry.is_aside = false;
+        }
         if waiters.all.get(&waiters.head).is_some_and(|head| head.is_aside) {
             waiters.head = ticket;
         }
     }
 
-    /// The head has something to do.
     pub(crate) fn wake_head(&self, tickets: &mut Tickets) {
-        tickets.woken.extend(self.0.as_ref().map(|waiters| waiters.head));
+        if let Some(waiters) = &self.0 {
+            tickets.woken.push(waiters.head);
+        }
     }
 
-    /// The next news wake this waiter.
+    /// Registers a waiter to be woken by the next [`report`](Self::report) or [`wake`](Self::wake).
     pub(crate) fn listen(&mut self, ticket: Ticket) {
         if let Some(waiters) = &mut self.0 {
             waiters.listening.insert(ticket);
@@ -198,7 +210,7 @@ impl<F> Queue<F> {
         self.0.as_ref()?.last_outcome.as_ref()
     }
 
-    /// News from the head.
+    /// Records the outcome of the head's request, and wakes the listening waiters.
     pub(crate) fn report(&mut self, last_outcome: RequestOutcome<F>, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.last_outcome = Some(last_outcome);
@@ -207,7 +219,7 @@ impl<F> Queue<F> {
         }
     }
 
-    /// News for the head too: the client has acquired the lock, or holds it no longer.
+    /// Wakes the head and the listening waiters, because this client has acquired the lock or no longer holds it.
     pub(crate) fn wake(&mut self, tickets: &mut Tickets) {
         if let Some(waiters) = &mut self.0 {
             waiters.listening.insert(waiters.head);
@@ -217,27 +229,29 @@ impl<F> Queue<F> {
 }
 
 impl<F> Waiters<F> {
-    /// Those that have not stepped aside, in the order of their arrival.
+    /// The waiters that have not stepped aside, oldest first.
     fn available(&self) -> impl DoubleEndedIterator<Item = (Ticket, QueueEntry)> {
         self.all.iter().filter(|(_, entry)| !entry.is_aside).map(|(ticket, entry)| (*ticket, *entry))
     }
 
-    /// In an overloaded queue: a waiter that is more likely than the head to be there when a response comes.
+    /// Finds a waiter that is more likely than the head to be still waiting when a response arrives.
     fn better_head(&self, now: Moment) -> Option<Ticket> {
         let head_waited = now.since(self.all.get(&self.head)?.arrived);
         let (earliest, QueueEntry { arrived: earliest_arrived, .. }) = self.available().next()?;
         let (latest, QueueEntry { arrived: latest_arrived, .. }) = self.available().next_back()?;
-        // A caller that has outwaited all who gave up is of another kind, and is not about to leave.
+
+        // A caller that has waited longer than all who gave up must have a longer timeout, so it is not about to leave.
         let is_patient = |waited: Duration| waited > self.abandoned_waits.limit();
         let has_time_left = head_waited < self.abandoned_waits.get() / 4;
         if is_patient(head_waited) || has_time_left {
-            None
-        } else if is_patient(now.since(earliest_arrived)) {
-            Some(earliest)
-        } else {
-            // A change of the head costs a wake-up, so it must gain much.
-            (now.since(latest_arrived) < head_waited / 2).then_some(latest)
+            return None;
         }
+        if is_patient(now.since(earliest_arrived)) {
+            return Some(earliest);
+        }
+
+        // Changing the head costs a wake-up, so switch only to a caller that has waited less than half as long.
+        if now.since(latest_arrived) < head_waited / 2 { Some(latest) } else { None }
     }
 
     fn make_head(&mut self, ticket: Ticket, tickets: &mut Tickets) {

@@ -1,23 +1,23 @@
-//! When a request without a response is sent again (R11).
+//! Hedged requests: decides when a request without a response is sent again (R11).
 //!
-//! The first attempt is not cancelled. Further ones are sent beside it, and the first response counts. So a slow
-//! response still counts, and a lost request costs one pause. On a store that is steadily slow, further attempts only
-//! add load. They then wait until the response is overdue, unless that would be too late for a lease.
+//! The first attempt is not cancelled. Resends run concurrently with it, and the first response wins. So a slow response
+//! still counts, and a lost request costs only one pause. If the store is consistently slow, resends only add load. They
+//! then wait until the response is overdue, unless that would be too late to renew a lease.
 
 use std::time::Duration;
 
 use super::urgency::Urgency;
 use crate::protocol::types::Moment;
 
-/// For how long a lost attempt makes further losses likely.
+/// How long the network is treated as lossy after an attempt seems to have been lost.
 const LOSS_MEMORY: Duration = Duration::from_secs(60);
 
-/// How long the latest responses took, each from the send of its own attempt.
+/// The latencies of the last four responses, each measured from the send of the attempt that was answered.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RecentLatencies {
     latest: [Duration; 4],
-    /// Until when losses are likely, because a further attempt had its response before the first one.
-    loses_until: Moment,
+    /// Until when the network is treated as lossy, because a resend was answered before its first attempt.
+    lossy_until: Moment,
 }
 
 impl RecentLatencies {
@@ -25,7 +25,7 @@ impl RecentLatencies {
         self.latest.rotate_right(1);
         self.latest[0] = took;
         if !is_first_attempt {
-            self.loses_until = now.after(LOSS_MEMORY);
+            self.lossy_until = now.after(LOSS_MEMORY);
         }
     }
 
@@ -33,88 +33,100 @@ impl RecentLatencies {
         self.latest.into_iter().min().unwrap_or_default()
     }
 
-    /// The longest delay, unless the delays differ so much that a further attempt may well be the quicker one.
+    /// The highest recent latency, if it is within 50 % of the lowest. `None` if the latencies vary more than that.
     fn steady(&self) -> Option<Duration> {
         self.latest.into_iter().max().filter(|longest| *longest <= self.shortest().saturating_mul(3) / 2)
     }
 }
 
-/// The further attempts at one request.
+/// The times at which one request is resent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ResendSchedule {
     period: Duration,
-    /// The end of the lease that a heartbeat renews.
+    /// If the request is a heartbeat, when its lease expires.
     lease_ends: Option<Moment>,
-    /// The next of the attempts that follow each other once the response is overdue.
+    /// When the next regular resend is due. Regular resends begin once the response is overdue.
     next: Moment,
-    /// Attempts for the case that the first one is lost, and an overdue response shows that too late.
-    spare: [Moment; 2],
+    /// Up to two extra resends of a heartbeat, early enough that their responses can still save the lease.
+    extra: [Moment; 2],
 }
 
 impl ResendSchedule {
-    /// `period` is `p`, the time after which the response of a quick store is overdue. `lease_ends`: for a heartbeat.
+    /// Plans the resends. A fast store's response is overdue after `period`. `lease_ends` matters only for a heartbeat.
     ///
-    /// For example, with `p` = 0.8 s, a store that always takes 3 s, and 5.5 s left of the lease: a read is sent again
+    /// For example, with a period of 0.8 s, a store that always takes 3 s, and 5.5 s left of the lease: a read is sent again
     /// after 3.75 s. For a heartbeat that would be too late, so it is also sent again after 2.4 s.
     pub(crate) fn new(
         urgency: Urgency,
         sent: Moment,
         lease_ends: Moment,
         period: Duration,
-        delays: &RecentLatencies,
+        latencies: &RecentLatencies,
     ) -> Self {
-        let lease_ends = matches!(urgency, Urgency::Heartbeat(..)).then_some(lease_ends);
-        let after_period = Self { period, lease_ends, next: sent.after(period), spare: [Moment::NEVER; 2] };
+        let lease_ends = if matches!(urgency, Urgency::Heartbeat(..)) { Some(lease_ends) } else { None };
+        let after_period = Self { period, lease_ends, next: sent.after(period), extra: [Moment::NEVER; 2] };
         if urgency == Urgency::Low {
             return Self { next: Moment::NEVER, ..after_period };
         }
-        // While delays differ much, an early attempt may well overtake the first one.
-        let Some(usual) = delays.steady() else { return after_period };
+
+        // If latencies vary widely, resend after one period, because the resend may well overtake the first attempt.
+        let Some(usual) = latencies.steady() else { return after_period };
         let overdue = usual.saturating_add(usual / 4);
         let when_overdue = Self { next: sent.after(overdue.max(period)), ..after_period };
-        // Only a lease is worth more attempts than that, and only if a response at the usual speed would save it.
-        let Some(left) = lease_ends.map(|ends| ends.since(sent)).filter(|left| usual < *left) else {
-            return when_overdue;
-        };
 
-        // The last moment at which an attempt can save the lease if the store stays as slow as it is.
+        // Only a heartbeat gets extra resends, and only if a response at the usual latency can still save its lease.
+        let Some(lease_ends) = lease_ends else { return when_overdue };
+        let left = lease_ends.since(sent);
+        if usual >= left {
+            return when_overdue;
+        }
+
+        // `last_chance` is the longest delay after which a resend can still save the lease, at the current latency.
         let shortest_gap = period / 8;
-        let spread = usual - delays.shortest();
+        let spread = usual - latencies.shortest();
         let last_chance = (left - usual).saturating_sub(spread.saturating_add(shortest_gap)).max(shortest_gap);
         let is_store_slow = usual >= period;
         if !is_store_slow && last_chance < period {
-            // On a quick store, no attempt follows the first one sooner than a period.
+            // While the store is fast, a request is never resent sooner than one period after its first attempt.
             return when_overdue;
         }
-        let mut spare = [Moment::NEVER, sent.after(last_chance)];
+
+        let mut extra = [Moment::NEVER, sent.after(last_chance)];
         let overdue_comes_too_late = is_store_slow && last_chance < overdue;
         if !overdue_comes_too_late {
-            return Self { spare, ..when_overdue };
+            return Self { extra, ..when_overdue };
         }
 
-        // The attempt at the last chance is then the only one that counts. If attempts get lost, it needs a second.
-        if sent < delays.loses_until {
-            spare[0] = sent.after(last_chance / 2);
+        // Only the resend at `last_chance` can now make up for a lost first attempt. On a lossy network, add an earlier one.
+        if sent < latencies.lossy_until {
+            extra[0] = sent.after(last_chance / 2);
         }
-        // Later attempts help only if the store is quick again after a silence. For that the last one is best.
+        // Still later resends help only if the store becomes fast again, which is most likely just before the lease ends.
         let just_before_end = left.saturating_sub(period / 16).max(usual.saturating_add(left) / 2);
-        Self { spare, next: sent.after(just_before_end.max(period)), ..after_period }
+        Self { extra, next: sent.after(just_before_end.max(period)), ..after_period }
     }
 
     /// When the next attempt is due.
     pub(crate) fn due(&self) -> Moment {
-        self.spare.into_iter().fold(self.next, Moment::min)
+        self.extra.into_iter().fold(self.next, Moment::min)
     }
 
-    /// The attempt that was due is sent, or is left out because there is no socket for it.
+    /// Schedules the next resend, after the due one was sent, or was skipped for lack of a socket.
     ///
-    /// The attempts at a heartbeat follow each other faster towards the end of its lease, so that one of them leaves
-    /// right after an outage.
+    /// A heartbeat is resent more often towards the end of its lease, so that one attempt goes out soon after an outage ends.
     pub(crate) fn advance(&mut self, now: Moment) {
-        self.spare = self.spare.map(|at| if at <= now { Moment::NEVER } else { at });
+        for at in &mut self.extra {
+            if *at <= now {
+                *at = Moment::NEVER;
+            }
+        }
+
         if self.next <= now {
-            let pause = |ends: Moment| (ends.since(now) / 4).clamp(self.period / 8, self.period / 2);
-            self.next = now.after(self.lease_ends.map_or(self.period, pause));
+            let pause = match self.lease_ends {
+                Some(ends) => (ends.since(now) / 4).clamp(self.period / 8, self.period / 2),
+                None => self.period,
+            };
+            self.next = now.after(pause);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Which requests of a client are in flight, when it can't send all of them at once (R11).
+//! Limits how many requests a client has in flight, and decides which go first (R11).
 //!
-//! Each attempt needs a socket until its response comes, so a slow store needs many, and a process has few. When they
-//! are used up, the lease that ends first gets the next one, and elections and slots go before all locks. A first
-//! attempt keeps its socket for as long as its response is likely, and a further attempt never takes it.
+//! Each attempt occupies a socket until its response arrives, so a slow store could exhaust the process's sockets. At the
+//! limit, elections and the slots of shards go before locks, and otherwise the lease that expires first goes first. A
+//! resend never takes the socket of a first attempt.
 //!
 //! This only delays requests and drops them, as the network may. So it cannot harm safety.
 
@@ -18,25 +18,26 @@ use crate::protocol::types::Moment;
 /// How many attempts may be in flight.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SocketLimits {
-    /// First attempts of the rank [`Rank::Lock`]. What they leave is there for the other ranks.
+    /// The limit for first attempts of [`Rank::Lock`]. The rest of `first_attempts` is reserved for the other ranks.
     locks: usize,
-    firsts: usize,
-    further: usize,
-    /// More than `firsts`: when all of those are lost, only a further attempt can show that the store is back.
+    first_attempts: usize,
+    resends: usize,
+    /// The total limit. It exceeds `first_attempts`, so that a resend can detect the end of an outage even if all first
+    /// attempts hang.
     all: usize,
 }
 
 impl SocketLimits {
-    /// For the requests of held leases. `docs/guarantees.md` derives from them how slow a store may be.
-    pub(crate) const LEASES: Self = Self { locks: 512, firsts: 768, further: 256, all: 800 };
-    /// For all other requests. They have their own sockets, so that reads that hang delay no heartbeat.
-    pub(crate) const OTHERS: Self = Self { locks: 256, firsts: 288, further: 256, all: 320 };
+    /// The limits for requests of held leases. `docs/guarantees.md` derives from them how slow a store may be.
+    pub(crate) const LEASES: Self = Self { locks: 512, first_attempts: 768, resends: 256, all: 800 };
+    /// The limits for all other requests. Those have their own sockets, so that hanging reads delay no heartbeat.
+    pub(crate) const OTHERS: Self = Self { locks: 256, first_attempts: 288, resends: 256, all: 320 };
 }
 
-/// Leaders may have so many first attempts beyond the limit, so that a few of them never take the socket of a lock.
+/// Leaders may exceed the limit on first attempts by this many, so that a few elections need not displace any lock's request.
 const LEADERS_RESERVE: usize = 8;
 
-/// Names one attempt. The smallest of a rank is the most urgent one.
+/// Identifies one attempt. Within a rank, attempts sort by the end of their lease, so the most urgent comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Socket {
     rank: Rank,
@@ -45,7 +46,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// [`Moment::NEVER`] if the request serves no lease.
+    /// When the request's lease expires, or [`Moment::NEVER`] if the request belongs to no lease.
     pub(crate) fn lease_ends(self) -> Moment {
         self.lease_ends
     }
@@ -56,34 +57,34 @@ pub(crate) enum SocketState {
     Waiting,
     /// The attempt may be sent, and may wait for its response.
     Open,
-    /// Another attempt has got the socket. This one must be dropped.
+    /// The socket was given to another attempt, so the driver must drop this attempt.
     Closed,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct FirstAttempt {
     sent: Moment,
-    /// Its response will come after the end of its lease, unless the store becomes quicker.
-    is_doomed: bool,
+    /// Whether, at the recent latency, the response will arrive after the lease has expired.
+    is_too_late: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct Sockets {
     limits: SocketLimits,
-    /// `p`: no attempt counts as lost before this time.
+    /// The minimum time without a response before an attempt can count as lost.
     period: Duration,
     issued: u64,
     waiting: BTreeSet<Socket>,
-    firsts: BTreeMap<Socket, FirstAttempt>,
-    /// How many of `firsts` have the rank [`Rank::Lock`].
+    first_attempts: BTreeMap<Socket, FirstAttempt>,
+    /// How many of `first_attempts` have the rank [`Rank::Lock`].
     locks: usize,
-    /// With the moments of their sends.
-    further: BTreeMap<Socket, Moment>,
+    /// The resends in flight, and when each was sent.
+    resends: BTreeMap<Socket, Moment>,
     delays: RecentLatencies,
-    longest: WindowedMax,
-    /// The latest send of an attempt that has had its response.
-    answered_send: Moment,
-    /// When a further attempt may next replace one that is not known to be lost.
+    max_latency: WindowedMax,
+    /// The latest send time of any attempt that has been answered.
+    latest_answered_send: Moment,
+    /// When a resend may next displace an older resend that might still be answered.
     next_probe: Moment,
     changed: Vec<Socket>,
 }
@@ -95,12 +96,12 @@ impl Sockets {
             period,
             issued: 0,
             waiting: BTreeSet::new(),
-            firsts: BTreeMap::new(),
+            first_attempts: BTreeMap::new(),
             locks: 0,
-            further: BTreeMap::new(),
+            resends: BTreeMap::new(),
             delays: RecentLatencies::default(),
-            longest: WindowedMax::default(),
-            answered_send: Moment::default(),
+            max_latency: WindowedMax::default(),
+            latest_answered_send: Moment::default(),
             next_probe: Moment::default(),
             changed: Vec::new(),
         }
@@ -111,7 +112,7 @@ impl Sockets {
     }
 
     pub(crate) fn state(&self, socket: Socket) -> SocketState {
-        if self.firsts.contains_key(&socket) || self.further.contains_key(&socket) {
+        if self.first_attempts.contains_key(&socket) || self.resends.contains_key(&socket) {
             SocketState::Open
         } else if self.waiting.contains(&socket) {
             SocketState::Waiting
@@ -120,34 +121,39 @@ impl Sockets {
         }
     }
 
-    /// The sockets whose state an input has changed. The driver calls this after each input.
+    /// Drains the list of sockets that were opened after waiting, or displaced. The driver calls this after each input.
     pub(crate) fn changed(&mut self) -> impl Iterator<Item = Socket> {
         self.changed.drain(..)
     }
 
     /// Asks for the socket of a first attempt. The driver must [`close`](Self::close) it, whatever its state.
     pub(crate) fn request(&mut self, urgency: Urgency, now: Moment) -> Socket {
-        let socket = self.issue(urgency.rank(), urgency.left().map_or(Moment::NEVER, |left| now.after(left)));
+        let lease_ends = urgency.left().map_or(Moment::NEVER, |left| now.after(left));
+        let socket = self.issue(urgency.rank(), lease_ends);
+
         if self.waiting.is_empty() && self.has_room(socket.rank) {
             self.open(socket, now);
         } else {
             self.waiting.insert(socket);
-            self.serve(now);
+            self.admit_waiting(now);
         }
-        self.check(socket);
+        self.check_invariants(socket);
         socket
     }
 
-    /// The socket for a further attempt beside `first`, if there is one now.
+    /// Returns a socket for resending the request of `first`, if one is available now.
     ///
-    /// While no response comes, each socket may be waiting for one that is slow, or for one that is lost. A few
-    /// attempts a second then replace older ones, to find out. More would spend the processor on new connections.
+    /// If all sockets are waiting, the client can't tell a slow store from lost requests. A few resends per second then
+    /// replace older ones as probes. More probes would waste CPU time on new connections.
     pub(crate) fn request_further(&mut self, first: Socket, now: Moment) -> Option<Socket> {
-        // Time has passed, so a first attempt may count as lost by now.
-        self.serve(now);
-        if self.further.len() >= self.limits.further || self.firsts.len() + self.further.len() >= self.limits.all {
-            let (oldest, sent) = self.oldest_further()?;
-            if !self.is_lost(sent, now) && (first.rank != Rank::Leader || oldest.rank == Rank::Leader) {
+        // Waiting first attempts go before resends. They may fit now, if an attempt in flight has come to count as lost.
+        self.admit_waiting(now);
+
+        let in_flight = self.first_attempts.len() + self.resends.len();
+        if self.resends.len() >= self.limits.resends || in_flight >= self.limits.all {
+            let (oldest, sent) = self.oldest_resend()?;
+            let outranks_oldest = first.rank == Rank::Leader && oldest.rank != Rank::Leader;
+            if !self.is_lost(sent, now) && !outranks_oldest {
                 if now < self.next_probe {
                     return None;
                 }
@@ -155,44 +161,54 @@ impl Sockets {
             }
             self.displace(oldest);
         }
+
         let socket = self.issue(first.rank, first.lease_ends);
-        self.further.insert(socket, now);
-        self.check(socket);
+        self.resends.insert(socket, now);
+        self.check_invariants(socket);
         Some(socket)
     }
 
-    /// The store has responded to this attempt.
+    /// Records the latency of an attempt that the store has answered.
     pub(crate) fn answered(&mut self, socket: Socket, now: Moment) {
-        let first = self.firsts.get(&socket).map(|first| first.sent);
-        let Some(sent) = first.or_else(|| self.further.get(&socket).copied()) else { return };
+        let first = self.first_attempts.get(&socket).map(|first| first.sent);
+        let Some(sent) = first.or_else(|| self.resends.get(&socket).copied()) else { return };
         self.delays.answered(now.since(sent), first.is_some(), now);
-        self.longest.add(now.since(sent));
-        self.answered_send = self.answered_send.max(sent);
+        self.max_latency.add(now.since(sent));
+        self.latest_answered_send = self.latest_answered_send.max(sent);
     }
 
-    /// The attempt is over, or is not wanted any more.
+    /// Frees the socket of an attempt that has ended or was cancelled, and passes it on to a waiting request.
     pub(crate) fn close(&mut self, socket: Socket, now: Moment) {
         if !self.waiting.remove(&socket) {
             self.remove(socket);
-            self.serve(now);
+            self.admit_waiting(now);
         }
         invariant!(self.state(socket) == SocketState::Closed, "a closed socket takes no room");
-        self.check(socket);
+        self.check_invariants(socket);
     }
 
-    /// What is true after each input. It looks at no other socket than that of the input, since there may be thousands.
-    fn check(&self, socket: Socket) {
+    /// Checks the limits, and the state of `socket`. The other sockets are not checked, because there may be thousands.
+    fn check_invariants(&self, socket: Socket) {
         if !cfg!(debug_assertions) {
             return;
         }
-        let (firsts, further) = (self.firsts.len(), self.further.len());
+
+        let first_attempts = self.first_attempts.len();
+        let resends = self.resends.len();
         invariant!(self.locks <= self.limits.locks, "R11: locks leave sockets for leaders");
-        invariant!(firsts <= self.limits.firsts + LEADERS_RESERVE, "R11: first attempts stay within their limit");
-        invariant!(further <= self.limits.further, "R11: further attempts stay within their limit");
-        invariant!(firsts + further <= self.limits.all, "R11: a client opens no more sockets than it promises");
-        invariant!(self.locks <= firsts, "only first attempts count as those of locks");
-        let places =
-            [self.waiting.contains(&socket), self.firsts.contains_key(&socket), self.further.contains_key(&socket)];
+        invariant!(
+            first_attempts <= self.limits.first_attempts + LEADERS_RESERVE,
+            "R11: first attempts stay within their limit"
+        );
+        invariant!(resends <= self.limits.resends, "R11: further attempts stay within their limit");
+        invariant!(first_attempts + resends <= self.limits.all, "R11: a client opens no more sockets than it promises");
+        invariant!(self.locks <= first_attempts, "only first attempts count as those of locks");
+
+        let places = [
+            self.waiting.contains(&socket),
+            self.first_attempts.contains_key(&socket),
+            self.resends.contains_key(&socket),
+        ];
         invariant!(places.into_iter().filter(|is_there| *is_there).count() <= 1, "a socket has one state");
     }
 
@@ -202,26 +218,32 @@ impl Sockets {
     }
 
     fn has_room(&self, rank: Rank) -> bool {
-        let firsts = self.limits.firsts + if rank == Rank::Leader { LEADERS_RESERVE } else { 0 };
-        self.firsts.len() < firsts && (rank != Rank::Lock || self.locks < self.limits.locks)
+        let reserve = if rank == Rank::Leader { LEADERS_RESERVE } else { 0 };
+        let limit = self.limits.first_attempts + reserve;
+        self.first_attempts.len() < limit && (rank != Rank::Lock || self.locks < self.limits.locks)
     }
 
     fn open(&mut self, socket: Socket, now: Moment) {
-        let is_doomed = socket.lease_ends < now.after(self.delays.shortest());
-        self.firsts.insert(socket, FirstAttempt { sent: now, is_doomed });
-        self.locks += usize::from(socket.rank == Rank::Lock);
-        if self.firsts.len() + self.further.len() > self.limits.all
-            && let Some((oldest, _)) = self.oldest_further()
+        let is_too_late = socket.lease_ends < now.after(self.delays.shortest());
+        self.first_attempts.insert(socket, FirstAttempt { sent: now, is_too_late });
+        if socket.rank == Rank::Lock {
+            self.locks += 1;
+        }
+
+        if self.first_attempts.len() + self.resends.len() > self.limits.all
+            && let Some((oldest, _)) = self.oldest_resend()
         {
             self.displace(oldest);
         }
     }
 
     fn remove(&mut self, socket: Socket) {
-        if self.firsts.remove(&socket).is_some() {
-            self.locks -= usize::from(socket.rank == Rank::Lock);
+        if self.first_attempts.remove(&socket).is_some() {
+            if socket.rank == Rank::Lock {
+                self.locks -= 1;
+            }
         } else {
-            self.further.remove(&socket);
+            self.resends.remove(&socket);
         }
     }
 
@@ -230,19 +252,20 @@ impl Sockets {
         self.changed.push(socket);
     }
 
-    /// Those of locks go first.
-    fn oldest_further(&self) -> Option<(Socket, Moment)> {
-        let all = self.further.iter().map(|(socket, sent)| (*socket, *sent));
+    /// The resend to displace next: the oldest resend for a lock or, if there is none, the oldest for a leader.
+    fn oldest_resend(&self) -> Option<(Socket, Moment)> {
+        let all = self.resends.iter().map(|(socket, sent)| (*socket, *sent));
         all.min_by_key(|(socket, sent)| (socket.rank == Rank::Leader, *sent))
     }
 
-    /// An attempt that was sent later has had its response, and no response has lately taken so long.
+    /// Whether the attempt that was sent at `sent` is probably lost: a later attempt has been answered, and this one has
+    /// taken longer than any recent response.
     fn is_lost(&self, sent: Moment, now: Moment) -> bool {
-        sent < self.answered_send && now.since(sent) > self.longest.limit().max(self.period)
+        sent < self.latest_answered_send && now.since(sent) > self.max_latency.limit().max(self.period)
     }
 
     /// Opens sockets for the requests that wait, while there is room or room can be made.
-    fn serve(&mut self, now: Moment) {
+    fn admit_waiting(&mut self, now: Moment) {
         while !self.waiting.is_empty() {
             let Some(next) = self.next_to_open(now) else { return };
             self.waiting.remove(&next);
@@ -255,7 +278,7 @@ impl Sockets {
     ///
     /// For example, if responses take 2 s, a lock with 3 s left goes before one with 1 s left, and a leader before both.
     fn next_to_open(&mut self, now: Moment) -> Option<Socket> {
-        // Serving a lease that can't be saved any more would make the next one late too, and so on until all are.
+        // Skip leases that will expire before a response can arrive. Serving them would make the next leases late too.
         let earliest_response = now.after(self.delays.shortest());
         let [leader, lock, second_write] = self.most_urgent(earliest_response);
         let can_save_any = leader.is_some() || lock.is_some() || second_write.is_some();
@@ -264,11 +287,12 @@ impl Sockets {
             let late = self.most_urgent(Moment::default());
             return late.into_iter().flatten().find(|late| self.has_room(late.rank));
         }
+
         // A leader goes first, because a whole process depends on it. Between locks, the end of the lease decides.
         let is_lock_first = lock.map(Socket::lease_ends) <= second_write.map(Socket::lease_ends);
         let in_order = if is_lock_first { [leader, lock, second_write] } else { [leader, second_write, lock] };
         // The ranks have different limits, so a later one may find room where an earlier one does not.
-        in_order.into_iter().flatten().find(|socket| self.makes_room(socket.rank, now))
+        in_order.into_iter().flatten().find(|socket| self.try_make_room(socket.rank, now))
     }
 
     /// For each rank, the waiting request whose lease ends first, at `from` or later.
@@ -279,21 +303,23 @@ impl Sockets {
         })
     }
 
-    /// Whether there is room for a first attempt, if necessary in place of one that is lost or doomed. On a slow store a
-    /// leader also takes the socket of a lock, the one that has waited least for its response.
-    fn makes_room(&mut self, rank: Rank, now: Moment) -> bool {
+    /// Returns whether a first attempt of this rank can be sent, after displacing a lost or hopelessly late attempt if necessary.
+    /// If the store is slow, a leader may also displace the most recently sent attempt of a lock.
+    fn try_make_room(&mut self, rank: Rank, now: Moment) -> bool {
         if self.has_room(rank) {
             return true;
         }
+
         let needs_lock = rank == Rank::Lock && self.locks >= self.limits.locks;
-        let of_use = || self.firsts.iter().filter(|(socket, _)| !needs_lock || socket.rank == Rank::Lock);
-        let mut given_up = of_use().find(|(_, first)| first.is_doomed || self.is_lost(first.sent, now));
-        if rank == Rank::Leader && of_use().any(|(_, first)| now.since(first.sent) > self.period / 8) {
-            let of_locks = of_use().filter(|(socket, _)| socket.rank != Rank::Leader);
-            given_up = given_up.or(of_locks.max_by_key(|(_, first)| first.sent));
+        let candidates = || self.first_attempts.iter().filter(|(socket, _)| !needs_lock || socket.rank == Rank::Lock);
+        let mut victim = candidates().find(|(_, first)| first.is_too_late || self.is_lost(first.sent, now));
+        if rank == Rank::Leader && candidates().any(|(_, first)| now.since(first.sent) > self.period / 8) {
+            let of_locks = candidates().filter(|(socket, _)| socket.rank != Rank::Leader);
+            victim = victim.or(of_locks.max_by_key(|(_, first)| first.sent));
         }
-        let Some((&given_up, _)) = given_up else { return false };
-        self.displace(given_up);
+
+        let Some((&victim, _)) = victim else { return false };
+        self.displace(victim);
         true
     }
 }

@@ -1,29 +1,29 @@
-//! What depends on a request. That decides which requests of a client go first, and how soon they are sent again.
+//! Classifies requests by urgency, which decides which of a client's requests go first, and how soon they are resent.
 
 use std::time::Duration;
 
 use crate::protocol::holder::{Holder, Phase};
 use crate::protocol::types::Moment;
 
-/// Which requests go first when a client can't send all of them at once.
+/// The priority class of a request, for when a client can't send all its requests at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rank {
-    /// For an election, or for the slot of a member of a group of shards.
+    /// A request for an election, or for the slot of a member of a group of shards.
     Leader,
-    /// For a lock, or for nothing that is held.
+    /// A request for a lock, or one that belongs to no lease.
     Lock,
-    /// For a lock that has another write in flight.
+    /// A write for a lock that already has another write in flight.
     SecondWrite,
 }
 
-/// What depends on the response to a request.
+/// How urgently a request needs its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// It renews a lease, which ends after this time unless the response has come.
+    /// The request renews a lease, which expires after this time unless the response arrives.
     Heartbeat(Rank, Duration),
-    /// It reads, seals or releases a lease that ends after this time.
+    /// Any other request of a lease's holder, such as a read or the release. The lease expires after this time.
     Lease(Rank, Duration),
-    /// It reads or claims the record of an election or a slot.
+    /// The request reads or claims the record of an election or a slot.
     Candidate,
     Normal,
     /// The request can be repeated later, so one attempt is enough.
@@ -31,15 +31,16 @@ pub(crate) enum Urgency {
 }
 
 impl Urgency {
-    /// What depends on the next write of a holder.
+    /// The urgency of the next write that `holder` sends.
     pub(crate) fn of_next_write(holder: &Holder, rank: Rank, now: Moment) -> Self {
-        // A write in flight has its own attempts, and is expected to renew the lease. The next one is needed only when
-        // that renewed lease ends.
+        // If a write is already in flight, assume that it will renew the lease. The next write then has time until the
+        // renewed lease expires.
         let ends = match holder.deadline() {
             Some(deadline) if !holder.has_write_in_flight() => deadline,
             Some(_) | None => holder.deadline_if_applied().unwrap_or(now),
         };
         let rank = if rank == Rank::Lock && holder.has_write_in_flight() { Rank::SecondWrite } else { rank };
+
         match holder.phase() {
             Phase::Claiming if rank == Rank::Leader => Self::Candidate,
             Phase::Claiming => Self::Normal,

@@ -1,11 +1,11 @@
-//! A guess whether a holder is alive, from one read: by the time in the version that it has written last.
+//! Guesses from a single read whether a holder is alive, using the timestamp in the record's version.
 //!
-//! Versions are UUIDs of version 7, which begin with the wall clock of their writer. Comparing that with the reader's
-//! wall clock is a guess, because either may be wrong. So it never permits a takeover, and never shortens the wait for
-//! one (R2). It only decides whether a caller stays to watch the record. What a wrong guess costs:
+//! Versions are UUIDv7, which begin with the wall clock of their writer. Comparing that with the reader's wall clock is
+//! only a guess, because either clock may be wrong. So the result never permits a takeover, and never shortens the wait for
+//! one (R2). It only decides whether a caller keeps watching the record.
 //!
-//! - A living holder that looks dead costs the caller a wait for the next heartbeat.
-//! - A dead holder that looks alive costs a refusal. That lasts for two leases at most, as the reader's clock moves on.
+//! - If a live holder looks dead, the caller waits needlessly for the next heartbeat.
+//! - If a dead holder looks alive, the caller is told that the lock is held. That lasts for at most two leases.
 
 use std::time::Duration;
 
@@ -15,16 +15,21 @@ use crate::protocol::types::{ObservedRecord, Writer};
 /// UUID of an older release.
 pub(crate) fn written_at(record: &ObservedRecord) -> Option<Duration> {
     let text = record.version.as_str();
-    // Another client may use such versions without giving each heartbeat a new time.
-    let has_time = record.writer == Writer::Ours && text.len() == 36 && text.get(13..15) == Some("-7");
-    let (high, low) = text.get(..13).filter(|_| has_time)?.split_once('-')?;
-    let (high, low) = (u32::from_str_radix(high, 16).ok()?, u16::from_str_radix(low, 16).ok()?);
+    let is_uuid_v7 = text.len() == 36 && text.get(13..15) == Some("-7");
+    // A third-party client may write UUIDv7 versions without giving each heartbeat a new timestamp.
+    if record.writer != Writer::Ours || !is_uuid_v7 {
+        return None;
+    }
+
+    let (high, low) = text.get(..13)?.split_once('-')?;
+    let high = u32::from_str_radix(high, 16).ok()?;
+    let low = u16::from_str_radix(low, 16).ok()?;
     Some(Duration::from_millis((u64::from(high) << 16) | u64::from(low)))
 }
 
-/// Whether the holder seems to have written this record within its lease. `wall` is the reader's wall clock.
+/// Whether the record's timestamp is within one lease of `wall`, the reader's wall clock.
 ///
-/// A time shortly ahead counts too, since the clocks of healthy machines differ by more than the age of a fresh heartbeat.
+/// A timestamp in the future counts too, because ordinary clock skew can exceed the age of a fresh heartbeat.
 pub(crate) fn looks_alive(record: &ObservedRecord, wall: Duration) -> bool {
     written_at(record).is_some_and(|written| written.abs_diff(wall) < record.lease)
 }

@@ -1,7 +1,8 @@
-//! For how long the caller of a [`Campaign`](crate::protocol::Campaign) waits.
+//! Decides when the caller of a [`Campaign`](crate::protocol::Campaign) stops waiting.
 //!
-//! A new client has no earlier reads (R12), so a short wait could never take over from a dead holder. On request the
-//! wait is therefore extended while the holder is silent. Only its end moves: the takeover is decided as always (R2).
+//! To take over from a dead holder, a client must see the record unchanged for a whole lease. A new client with a shorter
+//! timeout could never do that (R12). So a caller can ask to extend its wait while the holder sends no heartbeat. Only the
+//! caller's deadline moves: the rule for the takeover stays the same (R2).
 
 use std::time::Duration;
 
@@ -15,58 +16,58 @@ use crate::protocol::types::{Moment, Version};
 pub(crate) enum WaitPolicy {
     /// One read and one claim, and no waiting for a holder.
     Try,
-    /// Until this moment.
+    /// Wait until this deadline.
     Until(Moment),
-    /// For ever. An error that needs an operator ends the wait for a lock, but an elector survives every error.
+    /// Wait for ever. An error that needs an operator ends the wait for a lock, but an elector survives every error.
     Unlimited,
 }
 
-/// Whether a wait goes on beyond its limit for a holder that may be dead.
+/// Whether a caller waits beyond its deadline in order to take over from a holder that may be dead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Takeover {
-    /// No: the lease must run out within the limit.
+    /// Never extend the wait. A takeover happens only if the holder's lease expires before the deadline.
     WithinLimit,
-    /// Until the holder shows life.
+    /// Extend the wait until the lease can be taken over, or a write shows that the holder is alive.
     IfDead,
-    /// The same, unless the time in its version looks recent when the limit is reached.
+    /// Like `IfDead`, but give up at the deadline if the holder's last heartbeat has a recent timestamp.
     IfStale,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct WaitDeadline {
-    /// Only a try has one.
+    /// The retries of a [`WaitPolicy::Try`]. `None` for the other policies.
     retry: Option<Retry>,
-    /// Nothing is sent before this moment, for example the repetition of a try that DynamoDB has refused.
+    /// No request is sent before this moment, for example during the backoff after a throttled try.
     resumes_at: Moment,
     end: Option<Moment>,
     takeover: Takeover,
-    watch: WaitExtension,
+    extension: WaitExtension,
 }
 
 /// Whether the wait is extended for a holder that may be dead.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum WaitExtension {
     Off,
-    /// It begins as soon as the record is known.
+    /// The caller has asked for an extension, but the record has not been read yet.
     Wanted,
-    /// The holder has written nothing since. `own_end`: when the wait would have ended.
-    Silent {
+    /// The holder has written nothing since `version`. Without the extension, the wait would end at `original_end`.
+    HolderSilent {
         version: Version,
-        own_end: Moment,
-        /// When it ends instead.
+        original_end: Moment,
+        /// The extended deadline, which leaves time for the lease to expire and for a claim.
         extended_end: Moment,
     },
 }
 
 impl WaitDeadline {
-    /// A try is repeated until `retries_until` at most.
+    /// `retries_until` limits how long a [`WaitPolicy::Try`] is retried.
     pub(crate) fn new(wait: WaitPolicy, takeover: Takeover, retries_until: Moment) -> Self {
         Self {
-            retry: (wait == WaitPolicy::Try).then(|| Retry::until(retries_until)),
+            retry: if wait == WaitPolicy::Try { Some(Retry::until(retries_until)) } else { None },
             resumes_at: Moment::default(),
             end: if let WaitPolicy::Until(end) = wait { Some(end) } else { None },
             takeover,
-            watch: if takeover == Takeover::WithinLimit { WaitExtension::Off } else { WaitExtension::Wanted },
+            extension: if takeover == Takeover::WithinLimit { WaitExtension::Off } else { WaitExtension::Wanted },
         }
     }
 
@@ -75,24 +76,24 @@ impl WaitDeadline {
         self.retry.is_some()
     }
 
-    /// Plans the repetition of a try. Returns `false` if there is no time for one.
+    /// Schedules a retry of a [`WaitPolicy::Try`]. Returns `false` if no time is left for one.
     pub(crate) fn plan_retry(&mut self, now: Moment, jitter: f64) -> bool {
         let next = self.retry.as_mut().and_then(|retry| retry.after_failure(now, jitter));
         self.resumes_at = next.unwrap_or_default();
         next.is_some()
     }
 
-    /// Begins with a pause, which leaves the caller half of its time at least.
+    /// Delays the first request by `pause`, but by no more than half of the time until the caller's deadline.
     pub(crate) fn pause_first(&mut self, pause: Duration, now: Moment) {
         self.resumes_at = now.after(self.end.map_or(pause, |end| pause.min(end.since(now) / 2)));
     }
 
-    /// The end of a pause, while it lasts.
+    /// When requests may be sent again, or `None` if they may be sent now.
     pub(crate) fn pauses_until(&self, now: Moment) -> Option<Moment> {
-        Some(self.resumes_at).filter(|at| now < *at)
+        if now < self.resumes_at { Some(self.resumes_at) } else { None }
     }
 
-    /// When the caller's time is over.
+    /// The caller's current deadline, if it has one.
     pub(crate) fn end(&self) -> Option<Moment> {
         self.end
     }
@@ -101,21 +102,22 @@ impl WaitDeadline {
         self.end.is_some_and(|end| now >= end)
     }
 
-    /// A try has no end of its own, but does not wait for a request beyond this moment.
+    /// Gives a [`WaitPolicy::Try`] a deadline, so that it does not wait indefinitely for a response.
     pub(crate) fn limit_try(&mut self, end: Moment) {
         if self.is_try() {
             self.end = Some(end);
         }
     }
 
-    /// Whether each read of the record concerns this caller, even if another one has sent it.
+    /// Whether this caller is watching for the holder's heartbeats, and so needs the results of other callers' reads too.
     pub(crate) fn watches(&self) -> bool {
-        self.watch != WaitExtension::Off
+        self.extension != WaitExtension::Off
     }
 
-    /// Follows the holder. `is_current`: `known` was read during this wait. `wall`: the wall clock, as the time since 1970.
+    /// Extends the deadline while the holder is silent, and restores it when the holder writes. Returns `true` if the caller
+    /// should give up, because the holder seems alive and the original deadline has passed.
     ///
-    /// Returns whether the holder has shown life, and the caller's own time is over.
+    /// `is_current` says whether `known` was read during this wait. `wall` is the wall clock, as the time since 1970.
     pub(crate) fn watch(
         &mut self,
         known: &Observation,
@@ -124,46 +126,55 @@ impl WaitDeadline {
         wall: Duration,
         now: Moment,
     ) -> bool {
-        if self.watch == WaitExtension::Wanted && is_current {
+        if self.extension == WaitExtension::Wanted && is_current {
             self.begin_watch(known, validity, now);
         }
-        let WaitExtension::Silent { version, own_end, extended_end } = &self.watch else { return false };
-        let (own_end, extended_end) = (*own_end, *extended_end);
-        // A release is a sign of life too: a try must not repeat the work that it found in progress.
+        let WaitExtension::HolderSilent { ref version, original_end, extended_end } = self.extension else {
+            return false;
+        };
+
+        // A release also shows that the holder was alive. A caller whose deadline has passed then gives up although the lock
+        // is free, so that it does not repeat the work that the holder has just finished.
         let Some((_, expires)) = known.expiring().filter(|(latest, _)| *latest == version) else {
-            self.end = Some(own_end);
-            self.watch = WaitExtension::Off;
+            self.end = Some(original_end);
+            self.extension = WaitExtension::Off;
             return self.is_over(now);
         };
+
         if self.takeover == Takeover::IfStale {
-            // The guess is made once, and as late as possible: a holder that has just died looks dead only after a lease.
-            if now < own_end {
+            // Check the timestamp only at the deadline, because a holder that has just died looks alive for another lease.
+            if now < original_end {
                 return false;
             }
             if !is_current {
-                // The store fails, so the silence says nothing. The caller gets that failure in time.
-                self.watch = WaitExtension::Off;
+                // Reads are failing, so heartbeats could not be seen. Let the caller get the error at its original deadline.
+                self.extension = WaitExtension::Off;
                 return false;
             }
+
             let has_expired = now >= expires;
             if !has_expired && known.held().is_some_and(|(record, _)| looks_alive(record, wall)) {
                 return true;
             }
             self.takeover = Takeover::IfDead;
         }
+
         self.end = Some(extended_end);
         false
     }
 
-    /// The record is known. There is nothing to watch if nobody holds it, or if the caller waits for ever anyway.
+    /// Starts watching the holder after the first read. No extension is needed if the lock is free, or if the caller waits for
+    /// ever anyway.
     fn begin_watch(&mut self, known: &Observation, validity: Duration, now: Moment) {
-        self.watch = WaitExtension::Off;
-        let own_end = if self.is_try() { Some(now) } else { self.end };
-        let (Some((version, expires)), Some(own_end)) = (known.expiring(), own_end) else { return };
-        // The claim gets as long as its answer is of use.
-        let extended_end = own_end.max(expires.max(now).after(validity));
+        self.extension = WaitExtension::Off;
+        let original_end = if self.is_try() { Some(now) } else { self.end };
+        let Some(original_end) = original_end else { return };
+        let Some((version, expires)) = known.expiring() else { return };
+
+        // After the lease expires, allow `validity` for the claim. A later response would grant a lease that is already over.
+        let extended_end = original_end.max(expires.max(now).after(validity));
         self.retry = None;
-        self.end = Some(own_end);
-        self.watch = WaitExtension::Silent { version: version.clone(), own_end, extended_end };
+        self.end = Some(original_end);
+        self.extension = WaitExtension::HolderSilent { version: version.clone(), original_end, extended_end };
     }
 }

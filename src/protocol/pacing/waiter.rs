@@ -1,8 +1,8 @@
-//! One caller that waits for a lock: behind other callers of its client, and beside other clients.
+//! One caller that waits for a lock, competing both with other callers of its client and with other clients.
 //!
-//! The campaign of such a caller asks its [`Waiter`] whether it may send a request, and tells it how each request has
-//! ended. The waiter passes that on to the [queue](super::queue) and to [`Contention`](super::Contention). Tries,
-//! elections and the slots of shards have no waiter.
+//! The caller's campaign asks its [`Waiter`] whether it may send a request, and reports the outcome of each request. The
+//! waiter passes that on to the [queue](super::queue) and to [`Contention`](super::Contention). `try_acquire`, elections
+//! and the slots of shards do not use a waiter.
 
 use std::time::Duration;
 
@@ -18,29 +18,29 @@ use crate::protocol::types::{HolderTiming, Moment};
 pub(crate) struct Waiter {
     ticket: Ticket,
     arrived: Moment,
-    /// Its latest read was not on its own schedule, but a [look](super::FreshReads) for a later caller.
+    /// Whether this waiter's latest read was an unscheduled [fresh read](super::FreshReads) on behalf of a later caller.
     has_read_for_other: bool,
-    /// The lock was not to be had at once.
+    /// Whether the caller had to wait, because the lock was not available immediately.
     has_waited: bool,
-    /// The caller has got what it waited for, so its leaving is no sign of overload.
+    /// Whether the caller has got the lock. A caller that leaves without it counts as a sign of overload.
     is_served: bool,
-    /// How many releases of this client were over when the waiter last looked.
+    /// This client's count of completed releases of the lock, when the waiter last checked it.
     releases_over: u32,
 }
 
-/// Where a waiter stands.
+/// A waiter's position in its client's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueuePosition {
-    /// It reads and claims for the queue.
+    /// The waiter is first in the queue, so it reads and claims.
     Head,
-    /// Another caller of this client does that.
+    /// Another caller of this client is the head, so the waiter sends nothing.
     Behind,
-    /// It is the head, but this client holds the lock. There is nothing to read before this moment.
+    /// The waiter is the head, but its own client holds the lock, so it need not read before this moment.
     BehindOwnHolder(Moment),
 }
 
 impl Waiter {
-    /// `end`: when the caller gives up, if it has set a limit.
+    /// Adds a caller to the lock's queue. `end` is the caller's deadline, if it has one.
     pub(crate) fn join<E>(end: Option<Moment>, client: &mut Client<'_, E>) -> Self {
         if end.is_some() {
             client.request_fresh_read(client.now);
@@ -55,52 +55,57 @@ impl Waiter {
         }
     }
 
-    /// Whether the lock is known to have been held during the call. Only a caller with a limit finds that out.
+    /// Whether the lock is known to have been held during the call. This is tracked only for calls with a deadline.
     pub(crate) fn has_seen_held<E>(&self, client: &Client<'_, E>) -> bool {
         client.was_held_since(self.arrived)
     }
 
-    /// The head has nothing to send by its own schedule. Returns whether it reads all the same, for a later caller.
+    /// Called when the head has no request due. Returns whether it should read anyway, because a later caller needs a fresh read.
     pub(crate) fn reads_for_other<E>(&mut self, client: &Client<'_, E>) -> bool {
         self.has_read_for_other = client.key.fresh_reads.is_due();
         self.has_read_for_other
     }
 
-    /// The lock is free. Returns whether the head has left it to a caller that has come since the lock was last seen held,
-    /// and that would run out of time in the queue. `end`: the head's own limit.
+    /// Called when the head, whose deadline is `end`, finds the lock free. Returns whether it has made way for a new caller
+    /// that would time out in the queue.
     ///
-    /// That caller would have got the lock by a try, if the head knows of the release only through that caller, or means to
-    /// hold back for longer than that caller can. A caller that can outwait the longest pause between two reads of the head
-    /// keeps its place, and so does one that has as much time as the head.
+    /// A short wait should get any lock that `try_acquire` would get. That applies if the head found the lock free only by
+    /// reading for the new caller, or if the head would yield to other clients for longer than the new caller can. The new
+    /// caller goes first only if its deadline is earlier than the head's, and at most [`MOST_PAUSE`] away.
     pub(crate) fn yields_free_lock<E>(&mut self, end: Moment, client: &mut Client<'_, E>) -> bool {
         let has_read_for_other = std::mem::take(&mut self.has_read_for_other);
         let KnownKey { queue, fresh_reads, contention, .. } = client.key;
-        let holds_back_until = contention.yields_until(end);
-        if !has_read_for_other && holds_back_until <= client.now {
+        let yields_until = contention.yields_until(end);
+        if !has_read_for_other && yields_until <= client.now {
             return false;
         }
-        let hurried = queue.most_urgent(|arrived| !fresh_reads.was_held_since(arrived));
-        let Some((other, its_end)) = hurried.filter(|(other, _)| *other != self.ticket) else { return false };
-        let is_short_of_time = its_end < end && its_end.since(client.now) <= MOST_PAUSE;
-        let is_left = is_short_of_time && (has_read_for_other || contention.yields_until(its_end) < holds_back_until);
-        if is_left {
+
+        let most_urgent = queue.most_urgent(|arrived| !fresh_reads.was_held_since(arrived));
+        let Some((other, other_end)) = most_urgent else { return false };
+        let is_short_of_time = other_end < end && other_end.since(client.now) <= MOST_PAUSE;
+        if other == self.ticket || !is_short_of_time {
+            return false;
+        }
+
+        let goes_first = has_read_for_other || contention.yields_until(other_end) < yields_until;
+        if goes_first {
             queue.promote_urgent(other, &mut client.all_keys.tickets);
         }
-        is_left
+        goes_first
     }
 
-    /// The head has found the lock free, but its caller is claiming another one. Returns whether another waiter has become
-    /// the head.
+    /// Called when the head finds the lock free, but its caller is busy claiming another lock. Returns whether another waiter
+    /// has become the head.
     pub(crate) fn steps_aside<E>(&self, client: &mut Client<'_, E>) -> bool {
         client.key.queue.step_aside(&mut client.all_keys.tickets)
     }
 
-    /// Its caller has no claim of another lock in progress.
+    /// Marks this waiter as available, because its caller is not claiming any other lock.
     pub(crate) fn may_claim<E>(&self, client: &mut Client<'_, E>) {
         client.key.queue.come_back(self.ticket);
     }
 
-    /// The next caller of the queue goes on. If there is none, a lock that waited for this one is released.
+    /// Leaves the queue. If no caller is left, a lock that was about to be passed on to the next caller is released instead.
     pub(crate) fn leave<E>(self, client: &mut Client<'_, E>) {
         client.key.queue.leave(self.ticket, self.is_served, &mut client.all_keys.tickets, client.now);
         if client.key.queue.is_empty() {
@@ -116,17 +121,21 @@ impl Waiter {
         self.has_waited
     }
 
-    /// Returns whether this is its first wait.
+    /// Records that the caller has to wait. Returns `true` the first time.
     pub(crate) fn begin_wait(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_waited, true)
+        let is_first_wait = !self.has_waited;
+        self.has_waited = true;
+        is_first_wait
     }
 
     pub(crate) fn served(&mut self) {
         self.is_served = true;
     }
 
-    /// `period`: the caller's time between two reads. `wants_outcomes`: it may get its answer from a request of the head, so
-    /// it is woken after each one. All others sleep until they are the head.
+    /// Returns this waiter's position in the queue. `period` is the caller's time between two reads.
+    ///
+    /// With `wants_outcomes`, a waiter behind the head is woken after the head's next request, because the response may end
+    /// its own wait too. Otherwise it sleeps until it becomes the head.
     pub(crate) fn position<E>(
         &self,
         period: Duration,
@@ -140,15 +149,21 @@ impl Waiter {
             }
             return QueuePosition::Behind;
         }
+
         let is_passed_on = client.key.releases.offer() == Some(Offer::Open);
-        let Some(held_since) = client.held_since.filter(|_| !is_passed_on) else { return QueuePosition::Head };
-        // The release of the own holder wakes this waiter, so a read would show nothing new. But that holder may also lose
-        // its lease, so the waiter does read during a hold that is longer than a period.
+        if is_passed_on {
+            return QueuePosition::Head;
+        }
+        let Some(held_since) = client.held_since else { return QueuePosition::Head };
+
+        // This client holds the lock, and its release will wake this waiter, so a short hold needs no polling. Polling resumes
+        // after one period, because the holder may also lose its lease.
         let reads_from = held_since.after(period);
         if client.now >= reads_from {
             return QueuePosition::Head;
         }
-        // The holder's claim was answered, which shows those behind that the store works and the lock is held.
+
+        // Report the holder's successful claim in place of a read, so that the queued callers know that the store works.
         let is_reported = matches!(queue.last_outcome(), Some(RequestOutcome::Answered(at)) if *at >= held_since);
         if !is_reported {
             queue.report(RequestOutcome::Answered(held_since), &mut client.all_keys.tickets);
@@ -156,7 +171,7 @@ impl Waiter {
         QueuePosition::BehindOwnHolder(reads_from)
     }
 
-    /// The head is about to send a request. Returns whether another caller has become the head instead.
+    /// Called before the head sends a request. Returns whether overload has made another caller the head instead.
     pub(crate) fn gives_way<E>(&self, client: &mut Client<'_, E>) -> bool {
         client.key.queue.replace_head(&mut client.all_keys.tickets, client.now)
     }
@@ -164,20 +179,25 @@ impl Waiter {
     /// Whether this client has released the lock since the last call, or is passing it on.
     pub(crate) fn take_own_release<E>(&mut self, client: &Client<'_, E>) -> bool {
         let releases = &client.key.releases;
-        let has_released = std::mem::replace(&mut self.releases_over, releases.over) != releases.over;
+        let has_released = self.releases_over != releases.over;
+        self.releases_over = releases.over;
         has_released || releases.offer() == Some(Offer::Open)
     }
 
-    /// The releases so far are no news, because the last one has taken back a claim of this very caller.
+    /// Marks all releases so far as seen. Used when the latest release only withdrew this caller's own claim.
     pub(crate) fn ignore_releases<E>(&mut self, client: &Client<'_, E>) {
         self.releases_over = client.key.releases.over;
     }
 
-    /// A response has shown the record, which this client does not hold. Returns when to read it early. `choices`: for how
-    /// many locks the caller waits.
+    /// Records a response that shows the lock free or held by another client, and returns when to read it next. `choices` is
+    /// the number of locks of which the caller wants any one.
     pub(crate) fn observed<E>(&mut self, poll: Duration, choices: u8, client: &mut Client<'_, E>) -> Moment {
         let KnownKey { observation, contention, .. } = client.key;
-        self.has_read_for_other &= observation.held_until().is_none_or(|until| until <= client.now);
+        let is_held = observation.held_until().is_some_and(|until| until > client.now);
+        if is_held {
+            self.has_read_for_other = false;
+        }
+
         let wanted = contention.observed(observation, client.now, poll, client.random.contention());
         client.now.after(wanted.since(client.now) * read_pause_factor(choices))
     }
@@ -187,25 +207,25 @@ impl Waiter {
         client.key.queue.report(RequestOutcome::Answered(client.now), &mut client.all_keys.tickets);
     }
 
-    /// Tells the waiters behind this one why the store is of no use at present.
+    /// Tells the waiters behind this one about a transient failure of the store.
     pub(crate) fn report_failure<E: RequestError>(&self, failure: &Failure<E>, client: &mut Client<'_, E>) {
-        // Other failures may be about the settings of this caller. The next one finds out for itself.
+        // A permanent failure is not shared, because it may be caused by this caller's own settings.
         if failure.is_transient() && !matches!(failure, Failure::NotFree) {
             client.key.queue.report(RequestOutcome::Failed(failure.clone()), &mut client.all_keys.tickets);
         }
     }
 
-    /// When the store has shown the record to a waiter of this queue, unless a request has failed since.
+    /// When the store last answered a request of this queue. `None` if it never has, or if a request has failed since.
     pub(crate) fn answered_at<E>(&self, client: &Client<'_, E>) -> Option<Moment> {
         if let Some(RequestOutcome::Answered(at)) = client.key.queue.last_outcome() { Some(*at) } else { None }
     }
 
-    /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.
+    /// The failure that keeps the head of the queue from reading the lock. `None` if the store has answered recently.
     pub(crate) fn failure_ahead<E: Clone>(&self, timing: HolderTiming, client: &Client<'_, E>) -> Option<Failure<E>> {
-        // No waiter pauses for longer between two reads.
-        let lately = MOST_PAUSE.max(timing.lease).saturating_add(timing.late);
+        // The head reads at least this often, so an older response means that the store is too slow.
+        let max_age = MOST_PAUSE.max(timing.lease).saturating_add(timing.late);
         match client.key.queue.last_outcome() {
-            Some(RequestOutcome::Answered(at)) if client.now.since(*at) <= lately => None,
+            Some(RequestOutcome::Answered(at)) if client.now.since(*at) <= max_age => None,
             Some(RequestOutcome::Failed(failure)) => Some(failure.clone()),
             Some(RequestOutcome::Answered(_)) | None => Some(Failure::TooSlow),
         }

@@ -1,30 +1,31 @@
-//! The longest of the latest durations, without storing them all.
+//! Tracks the maximum of recent durations in constant memory.
 
 use std::time::Duration;
 
-/// The longest duration of at least the latest so many counts, and of twice as many at most.
-const COUNT: u8 = 32;
+/// The number of samples per window. The maximum covers the current window and the previous one.
+const WINDOW: u8 = 32;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct WindowedMax {
-    earlier: Duration,
-    latest: Duration,
+    previous_window: Duration,
+    current_window: Duration,
     count: u8,
 }
 
 impl WindowedMax {
     pub(super) fn add(&mut self, duration: Duration) {
-        if self.count == COUNT {
-            *self = Self { earlier: self.latest, ..Self::default() };
+        if self.count == WINDOW {
+            *self = Self { previous_window: self.current_window, ..Self::default() };
         }
-        (self.latest, self.count) = (self.latest.max(duration), self.count + 1);
+        self.current_window = self.current_window.max(duration);
+        self.count += 1;
     }
 
     pub(super) fn get(self) -> Duration {
-        self.earlier.max(self.latest)
+        self.previous_window.max(self.current_window)
     }
 
-    /// The next duration is hardly longer than this.
+    /// The recent maximum plus 25 %, which the next sample is unlikely to exceed.
     pub(super) fn limit(self) -> Duration {
         self.get().saturating_add(self.get() / 4)
     }

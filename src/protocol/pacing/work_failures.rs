@@ -1,61 +1,62 @@
-//! What a candidate does about work that keeps failing: how long it pauses, and how soon others can take over.
+//! The backoff of a candidate whose work keeps failing, and how it helps other candidates to take over quickly.
 //!
-//! Followers read once for each heartbeat, so a release without an announcement costs half a heartbeat. That is little
-//! after a day of work, and a third of the time if the work fails every five seconds. So a candidate whose work has failed
-//! asks them to read more often during its next term. It then also needs to wait less for them.
+//! Followers read once per heartbeat, so on average they notice an unannounced release half a heartbeat late. If the work
+//! fails every five seconds, that wastes a third of the time. So after a failure, the candidate's next term asks followers
+//! to poll faster. The candidate then also has to wait less long for them to take over.
 //!
-//! That term may be sound. The wrong guess costs each follower some 500 reads, because the request ends by itself.
+//! If that term turns out to be healthy, the request expires after about 500 reads per follower.
 
 use std::time::Duration;
 
 use crate::protocol::retry::Backoff;
 use crate::protocol::types::PollRequest;
 
-/// The longest pause, in polls.
-const LONGEST_PAUSE: u32 = 64;
-/// After a failure, followers are asked for so many reads in each poll period.
-const READS_IN_A_POLL: u32 = 4;
-/// And for so many poll periods. After a longer term, the wait for a heartbeat is at most 2 % of it.
-const CLOSELY_POLLED_FOR: u32 = 128;
+/// The maximum backoff, in poll periods.
+const MAX_PAUSE_POLLS: u32 = 64;
+/// After a failure, followers are asked to read this many times per poll period.
+const READS_PER_POLL: u32 = 4;
+/// For how many poll periods followers are asked to read faster. If a term lasts longer, noticing its end late wastes at
+/// most 2 % of its length.
+const FAST_POLLING_POLLS: u32 = 128;
 
-/// The terms in a row, up to the latest one, whose work has failed. The default is none.
+/// The backoff state after consecutive terms whose work has failed. The default value means no failure.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct WorkFailures {
-    /// The longest pause before the next claim. Zero if the latest work has not failed.
+    /// The backoff before the next claim, without jitter. It is zero if the latest work has not failed.
     pause: Duration,
-    /// The latest term has ended while followers read more often because of an earlier failure.
-    was_polled_closely: bool,
+    /// Whether the latest term ended while followers were polling faster because of an earlier failure.
+    ended_during_fast_polling: bool,
 }
 
 impl WorkFailures {
-    /// After one more failure, of work that had run for `ran`.
+    /// Returns the state after one more failure, of work that had run for `ran`.
     pub(crate) fn after_failure(self, ran: Duration, poll: Duration) -> Self {
-        let backoff = Backoff { first: poll, longest: poll.saturating_mul(LONGEST_PAUSE) };
+        let backoff = Backoff { first: poll, longest: poll.saturating_mul(MAX_PAUSE_POLLS) };
         Self {
-            // Work that fails at once pauses for two polls already the first time, so that another replica gets its chance.
+            // If the work fails immediately, even the first backoff is two poll periods, so that another replica can claim.
             pause: backoff.after_work(self.pause.max(poll), ran),
-            was_polled_closely: self.poll_request(poll, None).is_some_and(|request| ran < request.lasting),
+            ended_during_fast_polling: self.poll_request(poll, None).is_some_and(|request| ran < request.lasting),
         }
     }
 
-    /// What the next term asks of its followers. `usual`: the period that the user has set for all terms.
+    /// The poll period that the next term asks its followers to use. `usual` is the period that the user has configured.
     pub(crate) fn poll_request(self, poll: Duration, usual: Option<Duration>) -> Option<PollRequest> {
-        let every = poll / READS_IN_A_POLL;
+        let every = poll / READS_PER_POLL;
         let is_usual_enough = self.pause.is_zero() || usual.is_some_and(|usual| usual <= every);
         if is_usual_enough {
             return usual.map(PollRequest::for_the_whole_term);
         }
-        Some(PollRequest { every, lasting: poll.saturating_mul(CLOSELY_POLLED_FOR), afterwards: usual })
+        Some(PollRequest { every, lasting: poll.saturating_mul(FAST_POLLING_POLLS), afterwards: usual })
     }
 
-    /// The pause before the next claim. `jitter`, in `0.0..1.0`, chooses between half of the longest and all of it.
+    /// The backoff before the next claim. `jitter`, in `0.0..1.0`, scales it to between 50 % and 100 %.
     pub(crate) fn pause(self, jitter: f64) -> Duration {
         self.pause.mul_f64(0.5 + 0.5 * jitter)
     }
 
-    /// The time within which followers see the latest release, if that is sooner than usual. It is two of their periods,
-    /// since one read may just have missed it and the next one takes a while.
+    /// How soon followers notice the latest release, if they were polling faster. This allows two of their poll periods,
+    /// because one read may just have missed the release, and the next one takes time.
     pub(crate) fn seen_within(self, poll: Duration) -> Option<Duration> {
-        self.was_polled_closely.then(|| poll / READS_IN_A_POLL * 2)
+        if self.ended_during_fast_polling { Some(poll / READS_PER_POLL * 2) } else { None }
     }
 }
