@@ -1,8 +1,8 @@
 //! Pacing: *when* a client reads, claims and sends again, and which of its callers and requests go first.
 //!
 //! Nothing here decides whether a lease is held or may be claimed. These rules only delay requests, drop them, repeat
-//! them or add reads, and the network may do all that too. So a mistake here costs time, requests or fairness, and never
-//! mutual exclusion. The files that decide exclusion may not use this module, which the layer test checks.
+//! them or add reads, and the network may do all that too. So a mistake here costs time, requests or fairness, and
+//! never mutual exclusion. The files that decide exclusion may not use this module, which the layer test checks.
 //!
 //! A *caller* is one call that waits for a lock, and a *client* is the `LockClient` that many callers share.
 //! `docs/internals/pacing.md` lists each rule with its gain, its limit and its test.

@@ -31,7 +31,8 @@ use crate::store::{DataChange, Key, StoredCheckpoint};
 /// # Errors
 ///
 /// Each method fails with [`ErrorKind::NoRecord`] until the first member has created the group, with
-/// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] for a map that it can't read, and with errors of the store.
+/// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] for a map that it can't read, and with errors of the
+/// store.
 ///
 /// # Cancel safety
 ///
@@ -84,7 +85,7 @@ impl ShardAdmin {
             max_shards: entry.max,
             is_limited: metadata.is_limited,
             shards: map.shards.iter().filter(|shard| shard.owner == Some(entry.term.slot)).count(),
-            name: record.is_some().then_some(metadata.name),
+            name: if record.is_some() { Some(metadata.name) } else { None },
             owner: record.as_ref().map(|record| record.owner().to_owned()),
             is_expired: record.is_some_and(|record| record.is_expired()),
             advertised,
@@ -93,7 +94,8 @@ impl ShardAdmin {
         })
     }
 
-    /// Reads the value of a shard's checkpoint, also of a removed shard. It needs no map, and does not disturb the owner.
+    /// Reads the value of a shard's checkpoint, also of a removed shard. It needs no map, and does not disturb the
+    /// owner.
     ///
     /// # Errors
     ///
@@ -150,8 +152,8 @@ impl ShardAdmin {
 
     /// Writes a checkpoint as an operator, using a new revision of the map as the fencing token (G12).
     ///
-    /// The shard has no owner in that revision, so the token is above those of earlier owners and below those of later ones.
-    /// Each call creates its own revision, so that a delayed request of one call can't undo the next call.
+    /// The shard has no owner in that revision, so the token is above those of earlier owners and below those of later
+    /// ones. Each call creates its own revision, so that a delayed request of one call can't undo the next call.
     async fn replace_checkpoint(&self, shard: &str, value: DataChange) -> Result<(), Error> {
         check_name(shard)?;
         let is_set = matches!(value, DataChange::Set(_));
@@ -179,8 +181,8 @@ impl ShardAdmin {
         };
 
         let token = match self.change_evicting_dead(check, blocking_slots).await {
-            // The group does not exist yet. Its first owner will have a fencing token of at least 1 and a higher sequence
-            // number, so this write does not fence that owner off.
+            // The group does not exist yet. Its first owner will have a fencing token of at least 1 and a higher
+            // sequence number, so this write does not fence that owner off.
             Err(error) if error.kind() == ErrorKind::NoRecord => 1,
             revision => revision?,
         };
@@ -411,8 +413,8 @@ impl ShardAdmin {
         if stored.map.set == BLANK { Err(self.no_group()) } else { Ok(stored) }
     }
 
-    /// Applies a change that fails with [`ErrorKind::Held`] while the members in `blocking_slots` own shards. If all those
-    /// members turn out to be dead, evicts them and applies the change in the same write.
+    /// Applies a change that fails with [`ErrorKind::Held`] while the members in `blocking_slots` own shards. If all
+    /// those members turn out to be dead, evicts them and applies the change in the same write.
     async fn change_evicting_dead(
         &self,
         change: impl Fn(&mut GroupMap) -> Result<(), Error> + Send + Sync,

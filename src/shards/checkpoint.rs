@@ -13,8 +13,8 @@ use crate::store::{DataChange, StoredCheckpoint};
 /// The maximum size of a checkpoint's value, in bytes.
 pub const MAX_CHECKPOINT_BYTES: usize = 4_096;
 
-/// How long a load or a save is retried while its shard stays valid. Without this limit, blocked work would look healthy.
-/// With it the work gets an error, which shows in the status.
+/// How long a load or a save is retried while its shard stays valid. Without this limit, blocked work would look
+/// healthy. With it the work gets an error, which shows in the status.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The saved progress of a shard's work, from which the next owner resumes: see [`Shard::checkpoint`]. It holds a clone
@@ -56,8 +56,8 @@ impl Shard {
 
         // Send one request per shard at a time. If two overtook each other, DynamoDB would refuse the earlier one.
         let _guard = self.0.checkpoint_mutex.lock().await;
-        // The permit is held during backoff too. That limits how many shards retry at once, and leaves write capacity for
-        // the member's heartbeats.
+        // The permit is held during backoff too. That limits how many shards retry at once, and leaves write capacity
+        // for the member's heartbeats.
         let _permit = membership.checkpoint_permits.acquire().await;
 
         // Take the sequence number before checking validity. Otherwise a thread that stalls after the check could get a
@@ -80,8 +80,8 @@ impl Shard {
         })
     }
 
-    /// Retries the write after transient errors. All tries have the same sequence number, so a retry is accepted after an
-    /// earlier try, but never overwrites a later request (G12).
+    /// Retries the write after transient errors. All tries have the same sequence number, so a retry is accepted after
+    /// an earlier try, but never overwrites a later request (G12).
     async fn write_with_retries(
         &self,
         mut tries: Tries<'_>,
@@ -144,7 +144,8 @@ impl Checkpoint {
 
     /// A fence whose [transactions](Fence::transact) are refused once a later owner has loaded this checkpoint.
     pub fn fence(&self) -> Fence {
-        let (group, token) = (&self.shard.0.membership.group, self.shard.fencing_token());
+        let group = &self.shard.0.membership.group;
+        let token = self.shard.fencing_token();
         let check = group.locks.context().store.token_check(&group.checkpoint_key(self.shard.name()), token);
         Fence::new(token, Some(check))
     }

@@ -19,8 +19,8 @@ use crate::lock::Lock;
 use crate::protocol::{EndReason, Moment, Version};
 use crate::telemetry::{ShardEvent, ShardGauges};
 
-/// How often the hard deadline is checked once the lease is ending. One long timer would fire too late after the machine
-/// was suspended, because timers do not count suspended time (R9).
+/// How often the hard deadline is checked once the lease is ending. One long timer would fire too late after the
+/// machine was suspended, because timers do not count suspended time (R9).
 const RECHECK: Duration = Duration::from_millis(50);
 
 /// The result of reading or writing the map. `Ok(Err(stored))` means that a write's condition failed.
@@ -178,8 +178,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Updates the status, the gauges and the metadata in the lease. This runs after every poll, so the gauges recover if
-    /// telemetry drops an event.
+    /// Updates the status, the gauges and the metadata in the lease. This runs after every poll, so the gauges recover
+    /// if telemetry drops an event.
     fn publish(&mut self, now: Moment) {
         let ownership = self.member.ownership();
         let map = ownership.map();

@@ -11,7 +11,8 @@ use crate::protocol::{Consistency, Version};
 use crate::store::{CheckpointWrite, DataChange, Key, StoredCheckpoint, Versioned, breaks_a_line};
 
 const MAX_NAME_BYTES: usize = 256;
-/// The maximum length of a group's name. Even with the longest shard name appended, keys fit into DynamoDB's 2,048 bytes.
+/// The maximum length of a group's name. Even with the longest shard name appended, keys fit into DynamoDB's 2,048
+/// bytes.
 const MAX_GROUP_BYTES: usize = 1_024;
 
 /// The placeholder shard set of a map that is missing, or was reset by a repair. The next member fills in its own set.
@@ -39,7 +40,8 @@ impl VersionedMap {
         }
     }
 
-    /// Returns the stored map. If that is [blank](BLANK), returns a new map with the shards of `set` and the same revision.
+    /// Returns the stored map. If that is [blank](BLANK), returns a new map with the shards of `set` and the same
+    /// revision.
     pub(super) fn or_new(self, set: &ShardSet) -> Arc<GroupMap> {
         if self.map.set != BLANK {
             return self.map;
@@ -80,8 +82,8 @@ impl GroupStore {
 
     /// Returns a revision above any that the map can have reached before it was deleted or restored from a backup.
     ///
-    /// A group writes less than once per millisecond, so the wall clock in milliseconds is ahead of its revisions. Using the
-    /// clock also gives different revisions if the same backup is restored twice.
+    /// A group writes less than once per millisecond, so the wall clock in milliseconds is ahead of its revisions.
+    /// Using the clock also gives different revisions if the same backup is restored twice.
     pub(super) fn revision_after_loss(&self, known: u64) -> u64 {
         let millis = u64::try_from(self.locks.context().clock.wall().as_millis()).unwrap_or(0);
         (known + 1_000_000).max(millis)

@@ -16,14 +16,14 @@ use crate::lock::Lock;
 use crate::protocol::{Backoff, Consistency};
 use crate::telemetry::ShardEvent;
 
-/// How many times a process tries a single unlisted slot before it tries all slots. Unlisted slots may be held by processes
-/// that died while joining, and taking those over means waiting for their leases.
+/// How many times a process tries a single unlisted slot before it tries all slots. Unlisted slots may be held by
+/// processes that died while joining, and taking those over means waiting for their leases.
 const QUICK_ATTEMPTS: u32 = 30;
 /// How many members of a full group a joining process checks for being dead, before it checks all of them.
 const SAMPLED_SLOTS: usize = 2;
 
-/// Retries until this process has a slot. The first join fails on errors that need an operator, such as denied access. A
-/// process that rejoins keeps retrying after those too.
+/// Retries until this process has a slot. The first join fails on errors that need an operator, such as denied access.
+/// A process that rejoins keeps retrying after those too.
 pub(super) async fn join(local: &LocalMember, watchdog: &Arc<Watchdog>) -> Result<(Lock, Member), Error> {
     let is_first_join = local.known.lock().map.is_none();
     let MemberTiming { poll, lease, .. } = local.settings.timing;
@@ -65,7 +65,8 @@ pub(super) async fn join(local: &LocalMember, watchdog: &Arc<Watchdog>) -> Resul
     }
 }
 
-/// Warns about configured shard names that the map lacks. They do not run, because only the map defines the shards (G11).
+/// Warns about configured shard names that the map lacks. They do not run, because only the map defines the shards
+/// (G11).
 fn report_missing_names(local: &LocalMember, map: &GroupMap) {
     let ShardSet::Named(names) = &local.set else { return };
     let names: Vec<String> = names.iter().filter(|name| map.find(name).is_none()).map(ToString::to_string).collect();

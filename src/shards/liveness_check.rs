@@ -1,7 +1,8 @@
 //! Lets an operator prove that members have stopped, when no live member is left to evict them (G5).
 //!
-//! The check only reads, because operators have no permission to write slots. If a strongly consistent read finds a slot's
-//! version unchanged after a whole lease, the holder has passed its deadline (R2). A late heartbeat can't revive it (R8).
+//! The check only reads, because operators have no permission to write slots. If a strongly consistent read finds a
+//! slot's version unchanged after a whole lease, the holder has passed its deadline (R2). A late heartbeat can't revive
+//! it (R8).
 
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
@@ -39,14 +40,15 @@ async fn has_stopped(group: &GroupStore, term: SlotTerm) -> Result<bool, Error> 
         return Ok(true);
     }
 
-    // If the last heartbeat has a recent timestamp, assume that the member is alive instead of waiting for the next one.
-    // If that is wrong, the operator only has to try again.
+    // If the last heartbeat has a recent timestamp, assume that the member is alive instead of waiting for the next
+    // one. If that is wrong, the operator only has to try again.
     let is_fresh = |record: &LockRecord| looks_alive(&record.observed(), locks.context().version_time());
     if first.as_ref().is_some_and(is_fresh) {
         return Ok(false);
     }
 
-    // A deleted record is watched for a lease too. Its holder can't renew, because a heartbeat needs the previous version.
+    // A deleted record is watched for a lease too. Its holder can't renew, because a heartbeat needs the previous
+    // version.
     let lease = first.as_ref().map_or(locks.timing().lease(), LockRecord::lease);
     loop {
         tokio::time::sleep(locks.timing().poll()).await;

@@ -1,4 +1,5 @@
-//! The state of this process that survives losing the lease and rejoining: its settings, and the status that it reports.
+//! The state of this process that survives losing the lease and rejoining: its settings, and the status that it
+//! reports.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -46,7 +47,7 @@ pub(super) struct LastKnownState {
     pub(super) map: Option<ShardMap>,
     /// Whether an operator has drained this member. If so, it rejoins as drained after a lost lease.
     pub(super) is_drained: bool,
-    /// What the next membership must know of the earlier ones.
+    /// The earlier memberships of this process, so that it can tell the group on rejoining that it has not crashed.
     pub(super) rejoin_history: RejoinHistory,
     /// The handles of the running shards. They are weak, because a shard can move only when its last handle is dropped.
     pub(super) running: BTreeMap<ShardId, Weak<ShardInner>>,

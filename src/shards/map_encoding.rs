@@ -17,8 +17,8 @@ use crate::store::{Content, Key, TextKind};
 pub const MAX_SHARDS: usize = 10_000;
 /// The most members in a group.
 pub const MAX_MEMBERS: usize = SLOTS as usize;
-/// The maximum size of an encoded map, not counting its history of failures and crashes. It limits named shards to about
-/// 2,200 names of 20 bytes.
+/// The maximum size of an encoded map, not counting its history of failures and crashes. It limits named shards to
+/// about 2,200 names of 20 bytes.
 pub const MAX_MAP_BYTES: usize = 65_536;
 pub(super) const MAX_WEIGHT: u32 = 1_000;
 

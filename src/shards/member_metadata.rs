@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::ShardId;
 
-/// Limits the list of failing shards, to help keep the lease record within 1 KB, for which a heartbeat costs one write unit.
+/// Limits the list of failing shards, to help keep the lease record within 1 KB, for which a heartbeat costs one write
+/// unit.
 const MAX_FAILING_BYTES: usize = 300;
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -1,4 +1,5 @@
-//! [`Shards`] and its builder. A running member joins its group, and rejoins after each lost lease until it is shut down.
+//! [`Shards`] and its builder. A running member joins its group, and rejoins after each lost lease until it is shut
+//! down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -222,7 +223,8 @@ impl std::fmt::Debug for Shards {
     }
 }
 
-/// The advertised data is part of the lease record, and DynamoDB charges each heartbeat for the size of the whole record.
+/// The advertised data is part of the lease record, and DynamoDB charges each heartbeat for the size of the whole
+/// record.
 const MAX_ADVERTISED_BYTES: usize = 512;
 /// The group stays unbalanced during the rebalance delay, so a delay of more than a day is rejected as a mistake.
 const MAX_REBALANCE_DELAY: Duration = Duration::from_secs(86_400);
@@ -313,8 +315,8 @@ impl ShardsBuilder {
         self
     }
 
-    /// Lets a member that is restarted after a crash release the slot of its predecessor, so that its shards need not wait
-    /// for the lease. See [`ElectorBuilder::crash_file`](crate::ElectorBuilder::crash_file).
+    /// Lets a member that is restarted after a crash release the slot of its predecessor, so that its shards need not
+    /// wait for the lease. See [`ElectorBuilder::crash_file`](crate::ElectorBuilder::crash_file).
     pub fn crash_file(mut self, file: std::fs::File, settle: Duration) -> Self {
         self.settings.release_files.for_successor = Some(Arc::new(CrashFile::new(file, settle)));
         self

@@ -23,8 +23,8 @@ pub(super) struct MembershipContext {
     /// The number of numbered shards. A membership ends when it changes (G11).
     pub(super) count: Option<u32>,
     pub(super) events: mpsc::UnboundedSender<(Arc<ShardRun>, RunEvent)>,
-    /// The sequence number of the next checkpoint request. The fencing token alone can't order requests, because work that
-    /// restarts on the same member may keep its token (G12).
+    /// The sequence number of the next checkpoint request. The fencing token alone can't order requests, because work
+    /// that restarts on the same member may keep its token (G12).
     pub(super) checkpoint_number: AtomicU64,
     pub(super) checkpoint_permits: Semaphore,
     /// The error of the latest checkpoint request, if access was denied. The member's status reports it.
@@ -32,7 +32,8 @@ pub(super) struct MembershipContext {
 }
 
 pub(super) enum RunEvent {
-    /// The work has saved its checkpoint. Sent only for a run's first save of an unchanged value, and its first of a new one.
+    /// The work has saved its checkpoint. Sent only for a run's first save of an unchanged value, and its first of a
+    /// new one.
     Saved { is_new: bool },
     /// The work has returned. Carries the error message if it failed.
     Returned(Option<String>),
@@ -71,8 +72,8 @@ pub(super) struct ShardInner {
     pub(super) run: Arc<ShardRun>,
     pub(super) membership: Arc<MembershipContext>,
     pub(super) checkpoint_mutex: Mutex<()>,
-    /// Keeps the member's slot from being released while this handle exists, because the release lets other members take
-    /// the shard (G5).
+    /// Keeps the member's slot from being released while this handle exists, because the release lets other members
+    /// take the shard (G5).
     _work_guard: WorkGuard,
 }
 
@@ -113,8 +114,8 @@ pub struct Shard(pub(super) Arc<ShardInner>);
 
 impl Shard {
     pub(super) fn new(id: ShardId, token: u64, membership: &Arc<MembershipContext>) -> Self {
-        // I5: create the guard before the cancellation token. If the lease ends concurrently, then either the keeper thread
-        // sees the guard and delays the release, or the work starts out cancelled.
+        // I5: create the guard before the cancellation token. If the lease ends concurrently, then either the keeper
+        // thread sees the guard and delays the release, or the work starts out cancelled.
         let work_guard = WorkGuard::new(&membership.lease);
         let cancel = membership.lease.user_token().child_token();
 
@@ -178,8 +179,8 @@ impl Shard {
         membership.lease.hard_limit_in().min(self.drain_left(membership.group.locks.timing().guard()))
     }
 
-    /// The time until the drain timeout plus `margin`, or `Duration::MAX` if the work was not told to stop. This reads the
-    /// clock, because a timer would not fire on a blocked runtime (G10).
+    /// The time until the drain timeout plus `margin`, or `Duration::MAX` if the work was not told to stop. This reads
+    /// the clock, because a timer would not fire on a blocked runtime (G10).
     pub(super) fn drain_left(&self, margin: Duration) -> Duration {
         let Some((_, until)) = self.0.run.stopped.get() else { return Duration::MAX };
         until.after(margin).since(self.0.membership.lease.clock().now())

@@ -37,7 +37,8 @@ pub fn shard_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
 #[derive(Debug, Clone)]
 pub struct ShardMap {
     pub(super) map: Arc<GroupMap>,
-    /// The indices of the shards that are about to move. They are computed lazily, because most maps are never asked for them.
+    /// The indices of the shards that are about to move. They are computed lazily, because most maps are never asked
+    /// for them.
     moving: Arc<OnceLock<BTreeSet<usize>>>,
 }
 

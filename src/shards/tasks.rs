@@ -20,8 +20,8 @@ use crate::store::truncated;
 use crate::telemetry::{ShardEvent, WarningLimit};
 use crate::work::{self, Outcome, WorkResult};
 
-/// Checkpoints may use half of the client's concurrent requests. Thousands of shards can load their checkpoints at once,
-/// and requests for the map must not queue behind them.
+/// Checkpoints may use half of the client's concurrent requests. Thousands of shards can load their checkpoints at
+/// once, and requests for the map must not queue behind them.
 const MAX_CHECKPOINT_REQUESTS: usize = 128;
 const MAX_REASON_CHARS: usize = 1_000;
 

@@ -1,12 +1,13 @@
 //! Shares a contended lock fairly between clients: how fast waiters poll, and when a holder lets others go first.
 //!
 //! Waiters write nothing, so a holder cannot see them. And the client that releases a lock knows first that it is free,
-//! so it would win every race. Both sides therefore use the same interval, a tenth of the time for which the lock was held.
-//! Waiters read at least that often, by *early reads* between their regular polls. A client that wants the lock again
-//! *yields*: it leaves the lock free for that long.
+//! so it would win every race. Both sides therefore use the same interval, a tenth of the time for which the lock was
+//! held. Waiters read at least that often, by *early reads* between their regular polls. A client that wants the lock
+//! again *yields*: it leaves the lock free for that long.
 //!
-//! Passing the lock to another client is slower than passing it between the callers of one client. So a client with queued
-//! callers acquires it several times in a row. [`OpenTurns`] help clients whose latency would make them lose every race.
+//! Passing the lock to another client is slower than passing it between the callers of one client. So a client with
+//! queued callers acquires it several times in a row. [`OpenTurns`] help clients whose latency would make them lose
+//! every race.
 //!
 //! This only adds reads and delays claims, so it cannot harm safety (R13). Elections do not use it.
 
@@ -30,9 +31,11 @@ const OPEN_TURN_WIN_DIVISOR: u32 = 3;
 /// raises both by up to 100 %, so that a competitor that polls at a fixed period does not miss every gap.
 const STREAK_TURNS: u32 = 3;
 const STREAK_TIME: Duration = Duration::from_secs(1);
-/// A client with queued callers keeps the lock for this multiple of the time that a competitor needs to notice a release.
+/// A client with queued callers keeps the lock for this multiple of the time that a competitor needs to notice a
+/// release.
 const TIME_SLICE_FACTOR: u32 = 6;
-/// The last holder and the backoff are forgotten if the lock was not read for this long, because demand may have changed.
+/// The last holder and the backoff are forgotten if the lock was not read for this long, because demand may have
+/// changed.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// The time between two early reads of a client, over all its keys.
 const EARLY_READ_SPACING: Duration = Duration::from_millis(2);
@@ -50,8 +53,8 @@ pub(crate) struct Contention {
     race_backoff: Duration,
     /// Whether another client has held the lock while this client wanted it.
     has_competitor: bool,
-    /// Whether this client's latency is so high that another client acquired and released the lock between this client's read
-    /// and its claim. A distant client claims only at open turns, or after finding the lock free twice.
+    /// Whether this client's latency is so high that another client acquired and released the lock between this
+    /// client's read and its claim. A distant client claims only at open turns, or after finding the lock free twice.
     ///
     /// Only the latest claim counts. Otherwise one slow message would keep an ordinary client out of most races.
     is_distant: bool,
@@ -113,7 +116,9 @@ impl Contention {
         // Close the old window first, because `found_free` opens a new one only if there is none.
         self.close_used_window(known, now, poll);
         let is_held = known.held_until().is_some();
-        self.has_competitor |= is_held;
+        if is_held {
+            self.has_competitor = true;
+        }
 
         let holder = Some(SeenHolder { next_token: known.next_token(), is_held });
         // This call must not be short-circuited, because it also updates `version_seen`.
@@ -137,8 +142,8 @@ impl Contention {
     fn close_used_window(&mut self, known: &Observation, now: Moment, poll: Duration) {
         let Some(taken) = self.window.take_if(|window| window.version.as_ref() != known.version()) else { return };
         if taken.is_open_turn {
-            // An acquisition at the very end of the open turn does not count as use by a distant client. It may come from
-            // another nearby client that has finished waiting.
+            // An acquisition at the very end of the open turn does not count as use by a distant client. It may come
+            // from another nearby client that has finished waiting.
             let is_used = now.after(shortest_pause(poll)) < taken.until;
             self.open_turns.held_back(is_used, taken.until.since(taken.from), now);
         }
@@ -149,8 +154,8 @@ impl Contention {
         }
     }
 
-    /// Decides whether this client delays its claim, after another client has released the lock. `unseen` is the time since
-    /// this client's previous read.
+    /// Decides whether this client delays its claim, after another client has released the lock. `unseen` is the time
+    /// since this client's previous read.
     fn found_free(&mut self, known: &Observation, unseen: Duration, now: Moment, poll: Duration) {
         let holds_back = self.open_turns.released(known, now);
         if self.window.is_some() {
@@ -162,7 +167,8 @@ impl Contention {
         if holds_back && is_fresh {
             self.window = Some(self.open_turn(known, now, poll));
         } else if self.is_distant && !self.open_turns.is_open() {
-            // This client's claim would arrive too late again. Read once more, and claim only if the lock is still free.
+            // This client's claim would arrive too late again. Read once more, and claim only if the lock is still
+            // free.
             let until = now.after(self.first_pause(poll).saturating_add(self.round_trip / 2));
             self.window = Some(ReleaseWindow::usual(known, now, until, true));
         }
@@ -182,8 +188,8 @@ impl Contention {
 
     /// The pause between early reads of a lock that has been held for `held_for`, scaled by the jitter `factor`.
     fn pause(&self, held_for: Duration, poll: Duration, factor: f64) -> Duration {
-        // The first value is capped after the jitter, because evenly spaced reads notice the end of a long hold soonest.
-        // The second is capped before the jitter, because competing waiters must always be spread out.
+        // The first value is capped after the jitter, because evenly spaced reads notice the end of a long hold
+        // soonest. The second is capped before the jitter, because competing waiters must always be spread out.
         let for_hold = (held_for / HOLD_DIVISOR).mul_f64(factor).min(longest_pause(poll));
         let for_backoff = self.first_pause(poll).min(poll * 4 / 5).mul_f64(factor);
         for_hold.max(for_backoff)
@@ -193,7 +199,8 @@ impl Contention {
         shortest_pause(poll).max(self.race_backoff).min(poll)
     }
 
-    /// Records a lost race. The claim for `token` was sent at `claimed`, and `known` has the record that was stored instead.
+    /// Records a lost race. The claim for `token` was sent at `claimed`, and `known` has the record that was stored
+    /// instead.
     pub(crate) fn lost(&mut self, known: &Observation, token: u64, claimed: Moment, now: Moment) {
         let started_turns = known.next_token().saturating_sub(token);
         let is_held = known.held_until().is_some();
@@ -238,8 +245,8 @@ impl Contention {
         }
         let was_open_turn = self.open_turns.won(known, self.open_turn_length(poll), now);
 
-        // A win at an open turn suggests that earlier races were lost to latency. Backoff does not help against that, so
-        // it shrinks faster.
+        // A win at an open turn suggests that earlier races were lost to latency. Backoff does not help against that,
+        // so it shrinks faster.
         let reduction =
             if was_open_turn { self.race_backoff / OPEN_TURN_WIN_DIVISOR } else { self.race_backoff / WIN_DIVISOR };
         self.race_backoff -= reduction;
@@ -250,8 +257,8 @@ impl Contention {
         self.round_trip.saturating_mul(4).saturating_add(FIRST_PAUSE)
     }
 
-    /// Whether this client should let other clients go first after its current hold. `has_waiters` says whether more of its
-    /// own callers are queued.
+    /// Whether this client should let other clients go first after its current hold. `has_waiters` says whether more of
+    /// its own callers are queued.
     pub(crate) fn yields(&self, has_waiters: bool, now: Moment, poll: Duration) -> bool {
         let held_for = now.since(self.streak.since);
         if self.has_competitor {
@@ -268,8 +275,8 @@ impl Contention {
         self.open_turns.holds_back(token, now)
     }
 
-    /// Records that this client has released the lock. `yields` is the result of [`yields`](Self::yields), and `known` must
-    /// already include the release.
+    /// Records that this client has released the lock. `yields` is the result of [`yields`](Self::yields), and `known`
+    /// must already include the release.
     pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration) {
         let noticed_by = now.after(self.time_to_notice(now.since(self.streak.since), poll));
         if yields {
@@ -290,9 +297,11 @@ impl Contention {
         self.window = Some(window);
     }
 
-    /// How long other clients need to notice a release and claim the lock, after this client has held it for `held_for`.
+    /// How long other clients need to notice a release and claim the lock, after this client has held it for
+    /// `held_for`.
     ///
-    /// For example, after a hold of 2 s a competitor reads at least every 200 ms. With a round trip of 10 ms it gets 260 ms.
+    /// For example, after a hold of 2 s a competitor reads at least every 200 ms. With a round trip of 10 ms it gets
+    /// 260 ms.
     fn time_to_notice(&self, held_for: Duration, poll: Duration) -> Duration {
         // Add a margin, because competitors may have a longer backoff than this client, and their requests take time.
         let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
@@ -318,7 +327,8 @@ impl Contention {
         OpenTurns::length(self.round_trip, shortest_pause(poll)).min(poll.saturating_mul(2))
     }
 
-    /// Until when a caller with the deadline `end` lets other clients go first. The caller keeps enough time for its claim.
+    /// Until when a caller with the deadline `end` lets other clients go first. The caller keeps enough time for its
+    /// claim.
     pub(crate) fn yields_until(&self, end: Moment) -> Moment {
         let Some(window) = &self.window else { return Moment::default() };
         if !window.yields {
@@ -332,8 +342,8 @@ impl Contention {
 
 /// The factor by which a caller that waits for any one of `choices` locks lengthens its pause between reads of each.
 ///
-/// In total, the caller then reads about as often as a waiter for one lock. The factor is larger than the number of locks,
-/// because each change of holder resets a lock's pause to the minimum.
+/// In total, the caller then reads about as often as a waiter for one lock. The factor is larger than the number of
+/// locks, because each change of holder resets a lock's pause to the minimum.
 pub(crate) fn read_pause_factor(choices: u8) -> u32 {
     1 + 4 * u32::from(choices.saturating_sub(1))
 }
@@ -355,8 +365,8 @@ pub(crate) struct EarlyReadLimiter {
 }
 
 impl EarlyReadLimiter {
-    /// Reserves an early read at `wanted`, or as soon after as the rate limit allows. Returns `None` if the regular read at
-    /// `scheduled` would come first.
+    /// Reserves an early read at `wanted`, or as soon after as the rate limit allows. Returns `None` if the regular
+    /// read at `scheduled` would come first.
     pub(crate) fn book(&mut self, wanted: Moment, scheduled: Moment, now: Moment) -> Option<Moment> {
         let slot = self.booked_until.max(now).after(EARLY_READ_SPACING);
         let at = wanted.max(slot);

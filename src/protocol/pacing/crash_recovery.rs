@@ -1,8 +1,8 @@
 //! The steps by which a restarted process releases the lease of its crashed predecessor, before its first campaign.
 //!
 //! The predecessor has left a prepared release in a *crash file*, which stays locked while it or its children live.
-//! [`Mark`](crate::protocol::Mark) decides whether that release may be sent, and from when (R17). This module decides how
-//! long to wait. If the process gives up, the lease expires as after any crash.
+//! [`Mark`](crate::protocol::Mark) decides whether that release may be sent, and from when (R17). This module decides
+//! how long to wait. If the process gives up, the lease expires as after any crash.
 
 use std::time::Duration;
 
@@ -49,10 +49,12 @@ impl CrashRecovery {
         }
     }
 
-    /// Records that the crash file is now locked. If it holds a release, `releases_at` is the earliest time to send that.
+    /// Records that the crash file is now locked. If it holds a release, `releases_at` is the earliest time to send
+    /// that.
     pub(crate) fn locked(&mut self, releases_at: Option<Moment>, lease: Duration, now: Moment) {
         match releases_at {
-            // Waiting a whole lease for the release would gain nothing: a campaign that starts now takes over just as soon.
+            // Waiting a whole lease for the release would gain nothing: a campaign that starts now takes over just as
+            // soon.
             Some(at) if at.since(now) < lease => {
                 self.next = CrashRecoveryStep::Release;
                 self.due = at;

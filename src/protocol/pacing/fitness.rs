@@ -18,8 +18,8 @@ pub(crate) enum Fitness {
 /// The timing of the fitness checks during one campaign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FitnessChecks {
-    /// How long the campaign waits for the first check. After that it goes ahead with [`Fitness::Unknown`], so that a slow
-    /// store does not delay the election. A leader that turns out to be unfit steps down.
+    /// How long the campaign waits for the first check. After that it goes ahead with [`Fitness::Unknown`], so that a
+    /// slow store does not delay the election. A leader that turns out to be unfit steps down.
     pub(crate) first_until: Moment,
     every: Duration,
 }

@@ -1,11 +1,11 @@
 //! Finds out whether a lock was held *during* a call that has a timeout.
 //!
-//! A caller that times out is told "held" only if that was true during its call. Neither a read from before the call nor
-//! an eventually consistent read proves that. It takes a *fresh read*: a strongly consistent read, or a refused claim,
-//! that was sent during the call. One fresh read serves all callers that arrived before it.
+//! A caller that times out is told "held" only if that was true during its call. Neither a read from before the call
+//! nor an eventually consistent read proves that. It takes a *fresh read*: a strongly consistent read, or a refused
+//! claim, that was sent during the call. One fresh read serves all callers that arrived before it.
 //!
-//! Other clients may acquire and release the lock between two reads, so that both find it free. The record's turn number
-//! has then changed, which proves that the lock was held after the first read.
+//! Other clients may acquire and release the lock between two reads, so that both find it free. The record's turn
+//! number has then changed, which proves that the lock was held after the first read.
 
 use crate::protocol::types::Moment;
 
@@ -16,7 +16,7 @@ pub(crate) struct FreshReads {
     requested_at: Option<Moment>,
     /// The send time of the latest fresh read that has completed or failed.
     last_sent_at: Option<Moment>,
-    /// The lock was held at this moment or later.
+    /// The lock is known to have been held at or after this moment, and so during every call that had begun by then.
     held_at: Option<Moment>,
     /// The turn number of the record, if the latest fresh read has found the lock free.
     free_turn: Option<u64>,
@@ -38,7 +38,8 @@ impl FreshReads {
         self.requested_at = self.requested_at.max(Some(began));
     }
 
-    /// Whether reads must be strongly consistent, because the lock has not been seen held since the latest caller arrived.
+    /// Whether reads must be strongly consistent, because the lock has not been seen held since the latest caller
+    /// arrived.
     pub(crate) fn are_wanted(&self) -> bool {
         self.requested_at > self.held_at
     }

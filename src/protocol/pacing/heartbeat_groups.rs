@@ -8,7 +8,8 @@ use crate::protocol::types::Moment;
 
 /// How many heartbeats are sent together. They share one wake-up of the keeper thread, and a warm CPU cache.
 const GROUP_SIZE: u32 = 20;
-/// The time between two groups. It is longer than a round trip, so that a group can reuse the previous group's connections.
+/// The time between two groups. It is longer than a round trip, so that a group can reuse the previous group's
+/// connections.
 const TICK: Duration = Duration::from_millis(40);
 /// Heartbeats are grouped only at these rates per second. At lower rates there is little to save. At higher rates, one
 /// tick would need more connections than a client keeps open.
@@ -24,8 +25,8 @@ pub(crate) struct HeartbeatGroups {
 impl HeartbeatGroups {
     /// Returns the jitter that puts a new lease into the current group, or `None` if heartbeats are not being grouped.
     ///
-    /// The claim was sent at `sent`, and the first heartbeat is due at `sent + heartbeat - jitter * heartbeat / 2`. `held`
-    /// is the number of leases that the client holds.
+    /// The claim was sent at `sent`, and the first heartbeat is due at `sent + heartbeat - jitter * heartbeat / 2`.
+    /// `held` is the number of leases that the client holds.
     pub(crate) fn jitter(&mut self, sent: Moment, heartbeat: Duration, held: usize) -> Option<f64> {
         let rate = held as f64 / heartbeat.as_secs_f64();
         if !RATE.contains(&rate) || heartbeat < TICK * 10 {
@@ -40,8 +41,8 @@ impl HeartbeatGroups {
         if self.tick > latest {
             self.begin_group_after(latest.before(range));
         } else if self.tick < latest.before(range) {
-            // Restart in the middle of the allowed range, so that the tick stays in range for a while, whether groups fill
-            // quickly or slowly.
+            // Restart in the middle of the allowed range, so that the tick stays in range for a while, whether groups
+            // fill quickly or slowly.
             self.begin_group_after(latest.before(range / 2));
         }
 

@@ -1,8 +1,8 @@
 //! Gives a client's heartbeats priority over its other writes while DynamoDB throttles them.
 //!
-//! A partition without capacity throttles all writes alike. A client's own claims could therefore make it lose its leases,
-//! and the heartbeats of its locks could make it lose an election. So the less important writes are delayed briefly. Between
-//! two delays they are let through, because they may be for a partition that has capacity.
+//! A partition without capacity throttles all writes alike. A client's own claims could therefore make it lose its
+//! leases, and the heartbeats of its locks could make it lose an election. So the less important writes are delayed
+//! briefly. Between two delays they are let through, because they may be for a partition that has capacity.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub(crate) struct HeartbeatPriority {
 }
 
 impl HeartbeatPriority {
-    /// Records that DynamoDB has throttled a heartbeat. `misses` is the number of consecutive failed writes of that lease.
+    /// Records that DynamoDB has throttled a heartbeat. `misses` is the number of consecutive failed writes of that
+    /// lease.
     pub(crate) fn throttled(&mut self, rank: Rank, misses: u32, heartbeat: Duration, now: Moment) {
         let length = (heartbeat / 6).min(MAX_DELAY);
         let hold_back = |from: &mut Moment| {

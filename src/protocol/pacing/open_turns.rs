@@ -1,9 +1,9 @@
 //! Keeps clients with a high latency to DynamoDB from starving on a contended lock.
 //!
-//! A free lock goes to the client whose claim arrives first, so busy nearby clients would always beat a distant one. They
-//! can't see that client, because waiters write nothing. And if only one of them waited, another would win. So every sixth
-//! acquisition is an *open turn*, at which all frequent winners delay their claims. They recognise it by the record alone.
-//! If nobody uses the open turns, they become so rare that they cost about 3 % of the time.
+//! A free lock goes to the client whose claim arrives first, so busy nearby clients would always beat a distant one.
+//! They can't see that client, because waiters write nothing. And if only one of them waited, another would win. So
+//! every sixth acquisition is an *open turn*, at which all frequent winners delay their claims. They recognise it by
+//! the record alone. If nobody uses the open turns, they become so rare that they cost about 3 % of the time.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ const OPEN_EVERY: u64 = 6;
 /// A client waits at open turns if it has won at least this many of the last 64 acquisitions, not counting open turns.
 /// With that many wins it is not starving itself.
 const MIN_WINS: u32 = 4;
-/// The length of an open turn, in round trips of the waiting client. A client with four times the latency needs eight of
-/// them for a read and a claim.
+/// The length of an open turn, in round trips of the waiting client. A client with four times the latency needs eight
+/// of them for a read and a claim.
 const ROUND_TRIPS: u32 = 9;
-/// After this many consecutive unused open turns, the distant client is assumed to be gone. It may well miss a single one.
+/// After this many consecutive unused open turns, the distant client is assumed to be gone. It may well miss a single
+/// one.
 const UNUSED_IN_A_ROW: u8 = 4;
 /// While nobody uses the open turns, the time between two of them is this multiple of their length.
 const COOLDOWN_FACTOR: u32 = 32;
@@ -27,7 +28,8 @@ const COOLDOWN_FACTOR: u32 = 32;
 pub(super) struct OpenTurns {
     /// One bit for each of the last 64 acquisitions. It is set if this client won, unless that was an open turn.
     wins: u64,
-    /// The lock's next fencing token when `wins` was last shifted. The difference gives the number of acquisitions since.
+    /// The lock's next fencing token when `wins` was last shifted. The difference gives the number of acquisitions
+    /// since.
     counted_token: u64,
     /// Whether the acquisition after the latest release is an open turn.
     is_open: bool,
@@ -54,7 +56,8 @@ impl OpenTurns {
     pub(super) fn won(&mut self, known: &Observation, length: Duration, now: Moment) -> bool {
         self.count_turn(known);
         if self.wins == 0 && self.unused_turns_left == 0 {
-            // This client has only just started winning. A short burst starves nobody, so it ignores open turns at first.
+            // This client has only just started winning. A short burst starves nobody, so it ignores open turns at
+            // first.
             self.not_before = now.after(length.saturating_mul(COOLDOWN_FACTOR));
         }
         self.wins |= u64::from(!self.is_open);
@@ -67,7 +70,8 @@ impl OpenTurns {
         self.holds_back(known.turn_number(), now)
     }
 
-    /// Clears the wins of a client that has turned out to be distant, so that it uses open turns instead of waiting at them.
+    /// Clears the wins of a client that has turned out to be distant, so that it uses open turns instead of waiting at
+    /// them.
     pub(super) fn forget_wins(&mut self) {
         self.wins = 0;
     }
@@ -80,7 +84,8 @@ impl OpenTurns {
         turn_number.is_multiple_of(OPEN_EVERY) && self.wins.count_ones() >= MIN_WINS && now >= self.not_before
     }
 
-    /// Records the end of an open turn at which this client has waited. `is_used` says whether another client took the lock.
+    /// Records the end of an open turn at which this client has waited. `is_used` says whether another client took the
+    /// lock.
     pub(super) fn held_back(&mut self, is_used: bool, length: Duration, now: Moment) {
         self.unused_turns_left = if is_used { UNUSED_IN_A_ROW } else { self.unused_turns_left.saturating_sub(1) };
         if self.unused_turns_left == 0 {

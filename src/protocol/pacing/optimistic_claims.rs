@@ -2,8 +2,8 @@
 //!
 //! This is safe, because the client would send the same conditional write after a stale read that found no record.
 
-/// Reads are skipped once this many keys in a row had no record. A wrong guess wastes a write, which costs as much as ten
-/// reads, so guessing pays only if at least nine keys in ten are new.
+/// Reads are skipped once this many keys in a row had no record. A wrong guess wastes a write, which costs as much as
+/// ten reads, so guessing pays only if at least nine keys in ten are new.
 const NEW_IN_A_ROW: u32 = 32;
 
 /// Tracks whether the keys that a client uses for the first time tend to have no record, as with one lock per order ID.

@@ -20,13 +20,14 @@ const BURST: u32 = 8;
 const URGENT_LEAD: Duration = Duration::from_millis(50);
 /// The shortest pause between urgent reads, while a holder that has announced its release drains.
 const URGENT_PAUSE: Duration = Duration::from_millis(15);
-/// While the holder drains, the pause between reads is the drain time so far divided by this. Long drains thus cost few reads.
+/// While the holder drains, the pause between reads is the drain time so far divided by this. Long drains thus cost few
+/// reads.
 const DRAIN_DIVISOR: u32 = 10;
 /// Maximum extra reads while the announced release time is uncertain.
 const URGENT_READS: u32 = 32;
 
-/// If a heartbeat is this late, the holder's machine has probably crashed and no release will come. Followers then ignore
-/// the holder's request for faster polling.
+/// If a heartbeat is this late, the holder's machine has probably crashed and no release will come. Followers then
+/// ignore the holder's request for faster polling.
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// All followers of a holder with this heartbeat read the record at least once within this time.
@@ -38,12 +39,12 @@ pub(crate) fn all_poll_within(poll: Duration, heartbeat: Duration) -> Duration {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct PollSchedule {
     poll: Duration,
-    /// `None` where the record is polled at a fixed period.
+    /// `None` if the follower polls at a fixed period, instead of following the holder's heartbeats.
     read_budget: Option<ReadBudget>,
     schedule: Option<RenewalSchedule>,
     release: Option<AnnouncedRelease>,
-    /// Whether the next read is an extra one, for a contended lock or an announced release. Such reads have their own limits,
-    /// and are not charged to `read_budget`.
+    /// Whether the next read is an extra one, for a contended lock or an announced release. Such reads have their own
+    /// limits, and are not charged to `read_budget`.
     urgent: bool,
 }
 
@@ -59,7 +60,8 @@ struct ReadBudget {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct AnnouncedRelease {
     by: Moment,
-    /// How much earlier than `by` the release may come. The follower only knows that it was announced between two reads.
+    /// How much earlier than `by` the release may come. The follower only knows that it was announced between two
+    /// reads.
     uncertainty: Duration,
 }
 
@@ -88,8 +90,8 @@ impl PollSchedule {
 
     /// Records an answered read, and returns when to read next.
     ///
-    /// If a client of this crate holds the lease, `held` has the record, and when its version was first seen. `is_new` says
-    /// whether this read is the first to show that version.
+    /// If a client of this crate holds the lease, `held` has the record, and when its version was first seen. `is_new`
+    /// says whether this read is the first to show that version.
     pub(crate) fn polled(
         &mut self,
         sent: SentAt,
@@ -109,8 +111,8 @@ impl PollSchedule {
             self.schedule = schedule_key.map(|(token, heartbeat)| RenewalSchedule::new(token, heartbeat, self.poll));
         }
 
-        // A new version was written after the previous read, and a known schedule narrows that down. The first read gives
-        // no such bound.
+        // A new version was written after the previous read, and a known schedule narrows that down. The first read
+        // gives no such bound.
         let written_after = match &self.schedule {
             Some(schedule) => schedule.last_renewal_after(previous_sent, sent),
             None => previous_sent,
@@ -154,8 +156,8 @@ impl PollSchedule {
         next.min(urgent)
     }
 
-    /// When to reread a record that has been free since `since`, while this candidate lets others claim first. Another candidate
-    /// usually claims immediately, so the first read comes soon, and the pauses then double.
+    /// When to reread a record that has been free since `since`, while this candidate lets others claim first. Another
+    /// candidate usually claims immediately, so the first read comes soon, and the pauses then double.
     pub(crate) fn free(&self, since: Moment, now: Moment) -> Moment {
         if self.read_budget.is_some() { now.after(now.since(since).max(Plan::MIN_POLL)) } else { Moment::NEVER }
     }
@@ -202,7 +204,8 @@ impl AnnouncedRelease {
         plan.ending.map(|ending| Self { by: by.after(ending), uncertainty })
     }
 
-    /// The earlier of two estimates. Heartbeats during the drain repeat the announcement, which must not postpone the estimate.
+    /// The earlier of two estimates. Heartbeats during the drain repeat the announcement, which must not postpone the
+    /// estimate.
     fn earlier_of(self, other: Self) -> Self {
         if other.by < self.by { other } else { self }
     }

@@ -3,13 +3,14 @@
 //! Only one of them, the *head*, reads and claims. The queue grants nothing: each caller gets the lock by its own claim
 //! in the store.
 //!
-//! The order is normally FIFO. Under overload, however, the oldest caller is always about to time out, and would be gone
-//! before its request is answered. The queue then switches to LIFO. A caller may drop its future at any time, so the queue
-//! estimates timeouts from the callers that have given up. A caller that has waited longer than those keeps its place.
+//! The order is normally FIFO. Under overload, however, the oldest caller is always about to time out, and would be
+//! gone before its request is answered. The queue then switches to LIFO. A caller may drop its future at any time, so
+//! the queue estimates timeouts from the callers that have given up. A caller that has waited longer than those keeps
+//! its place.
 //!
 //! The head also changes in two cases in which a free lock would stay unused. A head that is busy claiming another lock
-//! *steps aside*. And a head that has not noticed a release, or is yielding to other clients, makes way for a new caller
-//! with a short timeout, because `try_acquire` would have given that caller the lock.
+//! *steps aside*. And a head that has not noticed a release, or is yielding to other clients, makes way for a new
+//! caller with a short timeout, because `try_acquire` would have given that caller the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,10 +59,11 @@ pub(crate) struct Queue<F>(
 struct Waiters<F> {
     all: BTreeMap<Ticket, QueueEntry>,
     head: Ticket,
-    /// Whether the head was promoted because its deadline is near. If so, overload does not replace it until its request ends.
+    /// Whether the head was promoted because its deadline is near. If so, overload does not replace it until its
+    /// request ends.
     is_head_urgent: bool,
-    /// The waiters to wake after the head's next request. All others sleep until they become the head, so a long queue costs
-    /// no CPU time.
+    /// The waiters to wake after the head's next request. All others sleep until they become the head, so a long queue
+    /// costs no CPU time.
     listening: BTreeSet<Ticket>,
     last_outcome: Option<RequestOutcome<F>>,
     gave_up: u8,
@@ -142,8 +144,8 @@ impl<F> Queue<F> {
         self.0.as_ref().is_some_and(|waiters| waiters.head == ticket)
     }
 
-    /// Called before the head sends a request. In an overloaded queue, replaces a head that is likely to give up soon. Returns
-    /// whether the head has changed.
+    /// Called before the head sends a request. In an overloaded queue, replaces a head that is likely to give up soon.
+    /// Returns whether the head has changed.
     pub(crate) fn replace_head(&mut self, tickets: &mut Tickets, now: Moment) -> bool {
         let Some(waiters) = &mut self.0 else { return false };
         if waiters.gave_up < OVERLOADED_AFTER || waiters.is_head_urgent {
@@ -182,7 +184,8 @@ impl<F> Queue<F> {
         true
     }
 
-    /// Marks a waiter as available again, at its old position. It becomes the head only if the current head has stepped aside.
+    /// Marks a waiter as available again, at its old position. It becomes the head only if the current head has stepped
+    /// aside.
     pub(crate) fn come_back(&mut self, ticket: Ticket) {
         let Some(waiters) = &mut self.0 else { return };
         if let Some(entry) = waiters.all.get_mut(&ticket) {

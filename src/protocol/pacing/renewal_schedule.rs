@@ -1,7 +1,7 @@
 //! Learns from a follower's reads when the holder renews its lease, so that the follower can read just afterwards.
 //!
-//! A renewal lies between the last read that showed the old version and the first that showed the new one. The next renewal
-//! is expected one heartbeat later, and further reads within that interval narrow it down.
+//! A renewal lies between the last read that showed the old version and the first that showed the new one. The next
+//! renewal is expected one heartbeat later, and further reads within that interval narrow it down.
 //!
 //! If the rates of the two clocks differ by more than 0.1 %, the follower reads more often than the cost model says, up
 //! to once per poll period.
@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use crate::protocol::types::Moment;
 
-/// The first pause after a read that did not find the expected renewal. It grows fourfold up to the poll period, because
-/// all followers of a crashed holder retry at the same time.
+/// The first pause after a read that did not find the expected renewal. It grows fourfold up to the poll period,
+/// because all followers of a crashed holder retry at the same time.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
-/// The time of a renewal counts as found when it is known to within this time and a round trip. Otherwise it is
-/// searched for in steps of this length.
+/// The search for a renewal's time ends when that time is known to within this margin plus a round trip. Until then,
+/// reads are at least this far apart.
 const ACCURACY: Duration = Duration::from_millis(80);
-/// The maximum number of reads in the search for one renewal. A wide interval is searched in coarser steps, and refined at
-/// the next renewal.
+/// The maximum number of reads in the search for one renewal. A wide interval is searched in coarser steps, and refined
+/// at the next renewal.
 const SEARCH_READS: u32 = 8;
-/// With each heartbeat the read is moved earlier by at least this much, so that it can't lag behind the renewals unnoticed.
-/// Eventually a read comes before the renewal, which costs one extra read and reveals the exact time again.
+/// With each heartbeat the read is moved earlier by at least this much, so that it can't lag behind the renewals
+/// unnoticed. Eventually a read comes before the renewal, which costs one extra read and reveals the exact time again.
 const MIN_STEP: Duration = Duration::from_millis(2);
-/// If this many renewals in a row had already happened at the first read, the clocks drift or the schedule has moved. The
-/// read is then moved earlier in growing steps, until it comes before the renewal.
+/// If this many renewals in a row had already happened at the first read, the clocks drift or the schedule has moved.
+/// The read is then moved earlier in growing steps, until it comes before the renewal.
 const DRIFT_AFTER: u32 = 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -54,13 +54,14 @@ impl RenewalSchedule {
         Self { token, heartbeat, poll, next: None, early_reads: 0, first_read_hits: 0 }
     }
 
-    /// The fencing token and heartbeat period for which this schedule was learnt. If either changes, the schedule is invalid.
+    /// The fencing token and heartbeat period for which this schedule was learnt. If either changes, the schedule is
+    /// invalid.
     pub(super) fn key(&self) -> (Option<u64>, Duration) {
         (self.token, self.heartbeat)
     }
 
-    /// The earliest time at which a newly seen version can have been written, assuming that it was on schedule. `sent` is the
-    /// send time of the read that found the version, and `last` that of the read before.
+    /// The earliest time at which a newly seen version can have been written, assuming that it was on schedule. `sent`
+    /// is the send time of the read that found the version, and `last` that of the read before.
     pub(super) fn last_renewal_after(&self, last: Option<Moment>, sent: Moment) -> Option<Moment> {
         last.max(self.next.map(|next| next.after).filter(|after| *after <= sent))
     }
@@ -84,8 +85,8 @@ impl RenewalSchedule {
         }
     }
 
-    /// Returns when to retry after a read that did not find the expected renewal, with exponential backoff. Returns `None` if
-    /// no schedule is known yet.
+    /// Returns when to retry after a read that did not find the expected renewal, with exponential backoff. Returns
+    /// `None` if no schedule is known yet.
     pub(super) fn read_again(&mut self, now: Moment) -> Option<Moment> {
         self.next?;
         let pause = FIRST_RETRY.saturating_mul(1 << (2 * self.early_reads.min(10)));
@@ -93,8 +94,8 @@ impl RenewalSchedule {
         Some(now.after(pause.min(self.poll)))
     }
 
-    /// Predicts the next renewal from one that happened between `after` and `sent`. Returns `None` if that interval is so wide
-    /// that it may contain several renewals.
+    /// Predicts the next renewal from one that happened between `after` and `sent`. Returns `None` if that interval is
+    /// so wide that it may contain several renewals.
     fn renewed(&mut self, after: Moment, sent: Moment, now: Moment) -> Option<ExpectedRenewal> {
         let is_first_read = self.early_reads == 0;
         // A read that this process sent late must not move the schedule.

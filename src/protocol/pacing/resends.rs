@@ -1,8 +1,8 @@
 //! Hedged requests: decides when a request without a response is sent again (R11).
 //!
-//! The first attempt is not cancelled. Resends run concurrently with it, and the first response wins. So a slow response
-//! still counts, and a lost request costs only one pause. If the store is consistently slow, resends only add load. They
-//! then wait until the response is overdue, unless that would be too late to renew a lease.
+//! The first attempt is not cancelled. Resends run concurrently with it, and the first response wins. So a slow
+//! response still counts, and a lost request costs only one pause. If the store is consistently slow, resends only add
+//! load. They then wait until the response is overdue, unless that would be too late to renew a lease.
 
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ pub(crate) struct ResendSchedule {
 impl ResendSchedule {
     /// Plans the resends. A fast store's response is overdue after `period`. `lease_ends` matters only for a heartbeat.
     ///
-    /// For example, with a period of 0.8 s, a store that always takes 3 s, and 5.5 s left of the lease: a read is sent again
-    /// after 3.75 s. For a heartbeat that would be too late, so it is also sent again after 2.4 s.
+    /// For example, with a period of 0.8 s, a store that always takes 3 s, and 5.5 s left of the lease: a read is sent
+    /// again after 3.75 s. For a heartbeat that would be too late, so it is also sent again after 2.4 s.
     pub(crate) fn new(
         urgency: Urgency,
         sent: Moment,
@@ -97,11 +97,13 @@ impl ResendSchedule {
             return Self { extra, ..when_overdue };
         }
 
-        // Only the resend at `last_chance` can now make up for a lost first attempt. On a lossy network, add an earlier one.
+        // Only the resend at `last_chance` can now make up for a lost first attempt. On a lossy network, add an earlier
+        // one.
         if sent < latencies.lossy_until {
             extra[0] = sent.after(last_chance / 2);
         }
-        // Still later resends help only if the store becomes fast again, which is most likely just before the lease ends.
+        // Still later resends help only if the store becomes fast again, which is most likely just before the lease
+        // ends.
         let just_before_end = left.saturating_sub(period / 16).max(usual.saturating_add(left) / 2);
         Self { extra, next: sent.after(just_before_end.max(period)), ..after_period }
     }
@@ -113,7 +115,8 @@ impl ResendSchedule {
 
     /// Schedules the next resend, after the due one was sent, or was skipped for lack of a socket.
     ///
-    /// A heartbeat is resent more often towards the end of its lease, so that one attempt goes out soon after an outage ends.
+    /// A heartbeat is resent more often towards the end of its lease, so that one attempt goes out soon after an outage
+    /// ends.
     pub(crate) fn advance(&mut self, now: Moment) {
         for at in &mut self.extra {
             if *at <= now {

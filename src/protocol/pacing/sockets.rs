@@ -1,8 +1,8 @@
 //! Limits how many requests a client has in flight, and decides which go first (R11).
 //!
-//! Each attempt occupies a socket until its response arrives, so a slow store could exhaust the process's sockets. At the
-//! limit, elections and the slots of shards go before locks, and otherwise the lease that expires first goes first. A
-//! resend never takes the socket of a first attempt.
+//! Each attempt occupies a socket until its response arrives, so a slow store could exhaust the process's sockets. At
+//! the limit, elections and the slots of shards go before locks, and otherwise the lease that expires first goes first.
+//! A resend never takes the socket of a first attempt.
 //!
 //! This only delays requests and drops them, as the network may. So it cannot harm safety.
 
@@ -34,7 +34,8 @@ impl SocketLimits {
     pub(crate) const OTHERS: Self = Self { locks: 256, first_attempts: 288, resends: 256, all: 320 };
 }
 
-/// Leaders may exceed the limit on first attempts by this many, so that a few elections need not displace any lock's request.
+/// Leaders may exceed the limit on first attempts by this many, so that a few elections need not displace any lock's
+/// request.
 const LEADERS_RESERVE: usize = 8;
 
 /// Identifies one attempt. Within a rank, attempts sort by the end of their lease, so the most urgent comes first.
@@ -146,7 +147,8 @@ impl Sockets {
     /// If all sockets are waiting, the client can't tell a slow store from lost requests. A few resends per second then
     /// replace older ones as probes. More probes would waste CPU time on new connections.
     pub(crate) fn request_further(&mut self, first: Socket, now: Moment) -> Option<Socket> {
-        // Waiting first attempts go before resends. They may fit now, if an attempt in flight has come to count as lost.
+        // Waiting first attempts go before resends. They may fit now, if an attempt in flight has come to count as
+        // lost.
         self.admit_waiting(now);
 
         let in_flight = self.first_attempts.len() + self.resends.len();
@@ -258,8 +260,8 @@ impl Sockets {
         all.min_by_key(|(socket, sent)| (socket.rank == Rank::Leader, *sent))
     }
 
-    /// Whether the attempt that was sent at `sent` is probably lost: a later attempt has been answered, and this one has
-    /// taken longer than any recent response.
+    /// Whether the attempt that was sent at `sent` is probably lost: a later attempt has been answered, and this one
+    /// has taken longer than any recent response.
     fn is_lost(&self, sent: Moment, now: Moment) -> bool {
         sent < self.latest_answered_send && now.since(sent) > self.max_latency.limit().max(self.period)
     }
@@ -276,7 +278,8 @@ impl Sockets {
 
     /// The waiting request that gets a socket now, if any does. It may displace an attempt in flight for that.
     ///
-    /// For example, if responses take 2 s, a lock with 3 s left goes before one with 1 s left, and a leader before both.
+    /// For example, if responses take 2 s, a lock with 3 s left goes before one with 1 s left, and a leader before
+    /// both.
     fn next_to_open(&mut self, now: Moment) -> Option<Socket> {
         // Skip leases that will expire before a response can arrive. Serving them would make the next leases late too.
         let earliest_response = now.after(self.delays.shortest());
@@ -291,7 +294,7 @@ impl Sockets {
         // A leader goes first, because a whole process depends on it. Between locks, the end of the lease decides.
         let is_lock_first = lock.map(Socket::lease_ends) <= second_write.map(Socket::lease_ends);
         let in_order = if is_lock_first { [leader, lock, second_write] } else { [leader, second_write, lock] };
-        // The ranks have different limits, so a later one may find room where an earlier one does not.
+        // The ranks have different limits, so a less urgent request may fit although a more urgent one does not.
         in_order.into_iter().flatten().find(|socket| self.try_make_room(socket.rank, now))
     }
 
@@ -303,8 +306,8 @@ impl Sockets {
         })
     }
 
-    /// Returns whether a first attempt of this rank can be sent, after displacing a lost or hopelessly late attempt if necessary.
-    /// If the store is slow, a leader may also displace the most recently sent attempt of a lock.
+    /// Returns whether a first attempt of this rank can be sent, after displacing a lost or hopelessly late attempt if
+    /// necessary. If the store is slow, a leader may also displace the most recently sent attempt of a lock.
     fn try_make_room(&mut self, rank: Rank, now: Moment) -> bool {
         if self.has_room(rank) {
             return true;

@@ -1,8 +1,8 @@
 //! Guesses from a single read whether a holder is alive, using the timestamp in the record's version.
 //!
 //! Versions are UUIDv7, which begin with the wall clock of their writer. Comparing that with the reader's wall clock is
-//! only a guess, because either clock may be wrong. So the result never permits a takeover, and never shortens the wait for
-//! one (R2). It only decides whether a caller keeps watching the record.
+//! only a guess, because either clock may be wrong. So the result never permits a takeover, and never shortens the wait
+//! for one (R2). It only decides whether a caller keeps watching the record.
 //!
 //! - If a live holder looks dead, the caller waits needlessly for the next heartbeat.
 //! - If a dead holder looks alive, the caller is told that the lock is held. That lasts for at most two leases.
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::protocol::types::{ObservedRecord, Writer};
 
-/// The wall clock in the version of a record, as the time since 1970. `None` for a version without one, such as the random
-/// UUID of an older release.
+/// The wall clock in the version of a record, as the time since 1970. `None` for a version without one, such as the
+/// random UUID of an older release.
 pub(crate) fn written_at(record: &ObservedRecord) -> Option<Duration> {
     let text = record.version.as_str();
     let is_uuid_v7 = text.len() == 36 && text.get(13..15) == Some("-7");

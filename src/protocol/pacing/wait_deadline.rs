@@ -1,8 +1,8 @@
 //! Decides when the caller of a [`Campaign`](crate::protocol::Campaign) stops waiting.
 //!
-//! To take over from a dead holder, a client must see the record unchanged for a whole lease. A new client with a shorter
-//! timeout could never do that (R12). So a caller can ask to extend its wait while the holder sends no heartbeat. Only the
-//! caller's deadline moves: the rule for the takeover stays the same (R2).
+//! To take over from a dead holder, a client must see the record unchanged for a whole lease. A new client with a
+//! shorter timeout could never do that (R12). So a caller can ask to extend its wait while the holder sends no
+//! heartbeat. Only the caller's deadline moves: the rule for the takeover stays the same (R2).
 
 use std::time::Duration;
 
@@ -109,13 +109,14 @@ impl WaitDeadline {
         }
     }
 
-    /// Whether this caller is watching for the holder's heartbeats, and so needs the results of other callers' reads too.
+    /// Whether this caller is watching for the holder's heartbeats, and so needs the results of other callers' reads
+    /// too.
     pub(crate) fn watches(&self) -> bool {
         self.extension != WaitExtension::Off
     }
 
-    /// Extends the deadline while the holder is silent, and restores it when the holder writes. Returns `true` if the caller
-    /// should give up, because the holder seems alive and the original deadline has passed.
+    /// Extends the deadline while the holder is silent, and restores it when the holder writes. Returns `true` if the
+    /// caller should give up, because the holder seems alive and the original deadline has passed.
     ///
     /// `is_current` says whether `known` was read during this wait. `wall` is the wall clock, as the time since 1970.
     pub(crate) fn watch(
@@ -133,8 +134,8 @@ impl WaitDeadline {
             return false;
         };
 
-        // A release also shows that the holder was alive. A caller whose deadline has passed then gives up although the lock
-        // is free, so that it does not repeat the work that the holder has just finished.
+        // A release also shows that the holder was alive. A caller whose deadline has passed then gives up although the
+        // lock is free, so that it does not repeat the work that the holder has just finished.
         let Some((_, expires)) = known.expiring().filter(|(latest, _)| *latest == version) else {
             self.end = Some(original_end);
             self.extension = WaitExtension::Off;
@@ -142,12 +143,14 @@ impl WaitDeadline {
         };
 
         if self.takeover == Takeover::IfStale {
-            // Check the timestamp only at the deadline, because a holder that has just died looks alive for another lease.
+            // Check the timestamp only at the deadline, because a holder that has just died looks alive for another
+            // lease.
             if now < original_end {
                 return false;
             }
             if !is_current {
-                // Reads are failing, so heartbeats could not be seen. Let the caller get the error at its original deadline.
+                // Reads are failing, so heartbeats could not be seen. Let the caller get the error at its original
+                // deadline.
                 self.extension = WaitExtension::Off;
                 return false;
             }
@@ -163,15 +166,16 @@ impl WaitDeadline {
         false
     }
 
-    /// Starts watching the holder after the first read. No extension is needed if the lock is free, or if the caller waits for
-    /// ever anyway.
+    /// Starts watching the holder after the first read. No extension is needed if the lock is free, or if the caller
+    /// waits for ever anyway.
     fn begin_watch(&mut self, known: &Observation, validity: Duration, now: Moment) {
         self.extension = WaitExtension::Off;
         let original_end = if self.is_try() { Some(now) } else { self.end };
         let Some(original_end) = original_end else { return };
         let Some((version, expires)) = known.expiring() else { return };
 
-        // After the lease expires, allow `validity` for the claim. A later response would grant a lease that is already over.
+        // After the lease expires, allow `validity` for the claim. A later response would grant a lease that is already
+        // over.
         let extended_end = original_end.max(expires.max(now).after(validity));
         self.retry = None;
         self.end = Some(original_end);

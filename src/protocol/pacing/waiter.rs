@@ -1,8 +1,8 @@
 //! One caller that waits for a lock, competing both with other callers of its client and with other clients.
 //!
-//! The caller's campaign asks its [`Waiter`] whether it may send a request, and reports the outcome of each request. The
-//! waiter passes that on to the [queue](super::queue) and to [`Contention`](super::Contention). `try_acquire`, elections
-//! and the slots of shards do not use a waiter.
+//! The caller's campaign asks its [`Waiter`] whether it may send a request, and reports the outcome of each request.
+//! The waiter passes that on to the [queue](super::queue) and to [`Contention`](super::Contention). `try_acquire`,
+//! elections and the slots of shards do not use a waiter.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::protocol::types::{HolderTiming, Moment};
 pub(crate) struct Waiter {
     ticket: Ticket,
     arrived: Moment,
-    /// Whether this waiter's latest read was an unscheduled [fresh read](super::FreshReads) on behalf of a later caller.
+    /// Whether this waiter's latest read was an unscheduled [fresh read](super::FreshReads) on behalf of a later
+    /// caller.
     has_read_for_other: bool,
     /// Whether the caller had to wait, because the lock was not available immediately.
     has_waited: bool,
@@ -60,18 +61,19 @@ impl Waiter {
         client.was_held_since(self.arrived)
     }
 
-    /// Called when the head has no request due. Returns whether it should read anyway, because a later caller needs a fresh read.
+    /// Called when the head has no request due. Returns whether it should read anyway, because a later caller needs a
+    /// fresh read.
     pub(crate) fn reads_for_other<E>(&mut self, client: &Client<'_, E>) -> bool {
         self.has_read_for_other = client.key.fresh_reads.is_due();
         self.has_read_for_other
     }
 
-    /// Called when the head, whose deadline is `end`, finds the lock free. Returns whether it has made way for a new caller
-    /// that would time out in the queue.
+    /// Called when the head, whose deadline is `end`, finds the lock free. Returns whether it has made way for a new
+    /// caller that would time out in the queue.
     ///
-    /// A short wait should get any lock that `try_acquire` would get. That applies if the head found the lock free only by
-    /// reading for the new caller, or if the head would yield to other clients for longer than the new caller can. The new
-    /// caller goes first only if its deadline is earlier than the head's, and at most [`MOST_PAUSE`] away.
+    /// A short wait should get any lock that `try_acquire` would get. That applies if the head found the lock free only
+    /// by reading for the new caller, or if the head would yield to other clients for longer than the new caller can.
+    /// The new caller goes first only if its deadline is earlier than the head's, and at most [`MOST_PAUSE`] away.
     pub(crate) fn yields_free_lock<E>(&mut self, end: Moment, client: &mut Client<'_, E>) -> bool {
         let has_read_for_other = std::mem::take(&mut self.has_read_for_other);
         let KnownKey { queue, fresh_reads, contention, .. } = client.key;
@@ -94,8 +96,8 @@ impl Waiter {
         goes_first
     }
 
-    /// Called when the head finds the lock free, but its caller is busy claiming another lock. Returns whether another waiter
-    /// has become the head.
+    /// Called when the head finds the lock free, but its caller is busy claiming another lock. Returns whether another
+    /// waiter has become the head.
     pub(crate) fn steps_aside<E>(&self, client: &mut Client<'_, E>) -> bool {
         client.key.queue.step_aside(&mut client.all_keys.tickets)
     }
@@ -105,7 +107,8 @@ impl Waiter {
         client.key.queue.come_back(self.ticket);
     }
 
-    /// Leaves the queue. If no caller is left, a lock that was about to be passed on to the next caller is released instead.
+    /// Leaves the queue. If no caller is left, a lock that was about to be passed on to the next caller is released
+    /// instead.
     pub(crate) fn leave<E>(self, client: &mut Client<'_, E>) {
         client.key.queue.leave(self.ticket, self.is_served, &mut client.all_keys.tickets, client.now);
         if client.key.queue.is_empty() {
@@ -134,8 +137,8 @@ impl Waiter {
 
     /// Returns this waiter's position in the queue. `period` is the caller's time between two reads.
     ///
-    /// With `wants_outcomes`, a waiter behind the head is woken after the head's next request, because the response may end
-    /// its own wait too. Otherwise it sleeps until it becomes the head.
+    /// With `wants_outcomes`, a waiter behind the head is woken after the head's next request, because the response may
+    /// end its own wait too. Otherwise it sleeps until it becomes the head.
     pub(crate) fn position<E>(
         &self,
         period: Duration,
@@ -156,14 +159,15 @@ impl Waiter {
         }
         let Some(held_since) = client.held_since else { return QueuePosition::Head };
 
-        // This client holds the lock, and its release will wake this waiter, so a short hold needs no polling. Polling resumes
-        // after one period, because the holder may also lose its lease.
+        // This client holds the lock, and its release will wake this waiter, so a short hold needs no polling. Polling
+        // resumes after one period, because the holder may also lose its lease.
         let reads_from = held_since.after(period);
         if client.now >= reads_from {
             return QueuePosition::Head;
         }
 
-        // Report the holder's successful claim in place of a read, so that the queued callers know that the store works.
+        // Report the holder's successful claim in place of a read, so that the queued callers know that the store
+        // works.
         let is_reported = matches!(queue.last_outcome(), Some(RequestOutcome::Answered(at)) if *at >= held_since);
         if !is_reported {
             queue.report(RequestOutcome::Answered(held_since), &mut client.all_keys.tickets);
@@ -189,8 +193,8 @@ impl Waiter {
         self.releases_over = client.key.releases.over;
     }
 
-    /// Records a response that shows the lock free or held by another client, and returns when to read it next. `choices` is
-    /// the number of locks of which the caller wants any one.
+    /// Records a response that shows the lock free or held by another client, and returns when to read it next.
+    /// `choices` is the number of locks of which the caller wants any one.
     pub(crate) fn observed<E>(&mut self, poll: Duration, choices: u8, client: &mut Client<'_, E>) -> Moment {
         let KnownKey { observation, contention, .. } = client.key;
         let is_held = observation.held_until().is_some_and(|until| until > client.now);

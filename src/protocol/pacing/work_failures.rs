@@ -1,8 +1,8 @@
 //! The backoff of a candidate whose work keeps failing, and how it helps other candidates to take over quickly.
 //!
-//! Followers read once per heartbeat, so on average they notice an unannounced release half a heartbeat late. If the work
-//! fails every five seconds, that wastes a third of the time. So after a failure, the candidate's next term asks followers
-//! to poll faster. The candidate then also has to wait less long for them to take over.
+//! Followers read once per heartbeat, so on average they notice an unannounced release half a heartbeat late. If the
+//! work fails every five seconds, that wastes a third of the time. So after a failure, the candidate's next term asks
+//! followers to poll faster. The candidate then also has to wait less long for them to take over.
 //!
 //! If that term turns out to be healthy, the request expires after about 500 reads per follower.
 
@@ -15,8 +15,8 @@ use crate::protocol::types::PollRequest;
 const MAX_PAUSE_POLLS: u32 = 64;
 /// After a failure, followers are asked to read this many times per poll period.
 const READS_PER_POLL: u32 = 4;
-/// For how many poll periods followers are asked to read faster. If a term lasts longer, noticing its end late wastes at
-/// most 2 % of its length.
+/// For how many poll periods followers are asked to read faster. If a term lasts longer, noticing its end late wastes
+/// at most 2 % of its length.
 const FAST_POLLING_POLLS: u32 = 128;
 
 /// The backoff state after consecutive terms whose work has failed. The default value means no failure.
@@ -33,13 +33,15 @@ impl WorkFailures {
     pub(crate) fn after_failure(self, ran: Duration, poll: Duration) -> Self {
         let backoff = Backoff { first: poll, longest: poll.saturating_mul(MAX_PAUSE_POLLS) };
         Self {
-            // If the work fails immediately, even the first backoff is two poll periods, so that another replica can claim.
+            // If the work fails immediately, even the first backoff is two poll periods, so that another replica can
+            // claim.
             pause: backoff.after_work(self.pause.max(poll), ran),
             ended_during_fast_polling: self.poll_request(poll, None).is_some_and(|request| ran < request.lasting),
         }
     }
 
-    /// The poll period that the next term asks its followers to use. `usual` is the period that the user has configured.
+    /// The poll period that the next term asks its followers to use. `usual` is the period that the user has
+    /// configured.
     pub(crate) fn poll_request(self, poll: Duration, usual: Option<Duration>) -> Option<PollRequest> {
         let every = poll / READS_PER_POLL;
         let is_usual_enough = self.pause.is_zero() || usual.is_some_and(|usual| usual <= every);
@@ -54,8 +56,8 @@ impl WorkFailures {
         self.pause.mul_f64(0.5 + 0.5 * jitter)
     }
 
-    /// How soon followers notice the latest release, if they were polling faster. This allows two of their poll periods,
-    /// because one read may just have missed the release, and the next one takes time.
+    /// How soon followers notice the latest release, if they were polling faster. This allows two of their poll
+    /// periods, because one read may just have missed the release, and the next one takes time.
     pub(crate) fn seen_within(self, poll: Duration) -> Option<Duration> {
         if self.ended_during_fast_polling { Some(poll / READS_PER_POLL * 2) } else { None }
     }

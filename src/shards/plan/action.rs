@@ -54,7 +54,8 @@ impl ExitReason {
     pub(crate) fn pause(self, timing: MemberTiming) -> Duration {
         match self {
             Self::ShutDown | Self::LeaseEnded(_) => Duration::ZERO,
-            // The map no longer shows who runs what, so the other members get time to notice and to stop.
+            // The map may no longer show who runs which shard. Wait a lease, so that the other members notice that and
+            // stop their work.
             Self::Displaced | Self::Regressed => timing.lease,
         }
     }

@@ -26,14 +26,16 @@ struct AssignmentTurn {
 }
 
 impl AssignmentTurn {
-    /// Compares the fractions `(number + 0.5) / total`. Sorting by them spreads each member's turns evenly over the list.
+    /// Compares the fractions `(number + 0.5) / total`. Sorting by them spreads each member's turns evenly over the
+    /// list.
     fn cmp_position(&self, other: &Self) -> Ordering {
         ((2 * self.number + 1) * other.total).cmp(&((2 * other.number + 1) * self.total))
     }
 }
 
 impl Balance {
-    /// Computes the loads and targets. Ties are broken in a fixed order, so the targets stay the same while shards move.
+    /// Computes the loads and targets. Ties are broken in a fixed order, so the targets stay the same while shards
+    /// move.
     pub(crate) fn of(map: &GroupMap) -> Self {
         let members = &map.members;
         let loads = count_per_member(map, |_| true);
@@ -97,8 +99,8 @@ impl Balance {
     /// Assigns unowned shards to the members that are below their targets.
     ///
     /// Numbered shards are assigned in consecutive ranges, which keeps the encoded map small. Named shards are assigned
-    /// round-robin, because names that sort together often have similar traffic. Each round is shuffled, so that a repeating
-    /// pattern such as `a-large, a-small, b-large, b-small` does not put all busy shards on one member.
+    /// round-robin, because names that sort together often have similar traffic. Each round is shuffled, so that a
+    /// repeating pattern such as `a-large, a-small, b-large, b-small` does not put all busy shards on one member.
     pub(super) fn assign(&self, map: &mut GroupMap) {
         let loads = count_per_member(map, |_| true);
         let mut turns = Vec::new();
@@ -125,8 +127,9 @@ impl Balance {
 
     /// Chooses which of a member's shards to give away, so that `keep` remain. `indices` must be sorted.
     ///
-    /// Failing shards go first. Healthy shards follow: the shortest ranges of numbered shards, or evenly spaced names, for
-    /// the reasons given at [`assign`](Self::assign). Quarantined shards go last, because a move restarts the quarantine.
+    /// Failing shards go first. Healthy shards follow: the shortest ranges of numbered shards, or evenly spaced names,
+    /// for the reasons given at [`assign`](Self::assign). Quarantined shards go last, because a move restarts the
+    /// quarantine.
     pub(crate) fn choose(map: &GroupMap, indices: &[usize], keep: usize) -> Vec<usize> {
         let surplus = indices.len().saturating_sub(keep);
         let (mut chosen, others): (Vec<usize>, Vec<usize>) =

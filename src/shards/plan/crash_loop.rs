@@ -32,8 +32,8 @@ fn is_survivor(map: &GroupMap, entry: &MemberEntry) -> bool {
     map.crashes.is_some_and(|crashes| entry.joined < crashes.previous)
 }
 
-/// Whether a member should be kept from taking shards, because it may be a restart of the crashing process. That requires
-/// a survivor to take the shards instead: if all members crash, no single host is the cause.
+/// Whether a member should be kept from taking shards, because it may be a restart of the crashing process. That
+/// requires a survivor to take the shards instead: if all members crash, no single host is the cause.
 pub(super) fn is_on_probation(map: &GroupMap, entry: &MemberEntry) -> bool {
     let can_take_over = |other: &MemberEntry| other.state.receives() && is_survivor(map, other);
     is_crash_loop(map) && !is_survivor(map, entry) && map.members.iter().any(can_take_over)
@@ -93,15 +93,16 @@ fn record_crash(map: &mut GroupMap, crashed: MemberEntry) {
         // A shard caused the crash, so reset the count of generations that would put new members on probation.
         map.crashes = Some(CrashHistory { generations: 1, ..crashes });
     } else {
-        // The crash happened without the shards that are marked as poison, so unmark them. They stay one strike below the
-        // threshold, so that a real poison shard is marked again at its next crash.
+        // The crash happened without the shards that are marked as poison, so unmark them. They stay one strike below
+        // the threshold, so that a real poison shard is marked again at its next crash.
         for history in others.into_iter().filter(|history| history.is_poison()) {
             history.set_strikes(MIN_POISON_STRIKES - 1);
         }
     }
 }
 
-/// Counts a crash against each shard of the crashed member. Returns whether one of these shards is now marked as poison.
+/// Counts a crash against each shard of the crashed member. Returns whether one of these shards is now marked as
+/// poison.
 ///
 /// A poison shard must stand out in two ways. It has at least two more strikes than the member's other shards, which
 /// rules out a bad host. And some shard in the group has less than half as many strikes, which rules out a cause that
@@ -131,8 +132,8 @@ fn add_strikes(orphans: &mut [&mut FailureHistory], others: &[&mut FailureHistor
     is_poison
 }
 
-/// Assigns the shards of members that have just crashed to members that have room and are not on probation. Outside of a
-/// crash loop only the suspected shards are assigned, and the rest is left to normal balancing.
+/// Assigns the shards of members that have just crashed to members that have room and are not on probation. Outside of
+/// a crash loop only the suspected shards are assigned, and the rest is left to normal balancing.
 pub(super) fn assign_orphans(map: &mut GroupMap) {
     // Plan on a copy of the map in which members on probation are capped at their current load.
     let mut capped = map.clone();
@@ -152,9 +153,9 @@ pub(super) fn assign_orphans(map: &mut GroupMap) {
 
 /// Spreads the unowned shards with the most strikes over as many members as possible, from their second crash on.
 ///
-/// Otherwise the replacement of the crashed member would inherit them all, and the poison shard could never be told from
-/// the others. With four members, three more crashes narrow 64 suspects down to one. This search ends at one shard even
-/// if none is poison, so the last suspect is separated from the other shards once more before it is marked.
+/// Otherwise the replacement of the crashed member would inherit them all, and the poison shard could never be told
+/// from the others. With four members, three more crashes narrow 64 suspects down to one. This search ends at one shard
+/// even if none is poison, so the last suspect is separated from the other shards once more before it is marked.
 fn spread_suspects(map: &mut GroupMap, loads: &[usize]) {
     let unowned = map.unowned();
     let strikes = |index: &usize| map.shards[*index].history.strikes;

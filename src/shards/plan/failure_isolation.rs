@@ -10,8 +10,8 @@
 //!
 //! A member sheds shards by lowering the shard limit in its own entry, which members of every release respect.
 //!
-//! Only shards that get nothing done move, so a wrong guess stops no work. It leaves the group unbalanced, and the member
-//! reported as limited, until the next owners have failed too or [`LIMIT_DURATION`] is over.
+//! Only shards that get nothing done move, so a wrong guess stops no work. It leaves the group unbalanced, and the
+//! member reported as limited, until the next owners have failed too or [`LIMIT_DURATION`] is over.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ const MOVE_DELAY_SECS: [u64; FailureHistory::MAX_MOVES as usize + 1] = [10, 60, 
 /// How long a member keeps a lowered limit. The time grows, because whenever a broken member takes shards again, those
 /// shards lose about 20 s of work.
 const LIMIT_DURATION: Backoff = Backoff { first: Duration::from_secs(120), longest: Duration::from_secs(1_920) };
-/// The minimum time before a limit is lowered further. It lets the next owners report whether the shards fail there too.
+/// The minimum time before a limit is lowered further. It lets the next owners report whether the shards fail there
+/// too.
 const LOWER_AGAIN_AFTER: Duration = Duration::from_secs(15);
 
 /// A temporary shard limit, by which a member sheds its failing shards.
@@ -84,12 +85,12 @@ impl FailureIsolation {
         self.limit.as_ref().map(|limit| limit.max).or(self.configured_max)
     }
 
-    /// Called with each map that is read. Decides what this member should write into the map, and whether to lower or lift
-    /// its shard limit.
+    /// Called with each map that is read. Decides what this member should write into the map, and whether to lower or
+    /// lift its shard limit.
     ///
-    /// For example, four of the member's ten shards keep failing, and none fails elsewhere. The member marks the four, and
-    /// 10 s later lowers its limit to six. If three of them fail on their next owners too, the member was not the cause, and
-    /// lifts the limit.
+    /// For example, four of the member's ten shards keep failing, and none fails elsewhere. The member marks the four,
+    /// and 10 s later lowers its limit to six. If three of them fail on their next owners too, the member was not the
+    /// cause, and lifts the limit.
     pub(super) fn review(&mut self, ownership: &Ownership, supervisor: &mut WorkSupervisor, now: Moment) {
         let Some(member) = ownership.member_index() else { return };
         self.review_crashes(ownership.map(), member, now);
@@ -103,7 +104,8 @@ impl FailureIsolation {
         let is_group_outage = failing > 1 && failing * 2 > owned;
         supervisor.update_probing(is_group_outage, now);
 
-        // A review never lifts the limit and lowers it again, because the lifted limit must first take effect in the map.
+        // A review never lifts the limit and lowers it again, because the lifted limit must first take effect in the
+        // map.
         if self.limit.as_ref().is_some_and(|limit| self.should_lift(limit, ownership, member, now)) {
             self.limit = None;
             self.lifted_count = self.lifted_count.saturating_add(1);
@@ -171,7 +173,8 @@ impl FailureIsolation {
             return;
         }
 
-        // While most shards fail, a member that looks healthy may just be idle. Move a single shard first, to test that.
+        // While most shards fail, a member that looks healthy may just be idle. Move a single shard first, to test
+        // that.
         let wanted_moves = if is_group_outage && self.limit.is_none() { 1 } else { marked.len() };
         let moves = wanted_moves.min(spare_capacity_of_healthier(ownership, member));
         if moves == 0 {
@@ -195,7 +198,8 @@ impl FailureIsolation {
         has_updates || ownership.map().members[member].max != self.wanted_max()
     }
 
-    /// Applies the results of the latest review to `next`, the map that is about to be written. No shard changes its owner.
+    /// Applies the results of the latest review to `next`, the map that is about to be written. No shard changes its
+    /// owner.
     pub(super) fn amend(&self, ownership: &Ownership, next: &mut GroupMap) {
         if ownership.member_index().is_none() {
             return;
@@ -208,7 +212,8 @@ impl FailureIsolation {
 
         for (shard, history) in &self.history_updates {
             let Some(index) = next.index(shard) else { continue };
-            // An eviction in the same write may have changed the shard's history. The update then waits for the next review.
+            // An eviction in the same write may have changed the shard's history. The update then waits for the next
+            // review.
             let is_unchanged = next.shards[index].history == ownership.map().history(shard);
             if is_unchanged && ownership.running().contains(shard) {
                 next.shards[index].history = *history;
@@ -221,8 +226,8 @@ impl FailureIsolation {
     }
 }
 
-/// Returns a new failure history for each of this member's shards whose history in the map is out of date. `crash_at` is
-/// when the member learnt of the latest crash.
+/// Returns a new failure history for each of this member's shards whose history in the map is out of date. `crash_at`
+/// is when the member learnt of the latest crash.
 fn history_updates(
     ownership: &Ownership,
     member: usize,
@@ -271,8 +276,8 @@ fn history_updates(
     updates
 }
 
-/// Whether this member has a second shard, or is going to get one. If not, a crash interrupts no other shard, so a poison
-/// shard needs no quarantine (G13).
+/// Whether this member has a second shard, or is going to get one. If not, a crash interrupts no other shard, so a
+/// poison shard needs no quarantine (G13).
 fn would_harm_others(ownership: &Ownership, member: usize) -> bool {
     let members = &ownership.map().members;
     let balance = ownership.balance();

@@ -1,7 +1,7 @@
 //! Tracks a shard's consecutive unproductive runs, and computes the backoff before its next restart (G9).
 //!
-//! A run that saves a new checkpoint has made progress. Where checkpoints give no evidence, a long run counts as progress
-//! instead. If that guess is wrong, a failing shard stays where it is, or a shard that is down anyway moves.
+//! A run that saves a new checkpoint has made progress. Where checkpoints give no evidence, a long run counts as
+//! progress instead. If that guess is wrong, a failing shard stays where it is, or a shard that is down anyway moves.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ const PERSISTENT_AFTER: Duration = Duration::from_secs(5);
 pub(super) enum Progress {
     /// The run has saved no checkpoint, although work in this group normally does.
     None,
-    /// The group uses no checkpoints, or the run has saved an unchanged value. Idle work saves an unchanged value, but so
-    /// does failing work that saves as its last step.
+    /// The group uses no checkpoints, or the run has saved an unchanged value. Idle work saves an unchanged value, but
+    /// so does failing work that saves as its last step.
     Unknown,
     /// The run has saved a new value.
     Made,
@@ -56,8 +56,8 @@ impl FailureStreak {
     pub(super) fn after_failure(earlier: Option<Self>, run_length: Duration, progress: Progress, now: Moment) -> Self {
         let earlier = if progress == Progress::Made { Self::default() } else { earlier.unwrap_or_default() };
 
-        // A long run without a save may only have waited for a timeout. So the next run must be clearly longer to count as
-        // a recovery.
+        // A long run without a save may only have waited for a timeout. So the next run must be clearly longer to count
+        // as a recovery.
         let recovery_length = if progress == Progress::None { HEALTHY_RUN.max(run_length * 2) } else { HEALTHY_RUN };
         let quick_failures = if run_length < QUICK_FAILURE { earlier.quick_failures.saturating_add(1) } else { 1 };
         let pause = RESTART_BACKOFF.after_work(earlier.pause, run_length);
@@ -65,8 +65,8 @@ impl FailureStreak {
         Self { quick_failures, recovery_length, pause, is_reported: true, ..earlier.extended(run_length, now) }
     }
 
-    /// Adds a run that returned `Ok` without saving a checkpoint. Such runs can make the shard move, but they do not increase
-    /// the backoff, and the shard is not reported as failing.
+    /// Adds a run that returned `Ok` without saving a checkpoint. Such runs can make the shard move, but they do not
+    /// increase the backoff, and the shard is not reported as failing.
     pub(super) fn after_empty_run(earlier: Option<Self>, run_length: Duration, now: Moment) -> Self {
         let extended = earlier.unwrap_or_default().extended(run_length, now);
         Self {
@@ -109,7 +109,8 @@ impl FailureStreak {
         }
     }
 
-    /// Updates the streak for work that has been running for `ran` without failing. Returns `None` if that ends the streak.
+    /// Updates the streak for work that has been running for `ran` without failing. Returns `None` if that ends the
+    /// streak.
     pub(super) fn after_running(self, ran: Duration) -> Option<Self> {
         if ran >= self.recovery_length {
             return None;

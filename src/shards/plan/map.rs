@@ -203,8 +203,8 @@ pub(crate) struct GroupMap {
     /// The members, sorted by slot.
     pub(crate) members: Vec<MemberEntry>,
     pub(crate) crashes: Option<CrashHistory>,
-    /// Whether any work in this group has saved a new checkpoint (G9). This tells a member whose work always fails before
-    /// its first save that saves are expected. Older releases may drop the flag.
+    /// Whether any work in this group has saved a new checkpoint (G9). This tells a member whose work always fails
+    /// before its first save that saves are expected. Older releases may drop the flag.
     pub(crate) saves: bool,
     /// The size of the encoded map, which determines how many capacity units a request consumes.
     pub(crate) bytes: usize,
@@ -267,8 +267,8 @@ impl GroupMap {
         self.member_index(slot).map(|member| &self.members[member])
     }
 
-    /// Picks one of the lowest unused slots at random. The number of candidates doubles with each failed attempt, so that
-    /// processes that start together stop colliding.
+    /// Picks one of the lowest unused slots at random. The number of candidates doubles with each failed attempt, so
+    /// that processes that start together stop colliding.
     #[allow(clippy::cast_possible_truncation, reason = "`jitter` is in 0.0..1.0")]
     pub(crate) fn free_slot(&self, attempt: u32, jitter: f64) -> Option<Slot> {
         let max_candidates = 2 << attempt.min(6);
@@ -302,8 +302,8 @@ impl GroupMap {
         }
     }
 
-    /// Deletes removed shards from the map once they have no owner (G7). If a shard were deleted while its work still runs,
-    /// adding its name again could give it a second owner.
+    /// Deletes removed shards from the map once they have no owner (G7). If a shard were deleted while its work still
+    /// runs, adding its name again could give it a second owner.
     pub(crate) fn forget_removed(&mut self) {
         let ShardSet::Named(names) = &mut self.set else { return };
         let is_kept = |shard: &ShardEntry| shard.desired != DesiredState::Removed || shard.owner.is_some();

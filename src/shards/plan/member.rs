@@ -14,8 +14,8 @@ use super::watch_list::WatchList;
 use super::work_supervisor::WorkSupervisor;
 use crate::protocol::{EndReason, Moment, invariant};
 
-/// A member without shards waits until nobody has joined for this many polls before it assigns unowned shards. Otherwise
-/// the first member after a cold start or an outage would take all shards.
+/// A member without shards waits until nobody has joined for this many polls before it assigns unowned shards.
+/// Otherwise the first member after a cold start or an outage would take all shards.
 const SETTLE_POLLS: u32 = 3;
 /// For how many polls a leaving member tries to write the map, before its drain and again after it. Giving up is safe:
 /// once the slot is released, another member evicts this one and frees its shards.
@@ -31,8 +31,8 @@ pub(crate) struct Member {
     rejoin_history: RejoinHistory,
     requests: RequestScheduler,
     watch_list: WatchList,
-    /// The members that joined together with this one, which share the watching of older members (G8). Holds the revision
-    /// at which the first of them joined, and until when they are assumed to be alive.
+    /// The members that joined together with this one, which share the watching of older members (G8). Holds the
+    /// revision at which the first of them joined, and until when they are assumed to be alive.
     cohort: Option<(u64, Moment)>,
     exit: Option<ExitReason>,
 
@@ -51,7 +51,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// `map` was read before the slot was acquired. `min_revision` is the lowest revision that the member writes.
+    /// `map` must have been read before the slot was acquired. `min_revision` is the lowest revision that the member
+    /// writes.
     pub(crate) fn new(
         me: MemberEntry,
         map: Arc<GroupMap>,
@@ -78,7 +79,7 @@ impl Member {
         }
     }
 
-    /// What the next membership of this process must know.
+    /// Returns the history that this process needs in order to rejoin, given that this membership ends `now`.
     pub(crate) fn rejoin_history(&self, now: Moment) -> RejoinHistory {
         self.rejoin_history.clone().after(&self.ownership, now)
     }
@@ -152,8 +153,8 @@ impl Member {
         }
         self.urgent_until = now.after(timing.drain).after(timing.lease);
 
-        // G6: a leaving or drained member works for one more poll period. By then the next owners have seen its state and
-        // poll faster, which shortens the gap in the work.
+        // G6: a leaving or drained member works for one more poll period. By then the next owners have seen its state
+        // and poll faster, which shortens the gap in the work.
         let noticed_at = now.after(timing.poll + timing.poll / 10);
         let state = map.members[member].state;
         if state == MemberState::Leaving {
@@ -165,14 +166,16 @@ impl Member {
         } else if state == MemberState::Drained {
             self.balance_at = self.balance_at.min(noticed_at);
         } else {
-            // Members with surplus shards hand them off in the order of their slots, so that their writes do not conflict.
+            // Members with surplus shards hand them off in the order of their slots, so that their writes do not
+            // conflict.
             let earlier_donors = (0..member).filter(|other| balance.surplus(*other) > 0);
             let delay = earlier_donors.map(|_| write_spacing(map)).sum();
             self.balance_at = self.balance_at.min(now.after(delay));
         }
     }
 
-    /// Called when the map first lists this member. Starts the rebalance delay, and checks whether the owners are alive.
+    /// Called when the map first lists this member. Starts the rebalance delay, and checks whether the owners are
+    /// alive.
     fn on_joined(&mut self, member: usize, now: Moment) {
         let members = &self.ownership.map().members;
         let lease = self.timing.lease;
@@ -185,13 +188,14 @@ impl Member {
         let cohort_start = new_members.map(|(entry, _)| entry.joined).min();
         self.cohort = cohort_start.map(|revision| (revision, now.after(lease + lease / 2)));
 
-        // Watch only members that own shards. In a cold start each member would otherwise read the lease of every other.
+        // Watch only members that own shards. In a cold start each member would otherwise read the lease of every
+        // other.
         let suspects = owners.iter().map(|(entry, _)| entry.term).collect();
         self.watch_list.widen(suspects, cohort_start, now.after(lease * 2));
     }
 
-    /// Called when this process has acquired the slot of a watched member. Other members may have died at the same time, so
-    /// this member then watches more of them for a while.
+    /// Called when this process has acquired the slot of a watched member. Other members may have died at the same
+    /// time, so this member then watches more of them for a while.
     pub(crate) fn on_takeover(&mut self, takeover: SlotTerm, now: Moment) {
         if self.ownership.took_over(takeover) {
             let all = self.ownership.map().members.iter().map(|entry| entry.term).collect();
@@ -200,19 +204,19 @@ impl Member {
         }
     }
 
-    /// Called when a shard's work has saved its checkpoint. The driver only needs to report each run's first save, and its
-    /// first save of a new value.
+    /// Called when a shard's work has saved its checkpoint. The driver only needs to report each run's first save, and
+    /// its first save of a new value.
     pub(crate) fn on_saved(&mut self, shard: &ShardId, is_new: bool, now: Moment) {
         let progress = if is_new { Progress::Made } else { Progress::Unknown };
         self.supervisor.saved(shard, progress, self.ownership.map(), now);
     }
 
-    /// The future of a shard's work has ended. Returns whether that counts as a failure.
+    /// Called when a shard's work has returned. Returns whether that counts as a failure.
     pub(crate) fn on_returned(&mut self, shard: ShardId, has_failed: bool, now: Moment) -> bool {
         self.supervisor.returned(shard, has_failed, self.ownership.map(), now)
     }
 
-    /// The work of a shard and all its handles are gone.
+    /// Called when the work of a shard and all its handles are gone.
     pub(crate) fn on_ended(&mut self, shard: &ShardId, now: Moment) {
         self.supervisor.ended(shard, &mut self.ownership, now);
     }

@@ -28,7 +28,8 @@ pub(crate) struct Ownership {
     me: MemberEntry,
     map: Arc<GroupMap>,
     balance: Balance,
-    /// The lowest revision that this member writes. It keeps fencing tokens rising after the map was deleted or restored.
+    /// The lowest revision that this member writes. It keeps fencing tokens rising after the map was deleted or
+    /// restored.
     min_revision: u64,
     has_joined: bool,
     /// Whether the member is stopping, and so starts no more shards.
@@ -44,7 +45,7 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
-    /// `map` was read before the slot was acquired.
+    /// `map` must have been read before the slot was acquired.
     pub(crate) fn new(me: MemberEntry, map: Arc<GroupMap>, min_revision: u64) -> Self {
         Self {
             me,
@@ -73,7 +74,8 @@ impl Ownership {
         self.me.term
     }
 
-    /// This member's index in the map, if it is listed. An entry that an earlier holder of the slot left does not count (G2).
+    /// This member's index in the map, if it is listed. An entry that an earlier holder of the slot left does not count
+    /// (G2).
     pub(crate) fn member_index(&self) -> Option<usize> {
         if self.is_displaced {
             return None;
@@ -123,7 +125,7 @@ impl Ownership {
 
     /// Adopts a newer map, and returns the shards to start. Returns `None` if the map is not newer than the known one.
     pub(crate) fn observe(&mut self, map: &Arc<GroupMap>) -> Option<Vec<ShardId>> {
-        // G1: an older map may list a shard that was given away since.
+        // G1: ignore an older map, because it may still assign this member a shard that has been given away since.
         if map.revision < self.map.revision {
             return None;
         }
@@ -229,7 +231,8 @@ impl Ownership {
         }
     }
 
-    /// Records that this process has acquired another member's slot. Returns whether that adds an eviction to the next write.
+    /// Records that this process has acquired another member's slot. Returns whether that adds an eviction to the next
+    /// write.
     pub(crate) fn took_over(&mut self, takeover: SlotTerm) -> bool {
         evicts(&self.map, takeover) && self.takeovers.insert(takeover)
     }
@@ -240,7 +243,8 @@ impl Ownership {
 
     pub(crate) fn wants_write(&self, intent: WriteIntent) -> bool {
         let Some(state) = self.state() else { return !self.is_displaced && !self.is_closed };
-        // G4: only a newer revision lets an idle shard start again, so the write is repeated even if it changes nothing.
+        // G4: only a newer revision lets an idle shard start again, so the write is repeated even if it changes
+        // nothing.
         !self.idle.is_empty()
             || !self.takeovers.is_empty()
             || next_state(state, intent) != state
@@ -253,8 +257,8 @@ impl Ownership {
         self.is_closed && !self.has_work()
     }
 
-    /// Builds the next map to write: updates this member's entry, evicts dead members, and gives idle shards away. Call it
-    /// only if the member is listed, or [wants to](Self::wants_write) join.
+    /// Builds the next map to write: updates this member's entry, evicts dead members, and gives idle shards away. Call
+    /// it only if the member is listed, or [wants to](Self::wants_write) join.
     pub(crate) fn next_map(&self, intent: WriteIntent) -> GroupMap {
         let slot = self.me.term.slot;
         let mut map = self.map.successor();
@@ -263,7 +267,8 @@ impl Ownership {
         if let Some(member) = self.member_index() {
             map.members[member].state = next_state(map.members[member].state, intent);
         } else {
-            // G5: any entry in this member's slot belongs to an earlier holder. A later one would have displaced this member.
+            // G5: any entry in this member's slot belongs to an earlier holder. A later one would have displaced this
+            // member.
             crash_loop::evict(&mut map, slot);
             map.members.push(MemberEntry { joined: map.revision, ..self.me });
             map.members.sort_by_key(|entry| entry.term.slot);

@@ -1,8 +1,8 @@
 //! Keeps a lost lease from being counted as a crash (G13).
 //!
 //! To the other members, a member that was cut off from the table looks dead. Only the process itself knows that it has
-//! not crashed, so the write with which it rejoins clears the map's crash history. Lost leases alone therefore never look
-//! like a crash loop.
+//! not crashed, so the write with which it rejoins clears the map's crash history. Lost leases alone therefore never
+//! look like a crash loop.
 //!
 //! This also erases any real crashes of other members. The group then has to find their cause again.
 
@@ -40,7 +40,8 @@ impl RejoinHistory {
 
     /// Records the end of the current membership, and returns the history for the next one.
     pub(super) fn after(mut self, ownership: &Ownership, now: Moment) -> Self {
-        // A delayed write may still add an earlier membership to the map, but not once a later membership has been listed.
+        // A delayed write may still add an earlier membership to the map, but not once a later membership has been
+        // listed.
         if self.joined.is_some() {
             self.terms.clear();
         }
@@ -61,8 +62,8 @@ impl RejoinHistory {
         }
         crash_loop::forget(next);
 
-        // Mark the old entries of this process as leaving, so that their eviction does not count as a crash. Their shards
-        // still move only with that eviction (G5).
+        // Mark the old entries of this process as leaving, so that their eviction does not count as a crash. Their
+        // shards still move only with that eviction (G5).
         for entry in next.members.iter_mut().filter(|entry| self.terms.contains(&entry.term)) {
             entry.state = MemberState::Leaving;
         }

@@ -36,7 +36,8 @@ pub(super) struct RequestScheduler {
     /// Whether a strongly consistent read has just returned. Every write follows such a read, because a write that is
     /// refused for a stale version costs as much as a successful one.
     has_fresh_read: bool,
-    /// Whether the latest response had an older revision than the member knows. If so, the next read is strongly consistent.
+    /// Whether the latest response had an older revision than the member knows. If so, the next read is strongly
+    /// consistent.
     was_stale: bool,
     /// How many times in a row the pending write had to back off.
     pub(super) failed_tries: u32,
@@ -69,8 +70,8 @@ impl RequestScheduler {
         Ok(request)
     }
 
-    /// Records a response. Returns `true` if it proves that the stored map is older than `known`, which means that the map
-    /// was deleted or restored from a backup.
+    /// Records a response. Returns `true` if it proves that the stored map is older than `known`, which means that the
+    /// map was deleted or restored from a backup.
     pub(super) fn answered(&mut self, response: &Response, known: &GroupMap, jitter: f64, now: Moment) -> bool {
         let request = self.in_flight.take();
         let is_poll = request == Some(Request::Read(Consistency::Eventual));
@@ -99,8 +100,8 @@ impl RequestScheduler {
     }
 
     fn back_off(&mut self, map: &GroupMap, jitter: f64, now: Moment) {
-        // A conflict only means that other members are writing. A failure may mean that the table is out of capacity, so
-        // the backoff grows further.
+        // A conflict only means that other members are writing. A failure may mean that the table is out of capacity,
+        // so the backoff grows further.
         let max_factor = if self.is_failing { 64 } else { 8 };
         let first = write_spacing(map);
         let backoff = Backoff { first, longest: (first * max_factor).min(Duration::from_secs(4)) };
@@ -129,8 +130,8 @@ fn is_busy(known: &GroupMap, map: &GroupMap, elapsed: Duration) -> bool {
     Duration::from_micros(units.saturating_mul(4_000)) > elapsed
 }
 
-/// The interval at which writes of this map consume 200 write units per second, a fifth of a partition's capacity. It is
-/// at least 50 ms.
+/// The interval at which writes of this map consume 200 write units per second, a fifth of a partition's capacity. It
+/// is at least 50 ms.
 pub(super) fn write_spacing(map: &GroupMap) -> Duration {
     Duration::from_millis((5 * map.bytes.div_ceil(1_024) as u64).max(50))
 }

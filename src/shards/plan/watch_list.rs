@@ -1,7 +1,7 @@
 //! Chooses whose leases a member watches in order to detect crashes (G8).
 //!
-//! If every member watched all others, the number of reads would grow quadratically. So the members form a ring, ordered
-//! by slot, and each normally watches only the next few.
+//! If every member watched all others, the number of reads would grow quadratically. So the members form a ring,
+//! ordered by slot, and each normally watches only the next few.
 
 use super::map::SlotTerm;
 use super::ownership::Ownership;
@@ -15,14 +15,15 @@ pub(super) struct WatchList {
     watched: Vec<SlotTerm>,
     /// Members that are watched besides the neighbours, and until when.
     suspects: Option<(Vec<SlotTerm>, Moment)>,
-    /// Members that joined at this revision or later are assumed to be alive. Once the ring has passed [`NEIGHBOURS`] such
-    /// members, the remaining suspects are left for them to watch.
+    /// Members that joined at this revision or later are assumed to be alive. Once the ring has passed [`NEIGHBOURS`]
+    /// such members, the remaining suspects are left for them to watch.
     alive_from: Option<u64>,
     pub(super) is_outdated: bool,
 }
 
 impl WatchList {
-    /// Temporarily watches `suspects` too. Members often die together, so the usual watchers of a dead member may be dead.
+    /// Temporarily watches `suspects` too. Members often die together, so the usual watchers of a dead member may be
+    /// dead.
     pub(super) fn widen(&mut self, suspects: Vec<SlotTerm>, alive_from: Option<u64>, until: Moment) {
         self.suspects = Some((suspects, until));
         self.alive_from = alive_from;

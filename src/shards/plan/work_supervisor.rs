@@ -48,8 +48,8 @@ pub(super) struct WorkSupervisor {
     joined_at: Moment,
     /// Whether any work on this member has ever saved a new checkpoint.
     has_made_progress: bool,
-    /// Shards that were moved because they failed, and have since saved a new checkpoint on this member. They are remembered
-    /// because the run may be over before the member next updates the map.
+    /// Shards that were moved because they failed, and have since saved a new checkpoint on this member. They are
+    /// remembered because the run may be over before the member next updates the map.
     recovered_after_move: BTreeSet<ShardId>,
 
     /// The shards whose earlier owners crashed, and when each was quarantined or started on this member (G13).
@@ -198,8 +198,8 @@ impl WorkSupervisor {
             self.schedule_restart_all(now);
         }
 
-        // Work that returns `Ok` without a save may just be idle. So the run counts as unproductive only if nothing on this
-        // member saves, or if the shard was already moved for being unproductive.
+        // Work that returns `Ok` without a save may just be idle. So the run counts as unproductive only if nothing on
+        // this member saves, or if the shard was already moved for being unproductive.
         if progress == Progress::None && (self.has_no_recent_saves(now) || map.history(&shard).moves > 0) {
             self.failures.insert(shard.clone(), FailureStreak::after_empty_run(earlier, run_length, now));
         }
@@ -227,8 +227,8 @@ impl WorkSupervisor {
         self.run_progress.is_empty() && now.since(self.saving_run_ended_at.max(self.joined_at)) >= HEALTHY_RUN
     }
 
-    /// Called when the work and all its handles are gone. Schedules a restart if the shard should still run on this member.
-    /// Otherwise marks the shard as drained, so that it can be given away.
+    /// Called when the work and all its handles are gone. Schedules a restart if the shard should still run on this
+    /// member. Otherwise marks the shard as drained, so that it can be given away.
     pub(super) fn ended(&mut self, shard: &ShardId, ownership: &mut Ownership, now: Moment) {
         if ownership.running().contains(shard) {
             let pause = self.failures.get(shard).map_or(RESTART_BACKOFF.first, |streak| streak.pause);
@@ -250,7 +250,8 @@ impl WorkSupervisor {
     /// Starts or stops probing. `is_group_outage` says whether most shards of the group are failing.
     pub(super) fn update_probing(&mut self, is_group_outage: bool, now: Moment) {
         if self.is_group_outage && !is_group_outage {
-            // The rest of the group has recovered. Retry the local shards before concluding that this member is at fault.
+            // The rest of the group has recovered. Retry the local shards before concluding that this member is at
+            // fault.
             self.outage_ended_at = now;
             self.schedule_restart_all(now);
         }
@@ -266,7 +267,8 @@ impl WorkSupervisor {
         }
     }
 
-    /// Schedules an early restart of all failing shards. When one shard recovers, the cause may be gone for the others too.
+    /// Schedules an early restart of all failing shards. When one shard recovers, the cause may be gone for the others
+    /// too.
     fn schedule_restart_all(&mut self, now: Moment) {
         self.restart_all_at = self.restart_all_not_before.max(now);
     }
@@ -283,7 +285,8 @@ impl WorkSupervisor {
         }
     }
 
-    /// Updates or ends the failure streak of a shard whose work has been running without failure from `since` until now.
+    /// Updates or ends the failure streak of a shard whose work has been running without failure from `since` until
+    /// now.
     fn review(&mut self, shard: &ShardId, since: Moment, now: Moment) {
         let Some(earlier) = self.failures.remove(shard) else { return };
         if earlier.is_stalled() {
@@ -372,14 +375,14 @@ impl WorkSupervisor {
         self.recovered_after_move.contains(shard) || (is_long && self.progress(shard, map) == Progress::Unknown)
     }
 
-    /// Whether a shard that is suspected of causing crashes has spent [`HEALTHY_RUN`] in its current phase, which is either
-    /// quarantine or running (G13).
+    /// Whether a shard that is suspected of causing crashes has spent [`HEALTHY_RUN`] in its current phase, which is
+    /// either quarantine or running (G13).
     pub(super) fn is_observation_over(&self, shard: &ShardId, now: Moment) -> bool {
         self.suspects.get(shard).is_some_and(|since| now.since(*since) >= HEALTHY_RUN)
     }
 
-    /// Whether a suspected shard was already on this member when another member crashed, and so did not cause that crash
-    /// (G13). The crash happened about one lease before `evicted_at`.
+    /// Whether a suspected shard was already on this member when another member crashed, and so did not cause that
+    /// crash (G13). The crash happened about one lease before `evicted_at`.
     pub(super) fn has_outlived(&self, shard: &ShardId, evicted_at: Moment) -> bool {
         self.suspects.get(shard).is_some_and(|since| evicted_at.since(*since) >= self.timing.lease)
     }
