@@ -152,17 +152,19 @@ impl Drop for ShardTasks<'_> {
     }
 }
 
-/// G3: this task keeps a handle until the future of the work is gone, whatever the work does with its own.
+/// Runs the user's work once, and reports its result. This task holds its own handle of the shard, so that the shard
+/// can't move while the work is running, even if the work drops its handle (G3).
 async fn run_work(work: WorkFn, shard: Shard) {
     let must_stop = || shard.ensure(Duration::ZERO).is_err();
-    // The task may begin late, for example after a pause of the process.
+    // Check ownership before calling the work, because this task may start late, for example after a process pause.
     let attempt = async {
         if must_stop() {
             return Ok(());
         }
         shard.0.membership.lease.step_unguarded(|| !shard.hard_limit_in().is_zero(), pin!(work(shard.clone()))).await
     };
-    // The member decides when the time of the work is over, and aborts this task.
+
+    // No timeout is passed, because the member enforces the drain timeout by aborting this task.
     let failure = match work::run(attempt, pending(), || must_stop() || shard.0.membership.lease.ran_short()).await {
         Outcome::Failed(failure) => Some(truncated(failure.why(), MAX_REASON_CHARS)),
         Outcome::Ended | Outcome::Stopped | Outcome::TimedOut => None,
