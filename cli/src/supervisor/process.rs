@@ -29,6 +29,7 @@ mod message;
 #[cfg(target_os = "linux")]
 mod orphans;
 mod release;
+mod requirements;
 #[cfg(target_os = "linux")]
 mod right_to_kill;
 mod role;
@@ -40,11 +41,12 @@ mod tree;
 
 use std::process::ExitCode;
 
-pub(crate) use kind::{GuardKind, GuardOptions, check_system};
+pub(crate) use kind::{GuardKind, GuardOptions};
 pub(crate) use message::boot_time;
 #[cfg(target_os = "linux")]
 pub(crate) use orphans::reap_orphans;
 pub(crate) use release::GuardedLease;
+pub(crate) use requirements::check_system;
 #[cfg(target_os = "linux")]
 pub(crate) use right_to_kill::check_right_to_kill;
 use role::Role;
