@@ -80,19 +80,27 @@ jobs:
       - uses: ./.github/actions/just
       - run: just msrv
 
-  platforms:
-    name: check on ${{ matrix.os }}
+  # This job has never run. `cargo test` includes the README's "Try it", with two processes and a handoff.
+  macos:
+    name: the README on macOS
     if: ${{ !inputs.linux-only }}
-    runs-on: ${{ matrix.os }}
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: cargo build --bin dynamo-elector
+      - run: cargo run --example singleton_scheduler
+      - run: cargo test
+
+  windows:
+    name: check the library on Windows
+    if: ${{ !inputs.linux-only }}
+    runs-on: windows-2025
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        os: [macos-15, windows-2025]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - run: cargo check --locked --package dynamo-elector --all-features
-      - run: cargo check --locked --package dynamo-elector-cli
-        if: runner.os == 'macOS'

@@ -149,6 +149,7 @@ fn work_stops_its_task_after_its_process_was_stopped() {
 
 /// I8: no thread and no connection is left.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn shutdown_leaves_no_threads_or_connections() {
     let server = Server::start();
     let (status, text) = end(start("leaves nothing behind", &server.url()));

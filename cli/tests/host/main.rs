@@ -13,6 +13,7 @@ mod cron;
 mod cron_chaos;
 mod limits;
 mod mounts;
+mod portable_guard;
 mod privileges;
 mod recipes;
 mod release;

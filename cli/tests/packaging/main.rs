@@ -4,6 +4,7 @@
 
 mod alarms;
 mod archive;
+mod readme;
 mod recipes;
 mod reference;
 mod roles;

@@ -22,7 +22,8 @@ fn doctor_finds_no_problem_with_a_leader() {
     assert_eq!(check(&done, "table"), (json!("ok"), json!(null)));
     assert_eq!(check(&done, "record"), (json!("ok"), json!(null)));
     assert_eq!(check(&done, "subreaper"), (json!("ok"), json!(null)));
-    for name in ["latency", "clock", "cpu", "pidfd"] {
+    let of_linux: &[&str] = if cfg!(target_os = "linux") { &["clock", "cpu"] } else { &[] };
+    for name in [&["latency", "pidfd"], of_linux].concat() {
         assert!(!check(&done, name).0.is_null(), "{name} in {done:?}");
     }
     let has_problem = done.json()["checks"].as_array().unwrap().iter().any(|check| check["result"] != "ok");

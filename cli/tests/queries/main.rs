@@ -28,6 +28,8 @@ mod trouble;
 mod verdicts;
 mod viewer;
 mod watching;
+// The tests step the clock with LD_PRELOAD.
+#[cfg(target_os = "linux")]
 mod wrong_clocks;
 
 use dynamo_elector_rig::cli::aws;

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, Running, WORKER, children, guard_of, outlive, wait_until};
+use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, WORKER, children, guard_of, outlive, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
@@ -22,6 +22,19 @@ fn processes_of_stopped_supervisor_die_before_next_term() {
     place.suspend(&leader);
     place.wait_for_term(2);
     leader.signal(Signal::CONT);
+    place.assert_takeover();
+}
+
+/// Only the leader loses the table, so the follower takes over as soon as the lease allows.
+#[test]
+fn processes_of_partitioned_supervisor_die_before_next_term() {
+    let remote = Remote::start();
+    let place = remote.place.with_timing("aggressive");
+    let _leader = Running::start(remote.command(&["run", "e", "--", "sh", "-c", WORKER]));
+    place.wait_for_term(1);
+    let _follower = place.follow(&[], WORKER);
+
+    remote.rule(|_| Fate::RequestLost);
     place.assert_takeover();
 }
 

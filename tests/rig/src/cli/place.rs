@@ -159,6 +159,11 @@ impl Place {
 
     fn candidate(&self, options: &[&str], script: &str) -> Command {
         let program = self.command(&[&["run", "--name", "e"], options, &["--", "sh", "-c", script]].concat());
+        // Only GNU's `env` can reset a signal, and only tests for Linux need that.
+        if cfg!(not(target_os = "linux")) {
+            return program;
+        }
+
         // The tests may run under `nohup`, and then their children would ignore SIGHUP.
         let mut command = Command::new("env");
         command.arg("--default-signal=HUP").arg(program.get_program()).args(program.get_args());

@@ -13,6 +13,7 @@ use crate::server::{Request, Server};
 
 /// Adds to the wall clock of one process the seconds that the link `clock` names. The host's clock stays as it is.
 const STEPPED_CLOCK: &str = r#"
+#ifdef __linux__
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -25,6 +26,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     if (result == 0 && clock == CLOCK_REALTIME && readlink(LINK, step, sizeof step - 1) > 0) time->tv_sec += atol(step);
     return result;
 }
+#endif
 "#;
 
 /// What becomes of a request.
@@ -78,7 +80,7 @@ impl Remote {
         *self.rule.lock().unwrap() = Box::new(rule);
     }
 
-    /// The wall clock of all [commands](Self::command) is ahead by so many seconds from now on.
+    /// The wall clock of all [commands](Self::command) is ahead by so many seconds from now on. It needs Linux.
     pub fn step_clock(&self, seconds: i64) {
         let next = self.place.path().join("clock.next");
         std::os::unix::fs::symlink(seconds.to_string(), &next).unwrap();

@@ -1,0 +1,36 @@
+//! The first commands of the README, as printed.
+
+use std::process::{Command, Stdio};
+
+use dynamo_elector_rig::cli::{Place, Running, built_program};
+use rustix::process::Signal;
+
+use super::read;
+
+/// Types the commands of "Try it" that follow the build, with the table in the test's own folder.
+fn try_it(place: &Place) -> Running {
+    let readme = read("README.md");
+    let commands: Vec<&str> =
+        readme.lines().skip_while(|line| !line.starts_with("export DYNAMO_ELECTOR_EMBEDDED=")).take(2).collect();
+    let export = commands[0].replace("/tmp/", "./");
+    let script = format!("PATH=\"$0:$PATH\"\n{export}\nexec {}", commands[1]);
+
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]).arg(built_program().parent().unwrap());
+    shell.current_dir(place.path()).stdin(Stdio::null());
+    place.logged(shell)
+}
+
+#[test]
+fn try_it_elects_a_leader_and_hands_over() {
+    let place = Place::new();
+    let mut first = try_it(&place);
+    place.wait_for_line("output", "I lead, token 1");
+
+    let _second = try_it(&place);
+    place.wait_for_line("output", "demo: waiting: ");
+
+    first.signal(Signal::INT);
+    first.ended();
+    place.wait_for_line("output", "I lead, token 2");
+}
