@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::protocol::Moment;
+use crate::protocol::{ClockReading, Moment};
 #[cfg(feature = "test-util")]
 use simulated::SimulatedClock;
 use steady::Steady;
@@ -140,6 +140,16 @@ impl Clock {
             #[cfg(feature = "test-util")]
             Self::Simulated(clock) => clock.elapsed(),
         }
+    }
+
+    /// This clock in milliseconds, as in a [`ClockReading`].
+    pub(crate) fn millis(self) -> i64 {
+        i64::try_from(self.now().nanos() / 1_000_000).unwrap_or(i64::MAX)
+    }
+
+    /// This clock and the wall clock, for a comparison with the table's time.
+    pub(crate) fn reading(self) -> ClockReading {
+        ClockReading { wall: i64::try_from(self.wall().as_millis()).unwrap_or(i64::MAX), monotonic: self.millis() }
     }
 
     /// The wall clock that versions carry. In simulated time each client begins its [`wall`](Self::wall) at 0, whereas this

@@ -82,7 +82,7 @@ pub use table::TableOptions;
 pub use table::TableReport;
 pub(crate) use transport::attempts::{Connect, RequestTimeouts};
 pub(crate) use transport::credentials::{CredentialsCache, Times};
-pub(crate) use transport::host::Host;
+pub(crate) use transport::host::{Host, HostInfo};
 pub(crate) use transport::operation::Op;
 pub(crate) use transport::permits::Permit;
 pub(crate) use transport::sdk_config::{own_client, sdk_config};

@@ -3,7 +3,6 @@
 mod agents;
 mod aws;
 mod credentials;
-mod date_header;
 mod profile;
 mod renewal;
 pub(crate) mod scan_meter;
@@ -25,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 use crate::input;
-use crate::output::{InvalidInput, Location, millis};
+use crate::output::{InvalidInput, Location, millis, store_time};
 use aws::Aws;
 pub(crate) use aws::configured_region;
 
@@ -186,7 +185,7 @@ impl StoreOptions {
             Backend::Embedded(engine) => LockClient::embedded(engine, &self.table),
             Backend::Aws(aws) => {
                 let config = aws.client.config().to_builder().interceptor(scan_meter::Meter);
-                let client = Client::from_conf(config.interceptor(date_header::DateHeader).build());
+                let client = Client::from_conf(config.build());
                 LockClient::builder(&client, &self.table).root_certificates(Arc::clone(&aws.trust.pem))
             }
         };
@@ -213,7 +212,7 @@ impl StoreOptions {
     }
 
     pub(crate) async fn connect(&self, grace: Option<Duration>) -> anyhow::Result<LockClient> {
-        Ok(self.builder(grace).await?.build().await?)
+        Ok(self.builder(grace).await?.build().await.inspect(store_time::follow)?)
     }
 
     /// The first call opens the file, or loads the AWS settings and credentials.
@@ -271,7 +270,7 @@ pub(crate) async fn build(store: &StoreOptions, builder: LockClientBuilder) -> a
         // The engine would create a missing table.
         builder.table()?.check().await?;
     }
-    Ok(builder.build().await?)
+    Ok(builder.build().await.inspect(store_time::follow)?)
 }
 
 /// The settings of such a client.

@@ -104,6 +104,16 @@ impl LockClient {
         self.context().table_state.was_checked()
     }
 
+    /// Returns a function that tells by how many milliseconds this machine's wall clock is ahead of DynamoDB's. The number
+    /// is negative if the clock is behind, and 0 unless responses prove a difference of more than 2 s.
+    ///
+    /// The function returns `None` before the first response, and with the embedded engine. It sends no request, and does
+    /// not keep the client alive. Leases do not depend on the wall clock.
+    pub fn clock_offset_millis(&self) -> impl Fn() -> Option<i64> + Send + Sync + use<> {
+        let host = Arc::clone(self.context().store.host());
+        move || host.clock_ahead()
+    }
+
     pub(crate) fn context(&self) -> &Arc<Context> {
         self.keeper.context()
     }

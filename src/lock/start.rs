@@ -12,7 +12,7 @@ use crate::lease::{ClientSettings, Context, Random, Ready, TableCheck, TableStat
 use crate::panics::describe_panic;
 use crate::protocol::Retry;
 use crate::store::{
-    Connect, CredentialsCache, Host, NotEnsured, RequestTimeouts, Schema, Store, TableOptions, Times, own_client,
+    Connect, CredentialsCache, Host, HostInfo, NotEnsured, RequestTimeouts, Schema, Store, TableOptions, Times, own_client,
     sdk_config,
 };
 use crate::telemetry::Telemetry;
@@ -68,7 +68,7 @@ pub(super) async fn prepare(
     let own = credentials(&timing, random.split(), move |why| reported.credentials_failed(why));
     let used = (!start.share_identity_cache).then(|| own.clone());
     let timeouts = RequestTimeouts::of(&timing);
-    let host = Host::default();
+    let host = HostInfo::new(clock);
     let config = sdk_config(&config, timeouts.answer, timeouts.resend, &partition, used, Host::clone(&host));
     let (client, reconnect) = connections(config, &start);
     let meter = telemetry.clone();

@@ -3,9 +3,10 @@
 use aws_sdk_dynamodb::Config;
 
 use super::start::{credentials, default_timeouts};
+use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lease::Random;
-use crate::store::{CredentialsCache, Host, Schema, Store, TableOptions, TableReport, sdk_config};
+use crate::store::{CredentialsCache, Host, HostInfo, Schema, Store, TableOptions, TableReport, sdk_config};
 use crate::timing::Timing;
 
 /// The lock table, to check it and to create it. [`LockClientBuilder::table`](crate::LockClientBuilder::table) returns
@@ -35,7 +36,8 @@ impl LockTable {
         let timeouts = default_timeouts();
         let credentials = credentials(&Timing::economy(), Random::System, |_| {});
         let used = (!share_identity_cache).then(|| credentials.clone());
-        let (host, name) = (Host::default(), "dynamo-elector table");
+        let host = HostInfo::new(Clock::System);
+let name = "dynamo-elector table";
         let config = sdk_config(config, timeouts.answer, timeouts.resend, name, used, Host::clone(&host));
         let client = aws_sdk_dynamodb::Client::from_conf(config.build());
         let store = Store::new(client, None, host, schema, std::sync::Arc::new(|_, _| {}), timeouts);

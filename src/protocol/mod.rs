@@ -61,6 +61,8 @@
 //!
 //! All of them repeat a failed request by [`Retry`], with the pauses of a [`Backoff`].
 //!
+//! [`TableTime`] estimates the table's time of day, on which no lease depends.
+//!
 //! In debug builds the state machines check their [invariants](invariant!) after each input.
 //!
 //! Comments name rules (R1 …) and invariants (I1 …) by their numbers in `docs/internals/rules.md`.
@@ -87,6 +89,7 @@ mod releases;
 mod restart;
 mod retry;
 mod seal;
+mod table_time;
 mod term;
 mod types;
 
@@ -109,5 +112,6 @@ pub(crate) use pacing::*;
 pub(crate) use restart::Mark;
 pub(crate) use retry::{Backoff, Jitter, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
+pub(crate) use table_time::{ClockReading, TableTime};
 pub(crate) use term::{Act, OnDrainTimeout, Term, TermPolicy, Work};
 pub(crate) use types::*;

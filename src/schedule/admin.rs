@@ -91,7 +91,7 @@ impl ScheduleAdmin {
     /// of the store. [`JobStatus::error`] has what is wrong with the record of a single job.
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, Error> {
         let control = self.read_control().await?;
-        self.clock.correct(self.locks.context().store.time());
+        self.clock.correct(self.locks.context().store.host().time());
         let reads = control.known_jobs().into_iter().map(|job| self.status(job, &control));
         let read: Vec<Result<Option<JobStatus>, Error>> = futures::stream::iter(reads).buffered(READS).collect().await;
         read.into_iter().filter_map(Result::transpose).collect()
@@ -343,7 +343,7 @@ impl ScheduleAdmin {
         loop {
             let stored = tries.send(|| record.read(Consistency::Strong)).await?;
             // The times of a pause decide what is dropped, so they follow the same clock as the leader.
-            self.clock.correct(self.locks.context().store.time());
+            self.clock.correct(self.locks.context().store.host().time());
             let Some(Versioned { version, content: mut control }) = stored else {
                 let why = format!("{} has no schedule that could be changed: has it ever had a leader?", self.key);
                 return Err(Error::new(ErrorKind::InvalidInput, why));

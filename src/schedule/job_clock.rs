@@ -6,10 +6,10 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::plan::{Reading, TableTime};
 #[cfg(feature = "test-util")]
 use super::wall_clock::WallClock;
 use crate::clock::Clock;
+use crate::protocol::TableTime;
 
 #[derive(Debug, Clone)]
 pub(super) enum JobClock {
@@ -23,23 +23,19 @@ pub(super) enum JobClock {
 #[derive(Debug, Clone)]
 pub(super) struct SystemClock {
     clock: Clock,
-    time: Arc<Mutex<TableTime>>,
+    /// The value last passed to [`JobClock::correct`], or the wall clock of that moment.
+    time: Arc<Mutex<Option<TableTime>>>,
     /// By how much a test has set it ahead. Then it is not corrected.
     set_ahead: Option<Duration>,
 }
 
 impl SystemClock {
     fn now(&self) -> Timestamp {
-        let now = self.time.lock().now(self.read());
+        let clocks = self.clock.reading();
+        let ahead = self.time.lock().map_or(0, |time| time.ahead(clocks));
+        let set_ahead = i64::try_from(self.set_ahead.unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
+        let now = clocks.wall.saturating_sub(ahead).saturating_add(set_ahead);
         Timestamp::from_millisecond(now).unwrap_or(Timestamp::MAX)
-    }
-
-    fn read(&self) -> Reading {
-        let wall = self.clock.wall().saturating_add(self.set_ahead.unwrap_or_default());
-        Reading {
-            wall: i64::try_from(wall.as_millis()).unwrap_or(i64::MAX),
-            monotonic: i64::try_from(self.clock.now().nanos() / 1_000_000).unwrap_or(i64::MAX),
-        }
     }
 }
 
@@ -54,12 +50,16 @@ impl JobClock {
         Self::System(SystemClock { clock, time: Arc::default(), set_ahead: Some(time) })
     }
 
-    /// The store has just responded, perhaps with its time in seconds since 1970. Returns by how much the wall clock is
-    /// ahead, if that is too much, and 0 otherwise.
-    pub(super) fn correct(&self, store_time: Option<i64>) -> SignedDuration {
+    /// The store has just responded, and this is the client's estimate of its time. Returns by how much the wall clock
+    /// is ahead, if that is too much, and 0 otherwise.
+    pub(super) fn correct(&self, store_time: Option<TableTime>) -> SignedDuration {
         match self {
             Self::System(clock) if clock.set_ahead.is_none() => {
-                SignedDuration::from_millis(clock.time.lock().compare(clock.read(), store_time))
+                let clocks = clock.clock.reading();
+// The embedded engine has no clock of its own.
+let time = store_time.unwrap_or(TableTime::of_wall_clock(clocks));
+*clock.time.lock() = Some(time);
+SignedDuration::from_millis(time.ahead(clocks))
             }
             _ => SignedDuration::ZERO,
         }

@@ -238,7 +238,7 @@ impl Jobs {
                 None => (None, Control::default()),
             };
             // Before any time is written into the record, since later leaders go by it.
-            self.reporter.clock_corrected(self.clock.correct(self.control.locks.context().store.time()));
+            self.reporter.clock_corrected(self.clock.correct(self.control.locks.context().store.host().time()));
             let mut control = before.clone();
             let progress = driver.progress.lock().clone();
             // A job reports only after its record has moved.

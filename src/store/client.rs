@@ -31,10 +31,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// The store's time when it sent its latest response, in whole seconds since 1970.
-    #[cfg(feature = "schedule")]
-    pub(crate) fn time(&self) -> Option<i64> {
-        self.host.time()
+    pub(crate) fn host(&self) -> &Host {
+        &self.host
     }
 
     /// A reading of the wall clock, corrected by the store's time if the wall clock is wrong.

@@ -227,7 +227,8 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
             tracing::info!(%name, %job, "the clock of this host is right again")
         }
         JobEvent::ClockCorrected { ahead, first } => {
-            let why = format_args!("it is {ahead:.0} s ahead of the store's; jobs follow the store's");
+            let direction = if *ahead > 0.0 { "ahead of" } else { "behind" };
+let why = format!("it is {:.0} s {direction} the store's; jobs follow the store's", ahead.abs());
             warn_first!(*first, %name, %job, %why, "the clock of this host is wrong");
         }
     }

@@ -99,7 +99,7 @@ async fn check_store(
         return Ok(());
     }
     findings.print_new(output)?;
-    let locks = builder.build().await?;
+    let locks = builder.build().await.inspect(store_time::follow)?;
     let name = options.name.as_deref().or(options.election.as_deref());
     let key = name.unwrap_or(NO_NAME);
     let question = Question {

@@ -19,9 +19,10 @@ use self::account::Account;
 pub(super) use self::account::Tally;
 use self::line::{END, Line, PERIODS, QUIET, Work, time};
 use crate::plan::{
-    CatchUp, Control, Delivery, Departures, Evidence, Herald, JobState, JobTerm, Mishap, Overlap, Policy, Reading,
-    RequestKind, Retries, RunEnd, TableTime, Timetable,
+    CatchUp, Control, Delivery, Departures, Evidence, Herald, JobState, JobTerm, Mishap, Overlap, Policy,
+    RequestKind, Retries, RunEnd, Timetable,
 };
+use crate::protocol::{ClockReading, TableTime};
 
 /// A leader that has not reached the table for so long has lost its lease.
 const LEASE: i64 = 10;
@@ -105,7 +106,7 @@ pub(super) fn run(seed: u64) -> Result<Tally, String> {
         late: Vec::new(),
         outage: 0..0,
         wall_error: 0,
-        time: TableTime::default(),
+        time: TableTime { origin: 0 },
         leader: None,
         election: 0,
         epilogues: Vec::new(),
@@ -141,13 +142,14 @@ impl World {
         self.outage.contains(&self.now)
     }
 
-    fn clocks(&self) -> Reading {
-        Reading { wall: (self.now + self.wall_error) * 1_000, monotonic: self.now * 1_000 }
+    fn clocks(&self) -> ClockReading {
+        ClockReading { wall: (self.now + self.wall_error) * 1_000, monotonic: self.now * 1_000 }
     }
 
     /// The time for the jobs of the leader.
     fn clock(&self) -> Timestamp {
-        time(self.time.now(self.clocks()) / 1_000)
+        let clocks = self.clocks();
+time((clocks.wall - self.time.ahead(clocks)) / 1_000)
     }
 
     fn name(&mut self) -> String {

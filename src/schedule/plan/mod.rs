@@ -16,7 +16,6 @@
 //! | What do operators ask for? | [`Control`] |
 //! | Which job takes the place of which? | [`successions`] |
 //! | Who tells users of a failure? | [`Herald`] |
-//! | What time is it? | [`TableTime`] |
 //!
 //! Invariants, which the simulator tests:
 //!
@@ -44,7 +43,6 @@ mod occurrence;
 mod planner;
 mod policy;
 mod succession;
-mod table_time;
 mod timetable;
 mod timetable_error;
 mod zones;
@@ -63,7 +61,6 @@ pub(crate) use policy::{Policy, Retries};
 pub(crate) use succession::{
     Departures, Evidence, Identity, Succession, Transfer, start_afresh, successions, transfer,
 };
-pub(crate) use table_time::{Reading, TableTime};
 pub(crate) use timetable::{Gap, Timetable};
 pub(crate) use timetable_error::TimetableError;
 pub(crate) use zones::time_zone;

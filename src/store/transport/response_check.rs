@@ -15,12 +15,12 @@ use aws_sdk_dynamodb::types::{AttributeValue, ConsumedCapacity};
 use aws_smithy_json::deserialize::token::skip_value;
 use aws_smithy_json::deserialize::{Token, json_token_iter};
 use aws_smithy_types::body::SdkBody;
+use aws_smithy_types::config_bag::{Storable, StoreReplace};
 use http_body_util::Limited;
 
 use super::credentials::CredentialsCache;
 use super::host::Host;
 use super::operation::Op;
-use crate::clock::Clock;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::store::format::attribute::{self, Item};
 
@@ -73,6 +73,14 @@ pub(super) struct ResponseCheck {
     pub(in crate::store) host: Host,
 }
 
+/// When an attempt was sent, in milliseconds of the monotonic clock.
+#[derive(Debug)]
+struct Sent(i64);
+
+impl Storable for Sent {
+    type Storer = StoreReplace<Self>;
+}
+
 impl Intercept for ResponseCheck {
     fn name(&self) -> &'static str {
         "dynamo-elector response check"
@@ -82,9 +90,10 @@ impl Intercept for ResponseCheck {
         &self,
         context: &BeforeTransmitInterceptorContextRef<'_>,
         _: &RuntimeComponents,
-        _: &mut ConfigBag,
+        state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         self.host.asked(context.request().uri());
+        if let Some(now) = self.host.start_timing() { state.interceptor_state().store_put(Sent(now)); }
         Ok(())
     }
 
@@ -92,11 +101,13 @@ impl Intercept for ResponseCheck {
         &self,
         context: &mut BeforeDeserializationInterceptorContextMut<'_>,
         _: &RuntimeComponents,
-        _: &mut ConfigBag,
+        state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         let response = context.response_mut();
-        if let Some(date) = response.headers().get("date") {
-            self.host.answered(date, Clock::System.wall());
+        if let Some(Sent(sent)) = state.interceptor_state().load::<Sent>() {
+let date = response.headers().get("date");
+// A proxy's error without a time must not keep the next request from being timed.
+if date.is_some() || response.status().is_success() { self.host.answered(*sent, date); }
         }
         let limit = match response.body().content_length() {
             Some(length) if length <= MAX_ANSWER as u64 => return Ok(()),

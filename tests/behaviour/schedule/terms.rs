@@ -1,5 +1,7 @@
 //! Jobs and the terms of their leader.
 
+use std::time::Duration;
+
 use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorFuture};
 use aws_smithy_types::DateTime;
 use aws_smithy_types::date_time::Format;
@@ -124,14 +126,20 @@ async fn schedule_without_jobs_leads_one_long_term() {
 
 /// A client of a store whose clock is a day ahead of this host's.
 async fn client_a_day_behind() -> LockClient {
+    client_of_dated_store(86_400, Duration::ZERO).await
+}
+
+/// A client of a store whose clock is so many seconds ahead, and whose responses are `late`.
+async fn client_of_dated_store(ahead: i64, late: Duration) -> LockClient {
     let engine = crate::fixture::table().await;
     let start = tokio::time::Instant::now();
     let client = between(&engine.client(), move |request, store| {
         let response = store.call(request);
         HttpConnectorFuture::new(async move {
             let mut response = response.await?;
-            let a_day_ahead = DateTime::from_secs(start.elapsed().as_secs() as i64 + 86_400);
-            response.headers_mut().insert("date", a_day_ahead.fmt(Format::HttpDate).unwrap());
+            let date = DateTime::from_secs(start.elapsed().as_secs() as i64 + ahead);
+            response.headers_mut().insert("date", date.fmt(Format::HttpDate).unwrap());
+            tokio::time::sleep(late).await;
             Ok(response)
         })
     });
@@ -169,6 +177,25 @@ async fn clock_far_from_the_stores_is_corrected_and_reported() {
     assert!((behind + 86_400.0).abs() < 2.0, "{behind}");
     assert_eq!(lines.text().matches("the clock of this host is wrong").count(), 1, "{}", lines.text());
     within(60_000, service.shutdown()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_responses_blame_only_a_wrong_clock_and_cost_no_run() {
+    for ahead in [0, 300] {
+        for late in [0, 1_500, 2_200, 3_000] {
+            let (lines, _guard) = Lines::record();
+            let locks = client_of_dated_store(ahead, Duration::from_millis(late)).await;
+            let log = Log::default();
+            let (_, service) = super::run_job(&locks, Job::every("j", MINUTE).at_most_once(), log.work());
+            sleep(135_000).await;
+            within(60_000, service.shutdown()).await.unwrap();
+
+            let expected = [1, 2].map(|minute| format!("j@1970-01-01T00:0{}:00Z", ahead / 60 + minute));
+            assert_eq!(log.ids(), expected, "{late} ms late");
+            let text = lines.text();
+            assert_eq!(text.matches("the clock of this host").count(), usize::from(ahead != 0), "{late}: {text}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

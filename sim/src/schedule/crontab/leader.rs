@@ -111,7 +111,8 @@ impl World {
 
     /// Reads and writes the control record, and gives each new job a driver.
     fn refresh(&mut self, leader: &mut Leader) {
-        self.time.compare(self.clocks(), Some(self.now));
+        let clocks = self.clocks();
+self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.now, clocks);
         leader.next_poll = self.now + CONTROL_POLL;
         self.control.replaced.retain(|job, _| !leader.followed.contains(job));
         self.follow_changes(leader);
