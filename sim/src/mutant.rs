@@ -128,6 +128,14 @@ pub(crate) enum Mutant {
     GuessMovesTriggers,
     /// S4 broken: a new line does not wait for the runs of removed ones.
     NewLineDoesNotWait,
+    /// S10 broken: lines that are edited together lose what was due.
+    GroupStartsAnew,
+    /// S2 broken: edited lines get what one of them has started.
+    GroupRepeatsRuns,
+    /// S9 broken: a line that joins edited ones runs for an earlier time.
+    GrownGroupCatchesUp,
+    /// S6 broken: edited lines wait for runs with other times.
+    GroupWaitsForOthers,
     /// S2 broken: after a rollback, a line catches up on what its edited version has run.
     RestoredLineCatchesUp,
     /// S6 broken: a step of the wall clock counts before the table was asked.

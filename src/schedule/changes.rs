@@ -8,9 +8,10 @@ use jiff::Timestamp;
 
 use super::definitions::Definition;
 use super::driver::JobDriver;
-use super::plan::{Control, Evidence, Identity, JobState, Mishap, Succession, start_afresh, successions};
+use super::plan::{Control, EditedGroup, Evidence, GroupStart, Identity, JobState, Mishap, Succession, start_afresh, successions};
 use super::reporter::Reporter;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
+use crate::store::Versioned;
 
 /// How many records of added or removed jobs are read at once.
 const READS: usize = 16;
@@ -29,9 +30,8 @@ pub(super) async fn follow(
         let timetable = record_of(driver, &name, control).await?.map(|state| state.timetable);
         control.paused.entry(name).and_modify(|pause| pause.timetable = timetable);
     }
-    let added: Vec<Identity<'_>> = all.into_iter().filter(|job| !control.jobs.contains(job.name)).collect();
-    let returns = stream::iter(control.take_returns(&added, driver.clock.now()));
-    returns.map(|(name, at)| restore(driver, name, at)).buffered(READS).try_collect::<()>().await?;
+    let mut added: Vec<Identity<'_>> = all.into_iter().filter(|job| !control.jobs.contains(job.name)).collect();
+    let mut returns = control.take_returns(&added, driver.clock.now());
 
     let (before, gone) = (&*control, control.jobs.iter().filter(|name| !jobs.contains_key(*name)));
     let reads = stream::iter(Vec::from_iter(gone.cloned())).map(|name: String| async move {
@@ -40,14 +40,28 @@ pub(super) async fn follow(
     });
     let mut gone: BTreeMap<String, Option<JobState>> = reads.buffered(READS).try_collect().await?;
     let timetable = |state: &Option<JobState>| state.as_ref().map(|state| state.timetable.clone()).unwrap_or_default();
-    let timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(state))).collect();
+    let mut timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(state))).collect();
     for succession in successions(&added, &timetables) {
         let state = gone.remove(&succession.old).flatten();
         if let Some(state) = state.filter(|_| succession.evidence == Evidence::Guessed) {
             reporter.guessed(&succession.old, &succession.new, effects(&succession, &state, control));
         }
         control.rename(&succession);
+        added.retain(|job| job.name != succession.new);
     }
+
+    timetables.retain(|(name, _)| gone.contains_key(name));
+    added.retain(|job| returns.contains_key(job.name));
+    let groups = EditedGroup::find(&added, &timetables);
+    for group in &groups {
+        start_group(driver, reporter, control, group).await?;
+        returns.retain(|name, _| !group.new.contains(name));
+    }
+    if !gone.is_empty() {
+        *driver.edited_groups.lock() = groups;
+    }
+    stream::iter(returns).map(|(name, at)| restore(driver, name, at)).buffered(READS).try_collect::<()>().await?;
+
     for (name, state) in gone {
         // A job that this term has led tells for itself, when it retires.
         if driver.followed.lock().insert(name.clone()) {
@@ -56,6 +70,59 @@ pub(super) async fn follow(
         }
     }
     Ok(())
+}
+
+/// Writes the records of the group's new lines, and reports the occurrences that they do not get.
+async fn start_group(
+    driver: &JobDriver,
+    reporter: &Reporter,
+    control: &Control,
+    group: &EditedGroup,
+) -> Result<(), Error> {
+    let reads = stream::iter(group.old.clone()).map(|name| final_record_of(driver, name, control));
+    let old: Vec<_> = reads.buffered(READS).try_collect().await?;
+    let start = group.start(&old.into_iter().flatten().collect(), control, driver.clock.now());
+
+    let writes = stream::iter(group.new.clone()).map(|name| start_line(driver, name, &start));
+    writes.buffered(READS).try_collect::<()>().await?;
+
+    reporter.grouped(group, start.after);
+    for (name, mishap) in start.missed {
+        driver.on_failure.tell(&name, mishap, None);
+    }
+    Ok(())
+}
+
+/// S2: reads the record of a removed job, and gives it a new version. A write that is still on its way could otherwise start
+/// an occurrence that the new lines get too.
+async fn final_record_of(
+    driver: &JobDriver,
+    job: String,
+    control: &Control,
+) -> Result<Option<(String, JobState)>, Error> {
+    while let Some((name, stored)) = find_record(driver, &job, control).await? {
+        if let Ok(rewritten) = driver.record(&name).replace(Some(stored.version), stored.content).await? {
+            return Ok(Some((job, rewritten.content)));
+        }
+    }
+    Ok(None)
+}
+
+/// Writes the record of one new line of a group. A damaged record stays, and its own job reports it.
+async fn start_line(driver: &JobDriver, name: String, start: &GroupStart) -> Result<(), Error> {
+    // Most lines have no record yet. If one has, the refused write returns it.
+    let mut own: Option<Versioned<JobState>> = None;
+    loop {
+        let (version, state) = own.map(|own| (own.version, own.content)).unzip();
+        let Some(first) = start.record(state.as_ref(), driver.leadership.fencing_token(), driver.clock.now()) else {
+            return Ok(());
+        };
+        match driver.record(&name).replace(version, first).await {
+            Ok(Err(found)) => own = found,
+            Err(error) if !ErrorKind::OF_RECORDS.contains(&error.kind()) => return Err(error),
+            Ok(Ok(_)) | Err(_) => return Ok(()),
+        }
+    }
 }
 
 /// Tells what retired jobs have left undone, as soon as `control` shows that no job replaces them.
@@ -81,9 +148,14 @@ async fn restore(driver: &JobDriver, name: String, at: Timestamp) -> Result<(), 
 
 /// The record of a job, which may still be under one of its former names.
 async fn record_of(driver: &JobDriver, name: &str, control: &Control) -> Result<Option<JobState>, Error> {
+    Ok(find_record(driver, name, control).await?.map(|(_, stored)| stored.content))
+}
+
+/// The same, with its version and the name under which it is stored.
+async fn find_record(driver: &JobDriver, name: &str, control: &Control) -> Result<Option<(String, Versioned<JobState>)>, Error> {
     for name in control.former(name).iter().map(String::as_str).chain([name]) {
         if let Some(stored) = driver.read_intact(name).await?.filter(|stored| !stored.content.has_moved) {
-            return Ok(Some(stored.content));
+            return Ok(Some((name.to_owned(), stored)));
         }
     }
     Ok(None)

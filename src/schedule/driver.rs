@@ -19,7 +19,7 @@ use super::failure::{OnFailure, TIMED_OUT};
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
 use super::plan::{
-    Evidence, Herald, JobControl, JobState, JobTerm, Mishap, Occurrence, OpenRun, Planner, RunEnd, Step, Transfer,
+    EditedGroup, Evidence, Herald, JobControl, JobState, JobTerm, Mishap, Occurrence, OpenRun, Planner, RunEnd, Step, Transfer,
     transfer,
 };
 use super::reporter::Reporter;
@@ -88,6 +88,8 @@ pub(super) struct JobDriver {
     pub(super) epilogues: Arc<Epilogues>,
     /// The jobs for which this term has seen to it that users hear what a removal leaves undone.
     pub(super) followed: Mutex<BTreeSet<String>>,
+    /// The groups of the latest change of the jobs, until their new lines are led.
+    pub(super) edited_groups: Mutex<Vec<EditedGroup>>,
     /// What the control record may not show yet.
     pub(super) progress: Mutex<BTreeMap<String, Progress>>,
     /// A record was refused in a way that may concern this process alone.

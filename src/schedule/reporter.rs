@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::plan::{JobState, Missed, News, Occurrence, OpenRun, PastRun, RunOutcome};
+use super::plan::{EditedGroup, JobState, Missed, News, Occurrence, OpenRun, PastRun, RunOutcome};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lock::LockClient;
@@ -75,6 +75,12 @@ impl Reporter {
     pub(super) fn guessed(&self, former: &str, job: &str, effects: String) {
         let what = JobEvent::Guessed { former: former.to_owned(), effects };
         self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: job.into(), what });
+    }
+
+    /// The leader takes the new lines of this group for its old ones, and gives them the occurrences `after` this time.
+    pub(super) fn grouped(&self, group: &EditedGroup, after: Timestamp) {
+        let effects = format!("they get the occurrences after {after:.0}, but no history, pause or retry");
+        self.send(JobEvent::Grouped { jobs: group.new.join(","), former: group.old.join(","), effects });
     }
 
     /// The job waits for the runs of removed ones, at most until then.

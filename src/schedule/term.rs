@@ -18,7 +18,7 @@ use super::epilogue::Epilogues;
 use super::failure::OnFailure;
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
-use super::plan::{Control, Departures, Evidence, JobState};
+use super::plan::{Control, Departures, EditedGroup, Evidence, JobState};
 use super::reporter::Reporter;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
@@ -64,6 +64,7 @@ impl Jobs {
             on_failure: self.on_failure.clone(),
             epilogues: Arc::clone(&self.epilogues),
             progress: Mutex::default(),
+            edited_groups: Mutex::default(),
             followed: Mutex::default(),
             refused: Notify::new(),
         };
@@ -149,13 +150,18 @@ impl Jobs {
                     }
                 }
                 departures.forget(|name| wanted.contains_key(name));
+                let is_listed = |group: &mut EditedGroup| group.new.iter().any(|name| control.jobs.contains(name));
+                departures.set_groups(driver.edited_groups.lock().extract_if(.., is_listed).collect());
                 let mut former = hand_over(&control, &wanted, &mut led, &mut departures);
                 let mut orders_of = |name: &String, definition: Option<Arc<Definition>>, last: Option<&Orders>| {
                     let is_new =
                         |last: &&Orders| last.name != *name || (last.definition.is_none() && definition.is_some());
                     let stay = last.filter(|last| !is_new(last)).map(|last| Arc::clone(&last.stay));
                     let stay = stay.unwrap_or_else(|| {
-                        let awaited = departures.awaited_by(name, control.former(name));
+                        let awaited = match &definition {
+Some(definition) => departures.awaited_by(definition.job.identity(), control.former(name)),
+None => Vec::new(),
+};
                         Arc::new(Stay { runs: watch::Sender::new(()), awaited })
                     });
                     let replaces = former.remove(name).unwrap_or_default();

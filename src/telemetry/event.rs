@@ -263,6 +263,12 @@ pub(crate) enum JobEvent {
         former: String,
         effects: String,
     },
+    /// The leader guesses that these jobs replace those, without knowing which is which.
+    Grouped {
+        jobs: String,
+        former: String,
+        effects: String,
+    },
     /// It is new, and waits for the runs of removed jobs.
     StandsBy {
         until: String,

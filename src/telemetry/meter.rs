@@ -287,7 +287,7 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         | JobEvent::Removed
         | JobEvent::Doubtful { .. }
         | JobEvent::Replaces { .. }
-        | JobEvent::Guessed { .. }
+        | JobEvent::Guessed { .. } | JobEvent::Grouped { .. }
         | JobEvent::StandsBy { .. }
         | JobEvent::Ahead { .. }
         | JobEvent::Unrecorded { .. }

@@ -181,6 +181,9 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
         JobEvent::Guessed { former, effects } => {
             tracing::warn!(%name, %job, %former, %effects, "the job is treated as a rename of a removed job with the same schedule");
         }
+        JobEvent::Grouped { jobs, former, effects } => {
+            tracing::warn!(%name, job = %jobs, %former, %effects, "the jobs are treated as edits of removed jobs with the same schedule");
+        }
         JobEvent::StandsBy { until } => {
             tracing::warn!(%name, %job, %until, "the new job waits for the runs of removed ones, since it may be one of them");
         }

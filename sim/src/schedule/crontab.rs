@@ -3,6 +3,8 @@
 //! People edit commands and times, several lines at once, and many lines have the same times, so leaders guess right and
 //! wrong. In every third seed they also undo edits. Runs fail, and leave background work. Requests and responses are
 //! lost, the table is down, wall clocks step by hours, and leaders crash or are replaced. Time passes in whole seconds.
+//!
+//! Some edits change a path in all lines. In every fourth seed all edits do, so that each line has an account of its own.
 
 mod account;
 mod leader;
@@ -113,6 +115,7 @@ pub(super) fn run(seed: u64) -> Result<Tally, String> {
         work: Vec::new(),
         account: Account::default(),
     };
+    world.account.edits_only_paths = seed % 4 == 3;
     (0..4).for_each(|_| world.add_line());
     world.earlier = (seed % 3 == 2).then(|| world.file.clone());
     while world.now < END && world.account.broken.is_none() {
@@ -173,10 +176,14 @@ time((clocks.wall - self.time.ahead(clocks)) / 1_000)
         self.file.push(line);
     }
 
-    /// One to three changes of the file.
+    /// One to three changes of the file, or a new path in all lines.
     fn edit(&mut self) {
         if let Some(earlier) = &mut self.earlier {
             earlier.clone_from(&self.file);
+        }
+        self.account.tally.edits += 1;
+        if self.account.edits_only_paths || self.rng.u8(..6) == 0 {
+            return self.edit_all_paths();
         }
         for _ in 0..self.rng.u8(1..4) {
             let line = self.rng.usize(..self.file.len());
@@ -191,7 +198,15 @@ time((clocks.wall - self.time.ahead(clocks)) / 1_000)
                 _ => self.file[line].name = self.name(),
             }
         }
-        self.account.tally.edits += 1;
+    }
+
+    /// Each line keeps its times and its first word, and gets another hash.
+    fn edit_all_paths(&mut self) {
+        for index in 0..self.file.len() {
+            let hash = format!("{:08x}", self.fresh());
+            let name = &mut self.file[index].name;
+            name.replace_range(name.len() - hash.len().., &hash);
+        }
     }
 
     /// The last change of the file is undone, which may itself have been a rollback.

@@ -9,7 +9,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 500;
 
 /// Each broken rule, what it means, and the invariants that may break first.
-const EXPECTED: [(Mutant, &str, &[&str]); 31] = [
+const EXPECTED: [(Mutant, &str, &[&str]); 35] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
     (Mutant::InterruptedRepeated, "an at-most-once run is repeated after a crash", &["S2"]),
@@ -37,6 +37,10 @@ const EXPECTED: [(Mutant, &str, &[&str]); 31] = [
     (Mutant::OtherTimesInherit, "a new line inherits from one with other times", &["S9", "S10"]),
     (Mutant::GuessMovesTriggers, "a guess passes a trigger on", &["S9"]),
     (Mutant::NewLineDoesNotWait, "an edited line runs beside itself", &["S4"]),
+    (Mutant::GroupStartsAnew, "lines that are edited together lose what was due", &["S10"]),
+    (Mutant::GroupRepeatsRuns, "edited lines get what one of them has started", &["S2"]),
+    (Mutant::GrownGroupCatchesUp, "a line that joins edited ones runs for an earlier time", &["S2", "S9"]),
+    (Mutant::GroupWaitsForOthers, "edited lines wait for runs with other times", &["S6"]),
     (Mutant::RestoredLineCatchesUp, "a restored line catches up on its absence", &["S2", "S9"]),
     (Mutant::ClockStepTrusted, "a step of the clock counts at once", &["S6", "S9"]),
     (Mutant::BackgroundForgotten, "background work that is stopped stays a success", &["S10"]),

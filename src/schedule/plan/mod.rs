@@ -14,7 +14,7 @@
 //! | Which of them start, and which are left out? | [`Planner::plan`] |
 //! | What does the leader do next? | [`JobTerm::next`] |
 //! | What do operators ask for? | [`Control`] |
-//! | Which job takes the place of which? | [`successions`] |
+//! | Which job takes the place of which? | [`successions`], [`EditedGroup`] |
 //! | Who tells users of a failure? | [`Herald`] |
 //!
 //! Invariants, which the simulator tests:
@@ -34,7 +34,9 @@
 
 mod backfill;
 mod control;
+mod departures;
 mod dialect;
+mod edited_group;
 mod herald;
 mod job_state;
 mod job_term;
@@ -49,7 +51,9 @@ mod zones;
 
 pub(crate) use backfill::Backfill;
 pub(crate) use control::{Control, JobControl, Pause, RequestKind};
+pub(crate) use departures::Departures;
 pub(crate) use dialect::translate;
+pub(crate) use edited_group::{EditedGroup, GroupStart};
 pub(crate) use herald::{Cause, Herald, Mishap};
 pub(crate) use job_state::{BACKGROUND_STOPPED, JobState, LastFailure, Missed, OpenRun, PastRun, RunOutcome};
 pub(crate) use job_term::{JobTerm, RunEnd, Step};
@@ -59,7 +63,7 @@ pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
 pub(crate) use succession::{
-    Departures, Evidence, Identity, Succession, Transfer, start_afresh, successions, transfer,
+    Evidence, Identity, Succession, Transfer, start_afresh, successions, transfer,
 };
 pub(crate) use timetable::{Gap, Timetable};
 pub(crate) use timetable_error::TimetableError;

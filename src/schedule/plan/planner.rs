@@ -15,7 +15,7 @@ use crate::protocol::invariant;
 
 /// One decision leaves out at most this many occurrences, so that it takes milliseconds even after a long outage. The
 /// next one continues.
-const MAX_MISSED: usize = 10_000;
+pub(super) const MAX_MISSED: usize = 10_000;
 /// How far ahead a leader notes that it drains. It can't know the end, and may be killed before it could note that.
 const DRAIN_AHEAD: Duration = Duration::from_secs(60);
 /// So short a wait for a drain makes no occurrence late, and is not worth a write.

@@ -12,18 +12,11 @@
 //! - Its overlap policy applies to the removed job's last runs.
 //! - It is paused. That counts as trouble until an operator confirms or ends the pause.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use jiff::Timestamp;
 
 use super::job_state::JobState;
 use super::occurrence::Occurrence;
 use super::timetable::{Timetable, just_before};
-
-/// For how long after its removal a job's runs hold up new jobs. If the two are unrelated, this delay is all the harm.
-/// If they are the same and the run takes longer, it overlaps with the next one.
-const PATIENCE: Duration = Duration::from_secs(600);
 
 /// What a job's definition says about its identity.
 #[derive(Debug, Clone, Copy)]
@@ -141,58 +134,4 @@ pub(crate) fn start_afresh(state: &JobState, token: u64, at: Timestamp) -> Optio
     // When the job was removed, users were told that these runs get no further attempt.
     state.open.iter().filter(|run| run.token != Some(token)).for_each(|run| fresh.give_up(run, at));
     Some(fresh)
-}
-
-/// The jobs that a leader has lost lately, and whose runs no job has taken over. A new job may be one of them after an
-/// edit, and must not run beside itself. So it waits for their runs, for which nobody has to know which one it is.
-///
-/// `R` tells the caller whether a job still has runs.
-#[derive(Debug)]
-pub(crate) struct Departures<R>(Vec<Departure<R>>);
-
-#[derive(Debug)]
-struct Departure<R> {
-    name: String,
-    /// The only name under which its work can return. `None`: any.
-    alias: Option<String>,
-    /// The jobs that wait for it.
-    waiting: BTreeSet<String>,
-    until: Timestamp,
-    runs: R,
-}
-
-impl<R: Clone> Departures<R> {
-    pub(crate) fn new() -> Self {
-        Self(Vec::new())
-    }
-
-    /// The leader no longer has this job.
-    pub(crate) fn add(&mut self, job: Identity<'_>, runs: R, now: Timestamp) {
-        self.0.retain(|gone| gone.until > now);
-        // A job that its author has named keeps that name when it is edited. It can only go back to its former name.
-        let alias = job.replaces.filter(|_| !job.is_derived).map(str::to_owned);
-        if job.is_derived || alias.is_some() {
-            let until = now.checked_add(PATIENCE).unwrap_or(now);
-            self.0.push(Departure { name: job.name.to_owned(), alias, waiting: BTreeSet::new(), until, runs });
-        }
-    }
-
-    /// These jobs have returned, or a successor has their runs. Its overlap policy applies, and no other job waits.
-    pub(crate) fn forget(&mut self, is_back: impl Fn(&str) -> bool) {
-        self.0.retain(|gone| !is_back(&gone.name));
-    }
-
-    /// The runs that an added job waits for, and until when. `former`: the names of the jobs that it replaces.
-    pub(crate) fn awaited_by(&mut self, name: &str, former: &[String]) -> Vec<(R, Timestamp)> {
-        let mut awaited = Vec::new();
-        for gone in &mut self.0 {
-            // A job that replaces another is known to be that one, and waits only for what that one would.
-            let may_be_it = gone.alias.as_ref().map_or(former.is_empty(), |alias| alias == name);
-            if may_be_it || former.iter().any(|old| *old == gone.name || gone.waiting.contains(old)) {
-                gone.waiting.insert(name.to_owned());
-                awaited.push((gone.runs.clone(), gone.until));
-            }
-        }
-        awaited
-    }
 }

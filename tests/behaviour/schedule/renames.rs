@@ -189,3 +189,88 @@ async fn job_that_returns_during_its_own_long_run_repeats_nothing() {
     let run = |minute| format!("{} {minute:02}", if (2..=13).contains(&minute) { 2 } else { 1 });
     assert_eq!(runs(&log), (1..=18).map(run).collect::<Vec<_>>());
 }
+
+/// So many lines of each minute and of each day, with one first word. The daily ones hang from 00:01 on.
+fn crontab(release: u32, frequent: u32, daily: u32, log: &Log) -> JobSet {
+    let mut jobs = JobSet::new();
+    for line in 0..frequent {
+        jobs = jobs.job(minutely(&format!("backup-000000{line}{release}")), log.work());
+    }
+    for line in 0..daily {
+        let job = Job::cron(format!("backup-00000d{line}{release}"), "1 0 * * *").at_most_once();
+        jobs = jobs.job(job.derived_name(), |_| std::future::pending());
+    }
+    jobs
+}
+
+/// Deploys these releases, each with its number of lines. Each minute begins between two leaders. Returns the runs, the
+/// reported failures, and how many occurrences the last jobs show as missed.
+async fn deploy_each_minute(releases: &[(u32, u32)]) -> (Vec<String>, Vec<String>, u64) {
+    let locks = scheduler().await;
+    let log = Log::default();
+    let failures = Arc::new(Mutex::new(Vec::new()));
+    let mut missed = 0;
+    sleep(1_000).await;
+    for (release, lines) in releases {
+        let elector = Elector::builder(&locks, "e").build().unwrap();
+        let reported = Arc::clone(&failures);
+        let schedule = Schedule::builder(&elector)
+            .jobs(crontab(*release, *lines, 0, &log))
+            .on_failure(move |failure| reported.lock().unwrap().push(failure.run_id))
+            .build()
+            .unwrap();
+        let service = schedule.start().unwrap();
+        sleep(5_000).await;
+        missed = schedule.admin().jobs().await.unwrap().iter().map(|job| job.missed).sum();
+        service.shutdown().await.unwrap();
+        sleep(55_000).await;
+    }
+    (runs(&log), failures.lock().unwrap().clone(), missed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_edited_together_run_what_was_due_during_a_deploy_and_its_rollback() {
+    let (runs, failures, missed) = deploy_each_minute(&[(1, 2), (2, 2), (1, 2)]).await;
+    assert_eq!(runs, ["2 01", "2 01", "1 02", "1 02"]);
+    assert_eq!(failures, [""; 0]);
+    assert_eq!(missed, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_edited_together_report_what_was_due_if_one_of_them_is_new() {
+    let (runs, failures, missed) = deploy_each_minute(&[(1, 2), (2, 3)]).await;
+    assert_eq!(runs, [""; 0]);
+    assert_eq!(failures, ["backup-00000001@1970-01-01T00:01:00Z", "backup-00000011@1970-01-01T00:01:00Z"]);
+    assert_eq!(missed, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_edited_together_wait_for_no_run_of_another_schedule() {
+    for (frequent, daily) in [(2, 2), (3, 2), (2, 1)] {
+        let locks = scheduler().await;
+        let log = Log::default();
+        let elector = Elector::builder(&locks, "e").build().unwrap();
+        let schedule = Schedule::builder(&elector).jobs(crontab(1, 2, 2, &log)).build().unwrap();
+        let _service = schedule.start().unwrap();
+        sleep(70_000).await;
+        schedule.replace_jobs(crontab(2, frequent, daily, &log)).unwrap();
+        sleep(51_000).await;
+        assert_eq!(runs(&log)[2..], vec!["2 02"; frequent as usize], "{daily} daily lines");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_edited_while_their_starts_are_in_flight_run_once() {
+    let locks = scheduler().await;
+    let log = Log::default();
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let schedule = Schedule::builder(&elector).jobs(crontab(1, 2, 0, &log)).build().unwrap();
+    let _service = schedule.start().unwrap();
+    sleep(59_900).await;
+    locks.faults.set(|call| if key_of(call).contains("#job#") { crate::support::slow(300, 0) } else { Fault::Deliver });
+    sleep(200).await;
+    locks.faults.set(|_| Fault::Deliver);
+    schedule.replace_jobs(crontab(2, 2, 0, &log)).unwrap();
+    sleep(5_000).await;
+    assert_eq!(runs(&log), ["2 01", "2 01"]);
+}

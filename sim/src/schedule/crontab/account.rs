@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::line::{END, Line, Work, time};
 use super::plain_cron::{PlainCron, Reason};
-use crate::plan::{Cause, Control, JobState, Mishap, Occurrence, OpenRun, RunOutcome, Succession};
+use crate::plan::{Cause, Control, EditedGroup, JobState, Mishap, Occurrence, OpenRun, RunOutcome, Succession};
 use crate::schedule::audit::owed;
 use crate::simulator::grouped;
 
@@ -93,6 +93,11 @@ pub(super) struct Account {
     pub(super) tally: Tally,
     pub(super) broken: Option<String>,
     pub(super) cron: PlainCron,
+    /// No edit adds a line, removes one, or changes its times. So no edit excuses a lost run.
+    pub(super) edits_only_paths: bool,
+    pub(super) has_unrecorded_edit: bool,
+    /// The removed names whose line has left its group, while another line has joined it.
+    mistaken: BTreeSet<String>,
     /// The name for which each trigger was meant.
     pub(super) triggers: BTreeMap<Timestamp, String>,
     /// When a reload has removed each name, and from which term.
@@ -105,6 +110,8 @@ pub(super) struct Account {
     misled: BTreeMap<String, i64>,
     /// The occurrences that each line has started, under any name.
     started: BTreeSet<(u64, Occurrence)>,
+    /// The same for any attempt. The first one may only have been recorded.
+    attempted: BTreeSet<(u64, Occurrence)>,
     /// For each name that a guess has given to a job, the first name of that job.
     first_names: BTreeMap<String, String>,
     /// The line of each name, and all timetables that it has had.
@@ -186,10 +193,7 @@ impl Account {
         control: &Control,
         now: i64,
     ) {
-        // Its line may have had other times before, which no leader has seen.
-        let is_unseen = |second| file.iter().any(|line| line.name == *new && !line.has_time(second));
-        let unseen = self.due.iter().filter(|(name, second)| name == new && is_unseen(*second));
-        self.rescheduled.extend(unseen.map(|(name, second)| (name.clone(), *second..=*second)));
+        self.note_unseen_times(new, file);
         if self.restored.contains(new) {
             // It may keep its own record, which shows what it has done as another job.
             let own = self.succeeded.iter().filter(|(job, _)| job == self.job(new));
@@ -210,6 +214,103 @@ impl Account {
         self.check(!is_hidden, || format!("S10: a guess has paused {new}, and that does not show"));
     }
 
+    /// The line may have had other times before, which no leader has seen.
+    fn note_unseen_times(&mut self, new: &str, file: &[Line]) {
+        let is_unseen = |second| file.iter().any(|line| line.name == new && !line.has_time(second));
+        let unseen = self.due.iter().filter(|(name, second)| name == new && is_unseen(*second));
+        self.rescheduled.extend(unseen.map(|(name, second)| (name.clone(), *second..=*second)));
+    }
+
+    /// An edited line may start what cron would have started for that very line. Any other line may start nothing from
+    /// before, unless the change looks just like an edit, because it has taken the place of a removed line.
+    pub(super) fn grouped(&mut self, group: &EditedGroup, file: &[Line], now: i64) {
+        let mut removed = group.old.clone();
+        let mut added = Vec::new();
+        for new in &group.new {
+            self.note_unseen_times(new, file);
+            let Some(index) = removed.iter().position(|old| self.lines[old].0 == self.lines[new].0) else {
+                added.push(new);
+                continue;
+            };
+            let old = removed.remove(index);
+            self.cron.replace(&old, new);
+            if let Some(until) = self.misled.get(&old).copied() {
+                self.misled.insert(new.clone(), until);
+            }
+        }
+
+        self.tally.guesses += 1;
+        self.tally.wrong_guesses += u64::from(!added.is_empty() && !removed.is_empty());
+        if added.len() <= removed.len() {
+            for (old, new) in removed.iter().zip(&added) {
+                self.cron.replace(old, new);
+                self.misled.insert((*new).clone(), now);
+            }
+        }
+        if added.len() >= removed.len() {
+            for old in &removed {
+                let names = self.lines.iter().filter(|(_, (line, _))| *line == self.lines[old].0);
+                self.mistaken.extend(names.map(|(name, _)| name.clone()));
+            }
+        }
+    }
+
+    /// A new line waits for the runs of these removed ones.
+    pub(super) fn waits(&mut self, line: &Line, awaited: &[(String, Timestamp)]) {
+        // A line that is restored, or was edited before it had a record, may be in no group.
+        if !self.edits_only_paths || !self.restored.is_empty() || self.has_unrecorded_edit {
+            return;
+        }
+        for (name, _) in awaited {
+            let has_same_times = self.lines[name].1[0].timetable.as_str() == line.timetable.as_str();
+            self.check(has_same_times, || format!("S6: {line:?} waits for {name}, which has other times"));
+        }
+    }
+
+    /// When the first record of each line began.
+    fn first_records(&self) -> BTreeMap<u64, i64> {
+        let mut first = BTreeMap::new();
+        for (name, began) in &self.began {
+            let earliest = first.entry(self.lines[name].0).or_insert(*began);
+            *earliest = (*earliest).min(*began);
+        }
+        first
+    }
+
+    /// S10: under one of its names, each line has started or reported each of its occurrences.
+    fn check_lines(&self, records: &BTreeMap<String, (u64, JobState)>) -> Result<(), String> {
+        let line_of = |name: &str| self.lines[name].0;
+        let has_crashed = |token: &u64| self.crashed.contains(token);
+        let mut known = self.attempted.clone();
+        known.extend(self.told.keys().map(|(name, run)| (line_of(name), *run)));
+
+        // The manual lists these limits: the leader that had to report the occurrence has crashed.
+        for ((name, run), _) in self.unanswered.iter().filter(|(_, token)| has_crashed(token)) {
+            known.insert((line_of(name), *run));
+        }
+        for (name, (_, state)) in records {
+            if self.removed.get(name).is_some_and(|(_, token)| has_crashed(token)) {
+                known.extend(state.open.iter().map(|run| (line_of(name), run.occurrence)));
+            }
+        }
+
+        let first_records = self.first_records();
+        for (name, second) in &self.due {
+            let line = line_of(name);
+            let is_owed = first_records[&line] < *second && *second < END - OPEN_END;
+            if !is_owed || known.contains(&(line, Occurrence::Scheduled(time(*second)))) {
+                continue;
+            }
+            if !self.paused.iter().any(|(paused, times)| line_of(paused) == line && times.contains(second)) {
+                let own = records.iter().filter(|(name, _)| line_of(name) == line);
+                let near: Vec<_> =
+                    own.filter(|(_, (_, state))| (state.decided.as_second() - second).abs() <= PATIENCE).collect();
+                return Err(format!("S10: an edit has cost {name} its run of {second}, and nobody was told: {near:?}"));
+            }
+        }
+        Ok(())
+    }
+
     /// A command starts, while this work goes on.
     pub(super) fn start(&mut self, line: &Line, run: &OpenRun, work: &[Work], now: i64) {
         let is_meant = match run.occurrence {
@@ -227,6 +328,7 @@ impl Account {
             self.tally.caught_up += u64::from(reason == Some(Reason::CatchUp));
             self.tally.inherited += u64::from(reason == Some(Reason::Inherited));
         }
+        self.attempted.insert((line.id, run.occurrence));
         if run.attempt == 1 && !self.started.insert((line.id, run.occurrence)) {
             // The manual lists this limit: the line has inherited what another one had left waiting.
             let due = run.occurrence.time().as_second();
@@ -239,7 +341,7 @@ impl Account {
             // The manual lists this limit: the line was taken for another, or another for it.
             let job = self.job(&other.name);
             let has_heir = self.first_names.iter().any(|(name, first)| first == job && self.lines[name].0 != line.id);
-            let is_mistaken = has_heir || self.misled.contains_key(&line.name);
+            let is_mistaken = has_heir || self.mistaken.contains(&other.name) || self.misled.contains_key(&line.name);
             let may_overlap = job != self.job(&line.name) && (has_waited || is_mistaken);
             self.tally.overlapped += u64::from(!has_waited);
             self.check(may_overlap, || format!("S4: at {now}, {line:?} starts beside {other:?}"));
@@ -254,17 +356,21 @@ impl Account {
         self.stopped.insert(self.key(&work.name, work.occurrence));
     }
 
-    /// A leader sends a write. Users hear only of the number and the last of missed occurrences, so this notes them all.
+    /// A leader sends a write.
     pub(super) fn sent(&mut self, name: &str, before: Option<&JobState>, after: &JobState) {
-        let Some((before, timetable)) = before.and_then(|before| Some((before, owed(before)?))) else { return };
+        let Some(before) = before else { return };
         for mishap in Mishap::between(before, after) {
-            if let Cause::Missed { number, .. } = mishap.cause {
-                let all: Vec<_> =
-                    timetable.between(before.decided, mishap.occurrence.time()).map(Occurrence::Scheduled).collect();
-                self.check(all.len() as u64 == number, || format!("S10: {mishap:?} does not stand for {all:?}"));
-                self.missed.entry(self.key(name, mishap.occurrence)).or_default().extend(all);
-            }
+            self.note_missed(name, before, &mishap);
         }
+    }
+
+    /// Users hear only of the number and the last of missed occurrences, so this notes them all.
+    pub(super) fn note_missed(&mut self, name: &str, before: &JobState, mishap: &Mishap) {
+        let Cause::Missed { number, .. } = mishap.cause else { return };
+        let Some(timetable) = owed(before) else { return };
+        let all: Vec<_> = timetable.between(before.decided, mishap.occurrence.time()).map(Occurrence::Scheduled).collect();
+        self.check(all.len() as u64 == number, || format!("S10: {mishap:?} does not stand for {all:?}"));
+        self.missed.entry(self.key(name, mishap.occurrence)).or_default().extend(all);
     }
 
     /// The table applies a write.
@@ -309,6 +415,9 @@ impl Account {
                 return Err(format!("S6: {line:?} stands still since {decided:?}"));
             }
         }
+        if self.edits_only_paths {
+ self.check_lines(records)?;
+}
         let untraced: BTreeSet<&str> = self.restored.iter().flat_map(|name| [name.as_str(), self.job(name)]).collect();
         let current = records.iter().filter(|(_, (_, state))| !state.has_moved);
         let last: BTreeMap<&str, _> = current.map(|(name, (_, state))| (self.job(name), (name, state))).collect();

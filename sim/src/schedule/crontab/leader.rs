@@ -1,7 +1,7 @@
 //! What `src/schedule` does around the pure core: for a term, and for each of its jobs.
 
 use super::*;
-use crate::plan::{OpenRun, Planner, Step, start_afresh, successions, transfer};
+use crate::plan::{EditedGroup, OpenRun, Planner, Step, start_afresh, successions, transfer};
 
 /// How long a request without a response blocks its job, and how long a leader drains.
 const TIMEOUT: i64 = 3;
@@ -115,7 +115,8 @@ impl World {
 self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.now, clocks);
         leader.next_poll = self.now + CONTROL_POLL;
         self.control.replaced.retain(|job, _| !leader.followed.contains(job));
-        self.follow_changes(leader);
+        let groups = self.follow_changes(leader);
+        leader.departures.set_groups(groups);
         self.control.set_jobs(leader.file.iter().map(|line| line.name.clone()).collect(), self.clock());
         leader.control = self.control.clone();
         for old in self.control.replaced.values().flatten() {
@@ -133,7 +134,8 @@ self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.no
                 if std::mem::take(&mut driver.is_removed) {
                     driver.job.set(line.timetable.clone(), line.policy, None);
                     driver.line = line.clone();
-                    driver.awaited = leader.departures.awaited_by(&line.name, &former);
+                    driver.awaited = leader.departures.awaited_by(line.identity(), &former);
+self.account.waits(line, &driver.awaited);
                 }
                 continue;
             }
@@ -148,7 +150,8 @@ self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.no
                 |driver| (driver.job, driver.herald),
             );
             job.set(line.timetable.clone(), line.policy, None);
-            let awaited = leader.departures.awaited_by(&line.name, &former);
+            let awaited = leader.departures.awaited_by(line.identity(), &former);
+self.account.waits(line, &awaited);
             let former: Vec<_> = former.into_iter().map(|old| (old.clone(), self.control.evidence(&old))).collect();
             leader.drivers.push(Driver {
                 id,
@@ -167,32 +170,77 @@ self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.no
         }
     }
 
-    fn follow_changes(&mut self, leader: &Leader) {
+    fn follow_changes(&mut self, leader: &Leader) -> Vec<EditedGroup> {
         let added = leader.file.iter().filter(|line| !self.control.jobs.contains(&line.name));
-        let added: Vec<_> = added.map(Line::identity).collect();
-        let now = self.clock();
-        for (name, at) in self.control.take_returns(&added, now) {
-            if let Some(fresh) = self.records.get(&name).and_then(|(_, state)| start_afresh(state, leader.token, at)) {
-                let version = self.fresh();
-                self.records.insert(name, (version, fresh));
-            }
-        }
-        let record_of = |name: &String| {
-            let names = self.control.former(name).iter().chain([name]);
-            names.filter_map(|name| self.records.get(name)).map(|(_, state)| state).find(|state| !state.has_moved)
-        };
+        let mut added: Vec<_> = added.map(Line::identity).collect();
+        let mut returns = self.control.take_returns(&added, self.clock());
+
         let gone = self.control.jobs.iter().filter(|name| leader.file.iter().all(|line| line.name != **name));
-        let mut gone: BTreeMap<_, _> = gone.map(|name| (name.clone(), record_of(name))).collect();
+        let mut gone: BTreeMap<_, _> =
+            gone.map(|name| (name.clone(), self.find_record(name).map(|(_, state)| state))).collect();
+        self.account.has_unrecorded_edit |= gone.values().any(Option::is_none);
         let timetable = |state: Option<&JobState>| state.map(|state| state.timetable.clone()).unwrap_or_default();
-        let timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(*state))).collect();
+        let mut timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(state.as_ref()))).collect();
         for pair in successions(&added, &timetables) {
             gone.remove(&pair.old);
+            added.retain(|job| job.name != pair.new);
             self.control.rename(&pair);
             self.account.guessed(&pair, &leader.file, &self.control, self.now);
         }
-        for (name, state) in gone.into_iter().filter(|(name, _)| !leader.followed.contains(name)) {
-            self.account.told(&name, state.map(Mishap::of_removed).unwrap_or_default());
+
+        timetables.retain(|(name, _)| gone.contains_key(name));
+        added.retain(|job| returns.contains_key(job.name));
+        let groups = EditedGroup::find(&added, &timetables);
+        for group in &groups {
+            self.start_group(group, leader);
+            returns.retain(|name, _| !group.new.contains(name));
         }
+        for (name, at) in returns {
+            if let Some(fresh) = self.records.get(&name).and_then(|(_, state)| start_afresh(state, leader.token, at)) {
+                self.store(name, fresh);
+            }
+        }
+
+        for (name, state) in gone.into_iter().filter(|(name, _)| !leader.followed.contains(name)) {
+            self.account.told(&name, state.as_ref().map(Mishap::of_removed).unwrap_or_default());
+        }
+        groups
+    }
+
+    fn start_group(&mut self, group: &EditedGroup, leader: &Leader) {
+        let mut old = BTreeMap::new();
+        for job in &group.old {
+            if let Some((name, state)) = self.find_record(job) {
+                self.store(name, state.clone());
+                old.insert(job.clone(), state);
+            }
+        }
+
+        let start = group.start(&old, &self.control, self.clock());
+        self.account.grouped(group, &leader.file, self.now);
+        for name in &group.new {
+            let own = self.records.get(name).map(|(_, state)| state);
+            if let Some(first) = start.record(own, leader.token, self.clock()) {
+                self.account.written(name, None, &first, true);
+                self.store(name.clone(), first);
+            }
+        }
+        for (name, mishap) in start.missed {
+            self.account.note_missed(&name, &old[&name], &mishap);
+            self.account.told(&name, vec![mishap]);
+        }
+    }
+
+    /// The record of a job, and the name under which it is stored.
+    fn find_record(&self, job: &String) -> Option<(String, JobState)> {
+        let names = self.control.former(job).iter().chain([job]);
+        let mut records = names.filter_map(|name| Some((name.clone(), self.records.get(name)?.1.clone())));
+        records.find(|(_, state)| !state.has_moved)
+    }
+
+    fn store(&mut self, name: String, state: JobState) {
+        let version = self.fresh();
+        self.records.insert(name, (version, state));
     }
 
     /// Ends the work whose time is over, and all work if the term is.
