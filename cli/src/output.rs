@@ -365,12 +365,12 @@ fn without_library_names(message: &str) -> String {
         (
             "the work ignored its cancellation token, and was dropped at the drain deadline: return when cancelled() \
              fires, or raise drain_timeout",
-            "the work had not stopped by the drain deadline",
+            "the lease ran out before this process had finished cleaning up",
         ),
         (
             "something still held a Leadership, a view of it or a guard at the drain deadline, so no release was \
              written: drop them when cancelled() fires, or use abort_on_drain_timeout(true)",
-            "the work had not stopped when the lease ran out, so no release was written",
+            "the lease ran out before this process could release it",
         ),
         (
             "a wait that is shorter than the lease needs take_over_if_dead() to find out",

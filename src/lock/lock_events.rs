@@ -15,6 +15,8 @@ pub(super) struct LockEvents {
     clock: Clock,
     warnings: Mutex<Warnings>,
     write_failures: Mutex<WriteFailures>,
+    /// Since the last successful write. The limit on warnings may have kept it out of the log.
+    last_error: Mutex<Option<Box<str>>>,
 }
 
 impl LockEvents {
@@ -25,6 +27,7 @@ impl LockEvents {
             clock,
             warnings: Mutex::default(),
             write_failures: Mutex::default(),
+            last_error: Mutex::default(),
         }
     }
 
@@ -33,6 +36,7 @@ impl LockEvents {
     }
 
     fn failed(&self, error: &Error, renewal: bool) {
+        *self.last_error.lock() = Some(error.to_string().into());
         let first = self.warnings.lock().failed(error.kind(), self.clock.now());
         self.send(LockEvent::Failed { kind: error.kind(), why: error.to_string(), renewal, first });
     }
@@ -46,13 +50,19 @@ impl LeaseObserver for LockEvents {
             failures.since().is_none()
         };
         match event {
-            LeaseEvent::StoreAnswered { .. } => {
+            LeaseEvent::StoreAnswered { has_written } => {
+                if has_written {
+                    *self.last_error.lock() = None;
+                }
                 if writes_work && self.warnings.lock().recovered() {
                     self.send(LockEvent::Recovered);
                 }
             }
             LeaseEvent::Acquired(acquired) => self.send(LockEvent::Acquired { token: acquired.state.token() }),
-            LeaseEvent::Ended { state, reason } => self.send(LockEvent::Ended { reason, held: state.held_for() }),
+            LeaseEvent::Ended { state, reason } => {
+                let last_error = self.last_error.lock().take();
+                self.send(LockEvent::Ended { reason, held: state.held_for(), last_error });
+            }
             LeaseEvent::Released { outcome } => self.send(LockEvent::Released { outcome }),
             LeaseEvent::Failed { error, request } => self.failed(error, request == FailedRequest::Heartbeat),
             LeaseEvent::Obstacle(Some(error)) => self.failed(error, false),

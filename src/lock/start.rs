@@ -12,8 +12,8 @@ use crate::lease::{ClientSettings, Context, Random, Ready, TableCheck, TableStat
 use crate::panics::describe_panic;
 use crate::protocol::Retry;
 use crate::store::{
-    Connect, CredentialsCache, Host, HostInfo, NotEnsured, RequestTimeouts, Schema, Store, TableOptions, Times, own_client,
-    sdk_config,
+    Connect, CredentialsCache, Host, HostInfo, NotEnsured, RequestTimeouts, Schema, Store, TableOptions, Times,
+    own_client, sdk_config,
 };
 use crate::telemetry::Telemetry;
 use crate::timing::Timing;

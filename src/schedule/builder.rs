@@ -9,7 +9,6 @@ use super::definitions::{Definitions, JobSet, Work};
 use super::failure::{JobFailure, OnFailure};
 use super::job::Job;
 use super::job_clock::JobClock;
-use super::reporter::Reporter;
 use super::run::Run;
 use super::term::Jobs;
 use crate::elector::{Elector, LeadershipView, ServiceHandle};
@@ -288,7 +287,7 @@ impl ScheduleBuilder {
         if let JobClock::Test(clock) = &clock {
             clock.add_schedule(elector.status(), Arc::clone(&definitions.number));
         }
-        let reporter = Reporter::new(&locks, elector.name(), ALL_JOBS);
+        let reporter = definitions.reporter(ALL_JOBS);
         let jobs = Jobs {
             elector: elector.clone(),
             control: Document::new(&locks, key.schedule()),

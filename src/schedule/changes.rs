@@ -8,7 +8,9 @@ use jiff::Timestamp;
 
 use super::definitions::Definition;
 use super::driver::JobDriver;
-use super::plan::{Control, EditedGroup, Evidence, GroupStart, Identity, JobState, Mishap, Succession, start_afresh, successions};
+use super::plan::{
+    Control, EditedGroup, Evidence, GroupStart, Identity, JobState, Mishap, Succession, start_afresh, successions,
+};
 use super::reporter::Reporter;
 use crate::error::{Error, ErrorKind};
 use crate::store::Versioned;
@@ -152,7 +154,11 @@ async fn record_of(driver: &JobDriver, name: &str, control: &Control) -> Result<
 }
 
 /// The same, with its version and the name under which it is stored.
-async fn find_record(driver: &JobDriver, name: &str, control: &Control) -> Result<Option<(String, Versioned<JobState>)>, Error> {
+async fn find_record(
+    driver: &JobDriver,
+    name: &str,
+    control: &Control,
+) -> Result<Option<(String, Versioned<JobState>)>, Error> {
     for name in control.former(name).iter().map(String::as_str).chain([name]) {
         if let Some(stored) = driver.read_intact(name).await?.filter(|stored| !stored.content.has_moved) {
             return Ok(Some((name.to_owned(), stored)));

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::job::{CheckedJob, Job};
@@ -15,6 +16,7 @@ use super::reporter::Reporter;
 use super::run::Run;
 use crate::elector::Elector;
 use crate::error::{Error, ErrorKind};
+use crate::telemetry::WarningLimit;
 use crate::work::WorkResult;
 
 /// What a job does in each run.
@@ -104,11 +106,22 @@ pub(super) struct Definitions {
     current: watch::Sender<Current>,
     /// For the clock of a test, which waits for all jobs.
     pub(super) number: Arc<AtomicUsize>,
+    outage_warnings: Arc<Mutex<WarningLimit>>,
 }
 
 impl Definitions {
     pub(super) fn new(elector: &Elector) -> Self {
-        Self { elector: elector.clone(), current: watch::Sender::default(), number: Arc::default() }
+        Self {
+            elector: elector.clone(),
+            current: watch::Sender::default(),
+            number: Arc::default(),
+            outage_warnings: Arc::default(),
+        }
+    }
+
+    /// Registers a job with metrics and traces.
+    pub(super) fn reporter(&self, job: &str) -> Reporter {
+        Reporter::new(self.elector.locks(), self.elector.name(), job, Arc::clone(&self.outage_warnings))
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Current> {
@@ -181,7 +194,7 @@ impl Definitions {
         let known = current.jobs.get(&job.name);
         let reporter = match known {
             Some(known) => known.reporter.clone(),
-            None => Reporter::new(self.elector.locks(), self.elector.name(), &job.name),
+            None => self.reporter(&job.name),
         };
         if let Some(why) = job.doubt.filter(|_| known.is_none_or(|known| known.job.doubt != job.doubt)) {
             reporter.doubtful(why);

@@ -19,8 +19,8 @@ use super::failure::{OnFailure, TIMED_OUT};
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
 use super::plan::{
-    EditedGroup, Evidence, Herald, JobControl, JobState, JobTerm, Mishap, Occurrence, OpenRun, Planner, RunEnd, Step, Transfer,
-    transfer,
+    EditedGroup, Evidence, Herald, JobControl, JobState, JobTerm, Mishap, Occurrence, OpenRun, Planner, RunEnd, Step,
+    Transfer, transfer,
 };
 use super::reporter::Reporter;
 use super::run::{Link, Run};

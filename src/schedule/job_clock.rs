@@ -56,10 +56,10 @@ impl JobClock {
         match self {
             Self::System(clock) if clock.set_ahead.is_none() => {
                 let clocks = clock.clock.reading();
-// The embedded engine has no clock of its own.
-let time = store_time.unwrap_or(TableTime::of_wall_clock(clocks));
-*clock.time.lock() = Some(time);
-SignedDuration::from_millis(time.ahead(clocks))
+                // The embedded engine has no clock of its own.
+                let time = store_time.unwrap_or(TableTime::of_wall_clock(clocks));
+                *clock.time.lock() = Some(time);
+                SignedDuration::from_millis(time.ahead(clocks))
             }
             _ => SignedDuration::ZERO,
         }

@@ -21,6 +21,8 @@ pub(super) struct Reporter {
     election: Name,
     job: Name,
     log: Arc<Mutex<Log>>,
+    /// All jobs of the schedule share it, because an outage hits them all.
+    outage_warnings: Arc<Mutex<WarningLimit>>,
 }
 
 /// What decides how something is logged.
@@ -38,10 +40,16 @@ struct Log {
 }
 
 impl Reporter {
-    pub(super) fn new(locks: &LockClient, election: &str, job: &str) -> Self {
+    pub(super) fn new(
+        locks: &LockClient,
+        election: &str,
+        job: &str,
+        outage_warnings: Arc<Mutex<WarningLimit>>,
+    ) -> Self {
         let context = locks.context();
         let (telemetry, clock) = (context.telemetry.clone(), context.clock);
-        let reporter = Self { telemetry, clock, election: election.into(), job: job.into(), log: Arc::default() };
+        let reporter =
+            Self { telemetry, clock, election: election.into(), job: job.into(), log: Arc::default(), outage_warnings };
         reporter.send(JobEvent::Registered);
         reporter
     }
@@ -136,10 +144,10 @@ impl Reporter {
                 first,
             });
         }
-        for run in retried {
+        for OpenRun { occurrence: run, at, .. } in retried {
             let why = log.causes.remove(&run);
             let first = why.is_some() && log.failed.allows(now);
-            self.send(JobEvent::Retried { run: run.to_string(), why, first });
+            self.send(JobEvent::Retried { run: run.to_string(), why, until: format!("{at:.0}"), first });
         }
         for PastRun { occurrence, outcome, started, ended, .. } in ended {
             let is_interrupted = outcome == RunOutcome::Interrupted;
@@ -196,7 +204,15 @@ impl Reporter {
         if matches!(kind, ErrorKind::ShutDown | ErrorKind::KeeperFailed) {
             return;
         }
-        let first = self.log.lock().store.failed(kind, self.clock.now());
+
+        let now = self.clock.now();
+        let warnings = &mut self.log.lock().store;
+        let mut first = warnings.failed(kind, now);
+        if first && kind.is_transient() && !self.outage_warnings.lock().allows(now) {
+            // Another job has reported the outage, and will report its end.
+            warnings.recovered();
+            first = false;
+        }
         self.send(JobEvent::StoreFailed { kind, why: error.to_string(), first });
     }
 }

@@ -28,6 +28,8 @@ use crate::store::Content;
 
 /// If the records of this many jobs are refused, a check takes that to hold for all jobs.
 const CHECKED_JOBS: usize = 8;
+/// How long the tasks of runs that have ended get to deliver their results.
+const LAST_RESULTS: Duration = Duration::from_millis(20);
 
 /// The jobs of a schedule.
 #[derive(Debug)]
@@ -70,7 +72,25 @@ impl Jobs {
         };
         tokio::select! { biased;
             () = self.run_jobs(&driver) => {}
+            // Results that the table has not taken by then are recorded after the term.
+            () = self.out_of_time_without_runs(&driver) => {}
             never = self.step_down_if_unfit(&driver) => match never {},
+        }
+    }
+
+    /// Returns when all runs have ended, and the term has no time left to wait for the table. If the schedule waited on, the
+    /// elector would report that work has not stopped.
+    async fn out_of_time_without_runs(&self, driver: &JobDriver) {
+        let JobDriver { leadership, overtime, .. } = driver;
+        leadership.cancelled().await;
+        loop {
+            overtime.all_runs.closed().await;
+            tokio::time::sleep(LAST_RESULTS).await;
+
+            let drain_is_over = self.elector.drain_left(leadership).is_some_and(|left| left <= LAST_RESULTS * 2);
+            if overtime.all_runs.is_closed() && (drain_is_over || !leadership.is_valid()) {
+                return;
+            }
         }
     }
 
@@ -159,9 +179,9 @@ impl Jobs {
                     let stay = last.filter(|last| !is_new(last)).map(|last| Arc::clone(&last.stay));
                     let stay = stay.unwrap_or_else(|| {
                         let awaited = match &definition {
-Some(definition) => departures.awaited_by(definition.job.identity(), control.former(name)),
-None => Vec::new(),
-};
+                            Some(definition) => departures.awaited_by(definition.job.identity(), control.former(name)),
+                            None => Vec::new(),
+                        };
                         Arc::new(Stay { runs: watch::Sender::new(()), awaited })
                     });
                     let replaces = former.remove(name).unwrap_or_default();

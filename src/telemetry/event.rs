@@ -224,7 +224,7 @@ impl Event {
 #[derive(Debug, Clone)]
 pub(crate) enum LockEvent {
     Acquired { token: u64 },
-    Ended { reason: EndReason, held: Duration },
+    Ended { reason: EndReason, held: Duration, last_error: Option<Box<str>> },
     Released { outcome: ReleaseOutcome },
     Failed { kind: ErrorKind, why: String, renewal: bool, first: bool },
     Recovered,
@@ -300,6 +300,8 @@ pub(crate) enum JobEvent {
         run: String,
         /// `None` if its leader has not finished it.
         why: Option<String>,
+        /// When its backoff ends.
+        until: String,
         first: bool,
     },
     Ended {

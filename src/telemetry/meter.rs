@@ -287,7 +287,8 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         | JobEvent::Removed
         | JobEvent::Doubtful { .. }
         | JobEvent::Replaces { .. }
-        | JobEvent::Guessed { .. } | JobEvent::Grouped { .. }
+        | JobEvent::Guessed { .. }
+        | JobEvent::Grouped { .. }
         | JobEvent::StandsBy { .. }
         | JobEvent::Ahead { .. }
         | JobEvent::Unrecorded { .. }

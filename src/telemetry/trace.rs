@@ -20,15 +20,18 @@ pub(super) struct Tracer {
     table: Name,
     /// The spans of the current terms.
     terms: BTreeMap<Name, Span>,
+    /// For each current term, the last error since its last successful heartbeat. The limit on warnings may have hidden it.
+    last_errors: BTreeMap<Name, String>,
 }
 
 impl Tracer {
     pub(super) fn new(table: Name) -> Self {
-        Self { table, terms: BTreeMap::new() }
+        Self { table, terms: BTreeMap::new(), last_errors: BTreeMap::new() }
     }
 
     /// Each event has the name of its election, since a subscriber may filter out the span alone.
     pub(super) fn record(&mut self, event: &Event) {
+        self.note_last_error(event);
         match event {
             Event::Lock { key, what } => trace_lock(key, what),
             Event::Job { name, job, what } => self.in_term(name, || trace_job(name, job, what)),
@@ -44,7 +47,7 @@ impl Tracer {
                 span.in_scope(|| tracing::info!(%name, token, "elected"));
                 self.terms.insert(Arc::clone(name), span);
             }
-            Event::Ended { name, reason, length } => self.in_term(name, || ended(name, *reason, *length)),
+            Event::Ended { name, reason, length } => self.in_term(name, || ended(name, *reason, *length, self.last_errors.get(name))),
             Event::Released { name, outcome, drain } => self.released(name, *outcome, *drain),
             Event::Failed { name, kind, why, first, renewal } => self.in_term(name, || {
                 let kind = kind.as_str();
@@ -96,14 +99,27 @@ impl Tracer {
         }
     }
 
+    fn note_last_error(&mut self, event: &Event) {
+        match event {
+            Event::Failed { name, why, .. } if self.terms.contains_key(name) => {
+                self.last_errors.insert(Arc::clone(name), why.clone());
+            }
+            Event::Renewed { name, .. } => {
+                self.last_errors.remove(name);
+            }
+            _ => {}
+        }
+    }
+
     fn released(&mut self, name: &Name, outcome: ReleaseOutcome, drain: Duration) {
         // Removed first, so that a subscriber that panics leaves no span behind.
         let term = self.terms.remove(name);
+        let why = self.last_errors.remove(name);
         in_span(term.as_ref(), || {
             let drain_seconds = drain.as_secs_f64();
             if matches!(outcome, ReleaseOutcome::Unknown | ReleaseOutcome::Expired) {
                 let outcome = outcome.as_str();
-                tracing::warn!(%name, outcome, drain_seconds, "lease not released: others wait for it to run out");
+                tracing::warn!(%name, outcome, drain_seconds, why, "lease not released: it ends by expiry");
             } else {
                 tracing::info!(%name, outcome = outcome.as_str(), drain_seconds, "lease released");
             }
@@ -144,16 +160,16 @@ fn trace_client(event: &Event) {
 fn trace_lock(key: &Name, what: &LockEvent) {
     match what {
         LockEvent::Acquired { token } => tracing::debug!(%key, token, "lock acquired"),
-        LockEvent::Ended { reason, held } => {
+        LockEvent::Ended { reason, held, last_error } => {
             let held_seconds = held.as_secs_f64();
             if reason.is_forced() {
-                tracing::warn!(%key, %reason, held_seconds, "lock lost");
+                tracing::warn!(%key, %reason, held_seconds, why = last_error.as_deref(), "lock lost");
             } else {
                 tracing::debug!(%key, %reason, held_seconds, "lock ends");
             }
         }
         LockEvent::Released { outcome: outcome @ (ReleaseOutcome::Unknown | ReleaseOutcome::Expired) } => {
-            tracing::warn!(%key, outcome = outcome.as_str(), "lock not released: others wait for its lease to expire");
+            tracing::warn!(%key, outcome = outcome.as_str(), "lock not released: its lease ends by expiry");
         }
         LockEvent::Released { outcome } => tracing::debug!(%key, outcome = outcome.as_str(), "lock released"),
         LockEvent::Failed { kind, why, first: true, renewal } => {
@@ -198,11 +214,11 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
         JobEvent::Started { run, .. } => tracing::debug!(%name, %job, %run, "run started"),
         // It may have been told to stop.
         JobEvent::AttemptFailed { run, why } => tracing::debug!(%name, %job, %run, %why, "attempt failed"),
-        JobEvent::Retried { run, why: None, .. } => {
-            tracing::info!(%name, %job, %run, "run interrupted; it is tried again");
+        JobEvent::Retried { run, why: None, until, .. } => {
+            tracing::info!(%name, %job, %run, %until, "run interrupted; it is tried again");
         }
-        JobEvent::Retried { run, why: Some(why), first } => {
-            warn_first!(*first, %name, %job, %run, %why, "run failed; it is tried again");
+        JobEvent::Retried { run, why: Some(why), until, first } => {
+            warn_first!(*first, %name, %job, %run, %why, %until, "run failed; it is tried again");
         }
         JobEvent::Ended { run, outcome, took, why, first } => {
             let run_seconds = took.map(|took| took.as_secs_f64());
@@ -231,7 +247,7 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
         }
         JobEvent::ClockCorrected { ahead, first } => {
             let direction = if *ahead > 0.0 { "ahead of" } else { "behind" };
-let why = format!("it is {:.0} s {direction} the store's; jobs follow the store's", ahead.abs());
+            let why = format!("it is {:.0} s {direction} the store's; jobs follow the store's", ahead.abs());
             warn_first!(*first, %name, %job, %why, "the clock of this host is wrong");
         }
     }
@@ -290,11 +306,11 @@ impl RunSpan {
     }
 }
 
-fn ended(name: &str, reason: EndReason, length: Duration) {
+fn ended(name: &str, reason: EndReason, length: Duration, last_error: Option<&String>) {
     let term_seconds = length.as_secs_f64();
     let tenure_seconds = term_seconds; // deprecated
     if reason.is_forced() {
-        tracing::warn!(%name, %reason, term_seconds, tenure_seconds, "leadership lost");
+        tracing::warn!(%name, %reason, term_seconds, tenure_seconds, why = last_error, "leadership lost");
     } else {
         tracing::info!(%name, %reason, term_seconds, tenure_seconds, "leadership ends");
     }

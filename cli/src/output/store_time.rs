@@ -19,7 +19,7 @@ pub(crate) fn follow(locks: &LockClient) {
 /// By how much the clock of this machine is ahead. `None` if the store reports no time, like the embedded engine.
 pub(crate) fn ahead() -> Option<SignedDuration> {
     let offset_millis = OFFSET_MILLIS.get()?;
-offset_millis().map(SignedDuration::from_millis)
+    offset_millis().map(SignedDuration::from_millis)
 }
 
 pub(crate) fn now() -> Timestamp {

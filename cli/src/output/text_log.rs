@@ -48,6 +48,10 @@ impl Fields {
         Some(self.0.remove(index).1)
     }
 
+    fn has(&self, name: &str, value: &str) -> bool {
+        self.0.iter().any(|field| field.0 == name && field.1 == value)
+    }
+
     fn text(&mut self, name: &str) -> String {
         self.take(name).unwrap_or_default()
     }
@@ -65,16 +69,27 @@ impl Fields {
             "leader changed" => return None,
             "elected" => format!("leading, token {}", self.text("token")),
             "leadership ends" => format!("the term ends after {}: {}", self.seconds("term_seconds"), self.reason()),
-            "leadership lost" => format!("the lead is lost after {}: {}", self.seconds("term_seconds"), self.reason()),
-            "lock lost" => format!("the lock is lost after {}: {}", self.seconds("held_seconds"), self.reason()),
+            "leadership lost" => format!("the lead is lost after {}: {}", self.seconds("term_seconds"), self.loss(why)),
+            "lock lost" => format!("the lock is lost after {}: {}", self.seconds("held_seconds"), self.loss(why)),
+            "lease released" if self.has("outcome", "already_gone") => "the lease had already ended".to_owned(),
             "lease released" => "released".to_owned(),
-            "lease not released: others wait for it to run out"
-            | "lock not released: others wait for its lease to expire" => {
-                "not released, so others wait until the lease is over".to_owned()
+            "lease not released: it ends by expiry" | "lock not released: its lease ends by expiry" => {
+                with_last_error("no release was confirmed, so the lease has expired or will expire", why)
+            }
+            // `cron` logs each of these failures as an error.
+            "run ended without success" => return None,
+            "occurrences left out" if self.has("reason", "late") => return None,
+            "run interrupted; it is tried again" => self.retry("was interrupted, because its leader crashed, stopped or lost the lead"),
+            "run failed; it is tried again" => self.retry(&format!("failed: {}", why.unwrap_or_default())),
+            "the record of a job can't be used; retrying"
+                if self.has("kind", "unavailable") || self.has("kind", "throttled") =>
+            {
+                format!("jobs are waiting for the table: {}", why.unwrap_or_default())
             }
             "shards did not stop in time: return and drop each handle when cancelled" => {
                 format!("the commands of {} shards have not stopped in time", self.text("number"))
             }
+            "an operator has instructed the election" => self.instruction(why),
             "paused" => "not campaigning".to_owned(),
             "resumed" => "campaigning".to_owned(),
             "a callback failed" | "this is probably not intended" => why.unwrap_or_default(),
@@ -85,6 +100,27 @@ impl Fields {
             _ => self.with_rest(message, why),
         };
         Some(subject.map_or_else(|| text.clone(), |subject| format!("{subject}: {text}")))
+    }
+
+    fn instruction(&mut self, reason: Option<String>) -> String {
+        let operator = self.take("by").unwrap_or_else(|| "an operator".to_owned());
+        let request = match self.text("instruction").as_str() {
+            "pause" => "has paused the election",
+            "resume" => "has resumed the election",
+            _ => "asks this leader to step down",
+        };
+        self.with_rest(format!("{operator} {request}"), reason)
+    }
+
+    fn retry(&mut self, cause: &str) -> String {
+        format!("{}@{} {cause}; it is tried again at {}", self.text("job"), self.text("run"), self.text("until"))
+    }
+
+    fn loss(&mut self, last_error: Option<String>) -> String {
+        if self.has("reason", "deadline") && last_error.is_none() {
+            return format!("{}, but none has failed: was this process frozen or starved of CPU?", self.reason());
+        }
+        with_last_error(&self.reason(), last_error)
     }
 
     fn reason(&mut self) -> String {
@@ -103,5 +139,12 @@ impl Fields {
             _ = write!(text, " {field}={value}");
         }
         text
+    }
+}
+
+fn with_last_error(text: &str, last_error: Option<String>) -> String {
+    match last_error {
+        Some(error) => format!("{text}; last error: {error}"),
+        None => text.to_owned(),
     }
 }

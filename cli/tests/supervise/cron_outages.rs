@@ -91,3 +91,40 @@ fn record_from_the_future_is_trouble() {
     assert_eq!(job(place, "j")["condition"], "stalled");
     place.wait_for_line("output", "the job is stalled");
 }
+
+#[test]
+fn log_of_an_outage_does_not_blame_a_job_that_has_stopped() {
+    let (remote, _cron) = start("#: name=j\n@manually echo >> began; exec sleep 600");
+    let place = &remote.place;
+    place.run("jobs e trigger j").ok();
+    place.wait_for_line("began", "");
+    remote.rule(|_| Fate::RequestLost);
+    place.wait_for_line("output", "release");
+    remote.rule(|_| Fate::Delivered);
+    place.wait_for_line("output", "was interrupted");
+
+    let log = place.lines("output").join("\n");
+    for text in ["had not stopped", "others wait", "run ended without success"] {
+        assert!(!log.contains(text), "{text}: {log}");
+    }
+}
+
+#[test]
+fn run_that_crashes_its_leaders_is_logged_with_the_time_of_its_next_attempt() {
+    let crontab = "#: name=j delivery=at-least-once retry=1:1h\n@manually echo $JOB_ATTEMPT >> began; exec sleep 600";
+    let (place, mut cron) = crate::cron_care::start(crontab, &[]);
+    wait_until("the job", || !job(&place, "j").is_null());
+    place.run("jobs e trigger j").ok();
+    for attempt in ["1", "2"] {
+        place.wait_for_line("began", attempt);
+        cron.signal(Signal::KILL);
+        cron.ended();
+        place.write("output", "");
+        cron = place.cron(&[]);
+    }
+
+    let line = place.wait_for_line("output", "it is tried again");
+    let (_, time) = line.split_once(" again at ").expect(&line);
+    let wait = time.parse::<Timestamp>().unwrap().duration_since(Timestamp::now());
+    assert!((50..=60).contains(&wait.as_mins()), "{line}");
+}

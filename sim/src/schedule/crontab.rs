@@ -21,8 +21,8 @@ use self::account::Account;
 pub(super) use self::account::Tally;
 use self::line::{END, Line, PERIODS, QUIET, Work, time};
 use crate::plan::{
-    CatchUp, Control, Delivery, Departures, Evidence, Herald, JobState, JobTerm, Mishap, Overlap, Policy,
-    RequestKind, Retries, RunEnd, Timetable,
+    CatchUp, Control, Delivery, Departures, Evidence, Herald, JobState, JobTerm, Mishap, Overlap, Policy, RequestKind,
+    Retries, RunEnd, Timetable,
 };
 use crate::protocol::{ClockReading, TableTime};
 
@@ -152,7 +152,7 @@ impl World {
     /// The time for the jobs of the leader.
     fn clock(&self) -> Timestamp {
         let clocks = self.clocks();
-time((clocks.wall - self.time.ahead(clocks)) / 1_000)
+        time((clocks.wall - self.time.ahead(clocks)) / 1_000)
     }
 
     fn name(&mut self) -> String {

@@ -62,9 +62,7 @@ pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
-pub(crate) use succession::{
-    Evidence, Identity, Succession, Transfer, start_afresh, successions, transfer,
-};
+pub(crate) use succession::{Evidence, Identity, Succession, Transfer, start_afresh, successions, transfer};
 pub(crate) use timetable::{Gap, Timetable};
 pub(crate) use timetable_error::TimetableError;
 pub(crate) use zones::time_zone;

@@ -1,7 +1,6 @@
 //! What has become of a job's runs between two states of its record.
 
-use super::job_state::{Background, JobState, Missed, PastRun};
-use super::occurrence::Occurrence;
+use super::job_state::{Background, JobState, Missed, OpenRun, PastRun};
 
 /// The difference between two states. It follows from the records alone, so a write whose response was lost is reported
 /// like any other.
@@ -11,7 +10,7 @@ pub(crate) struct News {
     /// Runs that had succeeded, and whose background work was stopped.
     pub(crate) stopped: Vec<Background>,
     /// Runs whose attempt is over, and that wait for the next one.
-    pub(crate) retried: Vec<Occurrence>,
+    pub(crate) retried: Vec<OpenRun>,
     pub(crate) missed: Vec<(Missed, u64)>,
 }
 
@@ -24,11 +23,8 @@ impl News {
         let has_lost_success = after.totals.succeeded < before.totals.succeeded;
         let is_stopped = |work: &&Background| has_lost_success && !after.background.contains(work);
         let stopped = before.background.iter().filter(is_stopped).copied().collect();
-        let waiting = |state: &JobState| -> Vec<Occurrence> {
-            state.open.iter().filter(|run| !run.is_in_progress()).map(|run| run.occurrence).collect()
-        };
-        let waited = waiting(before);
-        let retried = waiting(after).into_iter().filter(|run| !waited.contains(run)).collect();
+        let was_waiting = |run: &OpenRun| before.open_run(run.occurrence).is_some_and(|old| !old.is_in_progress());
+        let retried = after.open.iter().filter(|run| !run.is_in_progress() && !was_waiting(run)).cloned().collect();
         let number = |why: Missed| after.totals.missed(why).saturating_sub(before.totals.missed(why));
         let missed = Missed::ALL.into_iter().map(|why| (why, number(why))).filter(|(_, number)| *number > 0).collect();
         Self { ended, stopped, retried, missed }

@@ -25,8 +25,8 @@ pub(crate) struct HostInfo {
     clock: Clock,
     /// [`TableTime::origin`].
     origin: AtomicI64,
-/// From when requests are timed again.
-next_timing: AtomicI64,
+    /// From when requests are timed again.
+    next_timing: AtomicI64,
 }
 
 impl HostInfo {

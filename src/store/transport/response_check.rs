@@ -93,7 +93,9 @@ impl Intercept for ResponseCheck {
         state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         self.host.asked(context.request().uri());
-        if let Some(now) = self.host.start_timing() { state.interceptor_state().store_put(Sent(now)); }
+        if let Some(now) = self.host.start_timing() {
+            state.interceptor_state().store_put(Sent(now));
+        }
         Ok(())
     }
 
@@ -105,9 +107,11 @@ impl Intercept for ResponseCheck {
     ) -> Result<(), BoxError> {
         let response = context.response_mut();
         if let Some(Sent(sent)) = state.interceptor_state().load::<Sent>() {
-let date = response.headers().get("date");
-// A proxy's error without a time must not keep the next request from being timed.
-if date.is_some() || response.status().is_success() { self.host.answered(*sent, date); }
+            let date = response.headers().get("date");
+            // A proxy's error without a time must not keep the next request from being timed.
+            if date.is_some() || response.status().is_success() {
+                self.host.answered(*sent, date);
+            }
         }
         let limit = match response.body().content_length() {
             Some(length) if length <= MAX_ANSWER as u64 => return Ok(()),

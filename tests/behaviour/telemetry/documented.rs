@@ -233,7 +233,7 @@ async fn each_term_is_one_span_without_duplicate_events() {
     assert_eq!(traced.values("owner"), vec!["node-1"; 4], "one span per term");
     assert_eq!(times("elected"), 4);
     assert_eq!((times("leadership lost"), times("leadership ends")), (1, 3), "{messages:?}");
-    assert_eq!(times("lease released") + times("lease not released: others wait for it to run out"), 4, "{messages:?}");
+    assert_eq!(times("lease released") + times("lease not released: it ends by expiry"), 4, "{messages:?}");
     assert_eq!(times("a callback failed"), 1, "{messages:?}");
     assert!(times("the store still fails") >= 2, "{messages:?}");
     assert_eq!(times("the store fails; retrying"), 1, "once a minute: {messages:?}");

@@ -373,3 +373,24 @@ async fn panicking_subscriber_loses_no_later_events() {
     let elected = at(&counted, "leader_election_transitions_total{name=e,to=leader}");
     assert!((elected - 3.0).abs() < 1e-9, "the metrics are complete: {elected}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn loss_names_the_last_error_although_a_blip_has_used_up_the_warning() {
+    let (lines, _guard) = Lines::record();
+    let locks = candidate().await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let _leadership = elector.campaign().await.unwrap();
+    let _lock = locks.acquire("k").await.unwrap();
+    for (cause, length) in [("a blip", 4_000), ("an outage", 12_000)] {
+        locks.faults.set(move |_| crate::support::refusal("AccessDeniedException", cause));
+        sleep(length).await;
+        locks.faults.set(|_| Fault::Deliver);
+        sleep(5_000).await;
+    }
+
+    let text = lines.text();
+    for loss in ["leadership lost", "lock lost"] {
+        let line = text.lines().find(|line| line.contains(loss)).expect(&text);
+        assert!(line.contains("an outage"), "{text}");
+    }
+}

@@ -368,7 +368,8 @@ impl Account {
     pub(super) fn note_missed(&mut self, name: &str, before: &JobState, mishap: &Mishap) {
         let Cause::Missed { number, .. } = mishap.cause else { return };
         let Some(timetable) = owed(before) else { return };
-        let all: Vec<_> = timetable.between(before.decided, mishap.occurrence.time()).map(Occurrence::Scheduled).collect();
+        let all: Vec<_> =
+            timetable.between(before.decided, mishap.occurrence.time()).map(Occurrence::Scheduled).collect();
         self.check(all.len() as u64 == number, || format!("S10: {mishap:?} does not stand for {all:?}"));
         self.missed.entry(self.key(name, mishap.occurrence)).or_default().extend(all);
     }
@@ -416,8 +417,8 @@ impl Account {
             }
         }
         if self.edits_only_paths {
- self.check_lines(records)?;
-}
+            self.check_lines(records)?;
+        }
         let untraced: BTreeSet<&str> = self.restored.iter().flat_map(|name| [name.as_str(), self.job(name)]).collect();
         let current = records.iter().filter(|(_, (_, state))| !state.has_moved);
         let last: BTreeMap<&str, _> = current.map(|(name, (_, state))| (self.job(name), (name, state))).collect();

@@ -112,7 +112,7 @@ impl World {
     /// Reads and writes the control record, and gives each new job a driver.
     fn refresh(&mut self, leader: &mut Leader) {
         let clocks = self.clocks();
-self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.now, clocks);
+        self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.now, clocks);
         leader.next_poll = self.now + CONTROL_POLL;
         self.control.replaced.retain(|job, _| !leader.followed.contains(job));
         let groups = self.follow_changes(leader);
@@ -135,7 +135,7 @@ self.time = TableTime::after_response(Some(self.time), clocks.monotonic, self.no
                     driver.job.set(line.timetable.clone(), line.policy, None);
                     driver.line = line.clone();
                     driver.awaited = leader.departures.awaited_by(line.identity(), &former);
-self.account.waits(line, &driver.awaited);
+                    self.account.waits(line, &driver.awaited);
                 }
                 continue;
             }
@@ -151,7 +151,7 @@ self.account.waits(line, &driver.awaited);
             );
             job.set(line.timetable.clone(), line.policy, None);
             let awaited = leader.departures.awaited_by(line.identity(), &former);
-self.account.waits(line, &awaited);
+            self.account.waits(line, &awaited);
             let former: Vec<_> = former.into_iter().map(|old| (old.clone(), self.control.evidence(&old))).collect();
             leader.drivers.push(Driver {
                 id,
@@ -180,7 +180,8 @@ self.account.waits(line, &awaited);
             gone.map(|name| (name.clone(), self.find_record(name).map(|(_, state)| state))).collect();
         self.account.has_unrecorded_edit |= gone.values().any(Option::is_none);
         let timetable = |state: Option<&JobState>| state.map(|state| state.timetable.clone()).unwrap_or_default();
-        let mut timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(state.as_ref()))).collect();
+        let mut timetables: Vec<_> =
+            gone.iter().map(|(name, state)| (name.clone(), timetable(state.as_ref()))).collect();
         for pair in successions(&added, &timetables) {
             gone.remove(&pair.old);
             added.retain(|job| job.name != pair.new);

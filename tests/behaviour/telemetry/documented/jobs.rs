@@ -254,3 +254,31 @@ async fn removed_job_is_neither_due_nor_failing() {
     sleep(10_000).await;
     assert_values(&Scrape::of(&recorder), &gauges(0.0, 0.0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn outage_is_one_warning_for_all_jobs_and_blames_no_run_that_has_stopped() {
+    for is_shutdown in [false, true] {
+        let (lines, _guard) = Lines::record();
+        let locks = scheduler().await;
+        let elector = dynamo_elector::Elector::builder(&locks, "e").drain_timeout(SECOND).build().unwrap();
+        let mut schedule = dynamo_elector::schedule::Schedule::builder(&elector);
+        for name in ["a", "b", "c"] {
+            schedule = schedule.job(Job::every(name, SECOND).at_most_once(), async |run: Run| {
+                run.cancelled().await;
+                Err("stopped".into())
+            });
+        }
+        let service = schedule.build().unwrap().start().unwrap();
+        sleep(1_500).await;
+
+        locks.faults.set(|_| refusal("ThrottlingException", "injected cause"));
+        sleep(3_000).await;
+        locks.faults.set(|_| dynamo_elector::testing::Fault::LoseRequest);
+        if !is_shutdown {
+            sleep(20_000).await;
+        }
+        within(60_000, service.shutdown()).await.unwrap();
+        assert_eq!(logged(&lines, "drain deadline"), 0, "{}", lines.text());
+        assert_eq!(logged(&lines, "the record of a job can't be used"), 1, "{}", lines.text());
+    }
+}
