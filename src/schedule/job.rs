@@ -206,7 +206,8 @@ impl Job {
     /// The leader guesses that such a job [replaces](Self::replaces) the job that has a name of that form and the same
     /// schedule. If there are several, it picks the one with the same stem. It logs which state the new job inherits.
     /// Triggers and backfills are not inherited, and an inherited pause is
-    /// [marked](super::PauseStatus::inherited_from).
+    /// [marked](super::PauseStatus::inherited_from). Jobs that the stem can't tell apart inherit only the occurrences
+    /// that none of the removed ones has started.
     ///
     /// If such a job is removed without a replacement, its runs in progress delay new jobs for up to ten minutes,
     /// because any new job may be the same work. If the job is added again, it starts like a new job, and does not
