@@ -153,6 +153,10 @@ async fn campaign(
             let lease = Until::new(&view, stopped_at_once(stop.clone(), options.on_success));
             let run = trial.watch(&supervisor, options.check.run(check.as_ref(), &supervisor, &lease));
             let done = terms.run(&view, run).await;
+            // After the deadline only the guard knows when the command has stopped.
+            if matches!(done, Ok(Outcome::Stopped(_))) && !view.is_valid() && !view.hard_limit_in().is_zero() {
+                tracing::info!(%name, "the command has stopped");
+            }
             let failure = done.as_ref().ok().map(|outcome| (view.fencing_token(), outcome.code()));
             let result = report.send(done.map_err(|error| format!("{error:#}")));
             Ok(result.inspect_err(|_| _ = failure.map(|failure| failures.send(failure)))?)

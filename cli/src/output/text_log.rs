@@ -79,7 +79,9 @@ impl Fields {
             // `cron` logs each of these failures as an error.
             "run ended without success" => return None,
             "occurrences left out" if self.has("reason", "late") => return None,
-            "run interrupted; it is tried again" => self.retry("was interrupted, because its leader crashed, stopped or lost the lead"),
+            "run interrupted; it is tried again" => {
+                self.retry("was interrupted, because its leader crashed, stopped or lost the lead")
+            }
             "run failed; it is tried again" => self.retry(&format!("failed: {}", why.unwrap_or_default())),
             "the record of a job can't be used; retrying"
                 if self.has("kind", "unavailable") || self.has("kind", "throttled") =>

@@ -1,6 +1,6 @@
 //! The log speaks of commands, and is all JSON on request.
 
-use dynamo_elector_rig::cli::{Place, built_program, descendants, finish, wait_until};
+use dynamo_elector_rig::cli::{Fate, Place, Remote, built_program, descendants, finish, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -76,4 +76,34 @@ fn lines_have_a_priority_only_in_the_journal() {
     assert!(["<3>", "<6>"].iter().all(|priority| starts.iter().any(|start| start == priority)), "{starts:?}");
     assert!(starts.iter().all(|start| start.starts_with('<')), "{starts:?}");
     assert!(run("1:2").iter().all(|start| !start.starts_with('<')));
+}
+
+#[test]
+fn log_of_a_frozen_supervisor_says_when_its_command_was_killed() {
+    let place = Place::new();
+    place.write("work", "echo >> began; exec sleep 600");
+    let run = place.logged(place.command("run e -- sh work"));
+    place.wait_for_line("began", "");
+    run.signal(Signal::STOP);
+    place.wait_for_line("output", "the guard killed the command at 2");
+
+    run.signal(Signal::CONT);
+    place.wait_for_line("output", "leading, token 2");
+    let log = place.lines("output").join("\n");
+    assert!(!log.contains("had not stopped"), "{log}");
+}
+
+#[test]
+fn log_of_a_loss_has_its_cause_and_the_end_of_the_command() {
+    let remote = Remote::start();
+    let place = &remote.place;
+    let _run = place.logged(remote.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
+    place.wait_for_line("began", "");
+    remote.rule(|_| Fate::RequestLost);
+    let loss = place.wait_for_line("output", "the lead is lost");
+    assert!(loss.contains("last error: "), "{loss}");
+
+    // On a busy host the guard may come first.
+    let is_end = |line: &String| line.contains("the command has stopped") || line.contains("the guard killed");
+    wait_until("the end of the command", || place.lines("output").iter().any(is_end));
 }

@@ -15,6 +15,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use jiff::Timestamp;
 use nix::sys::signal::{SIGCHLD, SigSet};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, setpgid, setpriority_process, setsid, wait};
 use rustix::stdio::dup2_stdin;
@@ -33,7 +34,7 @@ use super::send::Target;
 use super::shim::{Setup, Shim};
 use super::terminal::{Job, ask_leader_to_end, start_leader};
 use crate::exit;
-use crate::output::report;
+use crate::output::{report, report_within};
 use crate::supervisor::files::remover;
 use crate::supervisor::signals::hold_signals;
 
@@ -43,6 +44,8 @@ const BATCH: usize = 256;
 const LAST_SIGNALS: Duration = Duration::from_millis(500);
 /// From the stop at the deadline to the kill: well within [`KILL_MARGIN`](crate::connect::KILL_MARGIN).
 const FROZEN: Duration = Duration::from_millis(15);
+/// How long a reader of stderr that stands still may delay this process's exit.
+const LAST_LINE: Duration = Duration::from_millis(100);
 
 /// The program that campaigns starts it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +57,8 @@ pub(super) struct Guard {
     pub(super) setup: Setup,
     /// If the other program dies, the last guard releases its lease.
     pub(super) lease: Option<LeaseOptions>,
+    /// Whether to log a kill at the deadline. A frozen supervisor can't know when its command has stopped.
+    pub(super) logs_kill: bool,
 }
 
 impl Role for Guard {
@@ -82,6 +87,14 @@ impl Role for Guard {
         remove_files();
 
         let released = lease.map_or(Ok(()), InheritedLease::release_if_last);
+        if let Ok(Ok(Some(killed_at))) = result
+            && self.logs_kill
+        {
+            report_within(
+                format!("the guard killed the command at {killed_at:.3}, at the end of its lease"),
+                LAST_LINE,
+            );
+        }
         match result.map(|result| result.and(released)) {
             Ok(Ok(())) => return ExitCode::SUCCESS,
             Ok(Err(error)) => report(format_args!("the guard has failed: {error:#}")),
@@ -93,7 +106,9 @@ impl Role for Guard {
 }
 
 /// Starts the command and watches it. The caller owns `tree` and `lease`, so that it can clean up after a failure.
-fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -> anyhow::Result<()> {
+///
+/// If the command still ran at the deadline, returns when all its processes were dead.
+fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -> anyhow::Result<Option<Timestamp>> {
     #[cfg(target_os = "linux")]
     if GuardKind::chosen() == GuardKind::Subreaper {
         // So `pkill dynamo-elector` does not hit the guard, which must outlive its supervisor.
@@ -126,6 +141,7 @@ fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -
     _ = setpriority_process(None, -20);
 
     tree.watch(&mut supervisor, &mut deadline, &child_ended)?;
+    let ran_until_deadline = tree.command.is_some() && deadline.has_passed();
     tree.kill(|code| supervisor.tell(FromGuard::Exited { code, has_rest: false }));
 
     // The supervisor may start the next tree as soon as it knows.
@@ -133,7 +149,7 @@ fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -
         lease.set_dead();
     }
     supervisor.tell(FromGuard::AllDead);
-    Ok(())
+    Ok(if ran_until_deadline { Some(Timestamp::now()) } else { None })
 }
 
 /// The ids that may be signalled. Each is forgotten as soon as the kernel may reuse it.

@@ -89,6 +89,7 @@ impl ProcessTree {
             job,
             setup: Setup::of(command),
             lease: tree.as_deref().map(Tree::options),
+            logs_kill: matches!(command.kind, Kind::Main | Kind::Sibling | Kind::Job) && !command.is_parked,
         };
         let (guard, mut stream) = spawn(&guard, command, pipes).context("can't start the guard")?;
 
