@@ -25,7 +25,7 @@ pub enum EndReason {
     Resigned,
     /// Given up in favour of another candidate.
     HandedOff,
-    /// The candidacy was paused.
+    /// The candidacy was paused, or an operator has paused the election.
     Paused,
     /// The term reached its maximum length.
     MaxTerm,

@@ -205,6 +205,11 @@ impl Holder {
         self.asked.as_ref()?.step_down.as_ref()
     }
 
+    /// Whether the election was paused when this holder was asked to step down, so that no successor can follow.
+    pub(crate) fn is_asked_by_pause(&self) -> bool {
+        self.asked.as_ref().is_some_and(|asked| asked.pause.is_some())
+    }
+
     pub(crate) fn phase(&self) -> Phase {
         self.phase
     }

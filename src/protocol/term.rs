@@ -248,8 +248,12 @@ impl Term {
         if missed && self.policy.end_at_first_miss {
             return self.resign(EndReason::FirstMiss, holder, now);
         }
-        let asked =
-            holder.asked().map(|request| if request.at_once { EndReason::Resigned } else { EndReason::HandedOff });
+        let asked = match holder.asked() {
+            None => None,
+            Some(request) if request.at_once => Some(EndReason::Resigned),
+            Some(_) if holder.is_asked_by_pause() => Some(EndReason::Paused),
+            Some(_) => Some(EndReason::HandedOff),
+        };
         if self.leaving.is_none()
             && let Some(reason) = asked.or_else(|| self.check_limits(work.watchdog_fed, now))
         {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::broker::Broker;
 use crate::output::millis;
 use crate::supervisor::RunningCommand;
+use crate::view::record::{author, reason};
 
 /// The version of all JSON documents of the server. Fields may be added to one version.
 pub(super) const SCHEMA: u32 = 1;
@@ -103,6 +104,18 @@ impl Election {
         if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&Pause::Unhealthy) {
             health.is_ready = false;
             health.problems.push("--check does not pass".to_owned());
+        }
+        health
+    }
+
+    /// The health, and the pauses that keep this process from being elected. It stays ready, or a pause would block rollouts.
+    pub(super) fn readiness(&self) -> Health {
+        let mut health = self.health();
+        if let Some(pause) = &self.elector.status().latest().election_pause {
+            health.problems.push(format!("the election is paused by {}{}", author(pause), reason(pause)));
+        }
+        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&Pause::Operator) {
+            health.problems.push("an operator has taken this process out of the election".to_owned());
         }
         health
     }

@@ -32,7 +32,10 @@ pub(super) fn routes(app: Arc<App>, starting: &Starting) -> Router {
         .route("/healthz", get(live))
         .route("/readyz", starting.route(ready))
         // The store has responded once.
-        .route("/startupz", starting.route(|app: &Arc<App>| probe(app, |health| health.last_contact.is_some())))
+        .route(
+            "/startupz",
+            starting.route(|app: &Arc<App>| probe(app, Election::health, |health| health.last_contact.is_some())),
+        )
         .route("/metrics", get(async |State(app): State<Arc<App>>| scrape(&app.metrics)))
         .route("/v1/status", get(status))
         .route("/v1/elections", get(elections))
@@ -136,20 +139,23 @@ async fn leader_address(State(app): State<Arc<App>>, query: Query) -> Result<Res
 
 /// A restart of the container or service kills the processes that this one can't.
 async fn live(State(app): State<Arc<App>>) -> Probe {
-    unless(survivors(), probe(&app, |health| health.is_live))
+    unless(survivors(), probe(&app, Election::health, |health| health.is_live))
 }
 
 fn ready(app: &Arc<App>) -> Probe {
     let is_closing = app.broker.as_ref().is_some_and(|broker| broker.is_closing());
-    unless(is_closing.then(|| "this process is stopping".to_owned()), probe(app, |health| health.is_ready))
+    unless(
+        is_closing.then(|| "this process is stopping".to_owned()),
+        probe(app, Election::readiness, |health| health.is_ready),
+    )
 }
 
 /// Never depends on leadership. All elections have to pass.
-fn probe(app: &App, passes: fn(&Health) -> bool) -> Probe {
+fn probe(app: &App, health_of: fn(&Election) -> Health, passes: fn(&Health) -> bool) -> Probe {
     let mut all_pass = true;
     let mut elections = Map::new();
     for election in &app.elections {
-        let health = election.health();
+        let health = health_of(election);
         all_pass &= passes(&health);
         elections.insert(election.name().to_owned(), json!(health));
     }

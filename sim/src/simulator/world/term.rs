@@ -86,7 +86,8 @@ impl World {
         let Some(leasing) = node.leasing_mut() else { return };
         let Some(held) = &mut leasing.held else { return };
         held.cancelled.get_or_insert(reason);
-        held.handed_off |= reason == EndReason::HandedOff;
+        held.handed_off |=
+            reason == EndReason::HandedOff || (reason == EndReason::Paused && leasing.holder.is_asked_by_pause());
         // R7: a forced end leaves work until the hard deadline, a voluntary one its drain timeout.
         let hard = leasing.holder.hard_deadline().unwrap_or(now);
         let left = if reason.is_forced() { hard.since(now) } else { DRAIN };

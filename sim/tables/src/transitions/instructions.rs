@@ -36,11 +36,16 @@ fn known(record: ObservedRecord) -> Observation {
 /// The first renewal after the request is refused. The next one follows at once, and no request refuses it.
 #[test]
 fn holder_hears_request_and_keeps_its_lease() {
-    for (at_once, reason) in [(true, EndReason::Resigned), (false, EndReason::HandedOff)] {
+    let pause = Instructions { pause: Some(Instruction::default()), ..step_down(false, None) };
+    for (request, reason) in [
+        (step_down(true, None), EndReason::Resigned),
+        (step_down(false, None), EndReason::HandedOff),
+        (pause, EndReason::Paused),
+    ] {
         let mut holder = listening(&holding());
         let renewal = holder.begin(SentAt(at(H)), version("b"));
         assert!(renewal.unless_asked);
-        let seen = ReadResult::Record(instructed("a", step_down(at_once, None)));
+        let seen = ReadResult::Record(instructed("a", request));
         holder.answer(&Response::Refused(seen), H + 10, 0.0);
         assert_eq!((holder.held_until(), holder.misses()), (Some(at(V)), 0), "the deadline stays where it was");
         assert_eq!(holder.poll(at(H + 10)), Step::Send, "the renewal that was refused follows at once");
