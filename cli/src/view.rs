@@ -3,10 +3,11 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | Which elections are there? | [`table`], or the process that takes part in them |
+//! | When are their records read? | [`table_reads`], [`read_schedule`] |
 //! | Does the leader live? | [`verdict`] |
-//! | Who leads, and what is wrong? | [`snapshot`], [`failure`], [`headline`] |
+//! | Who leads, and what is wrong? | [`snapshot`], [`problem`], [`failure`], [`headline`] |
 //! | What has just changed? | [`changes`] |
-//! | How was it before? | [`terms`], [`memory`], [`recorded`] |
+//! | How was it before? | [`terms`], [`memory`], [`read_term`], [`recorded`] |
 //! | Who owns which shard? | [`groups`] |
 //! | What do scheduled jobs do? | [`schedules`], [`job`] |
 //! | What have operators asked for? | [`requests`] |
@@ -18,6 +19,9 @@ pub(crate) mod groups;
 mod headline;
 pub(crate) mod job;
 mod memory;
+pub(crate) mod problem;
+mod read_schedule;
+mod read_term;
 pub(crate) mod record;
 mod recorded;
 mod requests;
@@ -25,6 +29,7 @@ pub(crate) mod scan;
 pub(crate) mod schedules;
 mod snapshot;
 mod table;
+mod table_reads;
 pub(crate) mod terms;
 #[cfg(test)]
 mod tests;
@@ -46,6 +51,7 @@ use uuid::Uuid;
 use followed::{Followed, Source};
 pub(crate) use headline::headline;
 pub(crate) use memory::{Lease, Renewal};
+use recorded::{MAX_WAIT, TERMS_AGE};
 use requests::Requests;
 pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};
 pub(crate) use snapshot::{Snapshot, State};
@@ -140,8 +146,10 @@ impl View {
     /// The same, and whether some may be missing. Waits for the table if its terms are old.
     pub(crate) async fn seen_terms(&self, name: &str) -> (Vec<Term>, bool) {
         let Some((election, key)) = self.readable(name) else { return (Vec::new(), false) };
-        let (terms, record) =
-            tokio::join!(election.recorded.read_terms(&self.locks, &key), election.resolve(&self.locks));
+        let (terms, record) = tokio::join!(
+            election.recorded.read_terms(&self.locks, &key, TERMS_AGE, MAX_WAIT),
+            election.resolve(&self.locks)
+        );
         if terms || record {
             self.notify();
         }
@@ -151,9 +159,20 @@ impl View {
 
     /// Reads what the status of an election lacks, for the next [`snapshot`](Self::election) and [`terms`](Self::terms).
     /// Requests that follow each other cost one read.
-    pub(crate) async fn refresh(&self, name: &str) {
+    pub(crate) async fn refresh(self: &Arc<Self>, name: &str) {
         let Some((election, key)) = self.readable(name) else { return };
         self.schedules.get(name).inspect(schedules::Schedule::review);
+        if matches!(election.source, Source::Table { .. }) {
+            let view = Arc::clone(self);
+            let reads = tokio::spawn(async move {
+                view.read_record_if_due(&election).await;
+                view.read_terms_if_due(&election).await;
+            });
+            // The reads go on if the table is slow, and announce their results as a change.
+            _ = tokio::time::timeout(MAX_WAIT, reads).await;
+            return;
+        }
+
         let is_resolved = election.resolve(&self.locks).await;
         if election.recorded.read(&self.locks, &key).await || is_resolved {
             self.notify();
@@ -163,20 +182,17 @@ impl View {
     /// Reads what is due of all elections, so that their snapshots show failed terms and new leaders.
     pub(crate) async fn review(&self) {
         let elections: Vec<_> = self.lock().values().cloned().collect();
-        let mut awaited: Vec<_> = elections.iter().filter_map(|it| Some((it.awaited()?, Arc::clone(it)))).collect();
-        // Each read would settle one doubt and make room for the next. A scan settles all of them.
-        if awaited.iter().filter(|((_, is_vacant), _)| !is_vacant).count() > scan::FEW {
-            awaited.retain(|((_, is_vacant), _)| *is_vacant);
-        }
-        awaited.sort_by_key(|(rank, _)| *rank);
-        let mut due: Vec<_> = awaited.into_iter().take(scan::FEW).map(|(_, election)| election).collect();
-        due.extend(elections.into_iter().filter(|election| !matches!(election.source, Source::Scans { .. })));
         let review = |election: Arc<Followed>| async move {
-            if election.review(&self.locks).await {
+            if matches!(election.source, Source::Table { .. }) {
+                let is_lock = election.recorded.record().is_some_and(|record| record::is_lock(&record));
+                if election.is_active() && !is_lock {
+                    self.read_terms_if_due(&election).await;
+                }
+            } else if election.review(&self.locks).await {
                 self.notify();
             }
         };
-        futures::stream::iter(due).for_each_concurrent(REVIEWS, review).await;
+        futures::stream::iter(elections).for_each_concurrent(REVIEWS, review).await;
     }
 
     /// [`refresh`](Self::refresh) in the background.
@@ -207,7 +223,9 @@ impl View {
     pub(crate) fn scan_text(&self) -> Option<String> {
         let (units, pause) = (*self.scans.lock().unwrap_or_else(PoisonError::into_inner))?;
         let (a_day, pause) = (units * 86_400.0 / pause.as_secs_f64(), crate::output::span(pause));
-        Some(format!("A scan for new names reads the whole table every {pause}: {a_day:.0} read units a day."))
+        Some(format!(
+            "New names and free locks are checked by a table scan every {pause} ({a_day:.0} read units per day)."
+        ))
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {

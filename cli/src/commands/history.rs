@@ -35,13 +35,13 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOp
         output.table(["TOKEN", "HOLDER", "ACQUIRED", "HELD FOR", "END"], rows.collect())?;
         output.note("this is a lock: the table keeps only its last holder, and not the result of its work");
     } else {
-        let header = ["TOKEN", "LEADER", "ELECTED", "LED FOR", "END", "THEN NO LEADER FOR"];
+        let header = ["TOKEN", "LEADER", "ELECTED", "LED FOR", "END", "GAP"];
         output.table(header, terms.iter().map(|term| row(term, false)).collect())?;
-        output.note(if terms.iter().any(|term| term.is_time_doubtful && term.acquired_at.is_some()) {
-            "the leaders' clocks disagree, so some times are unknown: `doctor` on each host shows its offset"
-        } else {
-            "times are by the clock of each leader"
-        });
+        if terms.iter().any(|term| term.is_time_doubtful && term.acquired_at.is_some()) {
+            output.note(
+                "the leaders' clocks disagree, so some times are unknown: `doctor` on each host shows its offset",
+            );
+        }
     }
     Ok(match verdict {
         _ if record.is_none() && terms.is_empty() => exit::NOTHING,

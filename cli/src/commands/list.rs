@@ -1,5 +1,8 @@
 //! `list`: all elections and locks of a table.
 
+use std::collections::HashSet;
+use std::io::IsTerminal;
+
 use clap::Args;
 use dynamo_elector::LockClient;
 use futures::StreamExt;
@@ -11,11 +14,13 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::output::{Output, quoted};
 use crate::view::record::{Leader, Record, State};
-use crate::view::scan::{FEW, Listed, Scanner, fits, glob};
+use crate::view::scan::{FEW, Found, Listed, Scanner, fits, glob};
 use crate::view::verdict::{PATIENCE, Watch};
 
 /// How many records are watched at a time.
 const WATCHED: usize = 64;
+
+const HEADER: [&str; 6] = ["NAME", "STATE", "OWNER", "TOKEN", "ACQUIRED", "DETAILS"];
 
 #[derive(Debug, Args)]
 pub(crate) struct ListOptions {
@@ -40,9 +45,15 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOpti
     let is_wanted = |name: &str| options.glob.as_ref().is_none_or(|glob| fits(glob, name));
     let (mut scanner, began) = (Scanner::default(), Instant::now());
     let mut found = scanner.scan(&locks, store, options.all, is_wanted).await?;
-    if scanner.doubted > 0 {
+
+    // A person sees the table at once. A script gets one table, in which each state is proven.
+    let mut shown_in_doubt = None;
+    if scanner.doubted > 0 && !output.json && std::io::stdout().is_terminal() {
+        shown_in_doubt = Some(show_first_scan(output, &found)?);
+    } else if scanner.doubted > 0 {
         announce_watch();
     }
+
     while let Some(pause) = scanner.recheck() {
         sleep(pause).await;
         found = scanner.scan(&locks, store, options.all, is_wanted).await?;
@@ -50,21 +61,45 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOpti
     let groups: Vec<String> = found.groups.into_iter().map(|(name, _)| name).collect();
     let watch = Watch { patience: PATIENCE.saturating_sub(began.elapsed()), ..Watch::IN_DOUBT };
     let records = settle(&locks, found.records, scanner.doubted <= FEW, watch).await;
+
     let is_empty = records.is_empty() && groups.is_empty();
     if output.json {
         output.document(&Listing { table: &store.table, records: &records, groups: &groups })?;
+    } else if let Some(names) = shown_in_doubt {
+        let is_news = |record: &&Record| names.contains(&record.name) || record.state == State::Damaged;
+        output.table(HEADER, records.iter().filter(is_news).map(row).collect())?;
     } else if is_empty {
         let what = if options.glob.is_some() { "record with such a name" } else { "election, lock or group" };
         output.note(&format!("the table {} has no {what}", store.table));
     } else {
-        let header = ["NAME", "STATE", "OWNER", "TOKEN", "ACQUIRED", "DETAILS"];
-        output.table(header, records.iter().map(row).chain(groups.iter().map(|name| group_row(name))).collect())?;
+        output.table(HEADER, records.iter().map(row).chain(groups.iter().map(|name| group_row(name))).collect())?;
     }
     Ok(match records.iter().any(|record| record.state == State::Damaged) {
         _ if is_empty && options.glob.is_some() => exit::NOTHING,
         true => exit::FINDINGS,
         false => 0,
     })
+}
+
+/// Prints all rows, and returns the names of those whose state is not known yet.
+fn show_first_scan(output: Output, found: &Found) -> anyhow::Result<HashSet<Option<String>>> {
+    let mut in_doubt = HashSet::new();
+    let mut rows = Vec::new();
+    for listed in &found.records {
+        let [name, mut state, owner, token, acquired, mut details] = row(&listed.record);
+        if listed.is_in_doubt() {
+            in_doubt.insert(listed.record.name.clone());
+            state = String::from("checking");
+            details = String::from("no recent heartbeat");
+        }
+        rows.push([name, state, owner, token, acquired, details]);
+    }
+    rows.extend(found.groups.iter().map(|(name, _)| group_row(name)));
+
+    output.table(HEADER, rows)?;
+    output.line("")?;
+    output.line("Waiting up to a lease for heartbeats of the rows marked checking (Ctrl-C quits).")?;
+    Ok(in_doubt)
 }
 
 /// Watches the holders that the scans have left unknown: those that were seen writing, and the others if they `are_few`. A
@@ -102,6 +137,7 @@ fn row(record: &Record) -> [String; 6] {
         problem
             .or_else(|| record.pause_text())
             .or_else(expired)
+            .or_else(|| record.stopped.clone())
             .or_else(|| leader?.advertised.clone())
             .unwrap_or_default(),
     ]

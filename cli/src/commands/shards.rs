@@ -212,7 +212,7 @@ fn print_members(output: Output, group: &Group) -> anyhow::Result<()> {
     if let Some(names) = group.names("paused") {
         output.marked_line("paused", Colour::Yellow, &names)?;
     }
-    group.problems.iter().try_for_each(|problem| output.marked_line("problem", Colour::Red, problem))
+    group.problems.iter().try_for_each(|problem| output.marked_line("problem", Colour::Red, &problem.to_string()))
 }
 
 fn print_shards(output: Output, group: &Group) -> anyhow::Result<()> {

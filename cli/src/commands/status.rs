@@ -73,7 +73,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOp
     {
         // Of an expired or doubted lease, that comes first.
         let first = record.problem.take().filter(|_| !found.is_released());
-        record.problem = Some(first.into_iter().chain([failure]).collect::<Vec<_>>().join(". "));
+        record.problem = Some(first.into_iter().chain([failure]).collect::<Vec<_>>().join(" "));
     }
     if output.json {
         output.document(&record)?;

@@ -47,11 +47,11 @@ fn footer(screen: &Screen) -> Paragraph<'static> {
     let text = match (&screen.question, screen.failure) {
         (Some((name, order)), _) => {
             let what = match order.change {
-                Change::HandOff | Change::Transfer { .. } => "hands off",
-                Change::Pause => "pauses",
-                Change::Resume => "resumes",
+                Change::HandOff | Change::Transfer { .. } => "Hand off",
+                Change::Pause => "Pause",
+                Change::Resume => "Resume",
             };
-            return Paragraph::new(format!(" y {what} {}   any other key cancels", escape(name))).style(late());
+            return Paragraph::new(format!(" {what} {}? y/N", escape(name))).style(late());
         }
         (None, Some(failure)) => return Paragraph::new(format!(" {failure}")).style(bad()),
         (None, None) => {
@@ -78,10 +78,10 @@ fn draw_table(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
     let rows = screen.elections.iter().map(|election| row(election, is_wide));
     let widths: &[Constraint] = if is_wide {
         &[
-            Constraint::Fill(5),
             Constraint::Fill(4),
+            Constraint::Fill(3),
             Constraint::Length(6),
-            Constraint::Length(16),
+            Constraint::Length(18),
             Constraint::Length(10),
         ]
     } else {
@@ -117,11 +117,12 @@ fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
     let left = election.lease.map_or_else(String::new, |lease| steady(lease.left));
     let cells = if is_wide {
         let token = election.fencing_token.map_or_else(String::new, |token| token.to_string());
-        let read = election.read.map(|age| format!("read {} ago", steady(age))).unwrap_or_default();
+        let read = election.read.map(|age| format!("checked {} ago", steady(age))).unwrap_or_default();
         let lease = election
             .lease
             .map_or_else(|| Line::from(read).dim(), |lease| Line::from(vec![bar(lease), format!(" {left}").into()]));
-        let beat = election.lease.map_or_else(String::new, |lease| format!("{} ago", steady(lease.age())));
+        let beat = election.lease.map(Lease::age).or(election.last_heartbeat);
+        let beat = beat.map_or_else(|| "–".to_owned(), |age| format!("{} ago", steady(age)));
         vec![
             name.into(),
             leader.into(),
@@ -146,15 +147,19 @@ fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
     let block = Block::new().borders(Borders::TOP).title(format!(" {} ", escape(&election.name)).bold());
     let [facts, beats] = Layout::vertical([Constraint::Min(1), Constraint::Length(3)]).areas(block.inner(area));
     frame.render_widget(block, area);
-    let address = election.leader.as_ref().and_then(|leader| leader.advertised_text().map(escape));
-    let problems = election.problems.iter().map(|problem| Line::styled(format!(" {}", escape(problem)), bad()));
+    let address = election.leader.as_ref().and_then(|leader| leader.advertised.as_deref().map(escape));
+    let problems =
+        election.problems.iter().map(|problem| Line::styled(format!(" {}", escape(&problem.to_string())), bad()));
     let pause = election.pause_text().map(|text| Line::styled(format!(" {}", escape(&text)), late()));
     let request = screen.request.as_ref().map(|request| format!(" {}. {}", request.title(), request.result()));
     let asked = request.or_else(|| election.asked.as_ref().map(|text| format!(" {text}")));
     let asked = asked.map(|text| Line::from(escape(&text)));
     let address = address.map(|text| Line::from(format!(" {text}")));
     let jobs = screen.job_summary.as_ref().map(|(text, is_trouble)| {
-        Line::styled(format!(" {}. Enter shows them.", escape(text)), if *is_trouble { bad() } else { Style::new() })
+        Line::styled(
+            format!(" {}. Press Enter for the jobs.", escape(text)),
+            if *is_trouble { bad() } else { Style::new() },
+        )
     });
     let lines = pause
         .into_iter()
@@ -182,9 +187,9 @@ fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
 }
 
 fn term(term: &Term, is_lock: bool) -> Line<'static> {
-    let (leads, led) = if is_lock { ("holds it", "held it") } else { ("leads", "led") };
+    let (leads, led) = if is_lock { ("has held it", "held it") } else { ("has led", "led") };
     let token = term.fencing_token.map(|token| format!(", token {token}")).unwrap_or_default();
-    let time = term.length();
+    let time = term.length().replace("unknown", "an unknown time");
     let owner = escape(&term.title());
     match (term.ended, term.end()) {
         (None, _) if term.is_alive => Line::from(format!(" {owner} {leads} for {time}{token}")),

@@ -37,16 +37,28 @@ fn lines(groups: &[(String, Reading)], has_bars: bool) -> Vec<Line<'static>> {
     groups.sort_by_key(|(_, reading)| problem(reading).is_none());
     let mut lines = vec![Line::from("  SHARDS").dim()];
     for (name, reading) in groups {
-        let sign = if problem(reading).is_some() { "▲".red().bold() } else { "●".green() };
+        let sign = match reading {
+            _ if problem(reading).is_some() => "▲".red().bold(),
+            Ok(group) if group.names("paused").is_some() => "‖".yellow().bold(),
+            _ => "●".green(),
+        };
         let summary = reading.as_deref().map(Group::summary).unwrap_or_default();
         let mut title = Line::from(vec![sign, format!(" {}  {summary} ", escape(name)).into()]);
         let members = reading.iter().filter(|_| !has_bars).flat_map(|group| &group.members);
         title.extend(members.map(|member| format!(" {}", member.shards).dim()));
         lines.push(title);
-        lines.extend(problem(reading).map(|text| Line::from(format!("    {}", escape(text))).red()));
+        lines.extend(advised_problem(reading).map(|text| Line::from(format!("    {}", escape(&text))).red()));
         lines.extend(reading.iter().filter(|_| has_bars).flat_map(|group| bars(group)));
     }
     lines
+}
+
+/// `top` has no page behind a group, so the advice follows the problem.
+fn advised_problem(reading: &Reading) -> Option<String> {
+    match reading {
+        Ok(group) => group.problems.first().map(ToString::to_string),
+        Err(error) => Some(error.clone()),
+    }
 }
 
 fn bars(group: &Group) -> impl Iterator<Item = Line<'static>> {

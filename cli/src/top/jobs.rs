@@ -106,12 +106,12 @@ impl Jobs {
         match (&self.question, &*self.failure.borrow()) {
             (Some((action, job)), _) => {
                 let what = match action {
-                    Action::Trigger => "triggers",
-                    Action::Pause => "pauses",
-                    Action::Resume => "resumes",
-                    Action::Cancel => "stops the runs of",
+                    Action::Trigger => "Trigger",
+                    Action::Pause => "Pause",
+                    Action::Resume => "Resume",
+                    Action::Cancel => "Stop the runs of",
                 };
-                Line::from(format!(" y {what} {}   any other key cancels", escape(job))).yellow().bold()
+                Line::from(format!(" {what} {}? y/N", escape(job))).yellow().bold()
             }
             (None, Some(failure)) => Line::from(format!(" {}", escape(failure))).red().bold(),
             (None, None) => {
@@ -139,7 +139,7 @@ fn cells(job: Job<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
 
 fn draw_details(frame: &mut Frame<'_>, job: Job<'_>, area: Rect) {
     let status = job.status;
-    let facts = format!("{}; runs: {}, missed: {}", status.timetable, status.runs, status.missed);
+    let facts = format!("{}; runs: {}, skipped: {}", status.timetable, status.runs, status.missed);
     let facts = [format!("{facts}; last success: {}", job.last_success()), job.report()]
         .into_iter()
         .filter(|text| !text.is_empty());

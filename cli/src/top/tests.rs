@@ -94,7 +94,7 @@ async fn groups_show_shares_and_unowned_shards() {
         assert!(text.contains(part), "{text}");
     }
     assert!(text.lines().nth(2).is_some_and(|line| line.contains("SHARDS")), "{text}");
-    assert!(shown(&mut screen, 80, 6).contains("1 unowned  3"));
+    assert!(shown(&mut screen, 80, 6).contains("1 shard unowned  3"));
     shown(&mut screen, 1, 1);
 }
 
@@ -130,20 +130,20 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     let press = |screen: &mut Screen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
     screen.update();
     press(&mut screen, KeyCode::Char('r'));
-    assert!(!shown(&mut screen, 120, 30).contains("any other key"), "it is not paused");
+    assert!(!shown(&mut screen, 120, 30).contains("y/N"), "it is not paused");
     press(&mut screen, KeyCode::Char('p'));
-    assert!(shown(&mut screen, 120, 30).contains("y pauses jobs"));
+    assert!(shown(&mut screen, 120, 30).contains("Pause jobs? y/N"));
     press(&mut screen, KeyCode::Esc);
     assert!(view.recent_requests("jobs").is_empty(), "it was cancelled");
 
     press(&mut screen, KeyCode::Char('p'));
     press(&mut screen, KeyCode::Char('y'));
     until(&mut screen, "‖ jobs").await;
-    until(&mut screen, "nobody: paused").await;
+    until(&mut screen, "none (paused)").await;
     let by = &view.recent_requests("jobs")[0].order.by;
     until(&mut screen, &format!("Paused by {by}")).await;
     press(&mut screen, KeyCode::Char('h'));
-    assert!(!shown(&mut screen, 120, 30).contains("any other key"), "nobody leads");
+    assert!(!shown(&mut screen, 120, 30).contains("y/N"), "nobody leads");
     press(&mut screen, KeyCode::Char('r'));
     press(&mut screen, KeyCode::Char('y'));
     until(&mut screen, "● jobs").await;
@@ -163,7 +163,7 @@ async fn jobs_are_shown_triggered_and_paused() {
     let screen = &mut Screen::new(view);
     let press = |screen: &mut Screen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
     let write = |screen: &mut Screen, keys: &str| keys.chars().for_each(|key| press(screen, KeyCode::Char(key)));
-    until(screen, "2 jobs. Enter").await;
+    until(screen, "2 jobs. Press Enter").await;
     press(screen, KeyCode::Enter);
     write(screen, "pnjty");
     for text in ["▲ bill", "failed after", "ago: no funds", "● archive"] {

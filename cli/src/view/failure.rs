@@ -6,9 +6,10 @@ use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{EndReason, LockClient, LockRecord, PastTerm};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
+use super::problem::Problem;
 use super::title::title_of;
 use crate::connect::StoreOptions;
-use crate::output::{millis, ms_since, quoted, span};
+use crate::output::{ago, millis, ms_since, quoted, span};
 
 /// An additional attribute of the record: the fencing token of the last term whose command failed, and its exit code.
 const ATTRIBUTE: &str = "lastFailure";
@@ -37,7 +38,7 @@ async fn record(store: &StoreOptions, name: &str, token: u64, code: u8) {
 }
 
 /// Why an election needs attention although no lease is overdue. Only a held record needs the `past` terms.
-pub(crate) fn find(record: &LockRecord, past: &[PastTerm]) -> Option<String> {
+pub(crate) fn find(record: &LockRecord, past: &[PastTerm]) -> Option<Problem> {
     // It was retired, or an operator knows.
     if record.acquired_at().is_none() || record.pause().is_some() {
         return None;
@@ -54,16 +55,29 @@ pub(crate) fn find(record: &LockRecord, past: &[PastTerm]) -> Option<String> {
         // The record format gives this version to the release that another process writes for a dead leader.
         let has_crashed = record.version().ends_with("-released") && record.candidate_name().is_some();
         let has_failed = has_crashed || exit_code(record, token).is_some() || is_failure(record.end_reason());
-        let (holder, name) = (title_of(record), quoted(record.key().partition()));
-        let advice =
-            format!("read the log of {holder}, and start a candidate, or run `retire {name}` if it is no longer used");
-        return has_failed.then(|| format!("The last term failed{}, and no process leads: {advice}", with_code(token)));
+        if !has_failed {
+            return None;
+        }
+        let what = format!("The last term failed{}{}, and no process leads", with_code(token), when_ended(record));
+        let advice = format!("Read the log of {}. {}", title_of(record), restart_or_retire(record.key().partition()));
+        return Some(Problem::with_advice(what, advice));
     }
     let recent: Vec<_> = failed.filter(is_recent).collect();
     let last = recent.last().filter(|_| recent.len() >= MANY)?;
     let owner = if last.owner == record.owner() { title_of(record) } else { last.owner.clone() };
     let (number, time, code) = (recent.len(), span(RECENT), with_code(last.fencing_token));
-    Some(format!("{number} terms failed in {time}, the last on {owner}{code}: read its log"))
+    Some(Problem::with_advice(format!("{number} terms failed in {time}, the last on {owner}{code}"), "Read its log."))
+}
+
+/// Such as ` (4 min ago)`, if a released record has the time of its release.
+pub(super) fn when_ended(record: &LockRecord) -> String {
+    let Some(ms) = record.ended_at().and_then(ms_since) else { return String::new() };
+    format!(" ({})", ago(Duration::from_millis(ms)))
+}
+
+/// The advice for an election or a crontab that has no leader.
+pub(crate) fn restart_or_retire(name: &str) -> String {
+    format!("Start a candidate, or run `retire {}` if it is no longer used.", quoted(name))
 }
 
 /// The same with the history in the table. Locks have none, and a role need not have access to it.
@@ -73,9 +87,9 @@ pub(crate) async fn read(locks: &LockClient, record: &LockRecord) -> Option<Stri
     let is_old = record.acquired_at().and_then(ms_since).is_some_and(|age| age >= millis(RECENT));
     let is_early = record.fencing_token().is_some_and(|token| token <= MANY as u64);
     if record.is_released() || is_old || is_early {
-        return find(record, &[]);
+        return find(record, &[]).map(|problem| problem.to_string());
     }
-    find(record, &locks.past_terms(record.key()).await.unwrap_or_default())
+    find(record, &locks.past_terms(record.key()).await.unwrap_or_default()).map(|problem| problem.to_string())
 }
 
 fn exit_code(record: &LockRecord, term: Option<u64>) -> Option<u8> {

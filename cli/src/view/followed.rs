@@ -9,13 +9,11 @@ use futures::{Stream, StreamExt};
 
 use super::failure;
 use super::memory::Memory;
-use super::record::is_lock;
-use super::recorded::{ASKED_AGE, Recorded};
+use super::record::{is_lock, stop_reason};
+use super::recorded::{ASKED_AGE, MAX_WAIT, Recorded};
 use super::terms::{Present, Term};
 use super::verdict::{PAUSE, Verdict};
 
-/// The next leader usually follows within this time.
-const HANDOFF: Duration = Duration::from_secs(3);
 /// The table has the end of a term this long after it.
 const RECORDING: Duration = Duration::from_secs(1);
 /// A free record is read for this long after its last term. Then it is read with the table.
@@ -26,10 +24,14 @@ const RECENT: Duration = Duration::from_secs(600);
 pub(super) enum Source {
     /// This process takes part.
     Elector { elector: Elector, owner: String },
-    /// This process reads the record after each heartbeat.
+    /// `watch` follows the election as closely as a candidate does.
     Observer { status: StatusWatch, _observer: Observer },
-    /// No holder is known to live. An observer would search for heartbeats, which costs more than following them.
-    Scans { damage: Option<String> },
+    /// `ui` and `top` have no status, only scans and [their own reads](super::table_reads).
+    Table {
+        damage: Option<String>,
+        /// Locked during a read of the record.
+        reading: tokio::sync::Mutex<()>,
+    },
 }
 
 #[derive(Debug)]
@@ -41,25 +43,18 @@ pub(super) struct Followed {
     /// Of this process.
     timing: Timing,
     memory: Mutex<Memory>,
-    pub(super) recorded: Arc<Recorded>,
+    pub(super) recorded: Recorded,
 }
 
 impl Followed {
     pub(super) fn new(name: &str, key: Option<Key>, source: Source, timing: Timing) -> Self {
         let memory = Mutex::new(Memory::new(timing.poll()));
-        Self { name: name.to_owned(), key, source, timing, memory, recorded: Arc::default() }
+        Self { name: name.to_owned(), key, source, timing, memory, recorded: Recorded::default() }
     }
 
     pub(super) fn of_elector(elector: &Elector, locks: &LockClient) -> Self {
         let source = Source::Elector { elector: elector.clone(), owner: locks.owner().to_owned() };
         Self::new(elector.name(), Some(Key::new(elector.name())), source, locks.timing())
-    }
-
-    /// The same election from another source, with what is known of it.
-    pub(super) fn with_source(&self, source: Source) -> Self {
-        let memory = Mutex::new(self.memory().clone());
-        let (name, key, recorded) = (self.name.clone(), self.key.clone(), Arc::clone(&self.recorded));
-        Self { name, key, source, timing: self.timing, memory, recorded }
     }
 
     /// All changes from now on. `None` is a change of the status that is no transition.
@@ -68,10 +63,9 @@ impl Followed {
         transitions: impl Stream<Item = Transition> + Send + 'static,
         status: StatusWatch,
     ) -> BoxStream<'static, (Arc<Self>, Option<Transition>)> {
-        // An observer ends with its last clone, which must not be in its own stream.
-        let election = Arc::downgrade(self);
+        let election = Arc::clone(self);
         let events = select(transitions.map(Some), status.into_stream().map(|_| None));
-        events.filter_map(move |event| std::future::ready(election.upgrade().map(|election| (election, event)))).boxed()
+        events.map(move |event| (Arc::clone(&election), event)).boxed()
     }
 
     pub(super) fn note(&self, transition: Option<&Transition>) {
@@ -86,27 +80,27 @@ impl Followed {
     /// first, so that no older status follows a newer one.
     pub(super) fn sample(&self, memory: &mut Memory) -> Option<Arc<Status>> {
         let status = self.status().inspect(|status| memory.sample(status, self.full(status)));
-        self.recorded.look().inspect(|look| memory.witness.note(look));
+        match self.recorded.look() {
+            Some(look) if status.is_some() => memory.witness.note(&look),
+            Some(look) => memory.note_read(&look),
+            None => {}
+        }
         status
     }
 
     /// The verdict, after a [sample](Self::sample).
     pub(super) fn present(&self, memory: &Memory) -> Present {
-        let look = self.recorded.look();
+        let look = memory.last_read.clone().or_else(|| self.recorded.look());
         let verdict = match (&self.source, &look) {
-            (Source::Scans { .. }, Some(look)) => {
-                let is_cut_off = self.recorded.failed() > Some(look.sent);
-                // Only an observer can say that a leader lives.
-                Some(look.verdict()).filter(|verdict| verdict.is_vacant() && !is_cut_off).unwrap_or(Verdict::Unknown)
-            }
-            (Source::Scans { .. }, None) => Verdict::Unknown,
+            (Source::Table { .. }, Some(look)) if self.recorded.failure().is_none() => look.verdict(),
+            (Source::Table { .. }, _) => Verdict::Unknown,
             _ => memory.witness.verdict(look.as_ref()),
         };
         let seen = memory.witness.lease.as_ref().and_then(|lease| lease.leader.fencing_token);
         let read = look.as_ref().and_then(|look| look.record.as_ref()?.fencing_token());
         let contact = self.status().and_then(|status| status.last_contact());
         let age = contact.into_iter().chain(look.map(|look| look.sent.elapsed())).min().unwrap_or_default();
-        Present { verdict, fencing_token: if verdict == Verdict::Alive { seen } else { seen.max(read) }, age }
+        Present { verdict, fencing_token: if verdict == Verdict::Alive { seen.or(read) } else { seen.max(read) }, age }
     }
 
     pub(super) fn verdict(&self) -> Verdict {
@@ -123,21 +117,9 @@ impl Followed {
         self.recorded.record().map_or_else(|| self.timing.lease(), |record| record.lease())
     }
 
-    /// Whether the last read shows a holder that is worth an observer: one that lives, or has written since an earlier read.
+    /// Whether the last read shows a holder whose heartbeats are worth following.
     pub(super) fn is_active(&self) -> bool {
-        self.recorded.look().is_some_and(|look| match look.verdict() {
-            Verdict::Alive => true,
-            Verdict::Unknown => look.has_changed(),
-            Verdict::Free | Verdict::Silent => false,
-        })
-    }
-
-    /// Whether its observer has found no leader for longer than a handoff takes.
-    pub(super) fn is_deserted(&self) -> bool {
-        let Source::Observer { status, .. } = &self.source else { return false };
-        let is_vacant = self.verdict().is_vacant();
-        let ended = self.memory().witness.lease.as_ref().and_then(|lease| lease.end).map(|(_, at)| at.elapsed());
-        is_vacant && ended.into_iter().chain([status.latest().in_role_for()]).all(|time| time > HANDOFF)
+        self.recorded.look().is_some_and(|look| look.is_active())
     }
 
     /// How old the last look may be, if only a look can tell who leads.
@@ -149,7 +131,7 @@ impl Followed {
             Source::Elector { elector, .. } => elector.status().latest().role == Role::Follower,
             // While the table is silent, the observer's own reads find out when that ends.
             Source::Observer { .. } => witness.has_sight() && witness.in_doubt_for().is_some(),
-            Source::Scans { .. } => false,
+            Source::Table { .. } => false,
         };
         let doubt = witness.in_doubt_for().filter(|_| witness.has_sight());
         (is_unknown && is_of_use).then(|| doubt.map_or(ASKED_AGE, |time| time.clamp(PAUSE, ASKED_AGE)))
@@ -158,32 +140,26 @@ impl Followed {
     /// Reads the record if the verdict needs that. Returns whether it has changed.
     pub(super) async fn resolve(&self, locks: &LockClient) -> bool {
         let Some((key, age)) = self.key.as_ref().zip(self.look_due()) else { return false };
-        self.recorded.read_record(locks, key, age).await
+        self.recorded.read_record(locks, key, age, MAX_WAIT).await
     }
 
-    /// For a record without an observer that may soon have a leader: its rank among those. The latest change comes first,
+    /// For a record without a live holder that may soon have one: its rank among those. The latest change comes first,
     /// and then a holder in doubt.
     pub(super) fn awaited(&self) -> Option<(Duration, bool)> {
-        let look = self.recorded.look().filter(|_| matches!(self.source, Source::Scans { .. }))?;
+        let look = self.recorded.look()?;
         let (record, is_vacant) = (look.record.as_deref()?, look.verdict().is_vacant());
         let changed = self.memory().changed.map_or(RECENT, |changed| changed.elapsed().min(RECENT));
-        let lacks_leader = !is_lock(record) && (!record.is_released() || failure::find(record, &[]).is_some());
+        let has_stopped = stop_reason(record).is_some() || failure::find(record, &[]).is_some();
+        let lacks_leader = !is_lock(record) && (!record.is_released() || has_stopped);
         (changed < RECENT || !is_vacant || lacks_leader || record.pause().is_some()).then_some((changed, is_vacant))
     }
 
     /// Reads the terms after each change, and the record while no leader is seen. Returns whether they have changed.
     pub(super) async fn review(&self, locks: &LockClient) -> bool {
         let Some(key) = &self.key else { return false };
-        if matches!(self.source, Source::Scans { .. }) {
-            return self.recorded.read_record(locks, key, ASKED_AGE).await;
-        }
         let is_resolved = self.resolve(locks).await;
         let recorded = self.memory().changed.map(|changed| changed + RECORDING);
-        let has_changed = if self.recorded.is_read_since(recorded) {
-            self.is_deserted() && self.recorded.read_record(locks, key, ASKED_AGE).await
-        } else {
-            self.recorded.read(locks, key).await
-        };
+        let has_changed = !self.recorded.is_read_since(recorded) && self.recorded.read(locks, key).await;
         is_resolved || has_changed
     }
 
@@ -197,7 +173,7 @@ impl Followed {
         match &self.source {
             Source::Elector { elector, .. } => Some(elector.status().latest()),
             Source::Observer { status, .. } => Some(status.latest()),
-            Source::Scans { .. } => None,
+            Source::Table { .. } => None,
         }
     }
 

@@ -14,6 +14,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::problem::Problem;
 use super::verdict::{Look, Verdict, Watch};
 pub(crate) use group::{Group, Member, Shard};
 
@@ -62,7 +63,7 @@ impl Followed {
                 return Ok(group);
             }
         }
-        group.problems.push("No heartbeat of a member was seen, so all may be dead.".to_owned());
+        group.problems.push(Problem::new("No heartbeat of a member was seen, so all may be dead"));
         Ok(group)
     }
 }
@@ -175,5 +176,5 @@ fn watch_slots(
 
 /// What matters most, if something is wrong.
 pub(crate) fn problem(reading: &Reading) -> Option<&String> {
-    reading.as_ref().map_or_else(Some, |group| group.problems.first())
+    reading.as_ref().map_or_else(Some, |group| group.problems.first().map(|problem| &problem.what))
 }

@@ -34,8 +34,8 @@ fn trouble(elections: &[&Snapshot], locks: &[&Snapshot], groups: &[(String, Read
             let kinds = [
                 (troubled.len(), "election", "elections"),
                 (stuck.len(), "lock", "locks"),
-                (schedules.len(), "schedule", "schedules"),
-                (groups.len(), "group of shards", "groups of shards"),
+                (schedules.len(), "crontab", "crontabs"),
+                (groups.len(), "shard group", "shard groups"),
             ];
             let counted = |(number, one, many): (usize, &str, &str)| {
                 (number > 0).then(|| format!("{number} {}", if number == 1 { one } else { many }))
@@ -56,8 +56,14 @@ fn of_elections(all: &[&Snapshot]) -> String {
     match (all, count(all, State::Led)) {
         ([only], _) if only.state == State::Paused => format!("{} is paused", only.name),
         ([only], 1) => format!("{} has a leader", only.name),
+        ([only], _) if only.state == State::Free => format!("{} has no leader", only.name),
         (_, led) if led == all.len() => format!("All {led} elections have a leader"),
-        (_, led) => format!("{led} with a leader{}", others(all)),
+        (_, led) => format!(
+            "{led} of {} elections {} a leader{}",
+            all.len(),
+            if led == 1 { "has" } else { "have" },
+            others(all, "not in use")
+        ),
     }
 }
 
@@ -66,13 +72,13 @@ fn of_locks(all: &[&Snapshot]) -> String {
         ([only], _) if only.state == State::Paused => format!("{} is paused", only.name),
         ([only], _) if only.state == State::Free => format!("{} is free", only.name),
         ([only], 1) => format!("{} is held", only.name),
-        (_, held) => format!("{held} lock{} held{}", if held == 1 { "" } else { "s" }, others(all)),
+        (_, held) => format!("{held} lock{} held{}", if held == 1 { "" } else { "s" }, others(all, "free")),
     }
 }
 
 /// Such as `, 1 paused, 2 free`.
-fn others(all: &[&Snapshot]) -> String {
-    let counts = [(State::Paused, "paused"), (State::Free, "free"), (State::Starting, "not known yet")]
+fn others(all: &[&Snapshot], free: &str) -> String {
+    let counts = [(State::Paused, "paused"), (State::Free, free), (State::Starting, "being checked")]
         .map(|(state, what)| (count(all, state), what));
     counts
         .iter()

@@ -53,13 +53,19 @@ pub(crate) struct Job<'a> {
     pub(crate) age: Duration,
     /// It is known that no process leads.
     pub(crate) is_deserted: bool,
+    /// An operator has retired its election, so no run is expected.
+    pub(crate) is_retired: bool,
     /// The fencing token of the latest term, if it is known.
     pub(crate) term: Option<u64>,
 }
 
 impl<'a> Job<'a> {
+    pub(crate) fn next_due(self) -> Option<SystemTime> {
+        if self.is_retired { None } else { self.status.next }
+    }
+
     pub(crate) fn overdue(self) -> Option<Duration> {
-        self.status.next.map(since).filter(|late| *late > PUNCTUAL + self.age && !self.waits_for_drain())
+        self.next_due().map(since).filter(|late| *late > PUNCTUAL + self.age && !self.waits_for_drain())
     }
 
     fn waits_for_drain(self) -> bool {
@@ -91,6 +97,7 @@ impl<'a> Job<'a> {
 
     pub(crate) fn condition(self) -> Condition {
         match self.status {
+            _ if self.is_retired => Condition::Removed,
             job if job.error.is_some() => Condition::Damaged,
             _ if self.doubt_about_pause().is_some() => Condition::Silenced,
             job if job.paused.is_some() => Condition::Paused,
@@ -104,7 +111,7 @@ impl<'a> Job<'a> {
     }
 
     pub(crate) fn next(self) -> String {
-        match self.status.next {
+        match self.next_due() {
             Some(next) if since(next).is_zero() => format!("in {}", span(until(next))),
             Some(_) if self.waits_for_drain() => "after the drain".to_owned(),
             Some(_) => self.overdue().map_or_else(|| "now".to_owned(), |late| format!("overdue by {}", span(late))),
@@ -147,19 +154,37 @@ impl<'a> Job<'a> {
         Some(format!("{}{host}{reason}", ago(since(run.ended))))
     }
 
-    /// Such as `5 late (last 2h ago), 2 paused (last 9d ago)`.
+    /// Such as `5 skipped: too late (last 2 h ago), 2 skipped: paused (last 9 d ago)`.
     pub(crate) fn missed(self) -> Option<String> {
         let reasons = self.status.missed_by_reason.iter().map(|missed| {
             let latest = missed.latest.map(|at| format!(" (last {})", ago(since(at)))).unwrap_or_default();
-            format!("{} {}{latest}", missed.number, missed.reason)
+            let reason = match missed.reason {
+                "overlap" => "still running",
+                "late" => "too late",
+                other => other,
+            };
+            format!("{} skipped: {reason}{latest}", missed.number)
         });
         Some(reasons.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+    }
+
+    /// One short line for a list of problems, such as `bill is failing (last success 3 h ago)`.
+    pub(super) fn problem(self) -> String {
+        let name = &self.status.name;
+        match self.condition() {
+            Condition::Overdue => format!("{name} is {}", self.next()),
+            Condition::Failing if self.status.last_success.is_some() => {
+                format!("{name} is failing (last success {})", self.last_success())
+            }
+            Condition::Behind => format!("{name} skipped a run"),
+            condition => format!("{name} is {}", condition.word()),
+        }
     }
 
     /// What has gone wrong at any time.
     pub(crate) fn history(self) -> impl Iterator<Item = String> + use<> {
         let failure = self.last_failure().map(|text| format!("last failure {text}"));
-        failure.into_iter().chain(self.missed().map(|text| format!("missed {text}")))
+        failure.into_iter().chain(self.missed())
     }
 
     /// The [details](Self::details) and the [history](Self::history), without giving a reason twice.
@@ -179,18 +204,18 @@ impl<'a> Job<'a> {
         let (pause, all) = (job.paused.as_ref(), job.backfill_left + job.backfill_started);
         let details = [
             job.error.clone(),
-            self.is_deserted.then(|| "no leader".to_owned()),
+            self.is_deserted.then(|| if self.is_retired { "retired" } else { "no leader" }.to_owned()),
             job.is_removed.then(|| "removed".to_owned()),
             pause.map(|pause| {
                 let colon = if pause.reason.is_empty() { "" } else { ": " };
                 format!("paused by {} {}{colon}{}", pause.by, ago(since(pause.since)), pause.reason)
             }),
-            pause.filter(|pause| !pause.is_confirmed && !self.is_deserted).map(|_| "not confirmed yet".to_owned()),
+            pause.filter(|pause| !pause.is_confirmed && !self.is_deserted).map(|_| "waiting for the leader".to_owned()),
             self.doubt_about_pause(),
             job.ahead_until.map(|end| {
                 format!("a clock that was ahead has marked the next {} as done: trigger it meanwhile", span(until(end)))
             }),
-            (job.is_behind && !job.is_removed).then(|| "no success since it missed an occurrence".to_owned()),
+            (job.is_behind && !job.is_removed).then(|| "skipped a run".to_owned()),
             (job.backfill_left > 0).then(|| format!("{} left to backfill, of {all}", job.backfill_left)),
             (job.triggers_left > 0).then(|| format!("{} triggered", job.triggers_left)),
             (job.failures > 1).then(|| format!("{} failures in a row", job.failures)),

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynamo_elector::{PastTerm, ReleaseOutcome, Status, Transition};
+use dynamo_elector::{LockRecord, PastTerm, ReleaseOutcome, Status, Transition};
 use tokio::time::Instant;
 
+use super::read_term::ReadTerm;
 use super::terms::{self, CAPACITY, Present, Term, age};
 use super::verdict::{Ending, Look, Seen, Verdict, Witness};
 
@@ -54,6 +55,9 @@ pub(super) struct Memory {
     /// The leases before that of the witness, oldest first.
     earlier: VecDeque<Seen>,
     told: VecDeque<Told>,
+    /// For an election without a status: the terms that reads have shown, oldest first, and the last of those reads.
+    read_terms: VecDeque<ReadTerm>,
+    pub(super) last_read: Option<Look>,
     renewals: VecDeque<Renewal>,
     /// How many heartbeats and changes of leaders were seen.
     pub(super) beats: u64,
@@ -70,6 +74,8 @@ impl Memory {
             witness: Witness::new(poll),
             earlier: VecDeque::new(),
             told: VecDeque::new(),
+            read_terms: VecDeque::new(),
+            last_read: None,
             renewals: VecDeque::new(),
             beats: 0,
             changed: None,
@@ -123,6 +129,33 @@ impl Memory {
         }
     }
 
+    /// Takes the latest read of an election that has no status.
+    pub(super) fn note_read(&mut self, look: &Look) {
+        if self.last_read.as_ref().is_some_and(|last| last.sent >= look.sent) {
+            return;
+        }
+        if let Some(before) = self.last_read.replace(look.clone()) {
+            let has_fallen_silent = before.is_active() && !look.is_active();
+            if has_fallen_silent || term_in(&before) != term_in(look) {
+                self.changed = Some(Instant::now());
+            }
+            if before.held().map(LockRecord::version) != look.held().map(LockRecord::version) {
+                self.beats += 1;
+            }
+        }
+
+        if let Some(term) = self.read_terms.back_mut().filter(|term| term.is_open())
+            && let Some(renewal) = term.note(look)
+        {
+            keep(&mut self.renewals, renewal, MAX_RENEWALS);
+        }
+        if !self.read_terms.back().is_some_and(ReadTerm::is_open)
+            && let Some(term) = ReadTerm::new(look)
+        {
+            keep(&mut self.read_terms, term, CAPACITY);
+        }
+    }
+
     /// Oldest first.
     pub(super) fn renewals(&self) -> Vec<Renewal> {
         self.renewals.iter().copied().collect()
@@ -130,6 +163,11 @@ impl Memory {
 
     /// Latest first. `recorded`: the ended terms in the table.
     pub(super) fn terms(&self, recorded: &[PastTerm], look: Option<&Look>, present: Present) -> Vec<Term> {
+        if self.last_read.is_some() {
+            let seen = self.read_terms.iter().filter_map(|term| term.term(present.verdict));
+            return terms::merge(seen.collect(), recorded, present);
+        }
+
         let leases = self.earlier.iter().chain(&self.witness.lease);
         let mut seen: Vec<Term> = leases.clone().map(|lease| term_of(lease, look)).collect();
         let leader = self.witness.lease.as_ref().filter(|lease| lease.end.is_none());
@@ -157,6 +195,12 @@ impl Memory {
         }
         terms::merge(seen, recorded, present)
     }
+}
+
+/// The owner and fencing token of the latest term, and whether it was released.
+fn term_in(look: &Look) -> Option<(&str, Option<u64>, bool)> {
+    let record = look.record.as_deref()?;
+    Some((record.owner(), record.fencing_token(), record.is_released()))
 }
 
 fn term_of(lease: &Seen, look: Option<&Look>) -> Term {

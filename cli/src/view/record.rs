@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use dynamo_elector::{Error, ErrorKind, Instruction, Key, LeaderInfo, LockRecord};
+use dynamo_elector::{EndReason, Error, ErrorKind, Instruction, Key, LeaderInfo, LockClient, LockRecord};
 use serde::Serialize;
 
 use super::failure;
+use super::problem::Problem;
 pub(crate) use super::title::{title, title_of};
 use super::verdict::{Look, Verdict};
 use crate::connect::StoreOptions;
@@ -47,6 +48,9 @@ pub(crate) struct Record {
     /// Why it needs attention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
+    /// Who has led last, if a service has stopped.
+    #[serde(skip)]
+    pub(crate) stopped: Option<String>,
     /// Its holder, or its last one, takes part in no election.
     #[serde(skip)]
     pub(crate) is_lock: bool,
@@ -110,15 +114,46 @@ pub(super) fn is_lock(record: &LockRecord) -> bool {
     record.candidate_name().is_none() && !record.owner().is_empty()
 }
 
+/// Whether `retire` has emptied the record, and no process has claimed it since.
+pub(super) fn is_retired(record: &LockRecord) -> bool {
+    record.is_released() && record.acquired_at().is_none() && record.heartbeat().is_none()
+}
+
+/// Reads whether an election is retired. After an error it counts as in use, so that no problem is hidden.
+pub(crate) async fn read_is_retired(locks: &LockClient, name: &str) -> bool {
+    matches!(locks.get(name).await, Ok(Some(record)) if is_retired(&record))
+}
+
+/// Why the last leader of a service has left, if no candidate has followed. A job that has finished needs no successor, and
+/// after `unlock`, `retire` or `pause` an operator knows that there is none.
+pub(super) fn stop_reason(record: &LockRecord) -> Option<EndReason> {
+    if !record.is_released() || is_lock(record) || record.pause().is_some() {
+        return None;
+    }
+    record.end_reason().filter(|reason| *reason != EndReason::WorkEnded)
+}
+
+/// Describes a service whose leader has left without a successor.
+pub(super) fn stopped(record: &LockRecord) -> Option<Problem> {
+    let verb = match stop_reason(record)? {
+        EndReason::ShutDown => "was shut down",
+        _ => "stepped down",
+    };
+    let what = format!("No leader since {} {verb}{}", title_of(record), failure::when_ended(record));
+    Some(Problem::with_advice(what, failure::restart_or_retire(record.key().partition())))
+}
+
 /// What the expired lease of an election means, and what helps.
-pub(super) fn silence(look: &Look) -> Option<String> {
-    let (record, since) = (look.held()?, look.written_text().map(|text| format!(" (the last one {text})")));
+pub(super) fn silence(look: &Look) -> Option<Problem> {
+    let record = look.held()?;
+    let since = look.written_text().map(|text| format!(" (the last one {text})")).unwrap_or_default();
     let unlock = unlock_command(record.key().partition(), record.owner(), record.fencing_token());
-    Some(format!(
-        "{} sends no more heartbeats{}, so it has died or can't write to the table. Its log shows whether writes are \
-         throttled or denied. If it is gone, start a candidate, or run `{unlock}` if the election is no longer used",
-        title_of(record),
-        since.unwrap_or_default()
+    Some(Problem::with_advice(
+        format!("No leader: {} sends no more heartbeats{since}", title_of(record)),
+        format!(
+            "It has died or can't write to the table, and no standby has taken over. Its log shows whether writes are \
+             throttled or denied. If it is gone, start a candidate, or run `{unlock}` if the election is no longer used."
+        ),
     ))
 }
 
@@ -174,13 +209,15 @@ impl Record {
             // An expired lock is a free lock, and after a pause nobody is expected to lead.
             Verdict::Silent if is_lock(record) || record.pause().is_some() => (State::Expired, None),
             Verdict::Silent => (State::Expired, silence(look)),
-            Verdict::Unknown => {
-                (State::Unknown, Some(format!("No heartbeat of {} was seen, so it may be dead", title_of(record))))
-            }
+            Verdict::Unknown => (
+                State::Unknown,
+                Some(Problem::with_advice(format!("No heartbeat of {} was seen", title_of(record)), "It may be dead.")),
+            ),
         };
         Self {
             name: Some(name.to_owned()),
-            problem,
+            problem: problem.map(|problem| problem.to_string()),
+            stopped: stopped(record).map(|problem| problem.what),
             is_lock: is_lock(record),
             leader: Leader::new(look).filter(|_| !verdict.is_vacant()),
             last_leader: Leader::new(look).filter(|_| verdict == Verdict::Silent),
@@ -249,8 +286,7 @@ impl Record {
         if let Some(leader) = self.holder() {
             lines.push((if self.leader.is_some() { "owner" } else { "last owner" }, leader.owner.clone()));
             lines.extend(leader.candidate_name.iter().map(|name| ("candidate", name.clone())));
-            let is_unconfirmed = leader.acquired_ms_ago.is_some() && self.written.is_none();
-            lines.push(("acquired", leader.acquired() + if is_unconfirmed { ", by its clock" } else { "" }));
+            lines.push(("acquired", leader.acquired()));
             lines.extend(self.written.clone().map(|text| ("heartbeat", text)));
             lines.extend(leader.advertised.iter().map(|text| ("advertised", text.clone())));
         }
@@ -260,6 +296,9 @@ impl Record {
         lines.extend(reason.map(|reason| ("reason", reason)));
         lines.extend(self.lease_ms.map(|ms| ("lease", span(Duration::from_millis(ms)))));
         lines.extend(self.problem.clone().map(|problem| ("problem", problem)));
+        if self.problem.is_none() {
+            lines.extend(self.stopped.clone().map(|text| ("details", text)));
+        }
         lines.into_iter().map(|(title, text)| [title.to_owned(), text]).collect()
     }
 }

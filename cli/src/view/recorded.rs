@@ -4,20 +4,21 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Error, Instruction, Key, LockClient, LockRecord, PastTerm};
+use dynamo_elector::{Error, ErrorKind, Instruction, Key, LockClient, LockRecord, PastTerm};
 use tokio::time::{Instant, timeout};
 
 use super::record::asked;
 use super::verdict::Look;
+use crate::output::ErrorText;
 
 /// How long an answer of the table is used. Requests in between cost nothing.
-const TERMS_AGE: Duration = Duration::from_secs(10);
+pub(super) const TERMS_AGE: Duration = Duration::from_secs(10);
 /// The same for instructions. Nominations do not last long.
 pub(super) const ASKED_AGE: Duration = Duration::from_secs(2);
 /// For this long after a read, nobody doubts a pause. Pages that show it read more often.
 const PAUSE_AGE: Duration = Duration::from_secs(5);
 /// How long a response waits for the table.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// The latest answers of the table about one election.
 #[derive(Debug, Default)]
@@ -55,36 +56,68 @@ impl Recorded {
         }
     }
 
-    /// When the last read of the record failed, if it did.
-    pub(super) fn failed(&self) -> Option<Instant> {
-        *self.record.failed.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The failure of the last read of the record, unless a scan has found the record since.
+    pub(super) fn failure(&self) -> Option<ReadFailure> {
+        let failure = self.record.failure().clone()?;
+        if self.look().is_some_and(|look| look.sent > failure.at) { None } else { Some(failure) }
+    }
+
+    pub(super) fn have_terms_failed(&self) -> bool {
+        self.terms.failure().is_some()
+    }
+
+    /// Whether the terms were read after this time, or ever.
+    pub(super) fn are_terms_read_since(&self, time: Option<Instant>) -> bool {
+        self.terms.lock().0 > time
     }
 
     /// Whether the terms and the record were read after this time, or ever.
     pub(super) fn is_read_since(&self, time: Option<Instant>) -> bool {
-        self.terms.lock().0 > time && self.record.lock().0 > time
+        self.are_terms_read_since(time) && self.record.lock().0 > time
     }
 
-    /// Reads the terms if they are old. Returns whether they have changed.
-    pub(super) async fn read_terms(&self, locks: &LockClient, key: &Key) -> bool {
-        self.terms.read(TERMS_AGE, async { Ok(locks.past_terms(key).await?.into()) }).await
+    /// Reads the terms if they are older than `age`. Returns whether they have changed.
+    pub(super) async fn read_terms(&self, locks: &LockClient, key: &Key, age: Duration, patience: Duration) -> bool {
+        self.terms.read(age, patience, async { Ok(locks.past_terms(key).await?.into()) }).await
     }
 
     /// Reads the record if it is older than `age`. Returns whether more than a heartbeat has changed.
-    pub(super) async fn read_record(&self, locks: &LockClient, key: &Key, age: Duration) -> bool {
+    pub(super) async fn read_record(&self, locks: &LockClient, key: &Key, age: Duration, patience: Duration) -> bool {
         let shown = || {
             let record = self.record().map(|it| (asked(&it), it.pause().cloned(), it.fencing_token()));
-            (record, self.look().map(|look| look.verdict()), self.failed().is_some())
+            let holder = self.record().map(|it| (it.owner().to_owned(), it.data().map(<[u8]>::to_vec)));
+            (record, holder, self.look().map(|look| look.verdict()), self.failure().is_some())
         };
         let before = shown();
-        self.record.read(age, async { Look::take(locks, key, self.look().as_ref()).await.map(Some) }).await;
+        self.record.read(age, patience, async { Look::take(locks, key, self.look().as_ref()).await.map(Some) }).await;
         shown() != before
     }
 
     /// Reads everything that is old. Returns whether it has changed.
     pub(super) async fn read(&self, locks: &LockClient, key: &Key) -> bool {
-        let (terms, record) = tokio::join!(self.read_terms(locks, key), self.read_record(locks, key, ASKED_AGE));
+        let (terms, record) = tokio::join!(
+            self.read_terms(locks, key, TERMS_AGE, MAX_WAIT),
+            self.read_record(locks, key, ASKED_AGE, MAX_WAIT)
+        );
         terms || record
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ReadFailure {
+    pub(super) at: Instant,
+    /// `None` if no answer came in time.
+    pub(super) message: Option<String>,
+    pub(super) is_damage: bool,
+}
+
+impl ReadFailure {
+    fn new(error: Option<&Error>) -> Self {
+        Self {
+            at: Instant::now(),
+            message: error.map(|error| ErrorText::from(error).message),
+            is_damage: error.is_some_and(|error| error.kind() == ErrorKind::MalformedRecord),
+        }
     }
 }
 
@@ -92,7 +125,7 @@ impl Recorded {
 struct Cached<T> {
     latest: Mutex<(Option<Instant>, T)>,
     read: tokio::sync::Mutex<Option<Instant>>,
-    failed: Mutex<Option<Instant>>,
+    failure: Mutex<Option<ReadFailure>>,
 }
 
 impl<T: Clone + PartialEq> Cached<T> {
@@ -104,15 +137,30 @@ impl<T: Clone + PartialEq> Cached<T> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn read(&self, max_age: Duration, answer: impl Future<Output = Result<T, Error>>) -> bool {
+    fn failure(&self) -> MutexGuard<'_, Option<ReadFailure>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn read(
+        &self,
+        max_age: Duration,
+        patience: Duration,
+        answer: impl Future<Output = Result<T, Error>>,
+    ) -> bool {
         // One request reads, and the others wait for it.
         let mut read = self.read.lock().await;
         if (*read).max(self.lock().0).is_some_and(|read| read.elapsed() < max_age) {
             return false;
         }
-        let answer = timeout(MAX_WAIT, answer).await;
+
+        let answer = timeout(patience, answer).await;
         *read = Some(Instant::now());
-        *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = read.filter(|_| !matches!(answer, Ok(Ok(_))));
+        *self.failure() = match &answer {
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) => Some(ReadFailure::new(Some(error))),
+            Err(_) => Some(ReadFailure::new(None)),
+        };
+
         let Ok(Ok(answer)) = answer else { return false };
         let mut latest = self.lock();
         let has_changed = latest.1 != answer;

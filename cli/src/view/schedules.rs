@@ -17,6 +17,8 @@ const MIN_AGE: Duration = Duration::from_secs(2);
 const AGE_PER_JOB: Duration = Duration::from_millis(40);
 /// The same if only its summary is shown.
 const LISTED_AGE: Duration = Duration::from_secs(30);
+/// How many jobs in trouble a summary names.
+const NAMED: usize = 3;
 /// How long a response waits for the table.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
@@ -152,12 +154,16 @@ impl Reading {
     pub(crate) fn jobs(&self, election: &Snapshot) -> Vec<Job<'_>> {
         let age = self.began.map(|began| began.elapsed()).unwrap_or_default();
         let (is_deserted, term) = (election.verdict.is_vacant(), election.fencing_token);
-        let mut jobs: Vec<_> = self.jobs.iter().map(|status| Job { status, age, is_deserted, term }).collect();
+        let mut jobs: Vec<_> = self
+            .jobs
+            .iter()
+            .map(|status| Job { status, age, is_deserted, is_retired: election.is_retired, term })
+            .collect();
         jobs.sort_by_cached_key(|job| job.condition());
         jobs
     }
 
-    /// Such as `12 jobs, 1 overdue, 2 paused`, and whether somebody is needed.
+    /// Such as `12 jobs, 2 paused: bill is failing`, and whether somebody is needed.
     pub(crate) fn summary(&self, election: &Snapshot) -> (String, bool) {
         if let Some(error) = &self.error {
             return (format!("The jobs can't be read: {error}"), true);
@@ -165,13 +171,23 @@ impl Reading {
         if !self.is_read() {
             return ("Reading the jobs".to_owned(), false);
         }
-        let conditions: Vec<_> = self.jobs(election).into_iter().map(Job::condition).collect();
+
+        let jobs = self.jobs(election);
         let present = self.jobs.iter().filter(|job| !job.is_removed).count();
-        let mut parts = vec![format!("{present} job{}", if present == 1 { "" } else { "s" })];
-        parts.extend(conditions.chunk_by(PartialEq::eq).filter_map(|same| {
-            let condition = same.first().filter(|condition| **condition < Condition::Well)?;
-            Some(format!("{} {}", same.len(), condition.word()))
-        }));
-        (parts.join(", "), conditions.into_iter().any(Condition::is_trouble))
+        let paused = jobs.iter().filter(|job| job.condition() == Condition::Paused).count();
+        let mut counts = format!("{present} job{}", if present == 1 { "" } else { "s" });
+        if paused > 0 {
+            counts = format!("{counts}, {paused} paused");
+        }
+
+        let troubled: Vec<_> = jobs.into_iter().filter(|job| job.condition().is_trouble()).collect();
+        if troubled.is_empty() {
+            return (counts, false);
+        }
+        let mut problems: Vec<_> = troubled.iter().take(NAMED).map(|job| job.problem()).collect();
+        if troubled.len() > NAMED {
+            problems.push(format!("and {} more", troubled.len() - NAMED));
+        }
+        (format!("{counts}: {}", problems.join(", ")), true)
     }
 }

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynamo_elector::{ErrorKind, Instruction, LeaderInfo, LockRecord, Role, Status};
+use dynamo_elector::{EndReason, ErrorKind, Instruction, LockRecord, Role, Status};
+use tokio::time::Instant;
 
 use super::failure;
 use super::followed::{Followed, Source};
 use super::memory::{Lease, Memory};
-use super::record::{asked, author, is_lock, reason, silence, title, title_of};
-use super::verdict::{Ending, Look, Verdict};
+use super::problem::Problem;
+use super::read_schedule::{next_read, period};
+use super::record::{Leader, asked, author, is_lock, is_retired, reason, silence, stopped, title, title_of};
+use super::verdict::{Look, Verdict};
 use crate::output::{ago, ms_since, steady};
 
 /// A lease with less than this share left has missed heartbeats. With each profile, more is left before a heartbeat.
@@ -18,6 +21,10 @@ const LATE: f64 = 0.45;
 /// A follower whose last answer is younger has not lost sight of the table.
 const ANSWERED: Duration = Duration::from_millis(1_500);
 
+/// The next leader usually follows a release within this time.
+const HANDOFF: Duration = Duration::from_secs(2);
+
+/// A free record stays among the active ones for this long after a change.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// What people need to know first.
@@ -29,7 +36,7 @@ pub(crate) enum State {
     Led,
     /// Heartbeats are late.
     AtRisk,
-    /// The last leader has released its lease, and nobody campaigns. Or it is a lock, released or expired.
+    /// A lock that is released or expired. Or an election that has finished, was retired, or is between two leaders.
     Free,
     /// Nobody leads, because an operator has paused the whole election.
     Paused,
@@ -55,14 +62,17 @@ pub(crate) struct Snapshot {
     /// A plain lock. It has no candidates, no history, and follows no request to stop.
     pub(crate) is_lock: bool,
     /// Only one that lives.
-    pub(crate) leader: Option<Arc<LeaderInfo>>,
+    pub(crate) leader: Option<Leader>,
     pub(crate) lease: Option<Lease>,
     /// Of the latest term.
     pub(crate) fencing_token: Option<u64>,
-    /// For how long the last lease has been expired at least.
-    pub(crate) overdue: Option<Duration>,
-    /// How long ago this process saw the last release.
-    released: Option<Duration>,
+    /// The age of the last heartbeat of a holder that is not known to be alive.
+    pub(crate) last_heartbeat: Option<Duration>,
+    /// How long ago this process saw the last change of the holder.
+    changed: Option<Duration>,
+    pub(crate) is_retired: bool,
+    /// The work of the last leader has ended by itself.
+    has_finished: bool,
     /// What this process does. `None`: it only observes.
     pub(crate) role: Option<Role>,
     /// This process alone claims nothing.
@@ -72,7 +82,7 @@ pub(crate) struct Snapshot {
     /// What an operator has asked the leader for, anywhere.
     pub(crate) asked: Option<String>,
     /// What is wrong, and what helps. The first one matters most.
-    pub(crate) problems: Vec<String>,
+    pub(crate) problems: Vec<Problem>,
     /// The summary of its scheduled jobs, if one of them needs somebody.
     pub(crate) job_trouble: Option<String>,
     /// When the record was read last.
@@ -96,7 +106,7 @@ impl Snapshot {
         };
         match &status {
             Some(status) => snapshot.add_status(election, status, memory),
-            None => snapshot.add_record(election),
+            None => snapshot.add_record(election, memory),
         }
         if let (Source::Elector { elector, .. }, Some(status)) = (&election.source, &status) {
             (snapshot.role, snapshot.is_taken_out) = (Some(status.role), status.is_paused);
@@ -106,12 +116,16 @@ impl Snapshot {
             // An elector that has not started, or has ended, is no problem.
             let health = elector.health();
             if !health.is_live || !health.is_ready && matches!(status.role, Role::Follower | Role::Leader) {
-                let new: Vec<_> = health.problems.into_iter().filter(|it| !snapshot.problems.contains(it)).collect();
+                let new: Vec<_> = health
+                    .problems
+                    .into_iter()
+                    .map(Problem::new)
+                    .filter(|it| !snapshot.problems.contains(it))
+                    .collect();
                 snapshot.problems.extend(new);
             }
         }
-        let end = memory.witness.lease.as_ref().and_then(|lease| lease.end);
-        snapshot.released = end.filter(|(ending, _)| *ending == Ending::Released).map(|(_, at)| at.elapsed());
+        snapshot.changed = memory.changed.map(|changed| changed.elapsed());
         // The record may be older than the status.
         let record = election.recorded.record();
         let of_leader =
@@ -133,9 +147,6 @@ impl Snapshot {
 
     fn add_status(&mut self, election: &Followed, status: &Status, memory: &Memory) {
         let (seen, look) = (memory.witness.lease.as_ref(), election.recorded.look());
-        let is_observed = matches!(election.source, Source::Observer { .. });
-        let is_read_lock = || election.recorded.record().is_some_and(|record| is_lock(&record));
-        self.is_lock = is_observed && seen.map_or_else(is_read_lock, |seen| seen.leader.candidate_name.is_none());
         self.pause.clone_from(&status.election_pause);
         let has_started = matches!(status.role, Role::Follower | Role::Leader);
         let is_damaged = status.last_error.as_ref().is_some_and(|error| error.kind == ErrorKind::MalformedRecord);
@@ -143,12 +154,12 @@ impl Snapshot {
             _ if is_damaged => self.set(State::Damaged, "The record is damaged".to_owned()),
             (Verdict::Alive, Some(seen), _) => {
                 let left = status.leader_expires_in().unwrap_or_default();
-                self.leader = Some(Arc::clone(&seen.leader));
+                self.leader = Some(Leader::from(&*seen.leader));
                 self.set_lease(Lease { left, full: election.full(status).max(left) }, seen.is_own);
             }
             (Verdict::Free | Verdict::Silent, ..) if self.pause.is_some() => self.state = State::Paused,
             (Verdict::Silent, _, Some(look)) => self.set_silence(&look),
-            (Verdict::Free, ..) if has_started && !is_observed => {
+            (Verdict::Free, ..) if has_started => {
                 let why = if status.is_paused { ". This process was taken out, and does not take over" } else { "" };
                 self.set(State::NoLeader, format!("No leader{why}"));
             }
@@ -158,40 +169,87 @@ impl Snapshot {
                 let holder = title(&seen.leader.owner, seen.leader.candidate_name.as_deref());
                 if seen.end.is_some() && seen.is_beat_last {
                     self.set(State::AtRisk, format!("No heartbeat of {holder} was seen for a lease"));
-                } else if look.is_some() || election.recorded.failed().is_some() {
+                } else if look.is_some() || election.recorded.failure().is_some() {
                     self.set_doubt(&holder);
                 }
             }
             _ => self.set_blind(),
         }
-        self.problems.extend(status.last_error.iter().map(|error| error.message.clone()));
+        self.problems.extend(status.last_error.iter().map(|error| Problem::new(&error.message)));
     }
 
-    /// For an election without an observer.
-    fn add_record(&mut self, election: &Followed) {
-        let Some(look) = election.recorded.look() else {
-            if let Source::Scans { damage: Some(damage) } = &election.source {
+    /// For an election that is known only from scans and reads.
+    fn add_record(&mut self, election: &Followed, memory: &Memory) {
+        let Some(look) = &memory.last_read else {
+            if let Source::Table { damage: Some(damage), .. } = &election.source {
                 self.set(State::Damaged, "The record is damaged".to_owned());
-                self.problems.push(damage.clone());
+                self.problems.push(Problem::new(damage));
             }
             return;
         };
         self.is_lock = look.record.as_deref().is_some_and(is_lock);
         self.pause = look.record.as_deref().and_then(LockRecord::pause).cloned().map(Arc::new);
+
+        if let Some(failure) = election.recorded.failure() {
+            if failure.is_damage {
+                self.set(State::Damaged, "The record is damaged".to_owned());
+            } else {
+                self.set_blind();
+            }
+            self.problems.extend(failure.message.map(Problem::new));
+            return;
+        }
+
         match (self.verdict, look.held()) {
             (Verdict::Free | Verdict::Silent, _) if self.pause.is_some() => self.state = State::Paused,
-            (Verdict::Free, _) => self.state = State::Free,
-            (Verdict::Silent, _) => self.set_silence(&look),
-            // An observer is about to start.
-            _ if election.is_active() => {}
-            (_, Some(record)) if !look.verdict().is_vacant() => self.set_doubt(&title_of(record)),
-            _ => self.set_blind(),
+            (Verdict::Free, _) | (_, None) => self.set_released(look),
+            (Verdict::Silent, _) => self.set_silence(look),
+            (Verdict::Alive | Verdict::Unknown, Some(record)) => self.set_held(look, record),
+        }
+    }
+
+    fn set_released(&mut self, look: &Look) {
+        self.state = State::Free;
+        let Some(record) = look.record.as_deref() else { return };
+        self.is_retired = is_retired(record);
+        self.has_finished = record.end_reason() == Some(EndReason::WorkEnded);
+
+        let released_ago = Duration::from_millis(record.ended_at().and_then(ms_since).unwrap_or_default());
+        let vacant_when_read = released_ago.saturating_sub(look.sent.elapsed()).max(look.unchanged_for());
+        if vacant_when_read > HANDOFF
+            && failure::find(record, &[]).is_none()
+            && let Some(problem) = stopped(record)
+        {
+            self.state = State::NoLeader;
+            self.problems.push(problem);
+        }
+    }
+
+    fn set_held(&mut self, look: &Look, record: &LockRecord) {
+        let age = look.heartbeat_age();
+        let lease = Lease { left: record.lease().saturating_sub(age), full: record.lease() };
+        // Heartbeats may have come since the read, so only what the read has shown counts as missed.
+        let has_missed_heartbeat = age.saturating_sub(look.sent.elapsed()) > period(record) * 3 / 2;
+
+        if self.verdict == Verdict::Alive {
+            self.state = State::Led;
+            self.leader = Leader::new(look);
+            self.lease = Some(lease);
+        } else if !look.is_active() {
+            self.last_heartbeat = look.written_ago();
+            return self.set_doubt(&title_of(record));
+        } else if Instant::now() > next_read(look) + ANSWERED {
+            return self.set_blind();
+        }
+
+        if has_missed_heartbeat && lease.share() < LATE {
+            self.set(State::AtRisk, format!("No heartbeat for {}", steady(age)));
         }
     }
 
     fn set(&mut self, state: State, problem: String) {
         self.state = state;
-        self.problems.push(problem);
+        self.problems.push(Problem::new(problem));
     }
 
     fn set_lease(&mut self, lease: Lease, is_own: bool) {
@@ -210,16 +268,16 @@ impl Snapshot {
         if self.is_lock {
             self.state = State::Free;
         } else {
-            self.overdue = look.overdue();
-            let time = self.overdue.map(|time| format!(" for at least {}", steady(time))).unwrap_or_default();
-            self.set(State::NoLeader, format!("No leader{time}: {}", silence(look).unwrap_or_default()));
+            self.state = State::NoLeader;
+            self.last_heartbeat = look.written_ago();
+            self.problems.extend(silence(look));
         }
     }
 
     /// A lock needs no operator, whether its holder lives or not.
     fn set_doubt(&mut self, holder: &str) {
         if !self.is_lock {
-            self.set(State::Unknown, format!("The last known holder is {holder}, but it may be dead"));
+            self.set(State::Unknown, format!("No recent heartbeat from {holder}, which may be dead"));
         }
     }
 
@@ -230,7 +288,7 @@ impl Snapshot {
 
     /// The leader, under the name that its user gave it.
     pub(crate) fn leader_title(&self) -> Option<String> {
-        self.leader.as_ref().map(|leader| title(&leader.owner, leader.candidate_name.as_deref()))
+        self.leader.as_ref().map(Leader::title)
     }
 
     /// Whether somebody leads who can be asked to hand off. The holder of a plain lock can't.
@@ -246,29 +304,30 @@ impl Snapshot {
 
     /// Whether it belongs at the end of a list. A handoff does not move it there.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state == State::Free && !self.is_trouble() && self.released.is_none_or(|time| time > IDLE)
+        self.state == State::Free && !self.is_trouble() && self.changed.is_none_or(|time| time > IDLE)
     }
 
     /// What this process does. `None`: it only observes.
     pub(crate) fn role_text(&self) -> Option<&'static str> {
         Some(match self.role? {
             _ if self.is_taken_out => "taken out",
-            Role::Leader => "leads",
-            Role::Follower => "follows",
-            Role::Stopped(_) => "has stopped",
-            _ => "starts",
+            Role::Leader => "leader",
+            Role::Follower => "standby",
+            Role::Stopped(_) => "stopped",
+            _ => "starting",
         })
     }
 
     /// What stands in the place of a leader's name.
-    pub(crate) fn without_leader(&self) -> String {
-        match (self.state, self.overdue) {
-            (State::Free, _) => "free".to_owned(),
-            (State::Paused, _) => "nobody: paused".to_owned(),
-            (State::Starting, _) => "not known yet".to_owned(),
-            _ if self.state == State::Damaged || !self.verdict.is_vacant() => "unknown".to_owned(),
-            (_, Some(time)) => format!("nobody for at least {}", steady(time)),
-            (_, None) => "nobody".to_owned(),
+    pub(crate) fn without_leader(&self) -> &'static str {
+        match self.state {
+            State::Free if self.is_lock => "free",
+            State::Free if self.is_retired => "none (retired)",
+            State::Free if self.has_finished => "none (finished)",
+            State::Paused => "none (paused)",
+            State::Starting => "checking",
+            _ if self.state == State::Damaged || !self.verdict.is_vacant() => "unknown",
+            _ => "no leader",
         }
     }
 

@@ -1,26 +1,21 @@
 //! All elections of a table: who follows them, and what that costs.
 //!
-//! An election that is led is read just after each heartbeat. That costs as much as a candidate. A few that wait for
-//! a leader are read every two seconds. All other records cost nothing but the scans: a table can have thousands of them.
+//! A record with a live holder is read once per heartbeat, and so are a few records that wait for a leader. All other
+//! records cost nothing but the scans, because a table can have thousands of them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::Args;
-use dynamo_elector::{LockClient, Observer};
+use dynamo_elector::LockClient;
 use futures::stream::{self, BoxStream, StreamExt};
 
 use super::followed::{Followed, Source};
 use super::scan::{self, Listed, Scanner};
-use super::verdict::Verdict;
-use super::{Events, View, samples};
+use super::{View, samples};
 use crate::connect::{self, StoreOptions};
 use crate::output::InvalidInput;
-
-/// The longest pause between the reads that search for a leader's heartbeats. It is shorter than any lease.
-const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct TableOptions {
@@ -41,7 +36,6 @@ pub(crate) struct TableView<'a> {
     view: Arc<View>,
     locks: LockClient,
     listings: BoxStream<'a, Listing>,
-    events: Events,
 }
 
 impl<'a> TableView<'a> {
@@ -49,9 +43,7 @@ impl<'a> TableView<'a> {
     pub(crate) async fn new(store: &'a StoreOptions, options: &TableOptions) -> anyhow::Result<Self> {
         let patterns: Vec<_> =
             options.names.iter().map(|name| scan::glob(name)).collect::<Result<_, _>>().map_err(InvalidInput)?;
-        let timing = store.timing()?;
-        let timing = timing.to_builder().poll(timing.poll().min(POLL)).build()?;
-        let locks = connect::build(store, connect::builder(store).await?.timing(timing)).await?;
+        let locks = connect::connect(store).await?;
         let view = View::new(format!("table {}", store.table), &locks);
         let every = options.scan_every.max(Duration::from_secs(1));
         let start = (Duration::ZERO, Scanner::default(), Arc::clone(&view), patterns);
@@ -66,9 +58,9 @@ impl<'a> TableView<'a> {
             }
             Some((found, (scanner.recheck().unwrap_or(pause).min(pause), scanner, view, patterns)))
         });
-        let mut table = Self { view, locks, listings: listings.boxed(), events: Events::new() };
+        let mut table = Self { view, locks, listings: listings.boxed() };
         if let Some(found) = table.listings.next().await {
-            table.update(found?)?;
+            table.update(found?);
         }
         Ok(table)
     }
@@ -90,17 +82,10 @@ impl<'a> TableView<'a> {
         let mut samples = samples();
         loop {
             tokio::select! {
-                Some((election, event)) = self.events.next() => self.view.note(&election, event.as_ref()),
                 () = &mut reviews => {}
-                _ = samples.tick() => {
-                    self.view.sample();
-                    for election in view.lock().values_mut() {
-                        // The next listing tries again, and reports the error.
-                        _ = self.choose_source(election, false);
-                    }
-                }
+                _ = samples.tick() => view.start_due_reads(),
                 Some(found) = self.listings.next() => {
-                    let error = found.and_then(|found| self.update(found)).err().map(|error| format!("{error:#}"));
+                    let error = found.map(|found| self.update(found)).err().map(|error| format!("{error:#}"));
                     *self.view.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
                     self.view.notify();
                 }
@@ -108,48 +93,30 @@ impl<'a> TableView<'a> {
         }
     }
 
-    pub(super) fn update(&mut self, found: scan::Found) -> anyhow::Result<()> {
+    pub(super) fn update(&self, found: scan::Found) {
         self.view.groups.set(&self.locks, found.groups);
         self.view.schedules.set(&self.locks, found.schedules);
         let before = self.view.lock().clone();
         let mut elections = BTreeMap::new();
         for Listed { key, look, record } in found.records {
             let name = record.name.clone().unwrap_or_else(|| "(unreadable name)".to_owned());
-            let is_alive = record.verdict() == Verdict::Alive;
-            // The last look at a record says nothing once it is damaged. An observer reports the damage by itself.
-            let known = before.get(&name).filter(|known| look.is_some() || known.status().is_some());
-            let mut election = known.cloned().unwrap_or_else(|| {
+            // The last look at a record says nothing once it is damaged.
+            let known = before.get(&name).filter(|_| look.is_some());
+            let election = known.cloned().unwrap_or_else(|| {
                 // Other programs may have written keys that no election can have.
                 let key = key.filter(|key| self.locks.has_lock(key).is_ok());
-                let source = Source::Scans { damage: record.error.map(|error| error.message) };
+                let source = Source::Table {
+                    damage: record.error.map(|error| error.message),
+                    reading: tokio::sync::Mutex::default(),
+                };
                 Arc::new(Followed::new(&name, key, source, self.locks.timing()))
             });
             if let Some(look) = look {
                 election.recorded.offer(look);
             }
-            self.choose_source(&mut election, is_alive)?;
+            election.note(None);
             elections.insert(name, election);
         }
         *self.view.lock() = elections;
-        Ok(())
-    }
-
-    /// Starts an observer for a new leader, and ends that of a deserted election. `was_alive` is the verdict of a scan, which
-    /// may have taken longer than a lease.
-    fn choose_source(&mut self, election: &mut Arc<Followed>, was_alive: bool) -> anyhow::Result<()> {
-        let is_active = was_alive || election.is_active();
-        if let (Source::Scans { .. }, Some(key), true) = (&election.source, &election.key, is_active) {
-            let observer = Observer::builder(&self.locks).election(key.clone()).start()?;
-            let transitions = observer.transitions().map(|change| change.transition);
-            let status = observer.elections().next().and_then(|name| observer.status(name));
-            let status = status.context("an observer follows the election that it was started for")?;
-            *election =
-                Arc::new(election.with_source(Source::Observer { status: status.clone(), _observer: observer }));
-            election.note(None);
-            self.events.push(election.events(transitions, status));
-        } else if !is_active && election.is_deserted() {
-            *election = Arc::new(election.with_source(Source::Scans { damage: None }));
-        }
-        Ok(())
     }
 }

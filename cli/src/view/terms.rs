@@ -11,6 +11,8 @@ use crate::output::{ms_between, ms_since, span, store_time};
 
 /// How many terms are kept.
 pub(super) const CAPACITY: usize = 50;
+/// A shorter lower bound says only that the term had no heartbeat after its claim.
+const MEANINGFUL: Duration = Duration::from_millis(100);
 
 /// A term, as `history`, the server, the pages and `top` show it. Its durations are ages, unless they say otherwise.
 #[derive(Debug, Clone, Default)]
@@ -129,8 +131,7 @@ impl Term {
         match self.end() {
             Some(end) => end.text(is_lock),
             None if !self.is_alive => "unknown".to_owned(),
-            None if is_lock => "holds it".to_owned(),
-            None => "leads".to_owned(),
+            None => "current".to_owned(),
         }
     }
 
@@ -152,7 +153,11 @@ impl Term {
             Some(ended) if !self.is_end_known => ("at most ", ended),
             Some(ended) => (if self.has_fallen_silent() { "at least " } else { "" }, ended),
         };
-        format!("{bound}{}", span(self.began.saturating_sub(until)))
+        let length = self.began.saturating_sub(until);
+        if bound == "at least " && length < MEANINGFUL {
+            return "unknown".to_owned();
+        }
+        format!("{bound}{}", span(length))
     }
 
     /// For how long nobody led afterwards.

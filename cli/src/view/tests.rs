@@ -72,7 +72,7 @@ async fn crash_is_a_forced_end_and_a_gap() {
 
             locks.fail_keeper();
             let vacant = until(&view, "jobs", |election| election.state == State::NoLeader).await;
-            assert!(vacant.problems[0].starts_with("No leader for "), "{vacant:?}");
+            assert!(vacant.problems[0].what.starts_with("No leader: a sends no more heartbeats"), "{vacant:?}");
             assert_eq!(headline(&view.elections(), &[]), "jobs needs attention");
 
             let (_locks, _second) = table.lead("jobs", "b").await;
@@ -91,7 +91,7 @@ async fn crash_is_a_forced_end_and_a_gap() {
 }
 
 #[tokio::test]
-async fn release_is_no_trouble_and_new_names_appear() {
+async fn release_without_successor_needs_attention_and_new_names_appear() {
     let table = Table::new();
     let (_locks, first) = table.lead("jobs", "a").await;
     let followed = table.view().await;
@@ -101,51 +101,32 @@ async fn release_is_no_trouble_and_new_names_appear() {
         () = async {
             until(&view, "jobs", |election| is_led_by(election, "a")).await;
             first.shutdown().await;
-            let free = until(&view, "jobs", |election| election.leader.is_none()).await;
-            assert_eq!((free.state, free.fencing_token, free.problems.len()), (State::Free, Some(1), 0));
+            let stopped = until(&view, "jobs", |election| election.state == State::NoLeader).await;
+            assert!(stopped.problems[0].what.starts_with("No leader since a was shut down"), "{stopped:?}");
             let (_locks, _other) = table.lead("later", "b").await;
             until(&view, "later", |election| is_led_by(election, "b")).await;
-            assert_eq!(headline(&view.elections(), &[]), "1 with a leader, 1 free");
+            assert_eq!(headline(&view.elections(), &[]), "1 of 2 elections needs attention");
         } => {}
     }
 }
 
-/// Nothing takes the events here: pages and `top` can ask before the view has got to them.
 #[tokio::test]
-async fn snapshot_is_right_before_the_events_are_taken() {
+async fn old_listing_does_not_replace_a_later_read() {
     let table = Table::new();
-    let (_locks, first) = table.lead("jobs", "a").await;
+    let (locks, first) = table.lead("jobs", "a").await;
     let followed = table.view().await;
     let view = followed.view();
-    until(&view, "jobs", |election| is_led_by(election, "a")).await;
-    first.shutdown().await;
-    let free = until(&view, "jobs", |election| election.leader.is_none()).await;
-    assert_eq!((free.state, free.problems), (State::Free, Vec::new()));
-
-    let (locks, _second) = table.lead("jobs", "b").await;
-    assert_eq!(until(&view, "jobs", |election| is_led_by(election, "b")).await.fencing_token, Some(2));
-    locks.fail_keeper();
-    // Only a read shows that the lease has run out.
-    until(&view, "jobs", |election| election.leader.is_none()).await;
-    while view.election("jobs").unwrap().state != State::NoLeader {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        view.refresh("jobs").await;
-    }
-    let vacant = until(&view, "jobs", |election| election.state == State::NoLeader).await;
-    assert!(vacant.problems[0].contains("b sends no more heartbeats"), "{vacant:?}");
-}
-
-#[tokio::test]
-async fn release_just_after_a_listing_is_no_trouble() {
-    let table = Table::new();
-    let _other = table.lead("other", "a").await;
-    let mut followed = table.view().await;
-    let (locks, first) = table.lead("jobs", "a").await;
     let listing = scan::Scanner::default().scan(&locks, &table.store, false, |_| true).await.unwrap();
     first.shutdown().await;
-    followed.update(listing).unwrap();
-    let free = until(&followed.view(), "jobs", |election| election.state != State::Starting).await;
-    assert_eq!((free.state, free.problems), (State::Free, Vec::new()));
+    until(&view, "jobs", |election| {
+        view.refresh_soon("jobs");
+        election.verdict == verdict::Verdict::Free
+    })
+    .await;
+
+    followed.update(listing);
+    assert_eq!(view.election("jobs").unwrap().verdict, verdict::Verdict::Free);
+    assert_eq!(view.terms("jobs")[0].outcome(false), "shut down");
 }
 
 #[tokio::test]
@@ -157,7 +138,7 @@ async fn own_term_has_its_reason_and_is_there_once() {
     let follower = tokio::spawn(follower);
     let leadership = elector.campaign().await.unwrap();
     let led = until(&view, "jobs", |election| is_led_by(election, "a")).await;
-    assert_eq!((led.role_text(), led.lease.unwrap().full), (Some("leads"), locks.timing().validity()));
+    assert_eq!((led.role_text(), led.lease.unwrap().full), (Some("leader"), locks.timing().validity()));
     leadership.resign().await;
     elector.shutdown().await;
     // It ends with the elections.
@@ -185,7 +166,6 @@ async fn terms_before_this_process_have_their_reasons() {
             }
             let terms = view.terms("jobs");
             assert_eq!(terms.iter().map(|term| term.owner.as_str()).collect::<Vec<_>>(), ["b", "a"]);
-            // An observer can't see the reason.
             assert!(matches!((terms[0].end(), terms[1].end()), (None, Some(End::Reason(_)))), "{terms:?}");
         } => {}
     }
@@ -238,10 +218,10 @@ async fn free_election_is_followed_as_soon_as_it_is_paused_or_led() {
         () = followed.follow() => unreachable!("it follows for ever"),
         () = async {
             // Until then the listing counts as a read.
-            tokio::time::sleep(recorded::ASKED_AGE).await;
+            tokio::time::sleep(read_schedule::VACANT_PERIOD).await;
             view.refresh("jobs").await;
             let free = view.election("jobs").unwrap();
-            assert!(free.state == State::Free && free.read.unwrap() < Duration::from_secs(1), "{free:?}");
+            assert!(free.state == State::NoLeader && free.read.unwrap() < Duration::from_secs(1), "{free:?}");
             locks.operator("alice").pause("jobs").await.unwrap();
             until_shown("jobs", &|election| election.state == State::Paused).await;
             let (_locks, _other) = table.lead("orders", "b").await;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Error, Key, LockClient, LockRecord};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
 
 pub(super) use witness::{Ending, Seen, Witness};
@@ -69,6 +69,10 @@ pub(crate) struct Look {
     changed_after: Option<Instant>,
     /// The age of the last write when the read was sent, by the time in the record.
     recorded_age: Option<Duration>,
+    /// From the time in the record until the read was sent, even if the holder's clock is evidently wrong.
+    pub(super) sent_after_write: Option<SignedDuration>,
+    /// The time in this version was recent when the version was read.
+    was_recent: bool,
 }
 
 /// How long [`Look::settle`] reads on.
@@ -97,7 +101,15 @@ impl Look {
         let known_since = unchanged.and_then(|time| received.checked_sub(time)).unwrap_or(received);
         let age = record.as_ref().and_then(written_at).and_then(store_time::age);
         let recorded_age = age.map(|age| age.saturating_sub(sent.elapsed()));
-        Self { record: record.map(Arc::new), sent, known_since, changed_after: None, recorded_age }
+        let sent_at = store_time::now().checked_sub(sent.elapsed()).ok();
+        let sent_after_write =
+            record.as_ref().and_then(written_at).and_then(|time| Some(sent_at?.duration_since(time)));
+
+        let record = record.map(Arc::new);
+        let mut look =
+            Self { record, sent, known_since, changed_after: None, recorded_age, sent_after_write, was_recent: false };
+        look.was_recent = look.verdict() == Verdict::Alive;
+        look
     }
 
     pub(super) fn of(record: &LockRecord) -> Self {
@@ -110,6 +122,7 @@ impl Look {
         if before.record.as_deref().map(LockRecord::version) == self.record.as_deref().map(LockRecord::version) {
             self.known_since = self.known_since.min(before.known_since);
             self.changed_after = self.changed_after.max(before.changed_after);
+            self.was_recent |= before.was_recent;
         } else {
             self.changed_after = self.changed_after.max(Some(before.sent));
         }
@@ -168,10 +181,25 @@ impl Look {
         self.changed_after.is_some()
     }
 
+    /// Whether the holder has shown a sign of life, and no read has found its lease expired since.
+    pub(super) fn is_active(&self) -> bool {
+        !self.verdict().is_vacant() && (self.was_recent || self.has_changed())
+    }
+
+    /// For how long the reads prove that nothing was written.
+    pub(super) fn unchanged_for(&self) -> Duration {
+        self.sent.saturating_duration_since(self.known_since)
+    }
+
+    /// The age of the holder's last write. A write without a time counts from the read that found it.
+    pub(super) fn heartbeat_age(&self) -> Duration {
+        self.written_ago().unwrap_or_else(|| self.known_since.elapsed())
+    }
+
     /// For how long the lease had been over at the time of the read, at least.
-    pub(super) fn overdue(&self) -> Option<Duration> {
+    fn overdue(&self) -> Option<Duration> {
         let record = self.held()?;
-        let seen = self.sent.saturating_duration_since(self.known_since);
+        let seen = self.unchanged_for();
         // Emulators accept any clock. A write that was seen shows that an old time is wrong.
         let recorded = self.recorded_age.filter(|_| !self.has_changed()).unwrap_or_default();
         // As a candidate does, this waits a quarter longer for a third-party client, which has no fencing token.
@@ -187,7 +215,7 @@ impl Look {
     }
 
     pub(super) fn written_text(&self) -> Option<String> {
-        Some(ago(self.written_ago()?) + if self.has_changed() { "" } else { ", by its clock" })
+        self.written_ago().map(ago)
     }
 
     /// Counted back from the last write, which has the same clock. So one seen heartbeat cancels the error of that clock.

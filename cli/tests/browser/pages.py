@@ -180,10 +180,12 @@ def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, 
         shows(tab, "#job-bill", "-02-29 00:00:00 UTC")
     click(one, "#job-bill a")
     shows(one, "main", "It has not run yet", "--api-token-file")
-    for token, answer in ("wrong", "token"), (TOKEN, "bill"):
-        browser.go(one, f"{ui}/ui/job?name=nightly&job=bill")
-        fill_in(browser, one, "trigger", token=token)
-        shows(one, "main:not(:has(form)) h1", answer)
+    browser.go(one, f"{ui}/ui/job?name=nightly&job=bill")
+    fill_in(browser, one, "trigger", token="wrong")
+    shows(one, "form.confirm [role=alert]", "token is wrong")
+    browser.run(one, "document.getElementById('token').select()")
+    browser.press(*TOKEN, "\ue007")
+    shows(one, "main:not(:has(form)) h1", "bill")
     shows(one, "tbody", "failed", "code 3")
     shows(every, "#job-bill", "failed after")
     shows(every, "#job-export", "running", "2 left to backfill, of 5")
@@ -197,7 +199,7 @@ def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, 
     shows(every, "#job-bill", "paused by alice", HOSTILE)
     fleet.kill("cron-a")
     fill_in(browser, one, "resume", token=TOKEN)
-    shows(every, "p.problem", "3 jobs, 1 overdue, 2 failing")
+    shows(every, "p.problem", "tick is overdue", "bill is failing", "export is failing", "retire nightly")
     shows(every, "#job-tick", "overdue by", "no leader")
     shows(every, "#job-export", "interrupted")
     shows(one, "#facts", "Runs1")  # the wrong token has triggered none
@@ -212,7 +214,7 @@ def check_proxy(browser: Browser, server: str) -> None:
     try:
         live, polled = (browser.open(f"{proxy.url}{path}/ui/", "window") for path in ("", "/buffered"))
         wait_for("a live page", lambda: browser.run(live, state) == ["live", "Live"])
-        wait_for("a page that polls", lambda: browser.run(polled, state) == ["polled", "Not live. Read every 2 s."])
+        wait_for("a page that polls", lambda: browser.run(polled, state) == ["polled", "Not live. Updated every 2 s."])
         instruct(server, "pause", "orders/eu", by="alice")
         for tab in live, polled:
             wait_for("the pause", lambda: browser.run(tab, paused))
@@ -220,7 +222,7 @@ def check_proxy(browser: Browser, server: str) -> None:
     finally:
         proxy.close()
     for tab in live, polled:
-        wait_for("an old page", lambda: browser.run(tab, state) == ["old", "No connection. What you see is old."])
+        wait_for("an old page", lambda: browser.run(tab, state) == ["old", "No connection. Out of date."])
         assert browser.run(tab, "return getComputedStyle(document.querySelector('main')).filter") == "grayscale(1)"
 
 

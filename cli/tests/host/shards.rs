@@ -128,7 +128,7 @@ fn failed_check_restarts_only_its_shard() {
     wait_until("the restart", || place.lines("starts-1").len() > 1);
     wait_until(
         "the report",
-        || matches!(place.run(&["shards", "e"]), Done { code: 1, stdout, .. } if stdout.contains("1 shard (1)")),
+        || matches!(place.run(&["shards", "e"]), Done { code: 1, stdout, .. } if stdout.contains("shard 1.")),
     );
     assert_eq!(place.lines("starts-0").len(), 1);
 }

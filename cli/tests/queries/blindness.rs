@@ -13,7 +13,7 @@ use crate::aws::Aws;
 use crate::viewer::Viewer;
 
 const LEASE: Duration = Duration::from_secs(3);
-const INVENTIONS: [&str; 6] = ["No leader", "Without a leader", "nobody", "died", "crashed", "interrupted"];
+const INVENTIONS: [&str; 6] = ["No leader", "Total gaps", "no leader", "died", "crashed", "interrupted"];
 
 /// The leader never stops, while `ui` and `watch` see nothing for two leases.
 fn outlast(blind: impl Fn(&Viewer<'_>, [&Running; 2])) {
@@ -21,11 +21,11 @@ fn outlast(blind: impl Fn(&Viewer<'_>, [&Running; 2])) {
     let leader = aws.table.lead("e", "web-1");
     let viewer = Viewer::new(&aws);
     let (ui, watch) = (viewer.ui(), aws.table.logged(viewer.command("watch e --json")));
-    viewer.page_with("election?name=e", ">leads<", &INVENTIONS);
+    viewer.page_with("election?name=e", ">current<", &INVENTIONS);
     aws.table.wait_for_line("output", "web-1");
     blind(&viewer, [&ui, &watch]);
-    let page = viewer.page_with("election?name=e", ">leads<", &INVENTIONS);
-    assert!(page.contains("A leader at all times") && page.matches("class=\"chip\"").count() == 1, "{page}");
+    let page = viewer.page_with("election?name=e", ">current<", &INVENTIONS);
+    assert!(page.contains("No gaps") && page.matches("class=\"chip\"").count() == 1, "{page}");
     leader.signal(Signal::TERM);
     aws.table.wait_for_line("output", "shut_down");
     let lines = aws.table.lines("output");
@@ -115,7 +115,7 @@ fn pages_do_not_call_refused_writes_a_crash() {
         // The leader's own pages know the cause.
         wait_until("the cause", || {
             let page = viewer.page_with("", "e needs attention", &["crashed", "can't be read"]);
-            page.contains("No leader for") && page.matches(cause).count() > 1
+            page.contains("No leader: ") && page.contains(cause)
         });
         assert!(finish(viewer.command("status e")).ends_with(1).stdout.contains("throttled or denied"));
         drop(leader);

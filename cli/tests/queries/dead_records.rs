@@ -78,7 +78,7 @@ async fn cost_of_views(writer: Writer) -> [(usize, usize); 3] {
     let of_list = requests(&aws);
 
     let ui = Running::start(aws.command("ui --listen unix:ui.sock"));
-    let page = Viewer::new(&aws).page_with("", &format!("<summary>{} free", many()), &["locks need attention"]);
+    let page = Viewer::new(&aws).page_with("", &format!("<summary>{} not in use", many()), &["locks need attention"]);
     assert!(!page.contains("data-leader=\"ci-7\""));
     drop(ui);
     let of_ui = requests(&aws);
@@ -166,7 +166,7 @@ async fn long_lease_that_ended_a_day_ago_is_expired_after_one_read() {
     let aws = Aws::start();
     put(&aws.table, [dead("dead", Writer::ThisRelease, "5m0s")]).await;
     let status = aws.run("status dead").ends_with(1).stdout;
-    assert!(status.contains("expired") && status.contains("24 h ago, by its clock"), "{status}");
+    assert!(status.contains("expired") && status.contains("24 h ago"), "{status}");
     assert!(!status.contains("problem"), "{status}");
     assert_eq!(requests(&aws), (0, 1));
     assert!(aws.run("history dead").ok().stdout.contains("died or could not write"));

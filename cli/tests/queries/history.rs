@@ -38,7 +38,7 @@ fn history_has_present_and_past_leaders() {
     let lines = table.run("history billing").ok().stdout;
     let rows: Vec<&str> = lines.lines().collect();
     for (row, words) in
-        [(1, ["web-3", "leads"]), (2, ["web-2", "died or could not write"]), (3, ["web-1", "shut down"])]
+        [(1, ["web-3", "current"]), (2, ["web-2", "died or could not write"]), (3, ["web-1", "shut down"])]
     {
         assert!(words.iter().all(|word| rows[row].contains(word)), "{lines}");
     }

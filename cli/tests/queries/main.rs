@@ -22,10 +22,12 @@ mod self_test;
 mod shared_file;
 mod short_lived;
 mod spelling;
+mod stopped;
 mod table;
 mod terminal;
 mod trouble;
 mod verdicts;
+mod view_costs;
 mod viewer;
 mod watching;
 // The tests step the clock with LD_PRELOAD.

@@ -18,7 +18,7 @@ fn locks_are_no_elections() {
     wait_until("the lock", || aws.table.run("status deploy").code == 0);
     let viewer = Viewer::new(&aws);
     let _ui = viewer.ui();
-    let page = viewer.page_with("", "All 2 elections have a leader", &["3 with a leader"]);
+    let page = viewer.page_with("", "All 2 elections have a leader", &["3 elections", "4 elections"]);
     assert!(page.contains(">Lock</th>") && page.contains(">Holder</th>"), "{page}");
 }
 
@@ -34,13 +34,13 @@ fn several_troubles_have_one_headline() {
     wait_until("the group", || table.run("shards e list").stdout.contains("unowned"));
     let viewer = Viewer::new(&aws);
     let _ui = viewer.ui();
-    let troubles = ["Without an owner", "1 failing", "sends no more heartbeats"];
+    let troubles = ["Without an owner", "bill is failing", "sends no more heartbeats"];
     let mut page = String::new();
     wait_until("all troubles", || {
         page = viewer.page("");
         troubles.iter().all(|text| page.contains(text))
     });
-    assert_eq!(headline(&page), "1 election, 1 schedule and 1 group of shards need attention");
+    assert_eq!(headline(&page), "1 election, 1 crontab and 1 shard group need attention");
 }
 
 #[test]
@@ -81,8 +81,8 @@ async fn scans_are_paced_by_what_they_consume() {
     }
     let viewer = Viewer::new(&aws);
     let _ui = viewer.ui();
-    let page = viewer.page_with("", "A scan for new names", &[]);
+    let page = viewer.page_with("", "a table scan", &[]);
     let units: f64 = viewer.network.calls_since(0).iter().map(|call| call.units).sum();
     assert!((1_000.0..1_100.0).contains(&units), "{units}");
-    assert!(page.contains("every 3 min: 504000 read units a day"), "{page}");
+    assert!(page.contains("every 3 min (504000 read units per day)"), "{page}");
 }

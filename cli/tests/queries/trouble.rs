@@ -36,7 +36,7 @@ fn failed_last_term_needs_attention_until_it_is_retired() {
     let _ui = ui(&aws);
     assert!(page_with(&aws, "", text).contains("billing needs attention"));
     aws.table.run("retire billing --yes").ok();
-    page_with(&aws, "election?name=billing", "<strong>free</strong>");
+    page_with(&aws, "election?name=billing", "<strong>none (retired)</strong>");
 }
 
 #[test]
@@ -71,7 +71,6 @@ fn killed_last_candidate_needs_attention_although_its_lease_is_released() {
 fn dead_holder_costs_no_more_reads_than_a_live_one() {
     let aws = Aws::start();
     aws.table.lead_and_crash("dead", "web-1");
-    // `run` would ask for more frequent reads.
     let _leader = aws.table.lead_without_command("live", "web-2");
     let _ui = ui(&aws);
     page_with(&aws, "", "web-1 sends no more heartbeats");
@@ -88,7 +87,7 @@ fn dead_holder_costs_no_more_reads_than_a_live_one() {
     // Just after the end of a lease, a takeover is expected.
     dead_reads_beside(3);
     assert!(dead_reads_beside(5) <= 5);
-    assert!(page_with(&aws, "election?name=dead", "No leader for at least").contains("died or could not write"));
+    assert!(page_with(&aws, "election?name=dead", "No leader: ").contains("died or could not write"));
     let _next = aws.table.lead("dead", "web-3");
     page_with(&aws, "", "All 2 elections have a leader");
 }

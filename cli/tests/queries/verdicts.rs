@@ -39,7 +39,7 @@ async fn queries_agree_that_a_leader_is_dead() {
         assert_eq!((&status["state"], &status["last_leader"]["owner"]), (&json!("expired"), &json!("web-1")));
         table.run(&format!("is-leader {name} --owner web-1")).ends_with(1);
         let history = table.run(&format!("history {name}")).ok().stdout;
-        assert!(history.contains("died or could not write") && !history.contains("leads"), "{history}");
+        assert!(history.contains("died or could not write") && !history.contains("current"), "{history}");
     };
     std::thread::scope(|scope| {
         for name in ["e0", "e1", "e2"] {
@@ -81,7 +81,7 @@ async fn live_views_that_start_after_a_death_never_show_the_leader() {
     let viewer = Viewer::new(&aws);
     let (_ui, _watch) = (viewer.ui(), aws.table.logged(viewer.command("watch e")));
     viewer.page_with("", "web-1 sends no more heartbeats", &["has a leader", "data-leader=\"web-1\""]);
-    viewer.page_with("election?name=e", "died or could not write", &[">leads<"]);
+    viewer.page_with("election?name=e", "died or could not write", &[">current<"]);
     aws.table.wait_for_line("output", "no process leads (web-1: died or could not write)");
     assert!(!aws.table.lines("output").concat().contains("web-1 leads"));
 }

@@ -58,7 +58,7 @@ async fn history_is_ordered_by_token_and_has_no_times_that_contradict_each_other
     let page = wait_for("the terms", || {
         pages.send("GET /ui/election?name=e", "").ok().map(|it| it.body).filter(|page| page.contains("class=\"terms\""))
     });
-    let tokens: Vec<_> = page.split("data-title=\"Token\">").skip(1).map(|cell| &cell[..1]).collect();
+    let tokens: Vec<_> = page.split("data-title=\"Fencing token\">").skip(1).map(|cell| &cell[..1]).collect();
     assert!(tokens == ["4", "3", "2", "1"] && page.contains("clocks disagree") && !page.contains(" min<"), "{page}");
 }
 

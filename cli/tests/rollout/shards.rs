@@ -112,7 +112,10 @@ fn two_builds_find_a_shard_that_kills() {
         [&fleet.today, &fleet.released, &fleet.today][number].supervise(&options, &format!("MEMBER={number}; {work}"))
     };
     let mut members = [0, 1, 2].map(start);
-    let names_it = |place: &Place| place.run("shards e status").stdout.contains("run 1 shard (0)");
+    let names_it = |place: &Place| {
+        let status = place.run("shards e status").stdout;
+        status.contains("run shard 0.") || status.contains("run 1 shard (0)")
+    };
     // On a busy machine a member may lose its lease and return, which takes the blame back. Then the kills go on.
     let is_blamed = || names_it(&fleet.today) && names_it(&fleet.released);
     let mut seen = 0;

@@ -25,7 +25,7 @@ fn pages_have_all_without_script_and_nothing_inline() {
     let place = Place::new();
     let replica = start(&place, "web-3", &["--advertise", "http://web-3.example"]);
     let election = "/ui/election?name=jobs%2Feu";
-    page_with(&replica.server, election, "leads");
+    page_with(&replica.server, election, ">current<");
     for (path, texts) in [
         ("/ui/", &["web-3</span>", "href=\"http://web-3.example\"", "jobs/eu has a leader", " left", "datetime="][..]),
         (
@@ -168,7 +168,7 @@ fn ui_operates_elections_without_script() {
 
     assert_eq!(send("pause", &format!("reason={}", "x".repeat(257))).status, 400);
     assert_eq!(send("pause", "reason=new+kernel").status, 303);
-    let paused = page_with(&server, page, "nobody: paused").body;
+    let paused = page_with(&server, page, "none (paused)").body;
     assert!(paused.contains("Paused by &lt;b&gt;alice ") && paused.contains(": new kernel</p>"), "{paused}");
     page_with(&server, "/ui/", "jobs/eu is paused");
     assert_eq!(send("resume", "").status, 303);
@@ -201,7 +201,7 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     assert_eq!(send(&set).status, 303);
     assert_eq!(place.run("shards e checkpoint 1").stdout, largest);
     let page = page_with(&server, shard, "768 bytes").body;
-    assert!(page.contains("before this page was read") && !page.contains("€€"), "{page}");
+    assert!(page.contains("Saved") && !page.contains("€€"), "{page}");
     assert_eq!(send("delete-checkpoint&shard=1").status, 303);
     assert_eq!(place.run("shards e checkpoint 1").code, 1);
 
@@ -210,9 +210,9 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     page_with(&server, group, "do=count");
     assert_eq!(send("count&count=3").status, 303);
     assert_ne!(member.code(), 0);
-    page_with(&server, group, "3 shards on 0 members, 3 paused");
+    page_with(&server, group, "3 shards on 0 members, 3 shards paused");
     assert_eq!(send("resume").status, 303);
-    page_with(&server, group, "3 unowned");
+    page_with(&server, group, "3 shards unowned");
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn all_trouble_is_at_the_top_and_free_locks_are_folded() {
     wait_for("the group", || place.run("shards e list").stdout.contains("unowned").then_some(()));
     let (_ui, server) = ui(&place, &["--scan-every", "1s"]);
     page_with(&server, "/ui/", "Without an owner");
-    let page = page_with(&server, "/ui/", "1 failing").body;
+    let page = page_with(&server, "/ui/", "bill is failing").body;
     let part = |from: &str, to: &str| page.split_once(from).and_then(|(_, rest)| rest.split_once(to)).expect(&page).0;
     let troubles = part("<ul class=\"troubles\">", "</ul>");
     assert!(troubles.contains("shards?name=e") && troubles.contains("jobs?name=nightly"), "{troubles}");
@@ -260,12 +260,12 @@ fn ui_shows_the_whole_table_and_without_token_changes_nothing() {
     let (_ui, server) = ui(&place, &[]);
     let page = page_with(&server, "/ui/", "All 2 elections have a leader").body;
     assert!(page.contains("orders") && page.contains("jobs/eu") && page.contains("web-3"), "{page}");
-    assert!(page.contains("A scan for new names reads the whole table every "), "{page}");
+    assert!(page.contains("a table scan every "), "{page}");
     assert!(!server.get("/ui/election?name=orders").body.contains("operate"));
     let form =
         server.post_form("/ui/operate", "Sec-Fetch-Site: same-origin\r\n", "do=pause&name=orders&term=1&token=secret");
     assert_eq!(form.status, 401);
 
     replica.signal(rustix::process::Signal::TERM);
-    page_with(&server, "/ui/election?name=orders", "<strong>free</strong>");
+    page_with(&server, "/ui/election?name=orders", "<strong>no leader</strong>");
 }

@@ -37,15 +37,15 @@ fn operators_add_pause_resume_and_remove_shards() {
     for line in ["start São Paulo", "stop us", "stop eu/1"] {
         place.wait_for_line("log", line);
     }
-    assert!(place.run(&["shards", "e"]).stdout.contains("paused 1 shard (us)"));
+    assert!(place.run(&["shards", "e"]).stdout.contains("paused shard us"));
     wait_until("the owner", || ask(&place, &["shards", "e", "owner", "São Paulo"])["member"]["name"] == "web-1");
     change(&place, &["resume", "us"]);
     wait_until("the second start", || place.lines("log").iter().filter(|line| *line == "start us").count() > 1);
     member.signal(Signal::TERM);
     assert_eq!(member.code(), 0);
     let Done { code, stdout: text, .. } = place.run(&["shards", "e", "status"]);
-    assert!(code == 1 && text.contains("2 shards on 0 members, 2 unowned"), "{text}");
-    assert!(place.run(&["doctor", "e"]).stdout.contains("Without an owner: 2 shards"));
+    assert!(code == 1 && text.contains("2 shards on 0 members, 2 shards unowned"), "{text}");
+    assert!(place.run(&["doctor", "e"]).stdout.contains("Without an owner: shards "));
 }
 
 #[test]

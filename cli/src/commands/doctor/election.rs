@@ -12,7 +12,7 @@ use crate::connect::StoreOptions;
 use crate::input::{MOST_SLOTS, slot_keys};
 use crate::output::{quoted, span};
 use crate::view::job::Job;
-use crate::view::record::{Leader, Record, State, title_of, unlock_command};
+use crate::view::record::{Leader, Record, State, read_is_retired, title_of, unlock_command};
 use crate::view::verdict::{Look, PATIENCE, Verdict, Watch};
 use crate::view::{failure, groups};
 
@@ -122,7 +122,9 @@ pub(super) async fn check_jobs(locks: &LockClient, name: &str, findings: &mut Fi
         Err(error) if matches!(error.kind(), ErrorKind::AccessDenied | ErrorKind::InvalidInput) => return,
         Err(error) => return findings.unknown("jobs", &error),
     };
-    let shown = jobs.iter().map(|status| Job { status, age: began.elapsed(), is_deserted: false, term: None });
+    let is_retired = !jobs.is_empty() && read_is_retired(locks, name).await;
+    let shown =
+        jobs.iter().map(|status| Job { status, age: began.elapsed(), is_deserted: false, is_retired, term: None });
     let troubles: Vec<_> = shown.filter(|job| job.condition().is_trouble()).collect();
     if troubles.is_empty() && !jobs.is_empty() {
         findings.ok("jobs", format!("no job of {name} is failing, behind or overdue"));
@@ -167,7 +169,7 @@ pub(super) async fn check_group(
     }
     for what in group.problems {
         let fix = findings.command(&format!("shards {} status", quoted(name)));
-        findings.problem("shards", what, "The work of these shards does not get done.", fix);
+        findings.problem("shards", what.to_string(), "The work of these shards does not get done.", fix);
     }
 }
 

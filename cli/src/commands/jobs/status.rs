@@ -9,7 +9,9 @@ use tokio::time::Instant;
 
 use crate::exit;
 use crate::output::{Output, millis};
+use crate::view::failure::restart_or_retire;
 use crate::view::job::{Job as Shown, since, until};
+use crate::view::record::read_is_retired;
 use crate::view::verdict::{Look, Verdict, Watch};
 
 /// A holder with a longer lease is not watched for a sign of life.
@@ -104,18 +106,29 @@ async fn leader(locks: &LockClient, name: &str, is_in_doubt: bool) -> (Option<bo
 pub(super) async fn list(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
     let began = Instant::now();
     let jobs = admin.jobs().await?;
-    let shown = jobs.iter().map(|status| Shown { status, age: began.elapsed(), is_deserted: false, term: None });
+    let shown = jobs.iter().map(|status| Shown {
+        status,
+        age: began.elapsed(),
+        is_deserted: false,
+        is_retired: false,
+        term: None,
+    });
     let is_in_doubt = shown.clone().any(|job| job.overdue().is_some());
     let (has_leader, term) = leader(locks, name, is_in_doubt).await;
-    let shown = shown.map(|job| Shown { is_deserted: has_leader == Some(false), term, ..job });
+    let is_deserted = has_leader == Some(false);
+    let is_retired = is_deserted && read_is_retired(locks, name).await;
+    let shown = shown.map(|job| Shown { is_deserted, is_retired, term, ..job });
     let is_trouble = shown.clone().any(|job| job.condition().is_trouble());
     if output.json {
         output.document(&Jobs { name, has_leader, jobs: shown.map(Job::new).collect() })?;
     } else if jobs.is_empty() {
         output.note(&format!("no leader of {name} has run scheduled jobs"));
     } else {
-        let header = ["JOB", "TIMETABLE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
+        let header = ["JOB", "SCHEDULE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
         output.table(header, shown.map(row).collect())?;
+        if is_trouble && is_deserted {
+            output.note(&format!("{name} has no leader: see `status`. {}", restart_or_retire(name)));
+        }
     }
     if jobs.is_empty() {
         return Ok(exit::NOTHING);

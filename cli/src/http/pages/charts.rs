@@ -44,7 +44,7 @@ pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
     });
     html! {
         figure.timeline {
-            svg role="img" aria-label="Terms on a line. The table below has the same" height="40" {
+            svg role="img" aria-label="Timeline of the terms in the table below" height="40" {
                 rect.unknown y="16" width="100%" height="4" {}
                 @for (ended, gap) in terms.iter().filter_map(|term| term.ended.zip(term.gap)) {
                     rect.vacant x=(percent(at(ended))) y="16" width=(percent(1.0 - at(gap))) height="4" {}

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Html;
+use dynamo_elector::EndReason;
 use maud::{Markup, html};
 
 use super::charts::{colours, margins, owner_class, timeline};
-use super::layout::{advertised, clock, encoded, lease, mark, message, page as layout, time_ago, time_so_far};
+use super::layout::{
+    advertised, checked, clock, encoded, last_heartbeat, lease, mark, page as layout, problem_box, time_so_far,
+};
 use super::overview::announced;
 use super::shared::{Problem, Shared, respond};
 use super::{jobs, operate};
@@ -32,7 +35,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
             h1 { (mark(&election)) (election.name) }
             @if let Some(asked) = query.get("asked").and_then(operate::confirmation) { p.notice { (asked) } }
             @if let Some(pause) = election.pause_text() { p.paused { (pause) } }
-            @for problem in &election.problems { p.problem { (message(problem)) } }
+            @for problem in &election.problems { (problem_box(problem)) }
             (operate::requests(&requests))
             // Those from here are shown above.
             @if let Some(asked) = election.asked.as_ref().filter(|_| requests.iter().all(|request| request.ended.is_some())) {
@@ -46,7 +49,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
         }
     };
     let title = match election.problems.first() {
-        Some(problem) => format!("{problem} · {}", election.name),
+        Some(_) => format!("{} needs attention", election.name),
         None => format!("{} · {}", election.name, if election.is_lock { "Locks" } else { "Elections" }),
     };
     let events = format!("events?name={}", encoded(&election.name));
@@ -54,11 +57,11 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
 }
 
 fn facts(election: &Snapshot, terms: &[Term]) -> Markup {
-    let leader = election.leader.as_deref();
+    let leader = election.leader.as_ref();
     html! {
         dl.facts {
             div.first {
-                dt { @if election.is_lock { "Holder of this lock" } @else { "Leader" } }
+                dt { @if election.is_lock { "Holder" } @else { "Leader" } }
                 dd {
                     @match leader {
                         Some(leader) => {
@@ -66,26 +69,22 @@ fn facts(election: &Snapshot, terms: &[Term]) -> Markup {
                             @if let Some(term) = terms.first().filter(|term| term.is_alive) {
                                 span.muted { " since " (clock(term.began)) }
                             }
-                            @if let Some(text) = leader.advertised_text() { span.address { (advertised(text)) } }
+                            @if let Some(text) = &leader.advertised { span.address { (advertised(text)) } }
                         }
-                        None => strong { (election.without_leader()) },
+                        None => { strong { (election.without_leader()) } (checked(election)) }
                     }
                 }
             }
             div { dt { "Fencing token" } dd { @if let Some(token) = election.fencing_token { (token) } @else { "–" } } }
-            @if let Some(left) = election.lease {
-                div { dt { "Lease" } dd { (lease(left)) } }
-                div { dt { "Last heartbeat" } dd { "seen " span.beat { (time_ago(left.age())) } } }
-            } @else if let Some(read) = election.read {
-                div { dt { "Record" } dd { "read " (time_ago(read)) } }
-            }
+            @if let Some(left) = election.lease { div { dt { "Lease" } dd { (lease(left)) } } }
+            div { dt { "Last heartbeat" } dd { (last_heartbeat(election)) } }
             @if let Some(role) = election.role_text() { div { dt { "This process" } dd { (role) } } }
         }
     }
 }
 
 fn history(terms: &[Term]) -> Markup {
-    let Some(oldest) = terms.last() else { return html! { h2 { "Terms" } p { "No term was seen yet." } } };
+    let Some(oldest) = terms.last() else { return html! { h2 { "Terms" } p { "No terms yet." } } };
     if terms.iter().any(|term| term.is_time_doubtful) {
         let why = "The leaders' clocks disagree, so the times of past terms are unknown.";
         return html! { h2 { "Terms" } p { (why) } (table(terms, false)) };
@@ -95,32 +94,44 @@ fn history(terms: &[Term]) -> Markup {
         h2 { "Terms" }
         p {
             @if terms.iter().any(|term| term.gap.is_none() && !term.is_alive) {
-                "It is partly unknown who has led"
+                "Some gaps between leaders are of unknown length."
             } @else if without.is_zero() {
-                "A leader at all times"
+                "No gaps since " (clock(oldest.began)) "."
             } @else {
-                "Without a leader for " @if terms.iter().any(Term::has_fallen_silent) { "at most " } (span(without))
+                "Total gaps: " @if terms.iter().any(Term::has_fallen_silent) { "at most " } (span(without)) "."
             }
-            " since " (clock(oldest.began)) "."
         }
         (timeline(terms, &colours(terms)))
         (table(terms, false))
-        p.muted { "Times are by the clock of each leader." }
+        p.muted {
+            "A gap is the time without a leader after a term. "
+            "The next term begins only after the lease was released or has expired."
+            @if terms.iter().any(Term::has_fallen_silent) {
+                " A leader that can't write is told to stop its work before its lease expires."
+            }
+            @if terms.iter().any(was_released_by_force) {
+                " After a release by another process, such as " code { "unlock" } ", a live leader may overlap with the next."
+            }
+        }
     }
+}
+
+fn was_released_by_force(term: &Term) -> bool {
+    matches!(term.end(), Some(End::ReleasedByAnother | End::Reason(EndReason::ReleasedByAnother)))
 }
 
 /// A lock is free most of the time, and that is no gap.
 fn holders(terms: &[Term]) -> Markup {
     html! {
         h2 { "Holders" }
-        p { "The table keeps only the last holder of a lock. Earlier ones are here if this program has seen them." }
+        p { "The table keeps only the last holder of a lock. Earlier holders are listed if this server saw them." }
         @if !terms.is_empty() { (table(terms, true)) }
     }
 }
 
 /// A small screen shows the rows as blocks, so that the end of a term is in sight.
 fn table(terms: &[Term], is_lock: bool) -> Markup {
-    let titles = ["Owner", "Token", "Began", "Lasted", "End", "Then no leader for"];
+    let titles = [if is_lock { "Holder" } else { "Leader" }, "Fencing token", "Began", "Lasted", "End", "Gap"];
     html! {
         table.terms role="table" aria-label="Latest first" {
             thead role="rowgroup" { tr role="row" {
@@ -142,14 +153,14 @@ fn row(term: &Term, colour: usize, is_lock: bool) -> Markup {
                 }
                 (term.title())
             }
-            td.number role="cell" data-title="Token" { @if let Some(token) = term.fencing_token { (token) } @else { "–" } }
+            td.number role="cell" data-title="Fencing token" { @if let Some(token) = term.fencing_token { (token) } @else { "–" } }
             td role="cell" data-title="Began" { @if term.is_time_doubtful { "unknown" } @else { (clock(term.began)) } }
             td.number role="cell" data-title="Lasted" {
                 @if term.is_alive { (time_so_far(term.began)) } @else { (term.length()) }
             }
             td.forced[term.end().is_some_and(End::is_forced)] role="cell" data-title="End" { (term.outcome(is_lock)) }
             @if !is_lock {
-                td.number role="cell" data-title="Then no leader for" { @if !term.is_alive { (term.gap_text()) } }
+                td.number role="cell" data-title="Gap" { @if !term.is_alive { (term.gap_text()) } }
             }
         }
     }
@@ -160,10 +171,7 @@ fn heartbeats(renewals: &[Renewal]) -> Markup {
     html! {
         @if renewals.len() > 1 {
             h2 { "Heartbeats" }
-            p {
-                "When a heartbeat came, at least " (format!("{:.0} %", lowest * 100.0))
-                " of the lease was left. These are the last " (renewals.len()) "."
-            }
+            p { "Lowest lease left: " (format!("{:.0} %", lowest * 100.0)) " in the last " (renewals.len()) " heartbeats." }
             (margins(renewals))
         }
     }

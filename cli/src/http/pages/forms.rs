@@ -24,9 +24,10 @@ pub(super) fn text(name: &str, label: &str, autocomplete: &str, is_required: boo
 
 pub(super) fn token() -> Markup {
     html! {
-        label for="token" { "Token" }
+        label for="token" { "API token" }
         input #token type="password" name="token" autocomplete="current-password" required aria-describedby="hint";
-        p #hint .muted { "From the file of --api-token-file. It is sent with this form alone." }
+        p #hint .muted { "The content of " code { "--api-token-file" } ". Not stored." }
+        p #form-error .problem role="alert" hidden {}
     }
 }
 

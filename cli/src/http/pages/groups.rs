@@ -5,7 +5,7 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
-use super::layout::{Sign, advertised, message, page as layout, percent, sign};
+use super::layout::{Sign, advertised, message, page as layout, percent, problem_box, sign};
 use super::shard_actions::{link, offers};
 use super::shared::{Problem, Shared, no_such_group, respond};
 use crate::http::request::Query;
@@ -27,7 +27,7 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
             ul #groups {
                 @for (name, reading) in found {
                     li {
-                        (sign(if problem(reading).is_some() { Sign::Bad } else { Sign::Good }))
+                        (mark(reading))
                         a href=(link(name, None)) { (name) }
                         @if let Ok(group) = reading { " " span.muted { (group.summary()) } (shares(group)) }
                     }
@@ -35,6 +35,14 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
             }
         }
     }
+}
+
+fn mark(reading: &Reading) -> Markup {
+    sign(match reading {
+        _ if problem(reading).is_some() => Sign::Bad,
+        Ok(group) if group.names("paused").is_some() => Sign::Paused,
+        _ => Sign::Good,
+    })
 }
 
 pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
@@ -46,21 +54,20 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
             Err(error) => p.problem { "The group can't be read: " (message(error)) },
             Ok(group) => {
                 p #summary { (group.summary()) }
-                @for text in &group.problems { p.problem { (message(text)) } }
-                @if let Some(names) = group.names("paused") { p.paused { "Paused: " (names) } }
+                @for problem in &group.problems { (problem_box(problem)) }
+                @if let Some(names) = group.names("paused") { p.paused { "Paused by an operator: " (names) } }
                 section #map {
-                    h2 { "Map" }
+                    h2 { "Shards by owner" }
                     @if group.shards.len() <= MAX_TILES { (tiles(group)) } @else { (rows(group)) }
                     form.search #find action="shard" {
                         input type="hidden" name="name" value=(name);
                         label for="shard" { "Shard" }
                         input #shard type="text" name="shard" autocomplete="off" required;
-                        button { "Show its checkpoint" }
+                        button { "Open" }
                     }
                 }
                 @if !group.members.is_empty() { section #members { h2 { "Members" } (members(group)) } }
                 section #operate { (offers(&pages, group, None)) }
-                p.muted { "Revision " (group.revision) ", " (group.map_bytes) " bytes" }
             }
         }
     };
@@ -105,7 +112,7 @@ fn tiles(group: &Group) -> Markup {
                 }
             }
         }
-        p.legend.muted { "The colour is the owner's." @for (state, sign) in SIGNS { span { (sign) " " (state) } } }
+        p.legend.muted { "A shard has one owner at a time." @for (state, sign) in SIGNS { span { (sign) " " (state) } } }
     }
 }
 
@@ -130,22 +137,15 @@ fn rows(group: &Group) -> Markup {
         }
         p.muted {
             "Each row has " (ROW) " shards in the colours of their owners. "
-            "Red ones fail or have no owner, faint ones move, and gaps are paused."
+            "Red: failing or unowned. Faint: moving. Blank: paused."
         }
     }
 }
 
 fn members(group: &Group) -> Markup {
-    let cells = |member: &Member| {
-        [
-            member.slot.to_string(),
-            member.state.into(),
-            member.share(),
-            member.weight.to_string(),
-            member.failing.to_string(),
-        ]
-    };
-    let titles = ["Slot", "State", "Shards", "Weight", "Failing"];
+    let cells =
+        |member: &Member| [member.state.into(), member.share(), member.weight.to_string(), member.failing.to_string()];
+    let titles = ["State", "Shards", "Weight", "Failing shards"];
     html! {
         table role="table" {
             thead role="rowgroup" {

@@ -6,11 +6,12 @@ use dynamo_elector::schedule::RunState;
 use maud::{Markup, html};
 
 use super::job_actions::{self, link, no_such_job};
-use super::layout::{Sign, clock, encoded, page as layout, sign, time_ago, time_left, time_so_far};
+use super::layout::{Sign, clock, encoded, message, page as layout, sign, time_ago, time_left, time_so_far};
 use super::shared::{Pages, Problem, Shared, respond};
 use crate::http::request::Query;
 use crate::output::span;
 use crate::view::Snapshot;
+use crate::view::failure::restart_or_retire;
 use crate::view::job::{Condition, Job, Run, since, until};
 
 /// How many jobs one page has. A search finds the others.
@@ -33,7 +34,12 @@ pub(super) async fn all(State(pages): Shared, query: Query) -> Result<Html<Strin
     jobs.retain(|job| job.status.name.contains(search));
     let content = html! {
         h1 { "Jobs of " a href={ "election?name=" (encoded(name)) } { (name) } }
-        p.problem[is_trouble] { (summary) ". " (leader(&election)) }
+        p.problem[is_trouble] {
+            (summary) ". " (leader(&election))
+            @if is_trouble && election.verdict.is_vacant() && election.pause.is_none() {
+                span.advice { (message(&restart_or_retire(name))) }
+            }
+        }
         @if has_search {
             form.search role="search" {
                 input type="hidden" name="name" value=(name);
@@ -48,9 +54,9 @@ pub(super) async fn all(State(pages): Shared, query: Query) -> Result<Html<Strin
                 tbody role="rowgroup" { @for job in jobs.iter().take(MAX_ROWS) { (row(name, *job)) } }
             }
         } @else if has_search {
-            p { "No name contains this." }
+            p { "No matches." }
         }
-        @if jobs.len() > MAX_ROWS { p { "These are " (MAX_ROWS) " of " (jobs.len()) ". Search for the others." } }
+        @if jobs.len() > MAX_ROWS { p { "Showing " (MAX_ROWS) " of " (jobs.len()) ". Search for the others." } }
     };
     Ok(live(&pages, name, &summary, &content))
 }
@@ -67,7 +73,7 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
     let content = html! {
         h1 { (mark(job)) (job.status.name) }
         p { "One of the " a href={ "jobs?name=" (encoded(name)) } { "jobs of " (name) } ". " (leader(&election)) }
-        @if let Some(error) = &reading.error { p.problem { "What you see is old: " (error) } }
+        @if let Some(error) = &reading.error { p.problem { "Out of date: " (error) } }
         @if !job.details().is_empty() {
             @let class = match job.condition() {
                 Condition::Paused => "paused",
@@ -78,13 +84,17 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
         }
         dl.facts #facts {
             div { dt { "Next run" } dd { (next(job)) } }
-            div { dt { "Timetable" } dd { (job.status.timetable) } }
+            div { dt { "Schedule" } dd { (job.status.timetable) } }
             div { dt { "Runs" } dd { (job.status.runs) } }
             div { dt { "Last success" } dd {
                 @if let Some(at) = job.status.last_success { (time_ago(since(at))) } @else { "–" }
             } }
             div { dt { "Last failure" } dd { (job.last_failure().as_deref().unwrap_or("–")) } }
-            div { dt { "Missed" } dd { (job.missed().as_deref().unwrap_or("0")) } }
+            div { dt { "Skipped runs" } dd { (job.missed().as_deref().unwrap_or("0")) } }
+        }
+        p.muted {
+            "Commands and their output are not stored in the table. To find this job's crontab line, search the leader's log for "
+            code { "job defined" } " and " code { (job.status.name) } "."
         }
         h2 { "Last runs" }
         @if job.runs().next().is_none() {
@@ -106,7 +116,13 @@ fn live(pages: &Pages, election: &str, title: &str, content: &Markup) -> Html<St
 }
 
 fn leader(election: &Snapshot) -> Markup {
-    html! { "Leader: " @if let Some(leader) = election.leader_title() { (leader) } @else { (election.without_leader()) } "." }
+    html! {
+        @match (election.leader_title(), election.without_leader()) {
+            (Some(leader), _) => { "Leader: " (leader) "." }
+            (None, "no leader") => "No leader.",
+            (None, state) => { "Leader: " (state) "." }
+        }
+    }
 }
 
 fn header(titles: &[&str]) -> Markup {
@@ -153,7 +169,7 @@ fn row(election: &str, job: Job<'_>) -> Markup {
 }
 
 fn next(job: Job<'_>) -> Markup {
-    let Some(next) = job.status.next else { return html! { "–" } };
+    let Some(next) = job.next_due() else { return html! { "–" } };
     let time = jiff::Timestamp::try_from(next).unwrap_or_default();
     html! {
         @if let Some(late) = job.overdue() { "overdue by " (time_so_far(late)) } @else { (time_left(until(next))) }

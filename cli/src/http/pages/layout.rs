@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::output::{millis, steady, store_time};
+use crate::view::problem::Problem;
 use crate::view::{Lease, Snapshot, State};
 
 /// `events` is the stream that keeps the content up to date, if one does.
@@ -89,7 +90,8 @@ pub(super) fn advertised(text: &str) -> Markup {
 
 /// A message of this program. Words that it quotes for a terminal, such as `` `scheduler` ``, become code.
 pub(super) fn message(text: &str) -> Markup {
-    let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, ' ' | '-' | '_' | ':');
+    let is_word =
+        |c: char| c.is_ascii_alphanumeric() || matches!(c, ' ' | '-' | '_' | ':' | '/' | '.' | '=' | '$' | '(' | ')');
     let is_code = |(_, (code, _)): &(&str, (&str, &str))| !code.is_empty() && code.chars().all(is_word);
     let (mut parts, mut rest) = (Vec::new(), text);
     while let Some((before, (code, after))) =
@@ -99,6 +101,27 @@ pub(super) fn message(text: &str) -> Markup {
         rest = after;
     }
     html! { @for (before, word) in parts { (before) " " code { (word) } } (rest) }
+}
+
+/// A box with what is wrong, and the advice below it.
+pub(super) fn problem_box(problem: &Problem) -> Markup {
+    html! {
+        p.problem {
+            (message(&problem.what))
+            @if let Some(advice) = &problem.advice { ". " span.advice { (message(advice)) } }
+        }
+    }
+}
+
+/// The age of the last heartbeat, also of a leader that has died.
+pub(super) fn last_heartbeat(election: &Snapshot) -> Markup {
+    let age = election.lease.map(Lease::age).or(election.last_heartbeat);
+    html! { @if let Some(age) = age { span.beat { (time_ago(age)) } } @else { "–" } }
+}
+
+/// How old the knowledge is that there is no holder. A process may have acquired the record since.
+pub(super) fn checked(election: &Snapshot) -> Markup {
+    html! { @if let Some(age) = election.read { span.address.muted { "checked " (time_ago(age)) } } }
 }
 
 /// A bar that runs down until the next heartbeat. The script moves it.

@@ -143,8 +143,8 @@ function show(state, text) {
 function watch() {
   const now = performance.now();
   if (document.hidden || now - Math.max(heard, listened) < SILENCE_MS) return;
-  if (now - loaded < SILENCE_MS + POLL_MS) show("polled", `Not live. Read every ${POLL_MS / 1000} s.`);
-  else show("old", "No connection. What you see is old.");
+  if (now - loaded < SILENCE_MS + POLL_MS) show("polled", `Not live. Updated every ${POLL_MS / 1000} s.`);
+  else show("old", "No connection. Out of date.");
   if (!isLoading && now - loaded >= POLL_MS) load();
 }
 
@@ -165,6 +165,31 @@ function follow() {
     if (isOver()) setTimeout(() => isOver() && follow(), 3000);
   });
 }
+
+/** Sends a form without leaving it, so that after an error such as a wrong API token nothing has to be typed again. */
+async function submit(/** @type {SubmitEvent} */ event) {
+  event.preventDefault();
+  const form = event.target;
+  const button = form.querySelector("button");
+  let error = "No answer from the server. Check whether the change was made before you try again.";
+  button.disabled = true;
+  try {
+    const response = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form)) });
+    if (response.redirected) return location.assign(response.url);
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    error = page.querySelector("h1")?.textContent ?? error;
+  } catch {
+    // The error above is shown.
+  } finally {
+    button.disabled = false;
+  }
+
+  const box = document.getElementById("form-error");
+  box.hidden = false;
+  box.textContent = error;
+}
+
+document.querySelector("form.confirm")?.addEventListener("submit", submit);
 
 if (main.dataset.events) {
   follow();

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
-use super::layout::{Sign, advertised, encoded, lease, mark, message, page as layout, sign, time_ago};
+use super::layout::{Sign, advertised, checked, encoded, last_heartbeat, lease, mark, message, page as layout, sign};
 use super::shared::{Pages, Shared, respond};
 use super::{jobs, shard_actions};
 use crate::http::request::Query;
@@ -34,13 +34,17 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
     let (free, others): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
     let has_groups = groups.iter().any(|(name, _)| name.contains(search));
     let pauses = all.iter().filter_map(|it| Some((link(it), it.name.as_str(), it.pause_text()?)));
+    let paused_shards = groups.iter().filter_map(|(name, reading)| {
+        let shards = reading.as_ref().ok()?.names("paused")?;
+        Some((shard_actions::link(name, None), name.as_str(), format!("Paused by an operator: {shards}")))
+    });
     let content = html! {
         h1 { (headline) }
         @if let Some(error) = pages.view.error() {
             p.problem { "New elections may be missing, because the table can't be listed: " (message(&error)) }
         }
         (list("troubles", Sign::Bad, troubles(&all, &groups)))
-        (list("troubles paused", Sign::Paused, pauses))
+        (list("troubles paused", Sign::Paused, pauses.chain(paused_shards)))
         @if has_search {
             form.search role="search" {
                 label for="search" { "Name contains" }
@@ -51,14 +55,14 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
         @if !others.is_empty() { section #active { (tables(&pages, &others)) } }
         @if others.is_empty() && free.is_empty() && !has_groups {
             p {
-                @if all.is_empty() { "They appear here as soon as a process uses them. If one does, check the table and the names." }
-                @else { "No name contains this." }
+                @if all.is_empty() { "Nothing uses this table yet. If something should, check the table name and the Region." }
+                @else { "No matches." }
             }
         }
         (super::groups::overview(&groups, search))
         @if !free.is_empty() {
             details #free open[!search.is_empty() || others.is_empty() && !has_groups] {
-                summary { (free.len()) " free" }
+                summary { (free.len()) " not in use" }
                 (tables(&pages, &free))
             }
         }
@@ -86,8 +90,8 @@ fn troubles<'a>(all: &'a [Snapshot], groups: &'a [(String, Reading)]) -> impl It
 
 /// What is wrong, and the error of this process, which often is the cause.
 fn cause(election: &Snapshot) -> Option<String> {
-    let first = election.problems.first()?;
-    Some(election.problems.get(1).map_or_else(|| first.clone(), |second| format!("{first}. {second}")))
+    let first = &election.problems.first()?.what;
+    Some(election.problems.get(1).map_or_else(|| first.clone(), |second| format!("{first}. {}", second.what)))
 }
 
 fn list<'a>(class: &str, shape: Sign, mut items: impl Iterator<Item = Item<'a>>) -> Markup {
@@ -127,7 +131,7 @@ fn table(pages: &Pages, [kind, role]: [&str; 2], elections: &[&Snapshot]) -> Mar
         table.list role="table" {
             thead role="rowgroup" {
                 tr role="row" {
-                    @for title in [kind, role, "Token", "Lease", "Last heartbeat"] {
+                    @for title in [kind, role, "Fencing token", "Lease", "Last heartbeat"] {
                         th role="columnheader" scope="col" { (title) }
                     }
                     @if takes_part { th role="columnheader" scope="col" { "This process" } }
@@ -135,12 +139,12 @@ fn table(pages: &Pages, [kind, role]: [&str; 2], elections: &[&Snapshot]) -> Mar
             }
             tbody role="rowgroup" { @for election in elections.iter().take(MAX_ROWS) { (row(pages, election)) } }
         }
-        @if elections.len() > MAX_ROWS { p { "These are " (MAX_ROWS) " of " (elections.len()) ". Search for the others." } }
+        @if elections.len() > MAX_ROWS { p { "Showing " (MAX_ROWS) " of " (elections.len()) ". Search for the others." } }
     }
 }
 
 fn row(pages: &Pages, election: &Snapshot) -> Markup {
-    let (leader, role) = (election.leader.as_deref(), if election.is_lock { "Holder" } else { "Leader" });
+    let (leader, role) = (election.leader.as_ref(), if election.is_lock { "Holder" } else { "Leader" });
     html! {
         tr role="row" id={ "row-" (encoded(&election.name)) } data-name=(election.name)
             data-leader=(election.leader_title().unwrap_or_else(|| announced(election))) {
@@ -151,23 +155,18 @@ fn row(pages: &Pages, election: &Snapshot) -> Markup {
             @match leader {
                 Some(leader) => td role="cell" data-title=(role) {
                     span.owner { (election.leader_title().unwrap_or_default()) }
-                    @if let Some(text) = leader.advertised_text() { span.address { (advertised(text)) } }
+                    @if let Some(text) = &leader.advertised { span.address { (advertised(text)) } }
                 },
                 None => td.(if election.state.is_trouble() { "bad" } else { "muted" }) role="cell" data-title=(role) {
-                    (election.without_leader())
+                    span.owner { (election.without_leader()) }
+                    (checked(election))
                 },
             }
-            td.number role="cell" data-title="Token" {
+            td.number role="cell" data-title="Fencing token" {
                 @if let Some(token) = election.fencing_token { (token) } @else { "–" }
             }
             td role="cell" data-title="Lease" { @if let Some(left) = election.lease { (lease(left)) } @else { "–" } }
-            td role="cell" data-title="Last heartbeat" {
-                @match (election.lease, election.read) {
-                    (Some(lease), _) => { "seen " span.beat { (time_ago(lease.age())) } },
-                    (None, Some(read)) => { "record read " (time_ago(read)) },
-                    (None, None) => "–",
-                }
-            }
+            td role="cell" data-title="Last heartbeat" { (last_heartbeat(election)) }
             @if let Some(role) = election.role_text() { td role="cell" data-title="This process" { (role) } }
         }
     }

@@ -11,7 +11,6 @@ use super::layout::{clock, message, page as layout};
 use super::shard_actions::{link, offers};
 use super::shared::{Problem, Shared, respond};
 use crate::http::request::Query;
-use crate::output::steady;
 use crate::view::job::since;
 
 pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
@@ -39,13 +38,13 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
     Ok(respond(layout(&title, Some("events"), &pages.view.title, &content)))
 }
 
-/// Without its value, since the pages can be read without a token. Its age does not count on, since a save is no event.
+/// Without its value, since the pages can be read without the API token.
 async fn checkpoint(admin: &ShardAdmin, shard: &str) -> Result<Markup, Error> {
     let (value, saved_at) = tokio::try_join!(admin.checkpoint(shard), admin.checkpoint_saved_at(shard))?;
     Ok(html! {
         div { dt { "Checkpoint" } dd { @if let Some(value) = value { (value.len()) " bytes" } @else { "none" } } }
         @if let Some(age) = saved_at.map(since) {
-            div { dt { "Saved" } dd { (clock(age)) ", " (steady(age)) " before this page was read" } }
+            div { dt { "Saved" } dd { (clock(age)) } }
         }
     })
 }

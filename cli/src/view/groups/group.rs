@@ -3,6 +3,9 @@
 use dynamo_elector::shards::{GroupStatus, MemberStatus, ShardState, ShardStatus, shard_of};
 use serde::Serialize;
 
+use crate::output::quoted;
+use crate::view::problem::Problem;
+
 /// How many shards a sentence names.
 const NAMED: usize = 8;
 
@@ -14,7 +17,7 @@ pub(crate) struct Group {
     pub(crate) count: Option<u32>,
     pub(crate) map_bytes: usize,
     /// What is wrong, and what helps.
-    pub(crate) problems: Vec<String>,
+    pub(crate) problems: Vec<Problem>,
     pub(crate) members: Vec<Member>,
     pub(crate) shards: Vec<Shard>,
 }
@@ -66,26 +69,50 @@ impl Group {
             shards: status.map.shards().map(|shard| Shard::new(shard, &status.members)).collect(),
         };
         group.members.sort_by_key(|member| member.slot);
-        let advice = if status.members.iter().all(is_lost) {
-            "Start a member."
-        } else {
-            "If this lasts, start or undrain a member, or raise the members' limits."
-        };
-        let unowned = group.names("unowned").map(|names| format!("Without an owner: {names}. {advice}"));
-        let failing = status.members.iter().filter(|member| member.failing_count > 0 && !is_lost(member));
-        let failing = failing.map(|member| {
-            let names = some_of(member.failing.iter().map(String::as_str), member.failing_count);
-            format!("Failing on {}: {names}. Read its log.", Member::new(member).title())
-        });
-        let limited = status.members.iter().filter(|member| member.is_limited && !is_lost(member));
-        let limited = limited.map(|member| {
-            format!(
-                "Work kept failing on {}, which takes fewer shards for now. Read its log.",
-                Member::new(member).title()
-            )
-        });
-        group.problems = crash_loop(status).into_iter().chain(unowned).chain(failing).chain(limited).collect();
+        // No work is expected of a group whose shards are all paused.
+        if group.shards.is_empty() || group.in_state("paused").count() < group.shards.len() {
+            group.problems = group.find_problems(status);
+        }
         group
+    }
+
+    fn find_problems(&self, status: &GroupStatus) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(crash_loop(status));
+        let alive: Vec<_> = status.members.iter().filter(|member| !is_lost(member)).collect();
+
+        if let Some(names) = self.names("unowned") {
+            let advice = if alive.is_empty() {
+                format!(
+                    "Start a member. If the group is no longer used, pause all its shards: `{}`.",
+                    self.pause_command()
+                )
+            } else {
+                "If this lasts, start or undrain a member, or raise the members' limits.".to_owned()
+            };
+            problems.push(Problem::with_advice(format!("Without an owner: {names}"), advice));
+        }
+
+        for member in alive.iter().filter(|member| member.failing_count > 0) {
+            let names = some_of(member.failing.iter().map(String::as_str), member.failing_count);
+            let what = format!("Failing on {}: {names}", Member::new(member).title());
+            problems.push(Problem::with_advice(what, "Read its log."));
+        }
+        for member in alive.iter().filter(|member| member.is_limited) {
+            let what =
+                format!("Work kept failing on {}, which takes fewer shards for now", Member::new(member).title());
+            problems.push(Problem::with_advice(what, "Read its log."));
+        }
+        problems
+    }
+
+    /// The arguments that pause all shards, for a shell.
+    fn pause_command(&self) -> String {
+        let shards = match self.count {
+            Some(count) => format!("$(seq 0 {})", count.saturating_sub(1)),
+            None if self.shards.len() > NAMED => "SHARD...".to_owned(),
+            None => self.shards.iter().map(|shard| quoted(&shard.name)).collect::<Vec<_>>().join(" "),
+        };
+        format!("shards {} pause {shards}", quoted(&self.name))
     }
 
     pub(crate) fn member(&self, slot: Option<u32>) -> Option<&Member> {
@@ -103,10 +130,13 @@ impl Group {
         Some(Owner { shard: &shard.name, state: shard.state, member: self.member(shard.slot) })
     }
 
-    /// Such as `16 shards on 3 members, 1 paused`.
+    /// Such as `16 shards on 3 members, 1 shard paused`.
     pub(crate) fn summary(&self) -> String {
         let counts = ["unowned", "moving", "paused", "removing"].map(|state| (self.in_state(state).count(), state));
-        let unusual = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
+        let unusual = counts
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, state)| format!(", {} {state}", counted(*count, "shard")));
         let (shards, members) = (counted(self.shards.len(), "shard"), counted(self.members.len(), "member"));
         format!("{shards} on {members}{}", unusual.collect::<String>())
     }
@@ -158,17 +188,15 @@ impl Shard {
     }
 }
 
-fn crash_loop(status: &GroupStatus) -> Option<String> {
+fn crash_loop(status: &GroupStatus) -> Option<Problem> {
     let killers: Vec<_> = status.map.shards().filter(|shard| shard.kills_owners).collect();
     if !killers.is_empty() {
         let names = some_of(killers.iter().map(|shard| shard.name.as_str()), killers.len());
-        return Some(format!(
-            "Members keep crashing when they run {names}. Read their logs, and pause the shard if it is the cause."
-        ));
+        let what = format!("Members keep crashing when they run {names}");
+        return Some(Problem::with_advice(what, "Read their logs, and pause the shard if it is the cause."));
     }
-    let advice =
-        "Members keep crashing, so new members get their shards after a delay. Find the process that keeps restarting.";
-    status.map.has_crash_loop().then(|| advice.to_owned())
+    let what = "Members keep crashing, so new members get their shards after a delay";
+    status.map.has_crash_loop().then(|| Problem::with_advice(what, "Find the process that keeps restarting."))
 }
 
 /// The map lists it until another member evicts it, and there may be none.
@@ -180,9 +208,13 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Such as `3 shards (4, 7, …)`.
+/// Such as `shard 2`, or `shards 4, 7 and 20 more`.
 fn some_of<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
-    let mut names: Vec<_> = names.take(NAMED).collect();
-    names.extend((names.len() < count).then_some("…"));
-    format!("{} ({})", counted(count, "shard"), names.join(", "))
+    let names: Vec<_> = names.take(NAMED).collect();
+    match names.len() {
+        0 => counted(count, "shard"),
+        1 if count == 1 => format!("shard {}", names[0]),
+        named if named < count => format!("shards {} and {} more", names.join(", "), count - named),
+        _ => format!("shards {}", names.join(", ")),
+    }
 }

@@ -82,13 +82,13 @@ fn text_of(html: &str) -> String {
 /// The overview, or the page of the election.
 pub(super) fn of_page(page: &str) -> Vec<Claim> {
     let Some(leader) = between(page, "data-leader=\"", "\"") else { return Vec::new() };
-    let token =
-        between(page, "<dt>Fencing token</dt><dd>", "<").or_else(|| between(page, "data-title=\"Token\">", "<"));
-    let read = page.split_once("read <time").and_then(|(_, time)| between(time, "data-ago=\"", "\"")?.parse().ok());
+    let token = between(page, "<dt>Fencing token</dt><dd>", "<")
+        .or_else(|| between(page, "data-title=\"Fencing token\">", "<"));
+    let read = page.split_once("checked <time").and_then(|(_, time)| between(time, "data-ago=\"", "\"")?.parse().ok());
     let age = read.unwrap_or(0);
     let mut claims = vec![match token.and_then(|token| token.parse().ok()) {
         Some(token) if leader.starts_with("web-") => Claim::Leads(token),
-        _ if page.contains(">nobody") || page.contains(">free<") => Claim::Nobody(age),
+        _ if page.contains(">no leader<") || page.contains(">none (") => Claim::Nobody(age),
         _ => Claim::Unknown,
     }];
     let (terms, mut tokens) =
@@ -98,7 +98,7 @@ pub(super) fn of_page(page: &str) -> Vec<Claim> {
         let (token, end) = (cells[0].parse().unwrap(), cells[3].as_str());
         claims.extend((!tokens.insert(token)).then_some(Claim::Twice(token)));
         claims.push(match end {
-            "leads" => Claim::Leads(token),
+            "current" => Claim::Leads(token),
             "unknown" => Claim::Unknown,
             _ => Claim::Ended(token),
         });
@@ -144,17 +144,17 @@ impl Screen {
     pub(super) fn claims(&self) -> Vec<Claim> {
         let lines: Vec<String> = self.cells.iter().map(String::from_iter).collect();
         let row = &lines[3];
-        let age = between(row, "read ", " ago").and_then(millis).unwrap_or(0);
+        let age = between(row, "checked ", " ago").and_then(millis).unwrap_or(0);
         let mut claims = vec![match row.split_whitespace().collect::<Vec<_>>()[..] {
             [_, "e", leader, token, ..] if leader.starts_with("web-") => Claim::Leads(token.parse().unwrap()),
-            [_, "e", "nobody" | "free", ..] => Claim::Nobody(age),
+            [_, "e", "no" | "none", ..] => Claim::Nobody(age),
             _ => Claim::Unknown,
         }];
         for line in lines.iter().filter(|line| line.starts_with(" web-")) {
             let token =
                 line.split_once("token ").and_then(|(_, rest)| rest.split([':', ';', ' ']).next()?.parse().ok());
             claims.extend(token.map(|token| match line {
-                _ if line.contains(" leads for") => Claim::Leads(token),
+                _ if line.contains(" has led for") => Claim::Leads(token),
                 _ if line.contains("since then") => Claim::Unknown,
                 _ => Claim::Ended(token),
             }));

@@ -1,0 +1,37 @@
+//! Something that needs an operator's attention.
+
+use std::fmt;
+
+/// Lists and titles show only `what`. The page behind them, and the commands, add the advice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// One short line, without a full stop.
+    pub(crate) what: String,
+    /// Whole sentences.
+    pub(crate) advice: Option<String>,
+}
+
+impl Problem {
+    pub(crate) fn new(what: impl Into<String>) -> Self {
+        Self { what: what.into(), advice: None }
+    }
+
+    pub(crate) fn with_advice(what: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self { what: what.into(), advice: Some(advice.into()) }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.advice {
+            Some(advice) => write!(f, "{}. {advice}", self.what),
+            None => f.write_str(&self.what),
+        }
+    }
+}
+
+impl serde::Serialize for Problem {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
