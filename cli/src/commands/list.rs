@@ -70,7 +70,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOpti
         output.table(HEADER, records.iter().filter(is_news).map(row).collect())?;
     } else if is_empty {
         let what = if options.glob.is_some() { "record with such a name" } else { "election, lock or group" };
-        output.note(&format!("the table {} has no {what}", store.table));
+        output.note(&format!("the table {} has no {what}", store.describe_table()));
     } else {
         output.table(HEADER, records.iter().map(row).chain(groups.iter().map(|name| group_row(name))).collect())?;
     }

@@ -89,7 +89,7 @@ impl Scanner {
         self.units = 0.0;
         while let Some((index, item)) = items.next().await {
             let reported = consumed() - consumed_before;
-            self.units = if reported > 0.0 { reported } else { index as f64 * UNITS_PER_RECORD };
+            self.units = if reported > 0.0 { reported } else { (index + 1) as f64 * UNITS_PER_RECORD };
             scheduled.extend(item.as_ref().ok().and_then(election_of_schedule).map(|key| as_given(&key, store)));
             groups.extend(item.as_ref().ok().and_then(group_of_map).map(|group| as_given(&group, store)));
             let listed = match item {

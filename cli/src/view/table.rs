@@ -44,7 +44,7 @@ impl<'a> TableView<'a> {
         let patterns: Vec<_> =
             options.names.iter().map(|name| scan::glob(name)).collect::<Result<_, _>>().map_err(InvalidInput)?;
         let locks = connect::connect(store).await?;
-        let view = View::new(format!("table {}", store.table), &locks);
+        let view = View::new(format!("table {}", store.describe_table()), &locks);
         let every = options.scan_every.max(Duration::from_secs(1));
         let start = (Duration::ZERO, Scanner::default(), Arc::clone(&view), patterns);
         let listings = stream::unfold(start, move |(pause, mut scanner, view, patterns)| async move {

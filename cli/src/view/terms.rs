@@ -11,7 +11,7 @@ use crate::output::{ms_between, ms_since, span, store_time};
 
 /// How many terms are kept.
 pub(super) const CAPACITY: usize = 50;
-/// A shorter lower bound says only that the term had no heartbeat after its claim.
+/// A shorter bound on a term or a gap only shows that its real end was not recorded.
 const MEANINGFUL: Duration = Duration::from_millis(100);
 
 /// A term, as `history`, the server, the pages and `top` show it. Its durations are ages, unless they say otherwise.
@@ -160,9 +160,14 @@ impl Term {
         format!("{bound}{}", span(length))
     }
 
+    /// The gap, unless it counts from the moment at which the successor noticed a crash, and so says nothing.
+    pub(crate) fn known_gap(&self) -> Option<Duration> {
+        self.gap.filter(|gap| !self.has_fallen_silent() || *gap >= MEANINGFUL)
+    }
+
     /// For how long nobody led afterwards.
     pub(crate) fn gap_text(&self) -> String {
-        match self.gap {
+        match self.known_gap() {
             Some(gap) => format!("{}{}", if self.has_fallen_silent() { "at most " } else { "" }, span(gap)),
             None if self.is_alive => "-".to_owned(),
             None => "unknown".to_owned(),
@@ -278,6 +283,12 @@ pub(crate) fn close(terms: &mut [Term], present: Present) {
             term.last_beat.filter(|_| term.release == Some(ReleaseOutcome::Expired) && !term.is_end_known)
         {
             (term.ended, term.is_end_known) = (Some(beat.min(term.began)), true);
+        }
+        // After a crash, the table has the time at which the successor noticed it. The work had ended before that.
+        if term.has_fallen_silent()
+            && let Some(beat) = term.last_beat
+        {
+            term.ended = term.ended.max(Some(beat.min(term.began)));
         }
         if let Some((began, token_before)) = next {
             let known = term.ended.filter(|_| term.is_end_known);

@@ -104,7 +104,8 @@ def main() -> None:
     (place / "fonts.conf").write_text(FONTS)
     os.environ["FONTCONFIG_FILE"] = str(place / "fonts.conf")
     folder.mkdir(exist_ok=True)
-    fleet, browser = Fleet(program, place, "default"), None
+    os.chdir(place)  # the pages name the table's file
+    fleet, browser = Fleet(program, Path(), "default"), None
     try:
         urls = {owner: fleet.serve(owner, *JOBS) for owner in ("web-1", "web-2", "web-3")}
         fleet.start("batch-7", "run", "--name", "report-export", "--", "sleep", "1000")

@@ -93,7 +93,7 @@ fn history(terms: &[Term]) -> Markup {
     html! {
         h2 { "Terms" }
         p {
-            @if terms.iter().any(|term| term.gap.is_none() && !term.is_alive) {
+            @if terms.iter().any(|term| term.known_gap().is_none() && !term.is_alive) {
                 "Some gaps between leaders are of unknown length."
             } @else if without.is_zero() {
                 "No gaps since " (clock(oldest.began)) "."
@@ -107,7 +107,8 @@ fn history(terms: &[Term]) -> Markup {
             "A gap is the time without a leader after a term. "
             "The next term begins only after the lease was released or has expired."
             @if terms.iter().any(Term::has_fallen_silent) {
-                " A leader that can't write is told to stop its work before its lease expires."
+                " A leader that can't write is told to stop its work before its lease expires. "
+                "The lease of a crashed leader is released early only after its work has ended."
             }
             @if terms.iter().any(was_released_by_force) {
                 " After a release by another process, such as " code { "unlock" } ", a live leader may overlap with the next."

@@ -93,8 +93,7 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
             div { dt { "Skipped runs" } dd { (job.missed().as_deref().unwrap_or("0")) } }
         }
         p.muted {
-            "Commands and their output are not stored in the table. To find this job's crontab line, search the leader's log for "
-            code { "job defined" } " and " code { (job.status.name) } "."
+            "To find this job in a crontab, look for its name in the " code { "job defined" } " lines of the leader's log."
         }
         h2 { "Last runs" }
         @if job.runs().next().is_none() {
