@@ -18,6 +18,7 @@ mod followed;
 pub(crate) mod groups;
 mod headline;
 pub(crate) mod job;
+mod lease;
 mod memory;
 pub(crate) mod problem;
 mod read_schedule;
@@ -50,7 +51,7 @@ use uuid::Uuid;
 
 use followed::{Followed, Source};
 pub(crate) use headline::headline;
-pub(crate) use memory::{Lease, Renewal};
+pub(crate) use lease::{Lease, Renewal};
 use recorded::{MAX_WAIT, TERMS_AGE};
 use requests::Requests;
 pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};

@@ -7,39 +7,13 @@ use std::time::Duration;
 use dynamo_elector::{LockRecord, PastTerm, ReleaseOutcome, Status, Transition};
 use tokio::time::Instant;
 
+use super::lease::{Lease, Renewal};
 use super::read_term::ReadTerm;
 use super::terms::{self, CAPACITY, Present, Term, age};
 use super::verdict::{Ending, Look, Seen, Verdict, Witness};
 
 /// How many heartbeats are kept: ten minutes of the default timing.
 const MAX_RENEWALS: usize = 240;
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Lease {
-    pub(crate) left: Duration,
-    /// What is left just after a heartbeat.
-    pub(crate) full: Duration,
-}
-
-impl Lease {
-    /// The age of the last heartbeat.
-    pub(crate) fn age(self) -> Duration {
-        self.full.saturating_sub(self.left)
-    }
-
-    /// What is left, from 0 to 1.
-    pub(crate) fn share(self) -> f64 {
-        (self.left.as_secs_f64() / self.full.as_secs_f64().max(0.001)).min(1.0)
-    }
-}
-
-/// A heartbeat that was seen.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Renewal {
-    pub(crate) at: Instant,
-    /// How much of the lease was left, from 0 to 1. Leaders and followers count it from different times.
-    pub(crate) margin: f64,
-}
 
 /// A term as the transitions have it. They know how own terms ended, and have terms that were too short for a sample.
 #[derive(Debug, Clone)]

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::memory::{Lease, Renewal};
+use super::lease::{Lease, Renewal};
 use super::read_schedule::period;
 use super::terms::{Term, age};
 use super::verdict::{Look, Verdict};

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::failure;
 use super::followed::{Followed, Source};
-use super::memory::{Lease, Memory};
+use super::lease::Lease;
+use super::memory::Memory;
 use super::problem::Problem;
 use super::read_schedule::{next_read, period};
 use super::record::{Leader, asked, author, is_lock, is_retired, reason, silence, stopped, title, title_of};
