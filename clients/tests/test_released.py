@@ -61,6 +61,7 @@ NODE = """
 import assert from "node:assert/strict";
 import { Busy, Elector, ElectorError, Lease, Lost, Unavailable } from "./dynamo-elector.mjs";
 for (const kind of [Busy, Lost, Unavailable]) assert.ok(new kind("text") instanceof ElectorError);
+for (const kind of [Busy, ElectorError, Lost, Unavailable]) assert.equal(new kind("text").name, kind.name);
 assert.deepEqual([new ElectorError("text") instanceof Error, new Busy("text").holder], [true, null]);
 const elector = new Elector("unix:elector.sock", { tokenFile: "token", settleMs: 0 });
 assert.ok([new Elector(), new Elector({ embedded: "locks.db", settleMs: 0 })].every((own) => own instanceof Elector));
@@ -78,9 +79,11 @@ seen.push(await elector.withTerm("t", options, describe));
 let leader;
 await new Promise((resolve, onError) => {
   const work = async (term) => resolve(seen.push(await describe(term)));
-  leader = elector.lead("e", { ttlMs: 20_000, watchdogMs: 20_000, onError }, work);
+  leader = elector.lead("e", { ttlMs: 20_000, watchdogMs: 20_000, signal: options.signal, onError }, work);
 });
 await leader.stop();
+await leader.wait();
+assert.deepEqual([leader.isLeader, leader.error], [false, null]);
 console.log(JSON.stringify(seen));
 """
 
@@ -120,6 +123,8 @@ class Released(unittest.TestCase):
             leader = elector.lead("e", lambda term: term.stopping.wait())
             self.assertIsInstance(leader, dynamo_elector.Leader)
             leader.stop()
+            self.assertTrue(leader.wait(0))
+            self.assertEqual((leader.is_leader, leader.error), (False, None))
 
     def test_asyncio_types_and_attributes(self):
         async def use(elector):
@@ -132,6 +137,8 @@ class Released(unittest.TestCase):
             leader = elector.lead("e", lambda term: term.stopping.wait())
             self.assertIsInstance(leader, dynamo_elector.AsyncLeader)
             await leader.stop()
+            await leader.wait()
+            self.assertEqual((leader.is_leader, leader.error), (False, None))
 
         with Fleet() as fleet:
             fleet.sidecar("a")
@@ -139,9 +146,14 @@ class Released(unittest.TestCase):
 
     def test_released_clients_start_this_program(self):
         """They use a flag and an output that the help does not show."""
+        for release in ["98569609", "c46856da"]:
+            with self.subTest(release):
+                self.start_from_clients_of(release)
+
+    def start_from_clients_of(self, release):
         with Fleet(copies_clients=False) as fleet:
             for client, words in AUTO_STARTED.items():
-                source = subprocess.check_output(["git", "show", f"98569609:clients/{client}"], cwd=ROOT)
+                source = subprocess.check_output(["git", "show", f"{release}:clients/{client}"], cwd=ROOT)
                 (fleet.replica("a") / client.split("/")[1]).write_bytes(source)
                 token = subprocess.check_output(words, cwd=fleet.replica("a"), env=fleet.variables, timeout=60)
                 self.assertEqual(token, b"1\n", client)

@@ -14,7 +14,7 @@ use super::write;
 use crate::schedule::Log;
 use crate::support::{delete, drop_after, sleep, text, within};
 
-const RELEASES: [&str; 5] = ["9c778bd", "1c65297", "894a76c", "c69a586", "98569609"];
+const RELEASES: [&str; 6] = ["9c778bd", "1c65297", "894a76c", "c69a586", "98569609", "c46856da"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released").join(name)
@@ -45,7 +45,7 @@ pub(super) async fn items_of(release: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    for (release, records) in RELEASES.into_iter().zip([4, 7, 33, 56, 65]) {
+    for (release, records) in RELEASES.into_iter().zip([4, 7, 33, 56, 65, 69]) {
         let (engine, _folder) = open(release);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
         let listed: Vec<_> = locks.list().try_collect().await.unwrap();
@@ -230,6 +230,22 @@ async fn schedule_with_notes_on_edited_lines_is_read_whole() {
         r#"stopped: ["interrupted"], pause None, removed false"#,
     ];
     assert_eq!(lines, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pauses_keep_the_timetables_of_their_jobs() {
+    let (_, locks, _) = clients(items_of("c46856da").await).await;
+    let mut pauses = Vec::new();
+    for job in ScheduleAdmin::new(&locks, "crontab-paused").unwrap().jobs().await.unwrap() {
+        let pause = job.paused.unwrap();
+        pauses.push(format!("{}: {}, outdated {}", job.timetable, pause.reason, pause.is_outdated));
+    }
+    // The first job was due at 2 o'clock when it was paused.
+    let expected = [
+        "cron 0 0 4 1 1 * 2099 UTC: maintenance, outdated true",
+        "cron 0 0 3 1 1 * 2099 UTC: maintenance, outdated false",
+    ];
+    assert_eq!(pauses, expected);
 }
 
 async fn stored_item(release: &str, key: &str) -> Value {

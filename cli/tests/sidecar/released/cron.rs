@@ -56,6 +56,12 @@ fn add_records(found: &mut Found, folder: &Path) {
 
 #[test]
 fn stored_crontab_goes_on_where_it_stood() {
+    continue_stored_crontab("c46856da");
+}
+
+#[test]
+#[ignore = "long: the gate runs it"]
+fn stored_crontabs_of_older_releases_go_on_where_they_stood() {
     ["98569609", "c69a586", "894a76c"].into_iter().for_each(continue_stored_crontab);
 }
 
@@ -100,7 +106,15 @@ fn continue_stored_crontab(release: &str) {
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crontab_that_was_edited_goes_on() {
-    let (place, mut found) = (stored_table("98569609"), Found::default());
+    std::thread::scope(|threads| {
+        for release in ["98569609", "c46856da"] {
+            threads.spawn(move || continue_edited_crontab(release));
+        }
+    });
+}
+
+fn continue_edited_crontab(release: &str) {
+    let (place, mut found) = (stored_table(release), Found::default());
     let folder = place.path();
     place.write("crontab", include_str!("../../data/released/edited.crontab"));
     place.write("go", "");

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use super::stored_table;
 
-const RELEASES: [&str; 2] = ["c69a586", "98569609"];
+const RELEASES: [&str; 3] = ["c69a586", "98569609", "c46856da"];
 
 #[test]
 fn stored_keys_of_once_hold() {
