@@ -192,9 +192,11 @@ fn header_flood_is_read_up_to_limit() {
 
 #[test]
 fn garbage_and_truncated_responses_are_rejected() {
-    for mode in [Mode::Noise, Mode::Short, Mode::ZipBomb, Mode::HangUp] {
-        survive(mode);
-    }
+    std::thread::scope(|threads| {
+        for mode in [Mode::Noise, Mode::Short, Mode::ZipBomb, Mode::HangUp] {
+            threads.spawn(move || survive(mode));
+        }
+    });
 }
 
 /// Requests contain a signature and the key of a lock, so they must not follow a redirect.

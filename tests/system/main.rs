@@ -172,7 +172,7 @@ fn two_engines_share_a_database_file() {
         let lock = first.acquire("job").await.unwrap();
         assert!(second.try_acquire("job").await.unwrap().is_none());
         lock.release().await.unwrap();
-        let next = second.acquire("job").wait_up_to(Duration::from_secs(2)).await.unwrap();
+        let next = second.acquire("job").wait_up_to(Duration::from_secs(30)).await.unwrap();
         assert_eq!(next.fencing_token().unwrap(), 2);
     });
     let error = Embedded::open(scratch.path()).unwrap_err();

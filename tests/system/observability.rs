@@ -7,6 +7,7 @@ use std::time::Duration;
 use aws_credential_types::Credentials;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
+use dynamo_elector_rig::cli::wait_until;
 use dynamo_elector_rig::sdk;
 use dynamo_elector_rig::server::Server;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -99,17 +100,13 @@ fn credentials_and_data_never_appear_in_telemetry() {
         elector.shutdown().await;
         locks.shutdown().await;
     });
-    std::thread::sleep(Duration::from_millis(200));
-    let trace_text = traced.0.lock().unwrap().join("\n");
+    let trace_text = || traced.0.lock().unwrap().join("\n");
     for expected in ["traced-node", "reason=deadline", "the store fails; retrying"] {
-        assert!(trace_text.contains(expected), "{expected} is missing: {trace_text}");
+        wait_until(expected, || trace_text().contains(expected));
     }
-    let text = metrics.render();
-    assert!(
-        text.contains(r#"leader_election_terms_ended_total{name="traced",reason="deadline",table="locks"} 1"#),
-        "{text}"
-    );
-    for (what, text) in [("traced", trace_text), ("scraped", text)] {
+    let ended = r#"leader_election_terms_ended_total{name="traced",reason="deadline",table="locks"} 1"#;
+    wait_until(ended, || metrics.render().contains(ended));
+    for (what, text) in [("traced", trace_text()), ("scraped", metrics.render())] {
         assert!(!text.contains("secret"), "{what}: {text}");
     }
 }
@@ -139,14 +136,14 @@ fn term_metrics_are_scraped_in_real_time() {
         eventually(r#"leader_election_release_total{name="in-real-time",outcome="released",table="locks"}"#, 0.0);
         let leadership = elector.campaign().await.unwrap();
         eventually(r#"leader_election_master_status{name="in-real-time",table="locks"}"#, 1.0);
-        tokio::time::sleep(Timing::aggressive().heartbeat() * 3).await;
+        let heartbeats = r#"leader_election_renewal_margin_seconds_count{name="in-real-time",table="locks"}"#;
+        wait_until("two heartbeats", || line(heartbeats) >= Some(2.0));
         leadership.resign().await;
     });
     eventually(r#"leader_election_master_status{name="in-real-time",table="locks"}"#, 0.0);
     eventually(r#"leader_election_release_total{name="in-real-time",outcome="released",table="locks"}"#, 1.0);
     let margins = line(r#"leader_election_renewal_margin_seconds_sum{name="in-real-time",table="locks"}"#).unwrap();
     let count = line(r#"leader_election_renewal_margin_seconds_count{name="in-real-time",table="locks"}"#).unwrap();
-    assert!(count >= 2.0, "{count} heartbeats in three periods");
     let timing = Timing::aggressive();
     let max_margin = (timing.validity() - timing.heartbeat() / 3).as_secs_f64();
     assert!(margins / count <= max_margin, "the margin is the validity that was left: {margins} / {count}");
@@ -178,12 +175,12 @@ fn blocking_subscriber_is_reported_only_in_health() {
         let elector = Elector::builder(&locks, "blocked").build().unwrap();
         let leadership = elector.campaign().await.unwrap();
         assert!(elector.health().is_recording);
-        tokio::time::sleep(Duration::from_millis(5_500)).await;
+        wait_until("the report", || !elector.health().is_recording);
         let health = elector.health();
-        assert!(!health.is_recording && health.warnings[0].contains("has blocked for"), "{health:?}");
+        assert!(health.warnings[0].contains("has blocked for"), "{health:?}");
         assert!(health.is_live && health.is_ready && leadership.is_valid(), "{health:?}");
         blocked.store(false, Ordering::SeqCst);
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        assert!(elector.health().is_recording && leadership.is_valid());
+        wait_until("the recovery", || elector.health().is_recording);
+        assert!(leadership.is_valid());
     });
 }

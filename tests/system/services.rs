@@ -360,8 +360,10 @@ fn release_waits_for_guarded_blocking_work() {
 
         // The call returns at once, although the thread takes a while to notice. The release waits for the thread.
         let view_of_work = leadership.view();
+        let (started, has_started) = tokio::sync::oneshot::channel();
         let work = tokio::spawn(async move {
             let slow = |view: dynamo_elector::LeadershipView| {
+                started.send(()).unwrap();
                 while view.ensure(Duration::ZERO).is_ok() {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -370,7 +372,7 @@ fn release_waits_for_guarded_blocking_work() {
             };
             view_of_work.guard_blocking(slow).await
         });
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        has_started.await.unwrap();
         let start = instant();
         leadership.resign().await;
         assert!(start.elapsed() >= Duration::from_millis(450), "released while work still ran: {:?}", start.elapsed());

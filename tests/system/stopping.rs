@@ -9,9 +9,19 @@ use futures::StreamExt;
 /// process must not continue to lead.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_racing_an_election_ends_it() {
+    race_shutdown_and_election(100).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the gate runs it"]
+async fn shutdown_racing_an_election_ends_it_in_many_rounds() {
+    race_shutdown_and_election(2_000).await;
+}
+
+async fn race_shutdown_and_election(rounds: u32) {
     let engine = Embedded::in_memory().unwrap();
     let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
-    for round in 0..2_000 {
+    for round in 0..rounds {
         let elector = Elector::builder(&locks, format!("round-{round}"));
         let running = elector
             .handoff_notice(Duration::ZERO)
@@ -58,9 +68,19 @@ async fn shutdown_racing_an_election_ends_it() {
 /// As soon as a leadership is reported, user code can use it and end it.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_usable_as_soon_as_reported() {
+    use_leadership_at_once(50).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the gate runs it"]
+async fn leadership_is_usable_as_soon_as_reported_in_many_rounds() {
+    use_leadership_at_once(500).await;
+}
+
+async fn use_leadership_at_once(rounds: u32) {
     let engine = Embedded::in_memory().unwrap();
     let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
-    for round in 0..500 {
+    for round in 0..rounds {
         let elector = Elector::builder(&locks, format!("round-{round}")).handoff_notice(Duration::ZERO);
         let elector = elector.start().unwrap().into_elector();
         elector.wait_for_leadership().await.unwrap();

@@ -135,6 +135,7 @@ fn printed_commands_reach_the_table_that_was_checked() {
 }
 
 #[test]
+#[ignore = "long: the gate runs it"]
 fn check_that_cannot_be_made_affects_no_other() {
     for (action, code) in [
         ("DescribeTimeToLive", "ThrottlingException"),

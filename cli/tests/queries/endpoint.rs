@@ -14,6 +14,7 @@ fn run(aws: &Aws, seconds: f32, arguments: &str) -> Done {
 }
 
 #[test]
+#[ignore = "long: the gate runs it"]
 fn single_commands_wait_for_slow_credentials() {
     let aws = Aws::start();
     assert_eq!(run(&aws, 3.0, "lock k --try -- echo ran").ok().stdout, "ran\n");

@@ -80,7 +80,8 @@ async fn scans_are_paced_by_what_they_consume() {
             .await;
     }
     let viewer = Viewer::new(&aws);
-    let _ui = viewer.ui();
+    // With shorter time limits, a busy host would repeat a page of the scan.
+    let _ui = aws.table.logged(viewer.command("--timing economy ui --listen unix:ui.sock"));
     let page = viewer.page_with("", "a table scan", &[]);
     let units: f64 = viewer.network.calls_since(0).iter().map(|call| call.units).sum();
     assert!((1_000.0..1_100.0).contains(&units), "{units}");

@@ -4,11 +4,15 @@ use dynamo_elector_rig::cli::Place;
 
 #[test]
 fn lock_of_dead_holder_is_taken_over_without_time_to_wait() {
-    for wait in ["--try", "--wait 0s", "--wait 2s"] {
-        let table = Place::with_table();
-        table.lead_and_crash("k", "dead");
-        assert_eq!(table.run(&format!("lock k {wait} -- echo ran")).ok().stdout, "ran\n", "{wait}");
-    }
+    std::thread::scope(|threads| {
+        for wait in ["--try", "--wait 0s", "--wait 2s"] {
+            threads.spawn(move || {
+                let table = Place::with_table();
+                table.lead_and_crash("k", "dead");
+                assert_eq!(table.run(&format!("lock k {wait} -- echo ran")).ok().stdout, "ran\n", "{wait}");
+            });
+        }
+    });
 }
 
 #[test]

@@ -70,6 +70,7 @@ fn client_that_asks_again_gets_a_dead_holders_lock_with_a_long_lease() {
 
 /// As `tests/behaviour/lock/ways_to_acquire.rs` does for the library. The round trip and the faults are drawn there.
 #[test]
+#[ignore = "long: the gate runs it"]
 fn free_lock_is_granted_and_busy_is_said_only_of_a_held_one() {
     let place = Place::new();
     let (one, two) = (sidecar(&place, "one"), sidecar(&place, "two"));

@@ -95,6 +95,7 @@ fn paused_election_is_given_to_no_client() {
 }
 
 #[test]
+#[ignore = "long: the gate runs it"]
 fn unused_elections_make_room_for_new_ones() {
     let place = Place::new();
     let one = place.with_timing("economy").serve("one", &["--for-clients", "*"]);

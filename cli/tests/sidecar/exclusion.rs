@@ -56,12 +56,7 @@ fn at_most_one_process_says_that_it_leads() {
         thread::sleep(TERM);
         // A process that stands still must not go on as the leader.
         let stopped = leader();
-        // Stopped in a write, it would keep the file locked for the other one.
-        let turn = std::fs::File::open(place.path().join("locks.db-wal")).unwrap();
-        turn.lock().unwrap();
-        replicas[stopped].signal(Signal::STOP);
-        thread::sleep(Duration::from_millis(100));
-        turn.unlock().unwrap();
+        place.suspend(&replicas[stopped]);
         replicas[1 - stopped].wait_for_status("/leader", 200);
         replicas[stopped].signal(Signal::CONT);
 

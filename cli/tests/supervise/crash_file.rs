@@ -52,6 +52,7 @@ fn crash(mut program: Running) {
 }
 
 #[test]
+#[ignore = "long: the gate runs it"]
 fn restarted_process_does_not_wait_for_the_lease_of_its_predecessor() {
     for verb in ["run e", "run e --shards 1", "cron --name e crontab --on-elected sh<note"] {
         let host = Host::new();

@@ -2,14 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use dynamo_elector::schedule::ScheduleAdmin;
+use dynamo_elector::{Embedded, LockClient, Timing};
 use dynamo_elector_rig::cli::{Place, Running, children, descendants, outlive, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 const JOBS: usize = 8;
 
-fn for_each_job(place: &Place, verb: &str) {
-    std::thread::scope(|threads| {
-        (0..JOBS).for_each(|job| _ = threads.spawn(move || place.run(&format!("jobs e {verb} j{job}")).ok()));
+/// Takes one job after the other, because concurrent operators would compete for the schedule's record.
+fn for_each_job(place: &Place, action: impl AsyncFn(&ScheduleAdmin, &str)) {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let engine = Embedded::open(place.file()).unwrap();
+        let locks = LockClient::embedded(&engine, "locks").timing(Timing::economy()).build().await.unwrap();
+        let admin = ScheduleAdmin::new(&locks, "e").unwrap();
+        for job in 0..JOBS {
+            action(&admin, &format!("j{job}")).await;
+        }
     });
 }
 
@@ -24,7 +32,8 @@ fn parked() -> (Place, Running, Vec<Pid>) {
     write("@manually");
     let cron = place.cron(&[]);
     wait_until("the jobs", || place.run("jobs e list").stdout.contains(&format!("j{}", JOBS - 1)));
-    for_each_job(&place, "pause --reason test");
+    for_each_job(&place, async |admin, job| admin.pause(job, "operator", "test").await.unwrap());
+    for_each_job(&place, async |admin, job| admin.wait_until_paused(job).await.unwrap());
     write("@every 1s");
     cron.signal(Signal::HUP);
     let is_parked = |pid: &Pid| {
@@ -40,7 +49,7 @@ fn parked() -> (Place, Running, Vec<Pid>) {
 
 /// Returns the process id of each job's first run.
 fn resume(place: &Place) -> BTreeSet<i32> {
-    for_each_job(place, "resume");
+    for_each_job(place, async |admin, job| assert!(admin.resume(job).await.unwrap()));
     let first_run = |job| {
         let line = place.wait_for_line("log", &format!(" j{job}@"));
         assert!(line.ends_with(&format!("Z 1 1 a{job}")), "{line}");

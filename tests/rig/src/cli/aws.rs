@@ -64,6 +64,9 @@ impl Aws {
         let shared = Arc::clone(&service);
         let server = Server::with_handler(move |request| Arc::clone(&shared).respond(request));
         table.write("ca.pem", certificate());
+        // This one authority replaces those of the host, which differ and are slow to load.
+        let unrelated = rcgen::generate_simple_self_signed(["unrelated.test".to_owned()]).unwrap();
+        table.write("system.pem", &unrelated.cert.pem());
         Self { port: server.address.port(), server, service, denied: Arc::default(), table }
     }
 
@@ -128,6 +131,7 @@ impl Aws {
     pub fn command(&self, line: &str) -> Command {
         let (mut command, url) = (program(), format!("http://127.0.0.1:{}", self.port));
         command.current_dir(self.home()).env("HOME", self.home()).env("NO_PROXY", "127.0.0.1,localhost");
+        command.env("SSL_CERT_FILE", self.home().join("system.pem")).env_remove("SSL_CERT_DIR");
         command
             .envs(["", "_STS", "_SSO", "_SSO_OIDC", "_SIGNIN"].map(|name| (format!("AWS_ENDPOINT_URL{name}"), &url)));
         command.envs([("AWS_REGION", "eu-west-1"), ("AWS_ACCESS_KEY_ID", "EXPORTED"), ("AWS_SECRET_ACCESS_KEY", "s")]);

@@ -21,6 +21,9 @@ static MACHINE: RwLock<()> = RwLock::new(());
 /// With this timing, another process leads at most 3 s after the last heartbeat, and everything is dead after 2.7 s.
 pub const TIMING: &str = "aggressive";
 
+/// These verbs hold no lease, so [`TIMING`] would only let their requests time out on a busy host.
+const QUERIES: [&str; 6] = ["history", "jobs", "list", "shards", "status", "unlock"];
+
 /// The arguments of a command: a list of words, or a line whose words have no blanks.
 pub trait Arguments {
     fn words(&self) -> Vec<&str>;
@@ -122,8 +125,16 @@ impl Place {
     /// The program with these arguments, in this folder.
     pub fn command(&self, arguments: &(impl Arguments + ?Sized)) -> Command {
         let mut command = program_at(&self.program);
-        command.args(["--embedded", "locks.db"]).args(self.timing.iter().flat_map(|timing| ["--timing", timing]));
-        command.args(arguments.words()).current_dir(self.path());
+        command.args(["--embedded", "locks.db"]);
+
+        let words = arguments.words();
+        let is_query = words.first().is_some_and(|verb| QUERIES.contains(verb));
+        match self.timing {
+            Some(TIMING) if is_query => {}
+            Some(timing) => _ = command.args(["--timing", timing]),
+            None => {}
+        }
+        command.args(words).current_dir(self.path());
         command
     }
 
