@@ -61,7 +61,7 @@ pub(crate) enum Command {
     List(list::ListOptions),
     /// Prints each change of leader until Ctrl-C.
     Watch(watch::WatchOptions),
-    /// Exits with status 0 if the process named by `--owner` is the leader, and 1 if not. Prints nothing.
+    /// Exits with status 0 if the process named by `--owner` is the leader, and 1 if not.
     IsLeader(status::RecordOptions),
     /// Serves a web UI for all elections in the table, without taking part in them.
     Ui(ui::UiOptions),

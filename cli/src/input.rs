@@ -6,7 +6,7 @@ use axum::http::Uri;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command};
 
-use crate::output::warn;
+use crate::output::{span, warn};
 
 /// Sums of a few such durations still fit into 64 bits of nanoseconds.
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
@@ -50,6 +50,25 @@ impl Name {
 
 /// Such as `30s`, `1h 30m` or `0.5`: a number alone counts seconds, as for `sleep` and `flock`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let duration = duration_of_program(text)?;
+    if let Ok(number) = text.trim().parse()
+        && looks_like_milliseconds(number)
+    {
+        warn(format_args!(
+            "{number} means {number} seconds, which is {}; write {number}ms or {number}s",
+            span(duration)
+        ));
+    }
+    Ok(duration)
+}
+
+/// Long times in seconds are whole minutes, such as 3600. Times in milliseconds are round, such as 1500 or 30000.
+fn looks_like_milliseconds(number: u64) -> bool {
+    number >= 500 && (number.is_multiple_of(500) || !number.is_multiple_of(60))
+}
+
+/// The same without a warning about the unit, for programs that send a duration with each request.
+pub(crate) fn duration_of_program(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let exact = humantime::parse_duration(text);
     if exact.is_ok() && text.contains('M') {

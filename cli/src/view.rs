@@ -10,7 +10,8 @@
 //! | How was it before? | [`terms`], [`memory`], [`read_term`], [`recorded`] |
 //! | Who owns which shard? | [`groups`] |
 //! | What do scheduled jobs do? | [`schedules`], [`job`] |
-//! | What have operators asked for? | [`requests`] |
+//! | Is this name a group or a semaphore? | [`other_kinds`] |
+//! | What becomes of an operator's request? | [`requests`] |
 
 pub(crate) mod changes;
 pub(crate) mod failure;
@@ -20,12 +21,13 @@ mod headline;
 pub(crate) mod job;
 mod lease;
 mod memory;
+pub(crate) mod other_kinds;
 pub(crate) mod problem;
 mod read_schedule;
 mod read_term;
 pub(crate) mod record;
 mod recorded;
-mod requests;
+pub(crate) mod requests;
 pub(crate) mod scan;
 pub(crate) mod schedules;
 mod snapshot;
@@ -36,25 +38,23 @@ pub(crate) mod terms;
 mod tests;
 mod title;
 pub(crate) mod verdict;
-pub(crate) mod verify;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Elector, Error, ErrorKind, Key, LockClient, Transition};
+use dynamo_elector::{Elector, Error, Key, LockClient, Transition};
+use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
-use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
-use uuid::Uuid;
+use tokio::time::{MissedTickBehavior, interval};
 
 use followed::{Followed, Source};
 pub(crate) use headline::headline;
 pub(crate) use lease::{Lease, Renewal};
 use recorded::{MAX_WAIT, TERMS_AGE};
-use requests::Requests;
-pub(crate) use requests::{Change, Order, Outcome, Request, Unacceptable, default_name};
+pub(crate) use requests::{Change, Order, Request, Unacceptable, default_name};
+use requests::{Requests, Subject};
 pub(crate) use snapshot::{Snapshot, State};
 pub(crate) use table::{TableOptions, TableView};
 pub(crate) use terms::{End, Term};
@@ -74,8 +74,8 @@ pub(crate) struct View {
     elections: Mutex<BTreeMap<String, Arc<Followed>>>,
     pub(crate) groups: groups::Groups,
     pub(crate) schedules: schedules::Schedules,
-    locks: LockClient,
-    requests: Requests,
+    pub(crate) locks: LockClient,
+    pub(crate) requests: Requests,
     /// Why the table could not be listed.
     error: Mutex<Option<String>>,
     /// How many read units the last scan of the table has consumed, and the time until the next one.
@@ -86,8 +86,9 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) fn new(title: String, locks: &LockClient) -> Arc<Self> {
-        let (elections, requests, error) = (Mutex::default(), Requests::default(), Mutex::default());
+        let (elections, error) = (Mutex::default(), Mutex::default());
         let (locks, changed) = (locks.clone(), watch::Sender::new(0));
+        let requests = Requests::new(changed.clone());
         let groups = groups::Groups::new(changed.clone());
         let schedules = schedules::Schedules::new(changed.clone());
         Arc::new(Self { title, elections, groups, schedules, locks, requests, error, scans: Mutex::default(), changed })
@@ -238,50 +239,19 @@ impl View {
         Ok(self.locks.get(self.key(name)).await?.map(|record| !record.is_released()))
     }
 
-    /// Whether this is a slot, a checkpoint or the map of a group of shards.
-    pub(crate) async fn is_of_group(&self, name: &str) -> Result<bool, Error> {
-        let Some(group) = groups::records::possible_group(name) else { return Ok(false) };
-        groups::records::is_group(&self.locks, group).await
-    }
-
     fn key(&self, name: &str) -> Key {
         self.lock().get(name).and_then(|election| election.key.clone()).unwrap_or_else(|| Key::new(name))
     }
 
     /// Instructs an election of the table, also one that is not followed here. Returns before that is over.
-    pub(crate) fn instruct(self: &Arc<Self>, name: &str, order: Order) -> Result<Request, Unacceptable> {
-        let key = self.key(name);
-        let mut work = order.clone().carry_out(self.locks.clone(), key).boxed();
-        // It checks the texts before it sends anything.
-        if let Some(result) = (&mut work).now_or_never() {
-            if let Err(error) = &result
-                && error.kind() == ErrorKind::InvalidInput
-            {
-                return Err(Unacceptable::Invalid(error.into()));
-            }
-            work = std::future::ready(result).boxed();
-        }
-        let (id, began) = (Uuid::new_v4(), Instant::now());
-        let outcome = Outcome::InProgress;
-        let request = Request { id, name: name.to_owned(), order, began, ended: None, outcome };
-        self.requests.add(request.clone())?;
-        self.notify();
-        let view = Arc::clone(self);
-        tokio::spawn(async move {
-            view.requests.end(id, work.await.unwrap_or_else(Outcome::from));
-            view.notify();
-        });
-        Ok(request)
-    }
-
-    pub(crate) fn request(&self, id: Uuid) -> Option<Request> {
-        self.requests.lock().iter().find(|request| request.id == id).cloned()
+    pub(crate) fn instruct(&self, name: &str, order: Order) -> Result<Request, Unacceptable> {
+        let subject = Subject::Election(order.clone());
+        self.requests.follow(name, subject, |wait| order.carry_out(self.locks.clone(), self.key(name), wait))
     }
 
     /// The requests for an election that people should know of, latest first.
     pub(crate) fn recent_requests(&self, name: &str) -> Vec<Request> {
-        let known = self.requests.lock();
-        known.iter().rev().filter(|request| request.name == name && request.is_recent()).cloned().collect()
+        self.requests.recent(name, |subject| matches!(subject, Subject::Election(_)))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Followed>>> {

@@ -255,8 +255,7 @@ impl Operator {
             ))),
             Some(token) => Ok((record, token)),
             None => Err(refused(format!(
-                "{} holds {key} as a plain lock, with an older version or with a third-party client, and ignores \
-                 requests: stop that process, and another one takes over after its lease",
+                "{} holds {key} as a plain lock, and ignores requests: let its work finish, or stop that process",
                 record.owner()
             ))),
         }

@@ -7,11 +7,12 @@ use std::time::Duration;
 use dynamo_elector::{LockRecord, PastTerm, ReleaseOutcome};
 use serde_json::{Value, json};
 
-use super::status::{RecordOptions, STILL_UNKNOWN, find, hint_at_group};
+use super::status::{RecordOptions, STILL_UNKNOWN, find};
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::output::{Output, ago, millis};
 use crate::view::Term;
+use crate::view::other_kinds::hint_at_other_kind;
 use crate::view::record::Record;
 use crate::view::terms::{Present, close};
 use crate::view::verdict::{Look, Verdict, Watch};
@@ -28,7 +29,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOp
         let terms: Value = terms.iter().map(document).collect();
         output.document(&json!({ "name": name, "is_lock": is_lock, "terms": terms }))?;
     } else if terms.is_empty() {
-        output.note(&hint_at_group(&locks, name).await.unwrap_or_else(|| format!("no process has led {name}")));
+        output.note(&hint_at_other_kind(&locks, name).await.unwrap_or_else(|| format!("no process has led {name}")));
     } else if is_lock {
         let rows = terms.iter().map(|term| row(term, true));
         let rows = rows.map(|[token, by, at, time, end, _]| [token, by, at, time, end]);

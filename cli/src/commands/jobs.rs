@@ -1,32 +1,34 @@
 //! `jobs`: what operators do with the scheduled jobs of an election.
 
+mod range;
 mod status;
 
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use dynamo_elector::ErrorKind;
 use dynamo_elector::schedule::{Cancellation, RunState, RunStatus, ScheduleAdmin};
-use jiff::Timestamp;
 use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{Output, span};
+use crate::output::Output;
+use crate::view::requests::job::{Action, JobRequest, Stored};
+use crate::view::requests::{Outcome, Status, Wait};
+use range::Bound;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobsOptions {
     #[command(flatten)]
     name: Name,
     #[command(subcommand)]
-    command: JobsCommand,
+    command: Option<JobsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
 enum JobsCommand {
-    /// Shows all jobs. Exits with status 1 if a job is failing, behind, overdue, stalled, damaged or silenced.
+    /// Shows all jobs, and is the default. Exits with status 1 if a job is failing, behind, overdue, stalled, damaged or silenced.
     List,
     /// Starts no further runs of a job until it is resumed. Runs in progress continue. Returns when the pause is in effect.
     Pause {
@@ -39,7 +41,7 @@ enum JobsCommand {
         #[arg(long, env = "USER", default_value = "unknown")]
         by: String,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitLimit,
     },
     /// Ends a pause.
     Resume {
@@ -62,18 +64,19 @@ enum JobsCommand {
         /// The name of the job.
         job: String,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitLimit,
     },
     /// Runs all occurrences of a range again, both ends included.
     Backfill {
         /// The name of the job.
         job: String,
-        /// The first time, such as 2026-12-01T00:00:00Z or 2026-12-01T00:00:00+01:00.
-        #[arg(value_parser = time)]
-        from: SystemTime,
-        /// The last time, in the same form.
-        #[arg(value_parser = time)]
-        until: SystemTime,
+        /// The first day or time, such as 2026-12-01 or 2026-12-01T00:00:00Z. Without an offset, it is in the job's time
+        /// zone.
+        #[arg(value_parser = range::bound)]
+        from: Bound,
+        /// The last day or time, in the same form. A day is included as a whole.
+        #[arg(value_parser = range::bound)]
+        until: Bound,
     },
     /// Cancels all backfills of a job. Runs that have started continue.
     CancelBackfill {
@@ -83,35 +86,24 @@ enum JobsCommand {
 }
 
 #[derive(Debug, Args)]
-struct Wait {
+struct WaitLimit {
     /// How long the leader may take to confirm. Then the exit status is 2, and the request stays in force.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
     timeout: Duration,
 }
 
-impl Wait {
-    fn unconfirmed(&self, what: &str, effect: &str) -> String {
-        format!("{what} is stored, but no leader has confirmed it within {}: {effect}", span(self.timeout))
-    }
-}
-
-fn time(text: &str) -> Result<SystemTime, String> {
-    let time: Timestamp = text.trim().parse().map_err(|_| "use a form such as 2026-12-01T00:00:00Z".to_owned())?;
-    SystemTime::try_from(time).map_err(|error| error.to_string())
-}
-
-/// What was asked of the leader.
 #[derive(Serialize)]
-struct Request<'a> {
+struct Document<'a> {
     name: &'a str,
     job: &'a str,
+    message: &'a str,
     #[serde(flatten)]
-    result: Outcome<'a>,
+    details: Details<'a>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Outcome<'a> {
+enum Details<'a> {
     Pause { is_paused: bool, is_confirmed: bool },
     Resume { is_paused: bool },
     Run { run_id: String },
@@ -120,55 +112,89 @@ enum Outcome<'a> {
     Cancel { cancelled: Vec<String>, withdrawn: Vec<String>, is_confirmed: bool },
 }
 
+impl Document<'_> {
+    fn print(&self, output: Output) -> anyhow::Result<()> {
+        if output.json { output.document(self) } else { output.line(&format!("{}: {}", self.job, self.message)) }
+    }
+}
+
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptions) -> anyhow::Result<u8> {
-    let (name, locks) = (options.name.as_str(), connect(store).await?);
+    let name = options.name.as_str();
+    let locks = connect(store).await?;
     let admin = ScheduleAdmin::new(&locks, name)?;
-    let ended;
-    let (job, result, text, code) = match &options.command {
+
+    let command = options.command.unwrap_or(JobsCommand::List);
+    let (job, (outcome, details)) = match &command {
         JobsCommand::List => return status::list(output, &locks, &admin, name).await,
-        JobsCommand::CancelBackfill { job } => {
-            admin.cancel_backfill(job).await?;
-            (job, Outcome::Runs { runs: 0 }, "backfills cancelled".to_owned(), 0)
-        }
-        JobsCommand::Pause { job, reason, by, wait } => {
-            admin.pause(job, by, reason).await?;
-            let is_confirmed = timeout(wait.timeout, admin.wait_until_paused(job)).await.ok().transpose()?.is_some();
-            let (text, code) = match is_confirmed {
-                true => ("paused".to_owned(), 0),
-                false => (wait.unconfirmed("the pause", "runs may still start"), exit::UNKNOWN),
-            };
-            (job, Outcome::Pause { is_paused: true, is_confirmed }, text, code)
-        }
-        JobsCommand::Resume { job } => {
-            let text = if admin.resume(job).await? { "resumed" } else { "was not paused" };
-            (job, Outcome::Resume { is_paused: false }, text.to_owned(), 0)
+        JobsCommand::Trigger { job, wait: true, timeout } => {
+            return trigger_and_wait(output, &admin, name, job, *timeout).await;
         }
         JobsCommand::Trigger { job, wait: false, .. } => {
-            let run_id = admin.trigger(job).await?;
-            let text = format!("the leader will run {run_id}");
-            (job, Outcome::Run { run_id }, text, 0)
+            let request = Action::Trigger.store(&admin, job, "", "").await?;
+            (job, follow(request, Duration::ZERO).await?)
         }
-        JobsCommand::Trigger { job, wait: true, timeout: limit } => {
-            let run_id = admin.trigger(job).await?;
-            output.note(&format!("waiting for {run_id}"));
-            ended = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await.ok().transpose()?;
-            let (text, code) = result_of(&run_id, ended.as_ref());
-            (job, Outcome::Ended { run_id, result: ended.as_ref().map(status::Run::new) }, text, code)
+        JobsCommand::Pause { job, reason, by, wait } => {
+            let request = Action::Pause.store(&admin, job, by, reason).await?;
+            (job, follow(request, wait.timeout).await?)
+        }
+        JobsCommand::Resume { job } => {
+            let request = Action::Resume.store(&admin, job, "", "").await?;
+            (job, follow(request, Duration::ZERO).await?)
         }
         JobsCommand::Cancel { job, wait } => {
-            let (result, text, code) = cancel(&admin, job, wait).await?;
-            (job, result, text, code)
+            let request = Action::Cancel.store(&admin, job, "", "").await?;
+            (job, follow(request, wait.timeout).await?)
         }
         JobsCommand::Backfill { job, from, until } => {
-            let runs = admin.backfill(job, *from, *until).await?;
-            (job, Outcome::Runs { runs }, format!("the leader will run {runs} occurrences"), 0)
+            let zone = range::zone_of(&admin, job, [*from, *until]).await?;
+            let from = SystemTime::try_from(from.earliest(&zone)?)?;
+            let until = SystemTime::try_from(until.latest(&zone)?)?;
+            let runs = admin.backfill(job, from, until).await?;
+            let message = format!("the leader will run {runs} occurrences");
+            (job, (Outcome::new(Status::Accepted, message), Details::Runs { runs }))
+        }
+        JobsCommand::CancelBackfill { job } => {
+            admin.cancel_backfill(job).await?;
+            let message = "backfills cancelled; runs may start until the leader has seen that, and are not stopped";
+            (job, (Outcome::new(Status::Accepted, message), Details::Runs { runs: 0 }))
         }
     };
-    if output.json {
-        output.document(&Request { name, job, result })?;
-    } else {
-        output.line(&format!("{job}: {text}"))?;
-    }
+
+    Document { name, job, message: &outcome.message, details }.print(output)?;
+    Ok(outcome.exit_code())
+}
+
+async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(Outcome, Details<'static>)> {
+    let stored = request.stored.clone();
+    let outcome = request.outcome(Wait::silent(limit)).await?;
+
+    let is_confirmed = outcome.status != Status::InProgress;
+    let details = match stored {
+        Stored::Trigger { run_id } => Details::Run { run_id },
+        Stored::Pause => Details::Pause { is_paused: true, is_confirmed },
+        Stored::Resume { .. } => Details::Resume { is_paused: false },
+        Stored::Cancel(Cancellation { runs, withdrawn, .. }) => {
+            Details::Cancel { cancelled: runs, withdrawn, is_confirmed }
+        }
+    };
+    Ok((outcome, details))
+}
+
+/// Reports the result of the run, and not that of the request.
+async fn trigger_and_wait(
+    output: Output,
+    admin: &ScheduleAdmin,
+    name: &str,
+    job: &str,
+    limit: Option<Duration>,
+) -> anyhow::Result<u8> {
+    let run_id = admin.trigger(job).await?;
+    output.note(&format!("waiting for {run_id}"));
+    let ended = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await.ok().transpose()?;
+
+    let (message, code) = result_of(&run_id, ended.as_ref());
+    let details = Details::Ended { run_id, result: ended.as_ref().map(status::Run::new) };
+    Document { name, job, message: &message, details }.print(output)?;
     Ok(code)
 }
 
@@ -179,28 +205,4 @@ fn result_of(run_id: &str, run: Option<&RunStatus>) -> (String, u8) {
     };
     let reason = run.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     (format!("{run_id} {}{reason}", run.state), if run.state == RunState::Succeeded { 0 } else { exit::FINDINGS })
-}
-
-async fn cancel(admin: &ScheduleAdmin, job: &str, wait: &Wait) -> anyhow::Result<(Outcome<'static>, String, u8)> {
-    let Cancellation { runs, withdrawn, .. } = admin.cancel(job).await?;
-    let ends = async {
-        let mut texts = Vec::new();
-        for run_id in &runs {
-            texts.push(match admin.wait_for_run(run_id).await {
-                Ok(run) => format!("{run_id} {}", run.state),
-                // More than five have ended.
-                Err(error) if error.kind() == ErrorKind::InvalidInput => format!("{run_id} ended"),
-                Err(error) => return Err(error),
-            });
-        }
-        texts.extend(withdrawn.iter().map(|run_id| format!("{run_id} withdrawn")));
-        Ok(texts)
-    };
-    let ends = timeout(wait.timeout, ends).await.ok().transpose()?;
-    let (text, code) = match &ends {
-        Some(texts) if texts.is_empty() => ("no run or trigger to cancel".to_owned(), exit::UNCHANGED),
-        Some(texts) => (texts.join(", "), 0),
-        None => (wait.unconfirmed("the cancellation", "the run may still go on"), exit::UNKNOWN),
-    };
-    Ok((Outcome::Cancel { cancelled: runs, withdrawn, is_confirmed: ends.is_some() }, text, code))
 }

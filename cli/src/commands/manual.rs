@@ -54,7 +54,7 @@ fn page(command: &Command, path: &str) -> anyhow::Result<String> {
     Man::new(command.clone()).render(&mut page)?;
     let mut page = String::from_utf8(page)?;
     page += &section("ENVIRONMENT", "Commands and hooks get these variables.", &variables(verb_of(path)));
-    page += &section("EXIT STATUS", "dynamo-elector exits with one of these statuses.", &exit_codes(verb_of(path)));
+    page += &section("EXIT STATUS", "dynamo-elector exits with one of these statuses.", &exit_codes(path));
     page.extend(example(path).map(|line| format!(".SH EXAMPLE\n{}\n", roff(&line))));
     Ok(page)
 }

@@ -6,12 +6,14 @@ mod instruct;
 mod unlock;
 
 use clap::Subcommand;
+use dynamo_elector::LockClient;
 
 use crate::connect::{StoreOptions, connect};
 use crate::output::{InvalidInput, Output, quoted};
-use crate::view::groups::records::{is_group, is_held_slot, possible_group};
+use crate::view::Change;
+use crate::view::other_kinds::group_of_record;
 use change::{ChangeOptions, Operator, RepairOptions};
-use instruct::{InstructOptions, Instructor, PauseOptions, StepDownOptions, TransferOptions};
+use instruct::{InstructOptions, PauseOptions, StepDownOptions, TransferOptions};
 use unlock::UnlockOptions;
 
 #[derive(Debug, Subcommand)]
@@ -25,7 +27,7 @@ pub(crate) enum Operation {
     Resign(StepDownOptions),
     /// Moves leadership to a specific candidate. If that candidate is not ready, the leader stays.
     Transfer(TransferOptions),
-    /// Pauses an election: its leader hands off, and nobody leads until it is resumed.
+    /// Pauses an election, and waits until the leader's work has stopped. Nobody leads until it is resumed.
     Pause(PauseOptions),
     /// Resumes a paused election.
     Resume(InstructOptions),
@@ -39,8 +41,7 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// A paused slot can't be evicted, an unlocked one makes two owners, and an emptied map loses its fencing tokens.
-    async fn refuse_groups(&self, store: &StoreOptions) -> anyhow::Result<()> {
+    async fn refuse_groups(&self, locks: &LockClient) -> anyhow::Result<()> {
         let name = match self {
             Self::HandOff(options) | Self::Resign(options) => options.instruct.name.as_str(),
             Self::Transfer(options) => options.step_down.instruct.name.as_str(),
@@ -50,10 +51,7 @@ impl Operation {
             // They only undo harm.
             Self::Resume(_) | Self::Repair(_) => return Ok(()),
         };
-        let Some(group) = possible_group(name) else { return Ok(()) };
-        let locks = connect(store).await?;
-        // This role may be denied the map, and a map may be lost while its members run.
-        if is_group(&locks, group).await? || locks.get(name).await?.as_ref().is_some_and(is_held_slot) {
+        if let Some(group) = group_of_record(locks, name).await? {
             let advice = format!("use `shards {0} drain` or `shards {0} pause`", quoted(group));
             return Err(InvalidInput(format!("{name} belongs to a group of shards: {advice}")).into());
         }
@@ -62,17 +60,18 @@ impl Operation {
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, operation: Operation) -> anyhow::Result<u8> {
-    operation.refuse_groups(store).await?;
-    let instructor = Instructor { store, output };
-    let operator = async || Ok::<_, anyhow::Error>(Operator { locks: connect(store).await?, store, output });
+    let locks = connect(store).await?;
+    operation.refuse_groups(&locks).await?;
+
+    let operator = Operator { locks, store, output };
     match operation {
-        Operation::HandOff(options) => instructor.hand_off(options).await,
-        Operation::Resign(options) => instructor.resign(options).await,
-        Operation::Transfer(options) => instructor.transfer(options).await,
-        Operation::Pause(options) => instructor.pause(options).await,
-        Operation::Resume(options) => instructor.resume(options).await,
-        Operation::Unlock(options) => operator().await?.unlock(&options).await,
-        Operation::Repair(options) => operator().await?.repair(&options).await,
-        Operation::Retire(options) => operator().await?.retire(&options).await,
+        Operation::HandOff(options) => operator.step_down(options, Change::HandOff).await,
+        Operation::Resign(options) => operator.step_down(options, Change::Resign).await,
+        Operation::Transfer(options) => operator.transfer(options).await,
+        Operation::Pause(options) => operator.pause(options).await,
+        Operation::Resume(options) => operator.resume(options).await,
+        Operation::Unlock(options) => operator.unlock(&options).await,
+        Operation::Repair(options) => operator.repair(&options).await,
+        Operation::Retire(options) => operator.retire(&options).await,
     }
 }

@@ -1,6 +1,7 @@
 //! `shards`: what operators do with a group of shards.
 
 use std::io::Write;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dynamo_elector::ErrorKind;
@@ -15,6 +16,8 @@ use crate::input::Name;
 use crate::output::{Colour, InvalidInput, Output, ago, millis};
 use crate::view::groups::{Group, Member, unless_all_dead, verified};
 use crate::view::job::since;
+use crate::view::requests::Wait;
+use crate::view::requests::shards::GroupChange;
 use crate::view::verdict::Watch;
 
 #[derive(Debug, Args)]
@@ -61,10 +64,10 @@ enum ShardsCommand {
 enum Change {
     /// Adds shards to a group of named shards.
     Add(Chosen),
-    /// Stops and removes named shards, and keeps their checkpoints.
-    Remove(Chosen),
-    /// Stops shards until they are resumed.
-    Pause(Chosen),
+    /// Stops and removes named shards, and keeps their checkpoints. Waits until their work has stopped.
+    Remove(Stopping),
+    /// Stops shards until they are resumed. Waits until their work has stopped.
+    Pause(Stopping),
     /// Resumes paused shards.
     Resume(Chosen),
     /// Sets the checkpoint of a shard that is paused, or not in the group.
@@ -85,10 +88,13 @@ enum Change {
         /// The new number of shards. Members that were started with a different number exit with an error.
         count: u32,
     },
-    /// Moves all shards away from a member, until that member is restarted or undrained.
+    /// Moves all shards away from a member, until that member is restarted or undrained. Waits until its work has
+    /// stopped.
     Drain {
         /// The member's `--id`, host name, owner name or slot.
         member: String,
+        #[command(flatten)]
+        limit: WaitLimit,
     },
     /// Lets a drained member have shards again.
     Undrain {
@@ -109,6 +115,22 @@ struct Chosen {
     /// The shards' names or numbers, as separate arguments.
     #[arg(required = true, value_name = "SHARD")]
     shards: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct Stopping {
+    #[command(flatten)]
+    chosen: Chosen,
+    #[command(flatten)]
+    limit: WaitLimit,
+}
+
+#[derive(Debug, Args)]
+struct WaitLimit {
+    /// How long to wait for the work to stop. Then the exit status is 2, and the change stays in force. By default there is
+    /// no limit.
+    #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
+    wait: Option<Duration>,
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOptions) -> anyhow::Result<u8> {
@@ -139,7 +161,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOpt
 }
 
 async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: Change) -> anyhow::Result<u8> {
-    if let Change::Add(chosen) | Change::Remove(chosen) = &change
+    if let Change::Add(chosen) | Change::Remove(Stopping { chosen, .. }) = &change
         && let Some(shard) = chosen.shards.iter().find(|shard| shard.contains(','))
     {
         output.note(&format!("warning: {shard:?} is one shard; separate several by spaces"));
@@ -152,35 +174,33 @@ async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: Change) -
             "warning: the table has no group {name}; unless its members have yet to start, check the name"
         ));
     }
-    let (done, text) = match change {
-        Change::Add(chosen) => (admin.add(chosen.shards).await, "added"),
-        Change::Remove(chosen) => (admin.remove(chosen.shards).await, "removed as soon as the work has stopped"),
-        Change::Pause(chosen) => (admin.pause(chosen.shards).await, "paused as soon as the work has stopped"),
-        Change::Resume(chosen) => (admin.resume(chosen.shards).await, "resumed"),
-        Change::SetCheckpoint { shard, value } => (admin.set_checkpoint(&shard, value).await, "the checkpoint is set"),
-        Change::DeleteCheckpoint { shard } => (admin.delete_checkpoint(&shard).await, "the checkpoint is deleted"),
-        Change::Count { count } => (admin.set_count(count).await, "start members with the new count"),
-        Change::Drain { member } => (admin.drain(&member).await, "the member gives its shards away"),
-        Change::Undrain { member } => (admin.undrain(&member).await, "the member takes shards again"),
-        Change::Repair { yes } => {
-            if !yes
-                && !is_confirmed(
-                    output,
-                    "Fencing tokens jump, and a damaged map loses its added names and pauses. Repair it?",
-                )?
-            {
-                return Ok(exit::UNCHANGED);
-            }
-            (admin.repair().await.map(drop), "repaired")
-        }
-    };
-    done?;
-    if output.json {
-        output.document(&json!({ "name": name, "message": text }))?;
-    } else {
-        output.line(&format!("{name}: {text}"))?;
+
+    let question = "Fencing tokens jump, and a damaged map loses its added names and pauses. Repair it?";
+    if matches!(change, Change::Repair { yes: false }) && !is_confirmed(output, question)? {
+        return Ok(exit::UNCHANGED);
     }
-    Ok(0)
+
+    let (change, limit) = match change {
+        Change::Add(chosen) => (GroupChange::Add(chosen.shards), None),
+        Change::Remove(Stopping { chosen, limit }) => (GroupChange::Remove(chosen.shards), limit.wait),
+        Change::Pause(Stopping { chosen, limit }) => (GroupChange::Pause(chosen.shards), limit.wait),
+        Change::Resume(chosen) => (GroupChange::Resume(chosen.shards), None),
+        Change::SetCheckpoint { shard, value } => (GroupChange::SetCheckpoint { shard, value }, None),
+        Change::DeleteCheckpoint { shard } => (GroupChange::DeleteCheckpoint { shard }, None),
+        Change::Count { count } => (GroupChange::SetCount(count), None),
+        Change::Drain { member, limit } => (GroupChange::Drain { member }, limit.wait),
+        Change::Undrain { member } => (GroupChange::Undrain { member }, None),
+        Change::Repair { .. } => (GroupChange::Repair, None),
+    };
+    let request = change.store(admin, name).await?;
+    let outcome = request.outcome(Wait::printing(output, limit)).await?;
+
+    if output.json {
+        output.document(&json!({ "name": name, "outcome": outcome.status, "message": outcome.message }))?;
+    } else {
+        output.line(&format!("{name}: {}", outcome.message))?;
+    }
+    Ok(outcome.exit_code())
 }
 
 fn show(output: Output, group: &Group, print: fn(Output, &Group) -> anyhow::Result<()>) -> anyhow::Result<u8> {
@@ -237,7 +257,7 @@ async fn with_ages(admin: &ShardAdmin, mut group: Group) -> anyhow::Result<Group
 fn print_saves(output: Output, group: &Group) -> anyhow::Result<()> {
     let rows = group.shards.iter().map(|shard| {
         let member = group.member(shard.slot).map(Member::title).unwrap_or_default();
-        let saved = shard.saved_ms_ago.map(|age| ago(std::time::Duration::from_millis(age))).unwrap_or_default();
+        let saved = shard.saved_ms_ago.map(|age| ago(Duration::from_millis(age))).unwrap_or_default();
         [shard.name.clone(), shard.state.to_owned(), member, saved]
     });
     output.table(["SHARD", "STATE", "MEMBER", "SAVED"], rows.collect())

@@ -3,15 +3,15 @@
 use std::io::{IsTerminal, Write};
 
 use clap::Args;
-use dynamo_elector::{Error, Key, LockClient};
+use dynamo_elector::{Error, Key, LockClient, LockRecord};
 
 use crate::connect::{self, StoreOptions};
 use crate::exit;
 use crate::input::Name;
 use crate::output::{InvalidInput, Output, quoted};
 use crate::view::failure;
-use crate::view::groups::records::is_group;
-use crate::view::record::{Record, State};
+use crate::view::other_kinds::hint_at_other_kind;
+use crate::view::record::{Record, State, title_of};
 use crate::view::verdict::{Look, Verdict, Watch};
 
 #[derive(Debug, Args)]
@@ -79,19 +79,19 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOp
         output.document(&record)?;
     } else {
         output.table(["", ""], record.details())?;
-        if record.state == State::Absent
-            && let Some(hint) = hint_at_group(&locks, name).await
-        {
-            output.note(&hint);
+        if record.state == State::Absent {
+            let hint = hint_at_other_kind(&locks, name).await;
+            output.note(&hint.unwrap_or_else(|| no_such_name(store, name)));
         }
     }
     Ok(exit_code(record.verdict(), output))
 }
 
-/// A group of shards has no record under its own name, so it would look as if nothing ran.
-pub(super) async fn hint_at_group(locks: &LockClient, name: &str) -> Option<String> {
-    let is_group = is_group(locks, name).await.unwrap_or_default();
-    is_group.then(|| format!("{name} is a group of shards: use `shards {} status`", quoted(name)))
+fn no_such_name(store: &StoreOptions, name: &str) -> String {
+    format!(
+        "The table {} has no record of {name}. `list` shows its names, and the slots of semaphores.",
+        store.describe_table()
+    )
 }
 
 fn exit_code(verdict: Verdict, output: Output) -> u8 {
@@ -117,5 +117,28 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &Re
     if output.json {
         output.document(&Answer { name: options.name.as_str(), owner, is_leader })?;
     }
+
+    // A follower's script gets a "no" all day, so it hears nothing unless it seems to use the wrong name.
+    if let Some(record) = &look.record
+        && !is_named
+        && !look.verdict().is_vacant()
+        && (is_other_name_of_holder(record, owner) || std::io::stderr().is_terminal())
+    {
+        output.note(&format!(
+            "The owner of {} is {}, not {}. --owner takes the whole owner name, and no --id or host name.",
+            options.name.as_str(),
+            quoted(record.owner()),
+            quoted(owner)
+        ));
+    }
     Ok(exit_code(verdict, output))
+}
+
+/// Whether `name` is the holder's `--id`, its host, its title in `list`, or its owner name in another spelling.
+fn is_other_name_of_holder(record: &LockRecord, name: &str) -> bool {
+    let name = name.trim();
+    let title = title_of(record);
+    let names = [record.owner(), &title, record.candidate_name().unwrap_or_default()];
+    // A default owner name is `HOST-PID-RANDOM`.
+    names.iter().any(|known| known.eq_ignore_ascii_case(name)) || record.owner().starts_with(&format!("{name}-"))
 }

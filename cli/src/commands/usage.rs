@@ -24,6 +24,7 @@ const TIPS: &[(&[&str], &[&str], &str)] = &[
     (&["lock", "run", "cron", "serve"], &["--ttl", "--lease-duration"], "use `--lease DURATION`"),
     (&["lock", "run"], &["-c", "--command", "--shell"], "for a line of the shell, write `-- sh -c 'LINE'`"),
     (&["lock", "run"], &["--drain"], "use `--stop-timeout DURATION` for the time that the command may take to stop"),
+    (&["pause", "hand-off", "resign", "transfer"], &["--timeout"], "use `--wait DURATION` to limit the wait"),
     (&["serve"], &["--stop-timeout"], "use `--drain DURATION` for the time that your programs may take to stop"),
 ];
 

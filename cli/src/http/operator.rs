@@ -13,14 +13,17 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use dynamo_elector::ErrorKind;
 use serde::Serialize;
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::address::Peer;
 use super::app::App;
 use super::election::SCHEMA;
-use super::request::{Query, Refusal, unavailable};
-use crate::output::millis;
-use crate::view::{Change, Order, Outcome, Request, Unacceptable};
+use super::request::{Query, Refusal, refusal, unavailable};
+use crate::output::{ErrorText, millis};
+use crate::view::other_kinds::{group_of_record, hint_at_other_kind};
+use crate::view::requests::Outcome;
+use crate::view::{Change, Order, Request, Unacceptable};
 
 /// How long a response waits for the record.
 const MAX_READ: Duration = Duration::from_secs(5);
@@ -36,9 +39,12 @@ struct Report {
     id: String,
     name: String,
     #[serde(flatten)]
-    order: Order,
+    order: Option<Order>,
     #[serde(flatten)]
     outcome: Outcome,
+    leader: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ErrorText>,
     began_ms_ago: u64,
     /// `None` while this process waits for the end.
     ended_ms_ago: Option<u64>,
@@ -49,9 +55,11 @@ impl From<Request> for Report {
         Self {
             schema: SCHEMA,
             id: request.id.to_string(),
+            order: request.order().cloned(),
+            leader: request.answer.leader().map(str::to_owned),
+            error: request.answer.outcome.error(),
             name: request.name,
-            order: request.order,
-            outcome: request.outcome,
+            outcome: request.answer.outcome,
             began_ms_ago: millis(request.began.elapsed()),
             ended_ms_ago: request.ended.map(|ended| millis(ended.elapsed())),
         }
@@ -74,13 +82,18 @@ async fn instruct(
     let needs_leader = change.needs_leader();
     let order = Order { change, by, reason: query.get("reason").map(str::to_owned), term: None };
     match timeout(MAX_READ, app.view.is_led(name)).await.map_err(|_| unavailable("the table does not respond"))? {
-        Ok(None) => return Err(Refusal(StatusCode::NOT_FOUND, "no process has ever led such an election")),
+        Ok(None) => {
+            let hint = hint_at_other_kind(&app.view.locks, name).await;
+            let why = hint.as_deref().unwrap_or("no process has ever led such an election");
+            return Ok(refusal(StatusCode::NOT_FOUND, why, json!({})));
+        }
         Ok(Some(false)) if needs_leader => return Err(Refusal(StatusCode::CONFLICT, "no process leads this election")),
         Ok(Some(_)) => {}
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(bad("no election can have this name")),
         Err(_) => return Err(unavailable("the record can't be read")),
     }
-    if action != "resume" && app.view.is_of_group(name).await.map_err(|_| unavailable("the record can't be read"))? {
+    let group = group_of_record(&app.view.locks, name).await.map_err(|_| unavailable("the record can't be read"))?;
+    if group.is_some() && order.change != Change::Resume {
         return Err(bad("this record belongs to a group of shards: use the verb `shards`"));
     }
     let request = app.view.instruct(name, order).map_err(|why| match why {
@@ -92,7 +105,7 @@ async fn instruct(
 }
 
 async fn request(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Refusal> {
-    let found = id.parse().ok().and_then(|id| app.view.request(id));
+    let found = id.parse().ok().and_then(|id| app.view.requests.get(id));
     let request = found.ok_or(Refusal(StatusCode::NOT_FOUND, "this request is unknown or has expired"))?;
     Ok(Json(Report::from(request)).into_response())
 }

@@ -47,8 +47,8 @@ fn footer(screen: &Screen) -> Paragraph<'static> {
     let text = match (&screen.question, screen.failure) {
         (Some((name, order)), _) => {
             let what = match order.change {
-                Change::HandOff | Change::Transfer { .. } => "Hand off",
-                Change::Pause => "Pause",
+                Change::HandOff | Change::Resign | Change::Transfer { .. } => "Hand off",
+                Change::Pause | Change::PauseAfterTerm => "Pause",
                 Change::Resume => "Resume",
             };
             return Paragraph::new(format!(" {what} {}? y/N", escape(name))).style(late());

@@ -13,7 +13,9 @@ use tokio::sync::watch;
 use super::keys::moved;
 use crate::output::{ago, escape, span};
 use crate::view::job::{Condition, Job, Run};
-use crate::view::schedules::{Action, Schedule};
+use crate::view::requests::job::Action;
+use crate::view::requests::{Outcome, Wait};
+use crate::view::schedules::Schedule;
 use crate::view::{Snapshot, default_name};
 
 /// The height of the lower part. Low terminals have the table alone.
@@ -29,13 +31,13 @@ pub(super) struct Jobs {
     selected: Option<String>,
     /// What is done with a job after a `y`.
     question: Option<(Action, String)>,
-    /// Why the last request has failed.
-    failure: watch::Sender<Option<String>>,
+    /// What has become of the last request.
+    outcome: watch::Sender<Option<Outcome>>,
 }
 
 impl Jobs {
     pub(super) fn new(election: Snapshot, schedule: Arc<Schedule>) -> Self {
-        Self { election, schedule, selected: None, question: None, failure: watch::Sender::default() }
+        Self { election, schedule, selected: None, question: None, outcome: watch::Sender::default() }
     }
 
     fn index(&self, jobs: &[Job<'_>]) -> usize {
@@ -44,7 +46,7 @@ impl Jobs {
 
     /// Returns whether the key had a meaning here.
     pub(super) fn press(&mut self, key: KeyCode) -> bool {
-        self.failure.send_replace(None);
+        self.outcome.send_replace(None);
         if let Some((action, job)) = self.question.take() {
             if matches!(key, KeyCode::Char('y' | 'Y')) {
                 self.ask(action, job);
@@ -72,11 +74,20 @@ impl Jobs {
     }
 
     fn ask(&self, action: Action, job: String) {
-        let (schedule, failure) = (Arc::clone(&self.schedule), self.failure.clone());
+        let schedule = Arc::clone(&self.schedule);
+        let shown = self.outcome.clone();
+        let name = job.clone();
+        let show = move |mut outcome: Outcome| {
+            outcome.message = format!("{name}: {}", outcome.message);
+            shown.send_replace(Some(outcome));
+        };
+
         tokio::spawn(async move {
-            if let Err(error) = schedule.ask(action, &job, &default_name(), "").await {
-                failure.send_replace(Some(error.to_string()));
-            }
+            let result = match schedule.ask(action, &job, &default_name(), "").await {
+                Ok(request) => request.outcome(Wait::in_background(show.clone())).await,
+                Err(error) => Err(error.into()),
+            };
+            show(result.unwrap_or_else(|error| Outcome::failed(&error)));
         });
     }
 
@@ -103,7 +114,7 @@ impl Jobs {
     }
 
     fn footer(&self) -> Line<'static> {
-        match (&self.question, &*self.failure.borrow()) {
+        match (&self.question, &*self.outcome.borrow()) {
             (Some((action, job)), _) => {
                 let what = match action {
                     Action::Trigger => "Trigger",
@@ -113,7 +124,10 @@ impl Jobs {
                 };
                 Line::from(format!(" {what} {}? y/N", escape(job))).yellow().bold()
             }
-            (None, Some(failure)) => Line::from(format!(" {}", escape(failure))).red().bold(),
+            (None, Some(outcome)) => {
+                let line = Line::from(format!(" {}", escape(&outcome.text()))).bold();
+                if outcome.is_problem() { line.red() } else { line }
+            }
             (None, None) => {
                 Line::from(" ↑↓ select   t trigger   c cancel   p pause   r resume   Esc elections   q quit").dim()
             }

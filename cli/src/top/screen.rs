@@ -163,9 +163,9 @@ impl Screen {
     fn ask(&mut self, change: Change) {
         let Some(election) = self.elections.get(self.index()) else { return };
         let is_possible = match change {
-            Change::Pause => election.pause.is_none(),
+            Change::Pause | Change::PauseAfterTerm => election.pause.is_none(),
             Change::Resume => election.pause.is_some(),
-            Change::HandOff | Change::Transfer { .. } => election.can_hand_off(),
+            Change::HandOff | Change::Resign | Change::Transfer { .. } => election.can_hand_off(),
         };
         let term = election.leader.as_ref().and_then(|leader| leader.fencing_token);
         let order = Order { change, by: default_name(), reason: None, term };

@@ -140,7 +140,7 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     press(&mut screen, KeyCode::Char('y'));
     until(&mut screen, "‖ jobs").await;
     until(&mut screen, "none (paused)").await;
-    let by = &view.recent_requests("jobs")[0].order.by;
+    let by = crate::view::default_name();
     until(&mut screen, &format!("Paused by {by}")).await;
     press(&mut screen, KeyCode::Char('h'));
     assert!(!shown(&mut screen, 120, 30).contains("y/N"), "nobody leads");
@@ -171,6 +171,7 @@ async fn jobs_are_shown_triggered_and_paused() {
     }
     // It has moved to the top, and is still selected.
     write(screen, "py");
+    until(screen, "Done: bill: paused").await;
     until(screen, "‖ bill").await;
     for size in [(1, 1), (20, 3), (50, 18)] {
         shown(screen, size.0, size.1);

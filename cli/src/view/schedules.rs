@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{Condition, Job};
+use super::requests::job::{Action, JobRequest};
 use super::snapshot::Snapshot;
 
 /// How long a reading is used: at least, and for each of its jobs. So a schedule costs about 25 reads a second at most.
@@ -45,25 +46,6 @@ pub(crate) struct Reading {
     began: Option<Instant>,
     /// Why there is no newer reading.
     pub(crate) error: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
-    Trigger,
-    Pause,
-    Resume,
-    Cancel,
-}
-
-impl Action {
-    pub(crate) fn fits(self, job: &JobStatus) -> bool {
-        match self {
-            Self::Trigger => !job.is_removed,
-            Self::Pause => job.paused.is_none(),
-            Self::Resume => job.paused.is_some(),
-            Self::Cancel => !job.open.is_empty() || job.triggers_left > 0,
-        }
-    }
 }
 
 impl Schedules {
@@ -133,13 +115,8 @@ impl Schedule {
     }
 
     /// Returns when the table has the request. The next look shows it.
-    pub(crate) async fn ask(&self, action: Action, job: &str, by: &str, reason: &str) -> Result<(), Error> {
-        let result = match action {
-            Action::Trigger => self.admin.trigger(job).await.map(drop),
-            Action::Pause => self.admin.pause(job, by, reason).await,
-            Action::Resume => self.admin.resume(job).await.map(drop),
-            Action::Cancel => self.admin.cancel(job).await.map(drop),
-        };
+    pub(crate) async fn ask(&self, action: Action, job: &str, by: &str, reason: &str) -> Result<JobRequest, Error> {
+        let result = action.store(&self.admin, job, by, reason).await;
         *self.due.lock().await = Instant::now();
         result
     }

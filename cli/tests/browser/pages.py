@@ -131,7 +131,7 @@ def check_handoff(browser: Browser, form: str, urls: list[str], ui: str, pages: 
         news = browser.run(tab, "return document.getElementById('news').textContent")
         assert f"jobs: {name} leads" in news, news
     assert browser.run(pages["ui"], focused) == "jobs", "a change takes the focus away"
-    wait_for("the result", lambda: f"Done: {name} became the leader" in result(browser, form))
+    wait_for("the result", lambda: f"Done: {name} leads" in result(browser, form))
     assert browser.run(form, "return document.cookie") == ""
 
 
@@ -197,6 +197,7 @@ def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, 
     browser.go(one, f"{ui}/ui/job?name=nightly&job=bill")
     fill_in(browser, one, "pause", by="alice", reason=HOSTILE, token=TOKEN)
     shows(every, "#job-bill", "paused by alice", HOSTILE)
+    shows(one, "[id^=request-]", "Done: paused")
     fleet.kill("cron-a")
     fill_in(browser, one, "resume", token=TOKEN)
     shows(every, "p.problem", "tick is overdue", "bill is failing", "export is failing", "retire nightly")

@@ -49,7 +49,7 @@ fn reference() -> String {
     let links: Vec<_> = verbs.iter().map(|verb| format!("[{verb}](#{verb})")).collect();
     let mut sections = vec![format!(
         "# Command reference\n\n<!-- Generated from the help by: {UPDATE} -->\n\n\
-         This page has the output of `dynamo-elector help` for each command. A subcommand has the exit codes of its command.\n\n\
+         This page has the output of `dynamo-elector help` for each command. A subcommand that lists no exit codes has those of its command.\n\n\
          {}\n\n## Overview and shared options\n\n{}",
         links.join(",\n"),
         block(&first_page, "")

@@ -51,8 +51,8 @@ fn paused_election_has_no_leader() {
     table.run("pause billing").ends_with(2);
     assert!(on_terminal(&table, "", "pause billing", "n").ends_with(1).stdout.contains("Pause it? [y/N]"));
     let paused = table.run("pause billing --yes --by alice --reason audit").ok();
-    assert_eq!(paused.stdout, "billing: paused by alice; web-1 was asked to hand off\n");
-    wait_until("the end of the term", || leader(&table).is_empty());
+    assert_eq!(paused.stdout, "billing: paused by alice; web-1 has stopped its work\n");
+    assert_eq!(leader(&table), "");
     let status = table.run("status billing");
     assert!(status.stdout.contains("alice") && status.stdout.contains("audit"), "{status:?}");
     assert_eq!(table.run("status billing --json").json()["pause"]["by"], "alice");
@@ -110,7 +110,8 @@ async fn leader_that_ignores_requests_is_reported() {
     let engine = Embedded::open(table.file()).unwrap();
     let locks = LockClient::embedded(&engine, "locks").timing(Timing::fast()).build().await.unwrap();
     let _lock = locks.acquire("billing").await.unwrap();
-    assert!(table.run("hand-off billing").ends_with(1).stderr.contains("older version"));
+    let refusal = table.run("hand-off billing").ends_with(1).stderr;
+    assert!(refusal.contains("plain lock") && !refusal.contains("older"), "{refusal}");
     let update = engine.client().update_item().table_name("locks").key("key", AttributeValue::S("billing".into()));
     update.update_expression("SET candidateName = ownerName").send().await.unwrap();
     for verb in ["hand-off", "pause --yes"] {

@@ -36,13 +36,13 @@ async fn jobs_are_shown_and_paused() {
     assert_eq!(table.run("jobs billing list --json").ends_with(1).json()["jobs"], json!([]));
     let service = schedule(&table).await;
     let pause = "jobs billing pause report --reason prices --by ada";
-    assert_eq!(table.run(pause).ok().stdout, "report: paused\n");
+    assert!(table.run(pause).ok().stdout.starts_with("report: paused"));
     let list = table.run("jobs billing list").ok();
     let row = list.stdout.lines().find(|line| line.starts_with("report")).unwrap();
     assert!(row.contains("every 1s") && row.contains("paused by ada") && row.contains(": prices"), "{row}");
     let paused = job(&table.run("jobs billing list --json").json(), "report");
     assert_eq!(paused["paused"], json!({ "by": "ada", "reason": "prices", "since_ms": 0 }));
-    let resumed = json!({ "schema": 1, "name": "billing", "job": "report", "is_paused": false });
+    let resumed = json!({ "schema": 1, "name": "billing", "job": "report", "message": "resumed", "is_paused": false });
     assert_eq!(table.run("jobs billing resume report --json").ok().json(), resumed);
     assert!(table.run("jobs billing resume report").ok().stdout.contains("was not paused"));
     assert_eq!(table.run("jobs billing resume other --json").ends_with(2).error_kind(), "invalid_input");

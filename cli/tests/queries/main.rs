@@ -16,6 +16,7 @@ mod jobs;
 mod later_terms;
 mod location;
 mod manual;
+mod near_misses;
 mod overview;
 mod reading;
 mod self_test;

@@ -20,4 +20,5 @@ mod released;
 mod renewed_credentials;
 mod shared_names;
 mod short_waits;
+mod surfaces;
 mod verbs;

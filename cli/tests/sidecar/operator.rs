@@ -46,6 +46,15 @@ fn any_process_hands_off_pauses_and_resumes_an_election() {
 }
 
 #[test]
+fn handoff_without_a_standby_is_not_done() {
+    let place = Place::new();
+    let only = place.serve("a", &["--drain", "0s", "--name", "jobs"]);
+    only.wait_for_status("/leader", 200);
+    let ended = end(&only, &only.server.post("/v1/operator/hand-off?name=jobs&by=alice"));
+    assert_eq!((&ended["outcome"], &ended["leader"]), (&json!("overtaken"), &json!("a")), "{ended}");
+}
+
+#[test]
 fn requests_that_cannot_work_are_refused_at_once() {
     let place = Place::new();
     let options = ["serve", "--listen", "127.0.0.1:0", "--name", "jobs"];

@@ -197,6 +197,7 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     assert_eq!(server.post_form("/ui/operate-shards", here, "name=e&token=wrong&do=pause").status, 401);
     assert_eq!(server.post_form("/ui/operate-shards", "", "name=e&token=secret&do=pause").status, 403);
     assert_eq!(send("pause&shard=1").header("location"), Some("shard?name=e&shard=1"));
+    page_with(&server, shard, "Done: paused; the work has stopped");
     page_with(&server, shard, "do=set-checkpoint");
     assert_eq!(send(&set).status, 303);
     assert_eq!(place.run("shards e checkpoint 1").stdout, largest);

@@ -206,7 +206,7 @@ fn run_that_hangs_is_cancelled_with_its_triggers() {
 fn pause_holds_when_it_returns_or_says_that_it_does_not() {
     let (place, cron) = start("#: name=j\n@every 1s echo $JOB_SCHEDULED_AT >> log", &[]);
     place.wait_for_line("log", "");
-    assert_eq!(place.run("jobs e pause j --reason test").ok().stdout, "j: paused\n");
+    assert!(place.run("jobs e pause j --reason test").ok().stdout.starts_with("j: paused"));
     let answered = jiff::Timestamp::now();
     std::thread::sleep(std::time::Duration::from_millis(2_500));
     assert!(place.lines("log").iter().all(|due| due.parse::<jiff::Timestamp>().unwrap() < answered));

@@ -20,4 +20,5 @@ mod log;
 mod once;
 mod run;
 mod shards;
+mod stop_requests;
 mod trial;

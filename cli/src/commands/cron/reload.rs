@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::runner::Runner;
 use crate::crontab::{Crontab, CrontabFile, Entry, Purpose};
+use crate::output::InvalidInput;
 use crate::output::escape;
 
 /// Between two readings of `--watch`. Also the time that a new leader gets to record its digest.
@@ -68,6 +69,9 @@ impl Source {
 
     async fn load(&mut self, content: Content) -> anyhow::Result<Option<Arc<Crontab>>> {
         self.loaded.clone_from(&content);
+        if let Err(why) = &content {
+            return Err(InvalidInput(format!("can't read the crontab {}: {why}", self.file.path.display())).into());
+        }
         let file = self.file.clone();
         let crontab = spawn_blocking(move || file.load_here(&content, Purpose::Run)).await?;
         crontab.errors.iter().for_each(|error| tracing::error!("{}", error.in_file(&self.file.path)));

@@ -8,6 +8,7 @@ use crate::connect::StoreOptions;
 use crate::exit;
 use crate::input::Name;
 use crate::output::{InvalidInput, Output};
+use crate::view::other_kinds::hint_at_other_kind;
 use crate::view::record::{Record, State, unlock_command};
 
 #[derive(Debug, Args)]
@@ -35,6 +36,8 @@ pub(crate) struct RepairOptions {
 #[derive(serde::Serialize)]
 struct Changed {
     is_record_changed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
     #[serde(flatten)]
     record: Record,
 }
@@ -51,7 +54,7 @@ impl Operator<'_> {
         let before = self.read(key).await?;
         // Without a lock record, there may still be a fence record.
         if before.state == State::Absent && !self.store.fence_record {
-            return self.report(&before, before.clone());
+            return self.report_absent(key).await;
         }
         if before.state == State::Damaged && options.above.is_none() {
             let advice = "add --above with the largest fencing token that was ever given out, or 0 if nothing checks \
@@ -83,7 +86,7 @@ impl Operator<'_> {
     pub(super) async fn retire(&self, options: &ChangeOptions) -> anyhow::Result<u8> {
         let before = self.read(options.key.as_str()).await?;
         if before.state == State::Absent {
-            return self.report(&before, before.clone());
+            return self.report_absent(options.key.as_str()).await;
         }
         if let Some(leader) = before.holder() {
             let (name, owner) = (options.key.as_str(), &leader.owner);
@@ -143,20 +146,38 @@ impl Operator<'_> {
         Ok(())
     }
 
+    pub(super) async fn report_absent(&self, name: &str) -> anyhow::Result<u8> {
+        if let Some(hint) = hint_at_other_kind(&self.locks, name).await {
+            self.output.note(&hint);
+        }
+        self.report(&Record::absent(name), Record::absent(name))
+    }
+
     /// Prints what has become of the record.
     pub(super) fn report(&self, before: &Record, record: Record) -> anyhow::Result<u8> {
         let code = if record.state == State::Absent { exit::UNCHANGED } else { 0 };
         // A change leaves a released record. The version alone also changes by a heartbeat.
         let term = |record: &Record| (record.state, record.version.clone());
         let is_record_changed = record.leader.is_none() && term(before) != term(&record);
+
+        let mut message = None;
+        if is_record_changed && let Some(holder) = before.holder() {
+            let owner = &holder.owner;
+            message =
+                Some(format!("This has not stopped {owner}. If it is alive, its work goes on for up to a lease."));
+        }
+
         if self.output.json {
-            self.output.document(&Changed { is_record_changed, record })?;
+            self.output.document(&Changed { is_record_changed, message, record })?;
             return Ok(code);
         }
         let name = record.name.as_deref().unwrap_or_default();
         let end = if is_record_changed { "" } else { " (the record was not changed)" };
         let token = record.fencing_token.map(|token| format!(", fencing token {token}")).unwrap_or_default();
         self.output.line(&format!("{name}: {}{token}{end}", record.state_text()))?;
+        if let Some(message) = message {
+            self.output.note(&message);
+        }
         Ok(code)
     }
 }

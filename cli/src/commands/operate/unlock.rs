@@ -45,7 +45,7 @@ impl Operator<'_> {
         let name = options.change.key.as_str();
         let seen = match self.locks.get(name).await {
             Ok(Some(seen)) => seen,
-            Ok(None) => return self.report(&Record::absent(name), Record::absent(name)),
+            Ok(None) => return self.report_absent(name).await,
             Err(error) if error.kind() == ErrorKind::MalformedRecord => {
                 return Err(InvalidInput(format!("{}: `repair` does that", ErrorText::from(&error).message)).into());
             }

@@ -79,7 +79,7 @@ fn page_of(command: Command, path: &str) -> Command {
     let footer = format!(
         "{}{}`{PROGRAM} --help` lists the shared options, such as --table, --embedded and --lease.",
         section("Environment of commands and hooks", &variables(verb)),
-        section("Exit codes", &exit_codes(verb)),
+        section("Exit codes", &exit_codes(path)),
     );
     with_template(command, path, "{all-args}").after_help(footer).mut_subcommands(|below| {
         let path = format!("{path} {}", below.get_name());

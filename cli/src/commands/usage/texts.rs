@@ -38,7 +38,7 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("jobs resume", "nightly-billing resume invoices"),
     ("jobs trigger", "nightly-billing trigger invoices --wait"),
     ("jobs cancel", "nightly-billing cancel invoices"),
-    ("jobs backfill", "nightly-billing backfill invoices 2026-12-01T00:00:00Z 2026-12-08T00:00:00Z"),
+    ("jobs backfill", "nightly-billing backfill invoices 2026-12-01 2026-12-07"),
     ("jobs cancel-backfill", "nightly-billing cancel-backfill invoices"),
     ("shards", "orders status"),
     ("shards status", "orders status"),
@@ -100,13 +100,13 @@ pub(crate) fn variables(verb: &str) -> Vec<Entry> {
     VARIABLES.iter().filter(|(verbs, _)| verbs.contains(&verb)).map(|(_, variable)| *variable).collect()
 }
 
-pub(crate) fn exit_codes(verb: &str) -> Vec<Entry> {
+pub(crate) fn exit_codes(path: &str) -> Vec<Entry> {
     const OWN: Entry = ("0 to 121", "The command's own exit status");
     const FAILED: Entry = ("125", "A wrong setting, a missing table or permission, or an internal failure");
     const NO_COMMAND: Entry = ("126, 127", "The command is not executable, or does not exist");
     const SIGNAL: Entry = ("128 + N", "Signal N killed the command, or stopped dynamo-elector while it waited");
     const STOPPED: Entry = ("0", "Stopped by a signal");
-    match verb {
+    match path {
         "run" => vec![
             OWN,
             ("122", "The command reached --restart-limit, or failed its --trial"),
@@ -136,10 +136,38 @@ pub(crate) fn exit_codes(verb: &str) -> Vec<Entry> {
         "ui" | "top" | "watch" | "completions" | "man" => {
             vec![("0", "Success, or stopped by the user"), ("2", "A wrong argument, or an error")]
         }
-        _ => vec![
-            ("0", "Success"),
-            ("1", "No leader, no such name, a problem was found, or the request was refused"),
-            ("2", "Unknown: a wrong argument, a DynamoDB error, or a timeout"),
-        ],
+        _ => {
+            let mut codes = vec![("0", "Success")];
+            if let Some(meaning) = meaning_of_status_1(path) {
+                codes.push(("1", meaning));
+            }
+            codes.push(("2", "Unknown: a wrong argument, a DynamoDB error, or a timeout"));
+            codes
+        }
     }
+}
+
+/// `None` for the commands that never exit with 1.
+fn meaning_of_status_1(path: &str) -> Option<&'static str> {
+    Some(match path {
+        "status" => "No process leads or holds this name",
+        "is-leader" => "That process does not lead",
+        "history" | "resume" => "No such name",
+        "list" => "A record is damaged, or the pattern matches nothing",
+        "hand-off" => "The request was refused or ignored, or the same process leads again",
+        "resign" => "The request was refused or ignored",
+        "transfer" => "The request was refused or ignored, or another candidate took over",
+        "pause" => "No such name, you answered no, the holder ignores the request, or somebody resumed",
+        "unlock" => "No such name, you answered no, or another term has begun",
+        "repair" | "retire" => "No such name, or you answered no",
+        "jobs" | "jobs list" => "A job is unhealthy, or there are no jobs",
+        "jobs trigger" => "With --wait: the run did not succeed",
+        "jobs cancel" => "There was nothing to cancel",
+        "shards owner" => "The shard has no owner",
+        "shards checkpoint" => "The shard has no checkpoint",
+        "shards pause" | "shards remove" | "shards drain" => "The change was undone before the work had stopped",
+        "shards repair" => "You answered no",
+        "shards" | "shards status" | "shards list" | "table" | "table check" | "doctor" => "A problem was found",
+        _ => return None,
+    })
 }

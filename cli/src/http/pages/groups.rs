@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
 use super::layout::{Sign, advertised, message, page as layout, percent, problem_box, sign};
-use super::shard_actions::{link, offers};
+use super::shard_actions::{link, offers, requests};
 use super::shared::{Problem, Shared, no_such_group, respond};
 use crate::http::request::Query;
 use crate::view::groups::{Group, Member, Reading, problem};
@@ -50,6 +50,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
     let reading = pages.view.groups.read(name).await.ok_or_else(no_such_group)?;
     let content = html! {
         h1 { (name) }
+        (requests(&pages, name))
         @match &reading {
             Err(error) => p.problem { "The group can't be read: " (message(error)) },
             Ok(group) => {

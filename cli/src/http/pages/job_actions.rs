@@ -11,23 +11,20 @@ use maud::{Markup, html};
 
 use super::forms::{self, text};
 use super::layout::{encoded, page as layout};
+use super::operate;
 use super::shared::{Pages, Problem, Shared, respond};
 use crate::http::address::Peer;
 use crate::http::request::Query;
-use crate::view::schedules::Action;
+use crate::view::requests::Subject;
+use crate::view::requests::job::Action;
 
 /// An action, its word in the address, its title and its effect.
 type Offer = (Action, &'static str, &'static str, &'static str);
 
 const OFFERS: [Offer; 4] = [
-    (
-        Action::Cancel,
-        "cancel",
-        "Stop the run",
-        "The leader cancels the open runs, without a retry. Triggers are withdrawn.",
-    ),
+    (Action::Cancel, "cancel", "Stop the run", "Running and requested runs are cancelled, and not retried."),
     (Action::Trigger, "trigger", "Trigger a run", "The leader runs the job once, also while it is paused."),
-    (Action::Pause, "pause", "Pause the job", "Runs in progress go on. What is due during the pause is missed."),
+    (Action::Pause, "pause", "Pause the job", "Due runs are skipped. A run in progress is not stopped."),
     (Action::Resume, "resume", "Resume the job", "The job runs at its times again."),
 ];
 
@@ -43,6 +40,12 @@ fn asked(query: &Query) -> Result<(Offer, &str), Problem> {
     let offer = OFFERS.into_iter().find(|(_, word, ..)| query.get("do") == Some(*word));
     let offer = offer.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "there is no such action"))?;
     Ok((offer, query.get("job").ok_or_else(no_such_job)?))
+}
+
+/// What has become of the latest requests for a job.
+pub(super) fn requests(pages: &Pages, election: &str, name: &str) -> Markup {
+    let is_of_job = |subject: &Subject| matches!(subject, Subject::Job { job, .. } if job == name);
+    operate::requests(&pages.view.requests.recent(election, is_of_job))
 }
 
 /// The part of a job's page that leads to the forms.
@@ -96,12 +99,16 @@ pub(super) async fn submit(
     body: Body,
 ) -> Result<Redirect, Problem> {
     let form = forms::read(peer, &headers, body).await?;
-    let (((action, ..), job), (election, schedule)) = (asked(&form)?, pages.schedule(&form)?);
+    let (((action, _, button, _), job), (election, schedule)) = (asked(&form)?, pages.schedule(&form)?);
     pages.access.check_token(form.get("token")).await?;
     let [by, reason] = ["by", "reason"].map(|name| form.get(name).unwrap_or_default().trim());
-    schedule.ask(action, job, by, reason).await.map_err(|error| match error.kind() {
+
+    let request = schedule.ask(action, job, by, reason).await.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => Problem::new(StatusCode::BAD_REQUEST, &error.to_string()),
         _ => Problem::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
     })?;
+
+    let subject = Subject::Job { job: job.to_owned(), title: format!("{button}, requested") };
+    pages.view.requests.follow(&election.name, subject, |wait| request.outcome(wait)).map_err(operate::not_followed)?;
     Ok(Redirect::to(&link(&election.name, job)))
 }

@@ -72,6 +72,7 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
     };
     let content = html! {
         h1 { (mark(job)) (job.status.name) }
+        (job_actions::requests(&pages, name, &job.status.name))
         p { "One of the " a href={ "jobs?name=" (encoded(name)) } { "jobs of " (name) } ". " (leader(&election)) }
         @if let Some(error) = &reading.error { p.problem { "Out of date: " (error) } }
         @if !job.details().is_empty() {

@@ -17,9 +17,9 @@ use super::forms::{self, text};
 use super::layout::{encoded, page as layout, time_ago};
 use super::overview::link;
 use super::shared::{Pages, Problem, Shared, respond};
-use crate::view::{Change, Order, Outcome, Request, Snapshot, Term, Unacceptable};
+use crate::view::{Change, Order, Request, Snapshot, Term, Unacceptable};
 
-/// How many requests an election's page shows.
+/// How many requests a page shows.
 const MAX_REQUESTS: usize = 3;
 
 /// Something that an operator can do.
@@ -45,7 +45,7 @@ const ACTIONS: &[Action] = &[
     Action {
         path: "hand-off",
         title: "Hand off",
-        effect: "The leader stops its work, and another candidate takes over.",
+        effect: "The leader stops its work, and a standby takes over. Without a standby, the work stops for one lease.",
         is_offered: Snapshot::can_hand_off,
         depends_on_leader: true,
         target: Target::Election,
@@ -126,15 +126,19 @@ pub(super) fn confirmation(path: &str) -> Option<&'static str> {
 pub(super) fn requests(requests: &[Request]) -> Markup {
     html! {
         @for request in requests.iter().take(MAX_REQUESTS) {
-            @let has_failed = matches!(request.outcome, Outcome::Refused { .. } | Outcome::Failed { .. });
-            p.(if has_failed { "problem" } else { "notice" }) id={ "request-" (request.id) } role="status" {
+            p.(if request.answer.outcome.is_problem() { "problem" } else { "notice" }) id={ "request-" (request.id) } role="status" {
                 (request.title()) " " (time_ago(request.began.elapsed()))
-                @if let Some(reason) = &request.order.reason { ": " (reason) }
+                @if let Some(reason) = request.order().and_then(|order| order.reason.as_ref()) { ": " (reason) }
                 ". "
                 strong { (request.result()) }
             }
         }
     }
+}
+
+/// The response if a request is in the table, but this process can't wait for its effect.
+pub(super) fn not_followed(_: Unacceptable) -> Problem {
+    unavailable("the request is stored, but too many requests are in progress to show its result").into()
 }
 
 /// The part of an election's page that leads to the forms.
@@ -217,7 +221,7 @@ fn candidates(pages: &Pages, name: &str, leader: Option<&String>) -> Markup {
         label for="to" { "Next leader" }
         input #to type="text" name="to" list="known" autocomplete="off" maxlength="256" required aria-describedby="names";
         datalist #known { @for name in &known { option value=(name) {} } }
-        p #names .muted { "The name of a candidate in the table, or that of its host." }
+        p #names .muted { "Its " code { "--id" } " or host name." }
     }
 }
 

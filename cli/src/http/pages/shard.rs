@@ -8,7 +8,7 @@ use dynamo_elector::shards::ShardAdmin;
 use maud::{Markup, html};
 
 use super::layout::{clock, message, page as layout};
-use super::shard_actions::{link, offers};
+use super::shard_actions::{link, offers, requests};
 use super::shared::{Problem, Shared, respond};
 use crate::http::request::Query;
 use crate::view::job::since;
@@ -25,6 +25,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
     let checkpoint = checkpoint(&admin, wanted).await;
     let content = html! {
         h1 { (title) }
+        (requests(&pages, name))
         p { a href=(link(name, None)) { "All shards of " (name) } }
         dl.facts #facts {
             div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }

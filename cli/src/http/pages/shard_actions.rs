@@ -10,10 +10,13 @@ use maud::{Markup, html};
 
 use super::forms;
 use super::layout::{encoded, page as layout};
+use super::operate;
 use super::shared::{Pages, Problem, Shared, respond};
 use crate::http::address::Peer;
 use crate::http::request::Query;
 use crate::view::groups::{Group, Shard};
+use crate::view::requests::Subject;
+use crate::view::requests::shards::GroupChange;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -40,7 +43,7 @@ const FOR_A_SHARD: &[Offer] = &[
 ];
 
 const FOR_A_GROUP: &[Offer] = &[
-    (Action::Pause, "pause", "Pause all shards", "All work of the group stops, as a change of the count requires."),
+    (Action::Pause, "pause", "Pause all shards", "All work of the group stops."),
     (Action::Resume, "resume", "Resume all shards", "Each paused shard goes on from its checkpoint."),
     (
         Action::SetCount,
@@ -83,6 +86,11 @@ fn fits(action: Action, group: &Group, shard: Option<&str>) -> bool {
         Action::SetCheckpoint | Action::DeleteCheckpoint => has_stopped(),
         Action::SetCount => group.count.is_some() && has_stopped(),
     }
+}
+
+/// What has become of the latest requests for a group and its shards.
+pub(super) fn requests(pages: &Pages, group: &str) -> Markup {
+    operate::requests(&pages.view.requests.recent(group, |subject| matches!(subject, Subject::Group { .. })))
 }
 
 /// The part of the page of a shard or a group that leads to the forms.
@@ -138,29 +146,43 @@ pub(super) async fn submit(
     body: Body,
 ) -> Result<Redirect, Problem> {
     let form = forms::read(peer, &headers, body).await?;
-    let ((action, ..), shard) = asked(&form)?;
+    let ((action, _, button, _), shard) = asked(&form)?;
     pages.access.check_token(form.get("token")).await?;
     let (name, admin, group) = pages.group(&form).await?;
-    let all = group.shards.iter().filter(|shard| shard.state != "removing").map(|shard| shard.name.as_str());
-    let shards: Vec<&str> = shard.map_or_else(|| all.collect(), |shard| vec![shard]);
-    let lacks =
-        |what: &str| Problem::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
-    let done = match action {
-        Action::Pause => admin.pause(shards).await,
-        Action::Resume => admin.resume(shards).await,
-        Action::SetCheckpoint => {
-            admin.set_checkpoint(shards[0], form.get("value").ok_or_else(|| lacks("value"))?).await
-        }
-        Action::DeleteCheckpoint => admin.delete_checkpoint(shards[0]).await,
-        Action::SetCount => {
-            let count = form.get("count").and_then(|count| count.trim().parse().ok());
-            admin.set_count(count.ok_or_else(|| lacks("whole number of shards"))?).await
-        }
-    };
-    done.map_err(|error| match error.kind() {
+
+    let request = change(action, &group, &form)?.store(&admin, name).await.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => Problem::new(StatusCode::BAD_REQUEST, &error.to_string()),
         ErrorKind::Held => Problem::new(StatusCode::CONFLICT, &error.to_string()),
         _ => Problem::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
     })?;
+
+    let title = match shard {
+        Some(shard) => format!("{button} (shard {shard}), requested"),
+        None => format!("{button}, requested"),
+    };
+    let subject = Subject::Group { title };
+    pages.view.requests.follow(name, subject, |wait| request.outcome(wait)).map_err(operate::not_followed)?;
     Ok(Redirect::to(&link(name, shard)))
+}
+
+/// The change that a form asks for.
+fn change(action: Action, group: &Group, form: &Query) -> Result<GroupChange, Problem> {
+    let lacks =
+        |what: &str| Problem::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
+    let field = |name: &str| form.get(name).map(str::to_owned).ok_or_else(|| lacks(name));
+    let shards = match form.get("shard") {
+        Some(shard) => vec![shard.to_owned()],
+        None => group.shards.iter().filter(|shard| shard.state != "removing").map(|shard| shard.name.clone()).collect(),
+    };
+
+    Ok(match action {
+        Action::Pause => GroupChange::Pause(shards),
+        Action::Resume => GroupChange::Resume(shards),
+        Action::SetCheckpoint => GroupChange::SetCheckpoint { shard: field("shard")?, value: field("value")? },
+        Action::DeleteCheckpoint => GroupChange::DeleteCheckpoint { shard: field("shard")? },
+        Action::SetCount => {
+            let count = form.get("count").and_then(|count| count.trim().parse().ok());
+            GroupChange::SetCount(count.ok_or_else(|| lacks("whole number of shards"))?)
+        }
+    })
 }

@@ -1,0 +1,123 @@
+//! Requests that concern one scheduled job.
+
+use anyhow::Context;
+use dynamo_elector::schedule::{Cancellation, JobStatus, RunState, ScheduleAdmin};
+use dynamo_elector::{Error, ErrorKind};
+use tokio::time::timeout;
+
+use super::outcome::{Outcome, Status};
+use super::wait::Wait;
+use crate::output::span;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    Trigger,
+    Pause,
+    Resume,
+    Cancel,
+}
+
+impl Action {
+    pub(crate) fn fits(self, job: &JobStatus) -> bool {
+        match self {
+            Self::Trigger => !job.is_removed,
+            Self::Pause => job.paused.is_none(),
+            Self::Resume => job.paused.is_some(),
+            Self::Cancel => !job.open.is_empty() || job.triggers_left > 0,
+        }
+    }
+
+    /// Writes the request. Only a pause records `by` and `reason`.
+    pub(crate) async fn store(
+        self,
+        admin: &ScheduleAdmin,
+        job: &str,
+        by: &str,
+        reason: &str,
+    ) -> Result<JobRequest, Error> {
+        let stored = match self {
+            Self::Trigger => Stored::Trigger { run_id: admin.trigger(job).await? },
+            Self::Pause => {
+                admin.pause(job, by, reason).await?;
+                Stored::Pause
+            }
+            Self::Resume => Stored::Resume { was_paused: admin.resume(job).await? },
+            Self::Cancel => Stored::Cancel(admin.cancel(job).await?),
+        };
+        Ok(JobRequest { admin: admin.clone(), job: job.to_owned(), stored })
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Stored {
+    Trigger { run_id: String },
+    Pause,
+    Resume { was_paused: bool },
+    Cancel(Cancellation),
+}
+
+/// A request that is in the table. The leader may not have seen it yet.
+pub(crate) struct JobRequest {
+    admin: ScheduleAdmin,
+    job: String,
+    pub(crate) stored: Stored,
+}
+
+impl JobRequest {
+    pub(crate) async fn outcome(self, wait: Wait) -> anyhow::Result<Outcome> {
+        match &self.stored {
+            Stored::Trigger { run_id } => Ok(Outcome::new(Status::Accepted, format!("the leader will run {run_id}"))),
+            Stored::Resume { was_paused: true } => Ok(Outcome::done("resumed")),
+            Stored::Resume { was_paused: false } => Ok(Outcome::done("was not paused")),
+            Stored::Pause => confirm(wait, "the pause", "runs may still start", self.until_paused()).await,
+            Stored::Cancel(found) if found.runs.is_empty() && found.withdrawn.is_empty() => {
+                Ok(Outcome::refused(ErrorKind::Refused, "no run or trigger to cancel"))
+            }
+            Stored::Cancel(found) => {
+                confirm(wait, "the cancellation", "the run may still go on", self.until_ended(found)).await
+            }
+        }
+    }
+
+    async fn until_paused(&self) -> Result<String, Error> {
+        self.admin.wait_until_paused(&self.job).await?;
+
+        let jobs = self.admin.jobs().await?;
+        let mut open_runs = jobs.iter().filter(|job| job.name == self.job).flat_map(|job| &job.open);
+        if open_runs.any(|run| run.state == RunState::Running) {
+            return Ok("paused, but a run in progress has not stopped: wait for that run, or cancel it".to_owned());
+        }
+        Ok("paused".to_owned())
+    }
+
+    async fn until_ended(&self, cancellation: &Cancellation) -> Result<String, Error> {
+        let mut ends = Vec::new();
+        for run_id in &cancellation.runs {
+            match self.admin.wait_for_run(run_id).await {
+                Ok(run) => ends.push(format!("{run_id} {}", run.state)),
+                // The job's record keeps only the last five runs that have ended.
+                Err(error) if error.kind() == ErrorKind::InvalidInput => ends.push(format!("{run_id} ended")),
+                Err(error) => return Err(error),
+            }
+        }
+        for run_id in &cancellation.withdrawn {
+            ends.push(format!("{run_id} withdrawn"));
+        }
+        Ok(ends.join(", "))
+    }
+}
+
+/// Waits until the leader has carried out `request`. `risk` says what can happen before that.
+async fn confirm(
+    mut wait: Wait,
+    request: &str,
+    risk: &str,
+    confirmation: impl Future<Output = Result<String, Error>> + Send,
+) -> anyhow::Result<Outcome> {
+    let unconfirmed = format!("{request} is stored, but no leader has confirmed it");
+    wait.report(&format!("{unconfirmed} yet: {risk}"));
+    match timeout(wait.limit, confirmation).await {
+        Ok(result) => Ok(Outcome::done(result.with_context(|| format!("{request} was stored, but {risk}"))?)),
+        Err(_) => Ok(Outcome::in_progress(format!("{unconfirmed} within {}: {risk}", span(wait.limit)))),
+    }
+}

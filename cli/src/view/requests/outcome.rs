@@ -1,0 +1,86 @@
+//! The result of an operator's request, which the verbs, the HTTP API, the pages and `top` all render.
+
+use dynamo_elector::ErrorKind;
+use serde::Serialize;
+
+use crate::exit;
+use crate::output::ErrorText;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Status {
+    /// The effect has happened. For a request that stops work, that work has stopped.
+    Done,
+    /// The request is stored, and is of a kind that nobody waits for, such as a backfill.
+    Accepted,
+    /// The request stays in force, but its effect has not happened yet.
+    InProgress,
+    /// Something else happened instead: the wrong candidate leads, or another operator has undone the request.
+    Overtaken,
+    /// The effect will not happen.
+    Refused,
+    /// An error leaves it unknown whether the effect will happen.
+    Failed,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(crate) struct Outcome {
+    #[serde(rename = "outcome")]
+    pub(crate) status: Status,
+    pub(crate) message: String,
+    /// The kind of the error behind a refusal or a failure.
+    #[serde(skip)]
+    error_kind: Option<&'static str>,
+}
+
+impl Outcome {
+    pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
+        Self { status, message: message.into(), error_kind: None }
+    }
+
+    pub(super) fn done(message: impl Into<String>) -> Self {
+        Self::new(Status::Done, message)
+    }
+
+    pub(super) fn in_progress(message: impl Into<String>) -> Self {
+        Self::new(Status::InProgress, message)
+    }
+
+    pub(super) fn refused(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { status: Status::Refused, message: message.into(), error_kind: Some(kind.as_str()) }
+    }
+
+    pub(crate) fn failed(error: &anyhow::Error) -> Self {
+        let ErrorText { kind, message } = error.into();
+        Self { status: Status::Failed, message, error_kind: Some(kind) }
+    }
+
+    pub(crate) fn error(&self) -> Option<ErrorText> {
+        self.error_kind.map(|kind| ErrorText { kind, message: self.message.clone() })
+    }
+
+    pub(crate) fn is_problem(&self) -> bool {
+        matches!(self.status, Status::Overtaken | Status::Refused | Status::Failed)
+    }
+
+    pub(crate) fn exit_code(&self) -> u8 {
+        match self.status {
+            Status::Done | Status::Accepted => 0,
+            Status::Overtaken | Status::Refused => exit::UNCHANGED,
+            Status::InProgress | Status::Failed => exit::UNKNOWN,
+        }
+    }
+
+    /// The status and the message, for the pages and `top`.
+    pub(crate) fn text(&self) -> String {
+        let status = match self.status {
+            Status::Done => "Done",
+            Status::Accepted => "Accepted",
+            Status::InProgress => "In progress",
+            Status::Overtaken => "Not done",
+            Status::Refused => "Refused",
+            Status::Failed => "Failed",
+        };
+        format!("{status}: {}", self.message)
+    }
+}

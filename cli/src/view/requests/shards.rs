@@ -1,0 +1,146 @@
+//! Requests that change a group of shards.
+
+use anyhow::Context;
+use dynamo_elector::Error;
+use dynamo_elector::shards::{GroupStatus, MemberState, MemberStatus, ShardAdmin, ShardState, ShardStatus};
+
+use super::outcome::{Outcome, Status};
+use super::wait::Wait;
+use crate::supervisor::Ancestors;
+
+#[derive(Debug)]
+pub(crate) enum GroupChange {
+    Add(Vec<String>),
+    Remove(Vec<String>),
+    Pause(Vec<String>),
+    Resume(Vec<String>),
+    SetCheckpoint { shard: String, value: String },
+    DeleteCheckpoint { shard: String },
+    SetCount(u32),
+    Drain { member: String },
+    Undrain { member: String },
+    Repair,
+}
+
+impl GroupChange {
+    pub(crate) async fn store(self, admin: &ShardAdmin, group: &str) -> Result<GroupRequest, Error> {
+        match &self {
+            Self::Add(shards) => admin.add(shards.clone()).await?,
+            Self::Remove(shards) => admin.remove(shards.clone()).await?,
+            Self::Pause(shards) => admin.pause(shards.clone()).await?,
+            Self::Resume(shards) => admin.resume(shards.clone()).await?,
+            Self::SetCheckpoint { shard, value } => admin.set_checkpoint(shard, value.clone()).await?,
+            Self::DeleteCheckpoint { shard } => admin.delete_checkpoint(shard).await?,
+            Self::SetCount(count) => admin.set_count(*count).await?,
+            Self::Drain { member } => admin.drain(member).await?,
+            Self::Undrain { member } => admin.undrain(member).await?,
+            Self::Repair => _ = admin.repair().await?,
+        }
+        Ok(GroupRequest { admin: admin.clone(), group: group.to_owned(), change: self })
+    }
+}
+
+/// A change that is in the table. The members may not have seen it yet.
+pub(crate) struct GroupRequest {
+    admin: ShardAdmin,
+    group: String,
+    change: GroupChange,
+}
+
+impl GroupRequest {
+    pub(crate) async fn outcome(self, wait: Wait) -> anyhow::Result<Outcome> {
+        match &self.change {
+            GroupChange::Remove(shards) => {
+                self.until_stopped(wait, "removed", |group| marked_shards(group, shards, ShardState::Removing)).await
+            }
+            GroupChange::Pause(shards) => {
+                self.until_stopped(wait, "paused", |group| marked_shards(group, shards, ShardState::Paused)).await
+            }
+            GroupChange::Drain { member } => {
+                self.until_stopped(wait, "drained", |group| shards_of_drained(group, member)).await
+            }
+            GroupChange::Add(_) => Ok(Outcome::done("added")),
+            GroupChange::Resume(_) => Ok(Outcome::done("resumed")),
+            GroupChange::SetCheckpoint { .. } => Ok(Outcome::done("the checkpoint is set")),
+            GroupChange::DeleteCheckpoint { .. } => Ok(Outcome::done("the checkpoint is deleted")),
+            GroupChange::SetCount(_) => Ok(Outcome::done("start members with the new count")),
+            GroupChange::Undrain { .. } => Ok(Outcome::done("the member takes shards again")),
+            GroupChange::Repair => Ok(Outcome::done("repaired")),
+        }
+    }
+
+    /// Waits until no living member owns one of the shards that `must_stop` returns. A member gives a shard up only after
+    /// its work has stopped. `must_stop` returns `None` if the change was undone.
+    async fn until_stopped(
+        &self,
+        mut wait: Wait,
+        changed: &str,
+        must_stop: impl Fn(&GroupStatus) -> Option<Vec<ShardStatus>> + Send + Sync,
+    ) -> anyhow::Result<Outcome> {
+        let mut were_all_expired = false;
+        loop {
+            let group = self.admin.status().await.context("the change is stored, but the work may not have stopped")?;
+            let Some(shards) = must_stop(&group) else {
+                return Ok(Outcome::new(Status::Overtaken, format!("no longer {changed}, so the work goes on")));
+            };
+            let owned: Vec<_> = shards.iter().filter_map(|shard| Some((shard, owner_of(&group, shard)?))).collect();
+
+            // Expiry takes a second read, because this process may have been suspended while old responses waited for it.
+            let are_all_expired = owned.iter().all(|(_, member)| member.is_expired);
+            if owned.is_empty() || (are_all_expired && were_all_expired) {
+                return Ok(Outcome::done(format!("{changed}; the work has stopped")));
+            }
+            were_all_expired = are_all_expired;
+
+            let running = match owned.as_slice() {
+                [(shard, _)] => format!("the work of shard {} has not stopped yet", shard.name),
+                several => format!("the work of {} shards has not stopped yet", several.len()),
+            };
+            if owned.iter().any(|(shard, member)| self.is_own_work(shard, member)) {
+                return Ok(Outcome::in_progress(format!(
+                    "{changed}, but {running}: this command is part of that work"
+                )));
+            }
+            if wait.is_over() {
+                return Ok(Outcome::in_progress(format!("{changed}, but {running}")));
+            }
+
+            wait.report(&running);
+            wait.until_next_poll().await;
+        }
+    }
+
+    /// Whether this process belongs to the command of that shard, and so would wait for itself.
+    fn is_own_work(&self, shard: &ShardStatus, member: &MemberStatus) -> bool {
+        std::env::var("ELECTION_SHARD").is_ok_and(|own| own == shard.name)
+            && Ancestors::inherited().owners(&self.group).any(|owner| member.owner.as_deref() == Some(owner))
+    }
+}
+
+/// The member that owns a shard, unless that member has released or lost its lease.
+fn owner_of<'a>(group: &'a GroupStatus, shard: &ShardStatus) -> Option<&'a MemberStatus> {
+    group.members.iter().find(|member| Some(member.slot) == shard.owner && member.owner.is_some())
+}
+
+fn marked_shards(group: &GroupStatus, names: &[String], mark: ShardState) -> Option<Vec<ShardStatus>> {
+    let shards: Vec<_> = names.iter().filter_map(|name| group.map.shard(name)).collect();
+    // A shard that another operator removes meanwhile stops too.
+    if shards.iter().any(|shard| shard.state != mark && shard.state != ShardState::Removing) {
+        return None;
+    }
+    Some(shards)
+}
+
+/// `name` has the meaning that [`ShardAdmin::drain`] gives it: a member's name, its owner name, or else its slot.
+fn shards_of_drained(group: &GroupStatus, name: &str) -> Option<Vec<ShardStatus>> {
+    let has_name = |member: &&MemberStatus| [member.name.as_deref(), member.owner.as_deref()].contains(&Some(name));
+    let mut members: Vec<_> = group.members.iter().filter(has_name).collect();
+    if members.is_empty() {
+        members.extend(group.members.iter().find(|member| name.parse() == Ok(member.slot)));
+    }
+
+    if members.iter().any(|member| matches!(member.state, MemberState::New | MemberState::Active)) {
+        return None;
+    }
+    Some(group.map.shards().filter(|shard| members.iter().any(|member| Some(member.slot) == shard.owner)).collect())
+}

@@ -1,0 +1,60 @@
+//! How a request waits for its effect.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::outcome::Outcome;
+use crate::output::Output;
+
+/// The time between two reads grows with the wait, so that a drain of an hour costs few reads.
+const SHORTEST_POLL: Duration = Duration::from_millis(250);
+const LONGEST_POLL: Duration = Duration::from_secs(2);
+/// How long the HTTP API, the pages and `top` follow a request.
+const BACKGROUND_LIMIT: Duration = Duration::from_secs(300);
+
+/// The time limit of a request, and the listener that learns what the request is waiting for.
+pub(crate) struct Wait {
+    began: Instant,
+    pub(super) limit: Duration,
+    on_progress: Box<dyn Fn(Outcome) + Send + Sync>,
+    last_message: String,
+}
+
+impl Wait {
+    fn new(limit: Duration, on_progress: impl Fn(Outcome) + Send + Sync + 'static) -> Self {
+        Self { began: Instant::now(), limit, on_progress: Box::new(on_progress), last_message: String::new() }
+    }
+
+    pub(crate) fn silent(limit: Duration) -> Self {
+        Self::new(limit, drop)
+    }
+
+    /// Prints the progress on stderr. Without a limit, the wait lasts until the effect has happened.
+    pub(crate) fn printing(output: Output, limit: Option<Duration>) -> Self {
+        Self::new(limit.unwrap_or(Duration::MAX), move |progress| {
+            output.note(&format!("waiting: {}", progress.message));
+        })
+    }
+
+    pub(crate) fn in_background(on_progress: impl Fn(Outcome) + Send + Sync + 'static) -> Self {
+        Self::new(BACKGROUND_LIMIT, on_progress)
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.began.elapsed() >= self.limit
+    }
+
+    pub(super) fn report(&mut self, message: &str) {
+        if message != self.last_message {
+            self.last_message = message.to_owned();
+            (self.on_progress)(Outcome::in_progress(message));
+        }
+    }
+
+    pub(super) async fn until_next_poll(&self) {
+        let waited = self.began.elapsed();
+        let poll = (waited / 20).min(LONGEST_POLL).min(self.limit.saturating_sub(waited));
+        sleep(poll.max(SHORTEST_POLL)).await;
+    }
+}
