@@ -36,7 +36,6 @@ pub(crate) async fn show(table: TableView<'_>) -> anyhow::Result<u8> {
     let _restore = Restore;
     let mut terminal = ratatui::try_init()?;
     let mut typed = typed();
-    let mut period = tokio::time::interval(PERIOD);
     let (mut stop, mut follow) = (Box::pin(dynamo_elector::termination()), Box::pin(table.follow()));
     loop {
         screen.update();
@@ -51,7 +50,8 @@ pub(crate) async fn show(table: TableView<'_>) -> anyhow::Result<u8> {
                 None => return Ok(0),
             },
             _ = changes.changed() => {}
-            _ = period.tick() => {}
+            // An interval would always be due if drawing is slow, and the requests of operators would starve.
+            () = tokio::time::sleep(PERIOD) => {}
             () = &mut follow => return Ok(0),
         }
     }
