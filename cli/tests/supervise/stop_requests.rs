@@ -49,7 +49,9 @@ fn concurrently<T: Send>(cases: impl IntoIterator<Item = T>, test: impl Fn(T) + 
 
 fn assert_stops((service, request): (&str, &str)) {
     let (place, _service) = start(service, STUBBORN, "1s");
-    place.run(request).ok();
+    for command in request.split(" && ") {
+        place.run(command).ok();
+    }
     let writes = place.lines("log").len();
     std::thread::sleep(Duration::from_millis(500));
     assert_eq!(place.lines("log").len(), writes, "`{service}` wrote after `{request}`");
@@ -57,14 +59,14 @@ fn assert_stops((service, request): (&str, &str)) {
 
 #[test]
 fn no_work_writes_after_a_request_to_stop_has_succeeded() {
-    concurrently(STOPS, assert_stops);
+    concurrently(STOPS.into_iter().chain([(RUN, "unlock e --yes && pause e --yes")]), assert_stops);
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn no_work_writes_after_a_pause_in_fifty_trials() {
-    concurrently(0..10, |_| {
-        for _ in 0..5 {
+    concurrently(0..5, |_| {
+        for _ in 0..10 {
             concurrently([(RUN, "pause e --yes"), (CRON, "pause e --yes")], assert_stops);
         }
     });

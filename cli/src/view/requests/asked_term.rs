@@ -1,7 +1,10 @@
 //! Decides from successive reads of a record what a leader does about a request to step down.
 
 use dynamo_elector::LockRecord;
+use jiff::Timestamp;
+use tokio::time::Instant;
 
+use crate::output::store_time;
 use crate::view::record::title_of;
 use crate::view::verdict::Verdict;
 
@@ -10,6 +13,8 @@ pub(super) enum Reaction {
     /// The leader has not seen the request yet, or its work is draining.
     Pending,
     Released,
+    /// Somebody else has released the term, so the leader may work until its lease is over.
+    Unlocked,
     Expired,
     Ignores,
     /// The record shows a later term.
@@ -22,17 +27,18 @@ pub(super) struct AskedTerm {
     version: String,
     heartbeats: usize,
     was_expired: bool,
+    released_since: Option<Instant>,
 }
 
 impl AskedTerm {
     pub(super) fn new(record: &LockRecord) -> Self {
         let version = record.version().to_owned();
-        Self { fencing_token: record.fencing_token(), version, heartbeats: 0, was_expired: false }
+        Self { fencing_token: record.fencing_token(), version, heartbeats: 0, was_expired: false, released_since: None }
     }
 
     pub(super) fn observe(&mut self, record: &LockRecord) -> Reaction {
         if record.is_released() {
-            return Reaction::Released;
+            return self.after_release(record);
         }
         if record.fencing_token() != self.fencing_token {
             return Reaction::Replaced;
@@ -53,6 +59,20 @@ impl AskedTerm {
         self.was_expired = record.is_expired();
 
         if self.is_ignoring(record) { Reaction::Ignores } else { Reaction::Pending }
+    }
+
+    /// A leader that releases its own term records a reason. `unlock` records none, and stops no work.
+    fn after_release(&mut self, record: &LockRecord) -> Reaction {
+        if record.end_reason().is_some() || record.candidate_name().is_none() {
+            return Reaction::Released;
+        }
+        let Some(heartbeat) = record.written_at().and_then(|time| Timestamp::try_from(time).ok()) else {
+            return Reaction::Released;
+        };
+
+        let watched = self.released_since.get_or_insert_with(Instant::now).elapsed();
+        let silence = store_time::age(heartbeat).unwrap_or_default().max(watched);
+        if silence < record.lease() { Reaction::Unlocked } else { Reaction::Expired }
     }
 
     fn is_ignoring(&self, record: &LockRecord) -> bool {

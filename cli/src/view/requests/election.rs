@@ -164,12 +164,7 @@ impl ElectionRequest {
     /// stops its work before the lease expires.
     async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<Answer> {
         let paused = paused_text(&record);
-        if record.is_released() {
-            return Ok(Answer::as_read(Outcome::done(paused), record));
-        }
-
         let leader = title_of(&record);
-        let running = format!("the work of {leader} has not stopped yet");
         let is_own_work = Ancestors::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
         let mut term = AskedTerm::new(&record);
 
@@ -178,14 +173,18 @@ impl ElectionRequest {
             if record.pause().is_none() || reaction == Reaction::Replaced {
                 break Outcome::new(Status::Overtaken, "somebody has ended the pause, so the work goes on");
             }
-            match reaction {
+            let running = match reaction {
+                Reaction::Released if record.step_down_request().is_none() => break Outcome::done(paused),
                 Reaction::Released => break Outcome::done(format!("{paused}; {leader} has stopped its work")),
                 Reaction::Expired => break Outcome::done(format!("{paused}; the lease of {leader} has expired")),
                 Reaction::Ignores => {
                     break Outcome::refused(ErrorKind::Refused, format!("{paused}, but {}", why_ignored(&record)));
                 }
-                Reaction::Pending | Reaction::Replaced => {}
-            }
+                Reaction::Pending | Reaction::Replaced => format!("the work of {leader} has not stopped yet"),
+                Reaction::Unlocked => {
+                    format!("{leader} did not release its lease itself, and may work until it expires")
+                }
+            };
 
             // The leader waits for this process, so this process must not wait for the leader.
             if is_own_work {
