@@ -6,12 +6,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Running, Server, built_program};
+use dynamo_elector_rig::cli::{Running, Server, built_program, descendants, outlive};
+use rustix::process::{Signal, kill_process};
 
 use crate::prometheus::{Alert, Prometheus};
 
 /// The name of each election and group.
 pub(crate) const NAME: &str = "billing";
+pub(crate) const RUN: &str = "dynamo-elector run billing -- sh worker";
 /// The id of the operator's key. The replicas have another one.
 pub(crate) const OPERATOR: &str = "OPERATOR";
 /// Appends to the journal. It fails while the file `broken` exists, as a bad release does.
@@ -26,7 +28,7 @@ pub(crate) struct Site {
     /// By their owners. They end before the table does.
     replicas: BTreeMap<&'static str, (Running, String)>,
     pub(crate) aws: Aws,
-    prometheus: Prometheus,
+    prometheus: Option<Prometheus>,
 }
 
 /// Waits for what takes several leases, or an alert's `for:`.
@@ -44,9 +46,20 @@ pub(crate) fn eventually<T, E: std::fmt::Debug>(what: &str, mut ask: impl FnMut(
 
 impl Site {
     pub(crate) fn new() -> Self {
+        let mut site = Self::unmonitored();
+        site.prometheus = Some(Prometheus::start());
+        site
+    }
+
+    /// For drills that wait for no alert.
+    pub(crate) fn unmonitored() -> Self {
         let aws = Aws::start();
         aws.write("worker", WORKER);
-        Self { replicas: BTreeMap::new(), aws, prometheus: Prometheus::start() }
+        Self { replicas: BTreeMap::new(), aws, prometheus: None }
+    }
+
+    pub(crate) fn prometheus(&self) -> &Prometheus {
+        self.prometheus.as_ref().unwrap()
     }
 
     /// Two replicas with these arguments.
@@ -82,11 +95,35 @@ impl Site {
         let process = Running::start(command);
         let address = self.aws.table.wait_for_line(&log, "HTTP on http://").split_once("http://").unwrap().1.to_owned();
         self.replicas.insert(owner, (process, address));
-        self.prometheus.scrape(&self.replicas.values().map(|(_, address)| address.clone()).collect::<Vec<_>>());
+        if let Some(prometheus) = &self.prometheus {
+            prometheus.scrape(&self.replicas.values().map(|(_, address)| address.clone()).collect::<Vec<_>>());
+        }
     }
 
     pub(crate) fn process(&mut self, owner: &str) -> &mut Running {
         &mut self.replicas.get_mut(owner).unwrap().0
+    }
+
+    /// Kills a replica together with its guard process, as when its machine dies. Nothing releases its lease.
+    pub(crate) fn crash(&mut self, owner: &str) {
+        let process = self.process(owner);
+        process.signal(Signal::STOP);
+        let tree = descendants(process.pid());
+        // A worker's `sleep` may have ended.
+        outlive(&tree, || tree.iter().for_each(|pid| _ = kill_process(*pid, Signal::KILL)));
+        process.signal(Signal::KILL);
+        process.ended();
+    }
+
+    pub(crate) fn stop(&mut self, owner: &str) {
+        self.process(owner).signal(Signal::TERM);
+        self.process(owner).ended();
+    }
+
+    /// Writes an item of texts, as another program could.
+    pub(crate) fn put(&self, item: &[(&str, &str)]) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(self.aws.table.put_texts(item));
     }
 
     pub(crate) fn address(&self, owner: &str) -> &str {
@@ -103,7 +140,7 @@ impl Site {
     /// Waits until Prometheus has seen each replica, and no alert fires or is about to.
     pub(crate) fn is_calm(&self) {
         eventually("calm", || {
-            let (scraped, alerts) = (self.prometheus.query("up == 1").len(), self.prometheus.alerts());
+            let (scraped, alerts) = (self.prometheus().query("up == 1").len(), self.prometheus().alerts());
             if scraped == self.replicas.len() && alerts.is_empty() { Ok(()) } else { Err((scraped, alerts)) }
         });
     }
@@ -113,7 +150,7 @@ impl Site {
         self.is_calm();
         std::thread::sleep(QUIET);
         self.is_calm();
-        let fired = self.prometheus.query(&format!(r#"last_over_time(ALERTS{{alertstate="firing"}}[{QUIET:?}])"#));
+        let fired = self.prometheus().query(&format!(r#"last_over_time(ALERTS{{alertstate="firing"}}[{QUIET:?}])"#));
         assert!(fired.is_empty(), "{fired:#?}");
     }
 
@@ -121,7 +158,7 @@ impl Site {
     pub(crate) fn alert(&self, name: &str, text: &str) -> Alert {
         let start = Instant::now();
         let alert = eventually(name, || {
-            let mut alerts = self.prometheus.alerts();
+            let mut alerts = self.prometheus().alerts();
             let found = alerts.iter().position(|it| it.name == name && it.is_firing && it.summary.contains(text));
             found.map(|index| alerts.swap_remove(index)).ok_or(alerts)
         });
@@ -132,7 +169,7 @@ impl Site {
 
     pub(crate) fn alert_ends(&self, alert: &Alert) {
         eventually(&format!("the end of {}", alert.name), || {
-            self.prometheus.alerts().into_iter().find(|it| it.name == alert.name).map_or(Ok(()), Err)
+            self.prometheus().alerts().into_iter().find(|it| it.name == alert.name).map_or(Ok(()), Err)
         });
     }
 

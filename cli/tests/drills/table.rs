@@ -1,6 +1,6 @@
 //! The table fails.
 
-use dynamo_elector_rig::cli::Server;
+use dynamo_elector_rig::cli::{Server, finish};
 use dynamo_elector_rig::simulated::roles::Iam;
 
 use crate::operator::Operator;
@@ -38,16 +38,25 @@ fn denied_writes() {
     replicas_admit(&site, "was denied");
 
     operator.follow_link(&site.alert("LeaderElectionRefused", "access_denied").section);
+    let diagnosis = finish(site.shell(&operator.command("doctor"))).ends_with(1);
+    assert!(diagnosis.stdout.contains("dynamodb:UpdateItem"), "{diagnosis:?}");
+    operator.run(&site, "aws sts").ok();
     let policy = Iam::new(&[operator.run(&site, "table policy").ok().stdout]);
     site.aws.rule(move |call| call.signer == OPERATOR || policy.denies(&call.action, &call.body.to_string()).is_none());
     site.works("journal");
     site.alert_ends(&alert);
+    operator.has_run_all("leaderelectionrefused");
 }
 
 #[test]
 fn throttling() {
     let site = working_site();
+    let leader = site.leader();
     site.aws.fail(|call| (call.action == "UpdateItem").then_some("ProvisionedThroughputExceededException"));
+    let operator = Operator::at("leaderelectionrenewfailing", &site, leader);
+    operator.queries(&site, "sum by", leader);
+    operator.has_run_all("leaderelectionrenewfailing");
+
     let alert = site.alert("LeaderElectionNoLeader", "throttled");
     let mut operator = Operator::at(&alert.section, &site, "web-2");
     operator.follow_link("start-here");
@@ -55,8 +64,11 @@ fn throttling() {
     replicas_admit(&site, "was throttled");
 
     operator.follow_link(&site.alert("LeaderElectionStoreErrors", "throttled").section);
-    // This table has no capacity that the printed command could raise.
-    operator.command("aws dynamodb update-table");
+    // The engine has no capacity to raise and rejects the request, so the drill only checks what arrives.
+    operator.run(&site, "aws dynamodb update-table");
+    let update = site.aws.calls().into_iter().find(|call| call.action == "UpdateTable").unwrap();
+    assert_eq!(update.body, serde_json::json!({ "TableName": "locks", "BillingMode": "PAY_PER_REQUEST" }));
+    operator.has_run_all("leaderelectionstoreerrors");
     site.aws.fail(|_| None);
     site.works("journal");
     site.alert_ends(&alert);

@@ -1,11 +1,10 @@
 //! The table is well, and a replica or its work fails.
 
+use dynamo_elector_rig::cli::{Remote, finish};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::operator::Operator;
-use crate::site::{Site, eventually};
-
-const RUN: &str = "dynamo-elector run billing -- sh worker";
+use crate::operator::{Operator, run};
+use crate::site::{RUN, Site, eventually};
 
 #[test]
 fn only_replica_killed() {
@@ -13,20 +12,14 @@ fn only_replica_killed() {
     site.start("web-1", RUN);
     site.works("journal");
     site.is_calm();
-    // As when its machine dies, the guard process releases nothing.
-    site.aws.set_silent(true);
-    let tree = dynamo_elector_rig::cli::descendants(site.process("web-1").pid());
-    site.process("web-1").signal(Signal::STOP);
-    // The worker's `sleep` may have ended.
-    dynamo_elector_rig::cli::outlive(&tree, || tree.iter().for_each(|pid| _ = kill_process(*pid, Signal::KILL)));
-    site.process("web-1").signal(Signal::KILL);
-    site.process("web-1").ended();
-    site.aws.set_silent(false);
+    site.crash("web-1");
 
     let alert = site.alert("LeaderElectionNotReported", "billing");
     let operator = Operator::at(&alert.section, &site, "web-1");
     operator.finds(&site, &["Failed to connect"]);
     operator.run(&site, "status").ends_with(1);
+    operator.queries(&site, "last_over_time", "web-1");
+    operator.has_run_all("leaderelectionnotreported");
 
     site.start("web-1", RUN);
     site.works("journal");
@@ -44,6 +37,14 @@ fn crash_loop() {
     let alert = site.alert("LeaderElectionWorkFailing", "billing");
     let operator = Operator::at(&alert.section, &site, "web-1");
     operator.finds(&site, &["no column named amount"]);
+    operator.has_run_all("leaderelectionworkfailing");
+
+    let flapping = Operator::at("leaderelectionflapping", &site, "web-1");
+    flapping.sees(&site, "history", "work failed");
+    flapping.has_run_all("leaderelectionflapping");
+    let short_terms = Operator::at("leaderelectionshortterms", &site, "web-1");
+    short_terms.sees(&site, "history", "work failed");
+    short_terms.has_run_all("leaderelectionshortterms");
 
     site.remove("broken");
     site.works("journal");
@@ -84,6 +85,90 @@ fn frozen_command() {
     site.works("journal");
     freeze(&site);
     site.works("journal");
+    operator.has_run_all("all-is-green-and-no-work-gets-done");
+}
+
+/// The first piece of work takes longer than three checks, and the file of an earlier term is old.
+#[test]
+fn progress_check_spares_slow_work() {
+    let mut site = Site::unmonitored();
+    site.start("web-1", "dynamo-elector run billing -- sleep 600");
+    let operator = Operator::at("all-is-green-and-no-work-gets-done", &site, "web-1")
+        .knowing("PROGRESS", "journal")
+        .knowing("SECONDS", "60")
+        .knowing("COMMAND", "sh slow");
+    site.stop("web-1");
+
+    run(&site, "touch -d yesterday journal").ok();
+    site.aws
+        .write("slow", "trap 'echo stopped >> result; exit' TERM; sleep 20 & wait; echo finished >> result; sleep 600");
+    site.start("web-1", &operator.command("--check"));
+    assert_eq!(eventually("the first piece", || site.aws.table.lines("result").first().cloned().ok_or(())), "finished");
+}
+
+#[test]
+fn forgotten_pause() {
+    let site = Site::unmonitored().with("run billing -- sh worker");
+    site.works("journal");
+    run(&site, "dynamo-elector pause billing --by ada --yes").ok();
+
+    let operator = Operator::at("start-here", &site, "web-1");
+    operator.sees(&site, "list", "billing");
+    operator.finds(&site, &["is paused by", "ada"]);
+    operator.run(&site, "grep").ok();
+    operator.run(&site, "status").ends_with(1);
+    operator.sees(&site, "history", "web-");
+
+    operator.run(&site, "resume").ok();
+    site.works("journal");
+    operator.run(&site, "--verify").ok();
+    operator.has_run_all("start-here");
+}
+
+#[test]
+fn two_tables() {
+    let mut site = Site::new();
+    run(&site, "dynamo-elector table create --table other").ok();
+    site.start("web-1", "dynamo-elector run billing -- sleep 600");
+    site.start("web-2", "env DYNAMO_ELECTOR_TABLE=other dynamo-elector run billing -- sleep 600");
+    let alert = site.alert("LeaderElectionTwoLeaders", "billing");
+
+    let pid = site.process("web-2").pid().to_string();
+    let operator = Operator::at(&alert.section, &site, "web-2").knowing("PID", &pid);
+    operator.sees(&site, "ps -ww", "run billing");
+    operator.sees(&site, "environ", "DYNAMO_ELECTOR_TABLE=other");
+    operator.sees(&site, "status", "web-1");
+    operator.queries(&site, "fencing_token", "web-2");
+    operator.has_run_all("leaderelectiontwoleaders");
+}
+
+/// Nothing can block the runtime of the command line from outside, so a stopped process stands in for that.
+#[test]
+fn unresponsive_process() {
+    let mut site = Site::unmonitored();
+    site.start("web-1", RUN);
+    site.works("journal");
+    site.process("web-1").signal(Signal::STOP);
+
+    let pid = site.process("web-1").pid().to_string();
+    let operator = Operator::at("leaderelectionunresponsive", &site, "web-1").knowing("PID", &pid);
+    let as_root = if rustix::process::geteuid().is_root() { "" } else { "sudo -n" };
+    let dump = run(&site, &format!("{as_root} env DEBUGINFOD_URLS= {}", operator.command("gdb"))).ok();
+    assert!(dump.stdout.contains("block_on"), "{dump:?}");
+    operator.has_run_all("leaderelectionunresponsive");
+}
+
+#[test]
+fn wrong_clock() {
+    let site = Site::unmonitored().with("run billing -- sh worker");
+    let operator = Operator::at("wrong-clocks", &site, "web-1");
+    let host = Remote::start();
+    host.step_clock(330);
+
+    let line = operator.command("doctor");
+    let report = finish(host.command(&line.split(' ').skip(1).collect::<Vec<_>>()));
+    assert!(report.stdout.contains("min ahead"), "{report:?}");
+    operator.has_run_all("wrong-clocks");
 }
 
 #[test]
@@ -123,6 +208,7 @@ fn failing_job() {
     site.works("journal");
     site.alert_ends(&alert);
     operator.run(&site, "list").ok();
+    operator.has_run_all("scheduledjobfailing");
 }
 
 /// Saves its position after each item. While the file `broken` exists, shard 2 fails at the item that the file names.
@@ -151,13 +237,14 @@ fn poison_shard() {
 
     assert_eq!(operator.run(&site, " checkpoint").ok().stdout.trim(), "10");
     operator.run(&site, "pause").ok();
+    operator.run(&site, "set-checkpoint").ok();
     site.works("journal-0");
-    // The runbook says to repeat it until the shard has stopped.
-    eventually("the checkpoint", || Some(operator.run(&site, "set-checkpoint")).filter(|it| it.code == 0).ok_or(()));
     operator.run(&site, "resume").ok();
     for journal in ["journal-2", "journal-1"] {
         site.works(journal);
     }
+    operator.sees(&site, "--saved", " ago");
+    operator.has_run_all("shardsstalled");
     site.alert_ends(&alert);
 }
 
@@ -171,6 +258,8 @@ fn refused_crontab() {
     let alert = site.alert("CrontabReloadFailed", "billing");
     let operator = Operator::at(&alert.section, &site, "web-1").knowing("FILE", "crontab");
     operator.finds(&site, &["crontab:2", "61"]);
+    operator.sees(&site, "grep", "the new crontab is refused");
+    operator.has_run_all("crontabreloadfailed");
 
     site.aws.write("crontab", "@daily true\n59 * * * * true\n");
     operator.run(&site, "--dry-run").ok();
