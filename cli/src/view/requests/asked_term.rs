@@ -61,9 +61,9 @@ impl AskedTerm {
         if self.is_ignoring(record) { Reaction::Ignores } else { Reaction::Pending }
     }
 
-    /// A leader that releases its own term records a reason. `unlock` records none, and stops no work.
+    /// A leader that releases its own term records when its work ended. `unlock` records no such time, and stops no work.
     fn after_release(&mut self, record: &LockRecord) -> Reaction {
-        if record.end_reason().is_some() || record.candidate_name().is_none() {
+        if record.ended_at().is_some() || record.candidate_name().is_none() {
             return Reaction::Released;
         }
         let Some(heartbeat) = record.written_at().and_then(|time| Timestamp::try_from(time).ok()) else {
