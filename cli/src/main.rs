@@ -101,7 +101,9 @@ fn run_verb() -> ExitCode {
     };
     let cannot_run = done.as_ref().err().and_then(|error| error.downcast_ref());
     let failed = cannot_run.map_or(exit::FAILED, supervisor::CannotRun::exit_code);
-    ExitCode::from(output.finish(done, failed))
+    let code = output.finish(done, failed);
+    supervisor::die_if_interrupted(code);
+    ExitCode::from(code)
 }
 
 /// Runs a command that ends by itself. It has no log, since its errors are its output.

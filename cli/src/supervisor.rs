@@ -34,7 +34,8 @@ mod waiting;
 pub(crate) use ancestors::Ancestors;
 pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{
-    BurstStep, Bursts, Campaign, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand, exit_of_lock,
+    BurstStep, Bursts, Campaign, LeftoverPolicy, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand,
+    exit_of_lock,
 };
 pub(crate) use driver::{Background, Living, Supervisor};
 pub(crate) use files::Files;
@@ -47,7 +48,7 @@ pub(crate) use process::{
     GuardKind, GuardOptions, GuardedLease, boot_time, check_right_to_kill, check_system, raise_file_limit,
     reap_orphans, run_role, survivors,
 };
-pub(crate) use signals::{StopSignals, hold_signals, release_signals};
+pub(crate) use signals::{StopSignals, die_if_interrupted, hold_signals, release_signals};
 pub(crate) use spare::{Spare, room_for_spares};
 pub(crate) use trial::Trial;
 pub(crate) use user::User;

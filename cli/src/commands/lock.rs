@@ -1,7 +1,7 @@
 //! `lock`: a command that runs once, under a lock.
 //!
-//! Unlike with `flock`, background processes do not keep the lock. Unlike with `consul lock` and `etcdctl lock`, the
-//! command dies if this program is killed.
+//! Unlike with `flock`, background processes keep the lock only for `--stop-timeout`. Unlike with `consul lock` and
+//! `etcdctl lock`, the command dies if this program is killed.
 
 mod once;
 
@@ -14,7 +14,9 @@ use dynamo_elector::{ErrorKind, Lock, LockClient, LockRecord};
 
 use crate::connect::StoreOptions;
 use crate::output::{InvalidInput, escape, ms_since, quoted, span};
-use crate::supervisor::{Ancestors, Outcome, StopOptions, StopSignals, Supervisor, Until, exit_of_lock};
+use crate::supervisor::{
+    Ancestors, LeftoverPolicy, Outcome, StopOptions, StopSignals, Supervisor, Until, exit_of_lock,
+};
 use crate::view::verdict::Verdict;
 use crate::{exit, input};
 use once::Done;
@@ -83,13 +85,14 @@ enum Waited {
 
 pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::Result<u8> {
     options.stop.guard.choose();
-    let stop = StopSignals::listen(options.stop.stop_signal)?;
+    let stop = StopSignals::listen_for_lock(options.stop.stop_signal)?;
     let locks = match stop.unless_received(store.connect(options.stop.grace)).await {
         Ok(locks) => locks?,
         Err(signal) => return Ok(exit::of_signal(signal)),
     };
     let (name, keys) = (options.key.as_str(), input::slot_keys(options.key.as_str(), options.slots));
-    let supervisor = Supervisor::new(options.command.clone(), &options.stop, name, locks.owner(), &stop);
+    let supervisor = Supervisor::new(options.command.clone(), &options.stop, name, locks.owner(), &stop)
+        .with_leftovers(LeftoverPolicy::Await(options.stop.stop_timeout));
     supervisor.check()?;
     let waited = tokio::select! { biased;
         signal = stop.received() => {
@@ -112,11 +115,19 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     let slot = options.slots.and(keys.iter().position(|slot| slot == key));
     let supervisor =
         supervisor.holding(key, locks.owner()).with_variables(slot.map(|slot| ("ELECTION_SLOT", slot.to_string())));
-    let done = supervisor.run(&Until::new(&lock, async move { _ = stop.received().await })).await;
+
+    let signals = stop.clone();
+    let done = supervisor.run(&Until::new(&lock, async move { _ = signals.received().await })).await;
     supervisor.settle(&lock).await;
     let end = supervisor.term_end(&lock, done.map_err(|error| format!("{error:#}")));
+
     // All processes are dead.
     match options.once.as_deref().filter(|_| end.outcome == Ok(Outcome::Exited(0))) {
+        // Many programs exit with 0 after Ctrl-C. With the key stored, nobody would ever finish their work.
+        Some(key) if stop.has_left_key_to_command() => {
+            tracing::error!("the command was interrupted at the terminal, so it will run again for {}", escape(key));
+            _ = lock.release().await;
+        }
         Some(key) => once::release_as_done(store, lock, key).await?,
         None => _ = lock.release().await,
     }

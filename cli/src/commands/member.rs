@@ -188,7 +188,7 @@ impl Work {
     async fn execute(&self, shard: &Shard, living: Living) -> anyhow::Result<Outcome> {
         let grant = self.checkpoints.as_ref().map(|checkpoints| checkpoints.grant(shard));
         let url = grant.as_ref().map(|grant| ("ELECTION_CHECKPOINT_URL", grant.url()));
-        let command = self.command.sibling().counted_in(living);
+        let command = self.command.sibling().named(format!("shard {}", shard.name())).counted_in(living);
         let count = shard.count().map(|count| ("ELECTION_SHARD_COUNT", count.to_string()));
         let command =
             command.with_variables([("ELECTION_SHARD", shard.name())]).with_variables(count).with_variables(url);

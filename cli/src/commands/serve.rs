@@ -192,7 +192,7 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
     let elections: Vec<_> =
         electors.iter().map(|elector| Election::of_clients(elector, &locks, options.drain)).collect();
     // There is no command. Only hooks and checks have to be stopped.
-    let supervisor = |name: &str| Supervisor::new(Vec::new(), &StopOptions::default(), name, locks.owner(), &stop);
+    let supervisor = |name: &str| Supervisor::new(Vec::new(), &StopOptions::for_hooks(), name, locks.owner(), &stop);
     let check = options.check.hook(&supervisor(options.names.first().map_or("", String::as_str)))?;
     let terms = |elector: &Elector| {
         Terms::new(files.clone(), &options.hooks, &supervisor(elector.name()).with_files(&options.hooks.files))

@@ -27,6 +27,8 @@ pub(crate) struct CommandLine {
     pub(crate) input: Vec<u8>,
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,
+    /// The signal mask with which the command starts.
+    pub(crate) blocked_signals: Vec<i32>,
     pub(crate) kind: Kind,
     /// The processes start now, but the command only when it is let go. It has no input.
     pub(crate) is_parked: bool,

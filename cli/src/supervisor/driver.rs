@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::PipeReader;
 use std::pin::pin;
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use super::ancestors::Ancestors;
 use super::command_line::{CommandLine, Kind, find_program};
-use super::decide::{Action, Event, Execution, Facts, Outcome, RunningCommand, StopPolicy, TermEnd};
+use super::decide::{Action, Event, Execution, Facts, LeftoverPolicy, Outcome, RunningCommand, StopPolicy, TermEnd};
 use super::files::FileOptions;
 use super::lease::{Lease, either};
 use super::lines::{Label, Tail, pipes, print_lines};
@@ -38,7 +39,10 @@ type Start<'a> = BoxFuture<'a, anyhow::Result<ProcessTree>>;
 #[derive(Debug, Clone)]
 pub(crate) struct Supervisor {
     command: CommandLine,
+    /// What the log calls the command, if the name of its program would not identify it.
+    name: Option<String>,
     policy: StopPolicy,
+    leftovers: LeftoverPolicy,
     label: Option<(Label, Tail)>,
     background: Option<Background>,
     guarded: Option<GuardedLease>,
@@ -113,9 +117,12 @@ impl Supervisor {
                 words,
                 variables: vec![("ELECTION_NAME".into(), name.into()), ("ELECTION_OWNER".into(), owner.into())],
                 allow_new_privileges: options.allow_new_privileges,
+                blocked_signals: stop.blocked_for_command(),
                 ..CommandLine::default()
             },
+            name: None,
             policy: StopPolicy { signal: options.stop_signal, timeout: options.stop_timeout },
+            leftovers: LeftoverPolicy::AwaitAfterSuccess(options.stop_timeout),
             label: None,
             background: None,
             guarded: None,
@@ -152,7 +159,7 @@ impl Supervisor {
     }
 
     /// Another command under the same lease. Each has its own guard, and is stopped without the others.
-    pub(crate) fn beside(&self, words: Vec<OsString>, policy: StopPolicy) -> Self {
+    fn beside(&self, words: Vec<OsString>, policy: StopPolicy) -> Self {
         Self {
             command: CommandLine { words, kind: Kind::Hook, ..self.command.clone() },
             policy,
@@ -160,6 +167,24 @@ impl Supervisor {
             passes_check: watch::Sender::new(false),
             ..self.clone()
         }
+    }
+
+    /// The command of an option such as `--on-elected`. It gets no time to stop.
+    pub(super) fn hook(&self, option: &str, words: Vec<OsString>) -> Self {
+        let name = match &self.name {
+            Some(command) => format!("{command}: {option}"),
+            None => option.to_owned(),
+        };
+        self.beside(words, StopPolicy::default()).named(name)
+    }
+
+    /// Sets what the log calls the command, such as "job backup".
+    pub(crate) fn named(self, name: String) -> Self {
+        Self { name: Some(name), ..self }
+    }
+
+    pub(crate) fn with_leftovers(self, leftovers: LeftoverPolicy) -> Self {
+        Self { leftovers, ..self }
     }
 
     /// One of many equal commands. Each has its own guard, and none has stdin or the terminal.
@@ -171,7 +196,7 @@ impl Supervisor {
 
     /// One run of a scheduled job. It gets no signals of this program.
     pub(crate) fn job(&self, words: Vec<OsString>, user: Option<&User>) -> Self {
-        let mut job = self.beside(words, self.policy);
+        let mut job = self.beside(words, self.policy).with_leftovers(LeftoverPolicy::Kill);
         (job.command.kind, job.command.user) = (Kind::Job, user.cloned());
         let Some(User { name, home, .. }) = user else { return job };
         job.with_variables([("USER", name), ("LOGNAME", name)]).with_variables([("HOME", home)])
@@ -196,9 +221,9 @@ impl Supervisor {
         Self { label: Some((label, tail)), ..self }
     }
 
-    /// Without it, the processes that a command leaves are killed.
+    /// Without it, the processes that a job leaves are killed.
     pub(crate) fn with_background(self, background: Background) -> Self {
-        Self { background: Some(background), ..self }
+        Self { background: Some(background), leftovers: LeftoverPolicy::Keep, ..self }
     }
 
     /// What the command reads from stdin, up to 4,096 bytes.
@@ -217,6 +242,11 @@ impl Supervisor {
     /// The first word of the command, for people.
     pub(super) fn program(&self) -> String {
         self.command.words.first().map(|word| word.display().to_string()).unwrap_or_default()
+    }
+
+    /// What the log calls the command.
+    pub(super) fn name(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.program())
     }
 
     /// Starts the processes of one later [`run_in`](Self::run_in). Nothing of the command runs until then, so they need no
@@ -295,7 +325,11 @@ impl Supervisor {
     }
 
     fn facts(&self, lease: &impl Lease) -> Facts {
-        facts(lease, self.stop.signal().filter(|_| self.command.kind != Kind::Job))
+        match self.command.kind {
+            Kind::Main | Kind::Sibling | Kind::Files => facts(lease, self.stop.signal()),
+            // Jobs and hooks may finish during a shutdown.
+            Kind::Job | Kind::Hook => facts(lease, None),
+        }
     }
 
     async fn execute(&self, lease: &impl Lease, start: Start<'_>) -> anyhow::Result<Outcome> {
@@ -307,19 +341,26 @@ impl Supervisor {
         let Background { detached, kill } = self.background.clone().unwrap_or_default();
         let (mut ended, mut insisted) =
             (lease.ended().fuse(), pin!(either(self.stop.insisted(), kill.cancelled()).fuse()));
-        let (mut execution, shown) = (Execution::new(self.policy), Shown(&self.running));
-        if self.background.is_some() {
-            execution = execution.keeping_background();
-        }
+        let mut execution = Execution::new(self.policy, self.leftovers);
+        let shown = Shown(&self.running);
+
         loop {
             let now = boot_time();
             let event = tokio::select! { biased;
                 () = &mut ended => Event::MustStop,
                 () = &mut insisted => Event::Insisted,
                 event = tree.next() => event?,
+                signal = self.stop.key_to_forward() => Event::KeyToForward(signal),
                 Some(signal) = forwarded.next() => Event::Signal(signal),
                 () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => Event::Timer,
             };
+            if self.command.kind == Kind::Main {
+                self.stop.follow_command(event);
+            }
+            if event == Event::Insisted && self.is_insisted_on() {
+                log_second_signal();
+            }
+
             let actions = execution.handle(event, &self.facts(lease));
             shown.0.send_if_modified(|shown| std::mem::replace(shown, execution.running()) != *shown);
             for action in actions {
@@ -327,21 +368,36 @@ impl Supervisor {
                     Action::KillAt(time) => tree.kill_at(time).await,
                     Action::Signal(signal) => tree.signal(signal).await,
                     Action::SignalRest(signal) => tree.signal_rest(signal).await,
+                    Action::ForwardKey(signal) => tree.forward_key(signal).await,
                     Action::Kill => tree.kill().await,
+                    Action::KillLeftovers => self.kill_leftovers(&mut tree).await,
+                    Action::TakeTerminal => tree.take_terminal(),
                     Action::KillGuard => tree.kill_guard(),
                     Action::WarnOfBackground => tracing::warn!(
                         "{} has ended, so its background processes were killed: keep a daemon in the foreground",
-                        self.program()
+                        self.name()
                     ),
                     Action::Detach(code) => _ = detached.send_replace(Some(code)),
                     Action::WarnOfTimeout => {
-                        tracing::warn!("{} has not stopped in time, and was killed", self.program())
+                        tracing::warn!("{} has not stopped in time, and was killed", self.name())
                     }
                     // The guard prints why.
                     Action::Finish(outcome) => return outcome.context("the command could not be started"),
                 }
             }
         }
+    }
+
+    async fn kill_leftovers(&self, tree: &mut ProcessTree) {
+        let processes = tree.describe_processes().await;
+        tree.kill().await;
+
+        // This is an error so that `-q` shows it: the exit status does not tell that work may be lost.
+        tracing::error!(
+            "{} has ended, and its background processes were killed because they did not finish in time: {processes}. \
+             Wait for them in the command, and keep a daemon in the foreground",
+            self.name()
+        );
     }
 
     /// The signal that has asked this program to stop.
@@ -368,6 +424,12 @@ impl Supervisor {
             either(tokio::time::sleep(self.settle), self.stop.insisted()).await;
         }
     }
+}
+
+/// Logs one line, however many commands the signal kills.
+fn log_second_signal() {
+    static LOGGED: Once = Once::new();
+    LOGGED.call_once(|| tracing::error!("received a second signal: killing all commands without waiting for them"));
 }
 
 fn facts(lease: &impl Lease, signal: Option<i32>) -> Facts {

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::decide::{Checks, Outcome};
+use super::decide::{Checks, LeftoverPolicy, Outcome};
 use super::driver::Supervisor;
 use super::hooks::Hook;
 use super::lease::{Lease, Until};
@@ -49,7 +49,10 @@ impl CheckOptions {
 
     /// `None` without `--check`.
     pub(crate) fn hook(&self, command: &Supervisor) -> anyhow::Result<Option<Hook>> {
-        self.check.as_ref().map(|line| Hook::new("--check", line, self.check_timeout, command)).transpose()
+        let Some(line) = &self.check else { return Ok(None) };
+        // Only the status of a check matters, and a wait for its leftovers would delay the next check.
+        let command = command.clone().with_leftovers(LeftoverPolicy::Kill);
+        Hook::new("--check", line, self.check_timeout, &command).map(Some)
     }
 
     /// Checks a program that this one does not run, for ever. `changed` gets each change of its health, which is bad at first.

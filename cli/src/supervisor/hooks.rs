@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use dynamo_elector::{EndReason, LeadershipView};
 use futures::FutureExt;
@@ -12,7 +12,6 @@ use tokio::sync::{Mutex, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::command_line::{CannotRun, Shell};
-use super::decide::StopPolicy;
 use super::driver::{Living, Supervisor};
 use super::files::{FileOptions, Files, RemoveOnDrop};
 use super::lease::{Lease, Until, either};
@@ -55,8 +54,6 @@ impl HookOptions {
 /// A line for the shell, with a limit of time.
 #[derive(Debug, Clone)]
 pub(crate) struct Hook {
-    /// The option that has the line.
-    option: &'static str,
     supervisor: Supervisor,
     timeout: Duration,
 }
@@ -68,18 +65,22 @@ impl Hook {
         timeout: Duration,
         supervisor: &Supervisor,
     ) -> anyhow::Result<Self> {
-        let supervisor = supervisor.beside(Shell::find(None, None).context(option)?.words(line), StopPolicy::default());
+        let supervisor = supervisor.hook(option, Shell::find(None, None).context(option)?.words(line));
         supervisor.check().context(option)?;
-        Ok(Self { option, supervisor, timeout })
+        Ok(Self { supervisor, timeout })
     }
 
     /// Succeeds if the hook does. No process of it is left then.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<()> {
-        let (option, timeout) = (self.option, self.timeout);
-        let limit = tokio::time::sleep(timeout).shared();
-        let code = self.supervisor.run(&Until::new(lease, limit.clone())).await.context(option)?.code();
-        ensure!(limit.now_or_never().is_none(), "{option} has not ended within {timeout:?}");
-        ensure!(code == 0, "{option} has ended with {}", crate::exit::described(code));
+        let name = self.supervisor.name();
+        let limit = tokio::time::sleep(self.timeout).shared();
+        let outcome = self.supervisor.run(&Until::new(lease, limit.clone())).await.context(name.clone())?;
+
+        // The time limit sends SIGKILL. So after status 0, it can only have hit background processes.
+        if outcome.code() != 0 {
+            ensure!(limit.now_or_never().is_none(), "{name} has not ended within {:?}", self.timeout);
+            bail!("{name} has ended with {}", crate::exit::described(outcome.code()));
+        }
         Ok(())
     }
 

@@ -13,10 +13,11 @@ use super::{GuardOptions, RestartLimit};
 #[command(next_help_heading = "Stopping the command")]
 pub(crate) struct StopOptions {
     /// The signal that asks the command to stop, by name or number. Defaults to TERM, or to QUIT if dynamo-elector
-    /// received QUIT. After Ctrl-C, it is sent once half of `--stop-timeout` has passed.
+    /// received QUIT. After Ctrl-C, `run` sends it once half of `--stop-timeout` has passed.
     #[arg(long, value_name = "SIGNAL", value_parser = signal)]
     pub(crate) stop_signal: Option<i32>,
-    /// How long the command may take to stop in a handoff or shutdown, before it is killed.
+    /// How long the command may take to stop in a handoff or shutdown, before it is killed. Under `lock` and `run`,
+    /// also how long its background processes may take to finish after it has exited.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = crate::input::duration)]
     pub(crate) stop_timeout: Duration,
     /// How long the command may take to stop when DynamoDB is unreachable. With a longer time, a shorter outage is
@@ -32,6 +33,13 @@ pub(crate) struct StopOptions {
     pub(crate) allow_new_privileges: bool,
     #[command(flatten)]
     pub(crate) guard: GuardOptions,
+}
+
+impl StopOptions {
+    /// For `serve`, which has hooks, but none of these options.
+    pub(crate) fn for_hooks() -> Self {
+        Self { stop_timeout: Duration::from_secs(5), ..Self::default() }
+    }
 }
 
 /// As `kill` and Docker read it.

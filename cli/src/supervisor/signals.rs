@@ -2,17 +2,26 @@
 //!
 //! The kernel drops a signal for the first process of a container unless that process handles or blocks it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures::stream::{self, BoxStream, StreamExt};
 use nix::libc::{self, SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGQUIT, SIGTERM, SIGTSTP, SIGURG, SIGUSR1, SIGUSR2};
-use nix::sys::signal::{SIGTTOU, SigSet};
+use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
 use rustix::process::{Signal, kill_current_process_group};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
+use super::decide::{Event, KeysFor, Sender, StopRequests};
+use super::process::boot_time;
 use crate::output::report_aside;
+
+/// The signal mask with which this process was started.
+static INHERITED_MASK: OnceLock<SigSet> = OnceLock::new();
+/// The listener of this process, which [`die_if_interrupted`] needs after the verb has returned.
+static LISTENER: OnceLock<StopSignals> = OnceLock::new();
 
 /// Those that the command gets from this program. Without a command, they have no effect.
 const FORWARDED: &[i32] = &[
@@ -38,80 +47,224 @@ fn stopping() -> impl Iterator<Item = i32> {
     named
 }
 
-/// All that this program outlives.
-fn handled() -> impl Iterator<Item = i32> {
-    let ignored = ignored();
-    let forwarded = FORWARDED.iter().copied().filter(move |signal| ignored >> (signal - 1) & 1 == 0);
-    stopping().chain([SIGTSTP]).chain(forwarded)
-}
-
 /// Keeps all signals pending until [`StopSignals::listen`] or [`release_signals`].
 pub(crate) fn hold_signals() {
     // It fails only for a wrong argument.
-    _ = SigSet::all().thread_block();
+    if let Ok(inherited) = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK) {
+        INHERITED_MASK.get_or_init(|| inherited);
+    }
 }
 
-/// For a verb that supervises nothing, and for a command.
+/// For a verb that supervises nothing.
 pub(crate) fn release_signals() {
     _ = SigSet::all().thread_unblock();
+}
+
+/// Blocks these signals in the calling thread, and no others.
+pub(super) fn block_only(signals: &[i32]) {
+    _ = set_of(signals).thread_set_mask();
+}
+
+fn set_of(signals: &[i32]) -> SigSet {
+    signals.iter().filter_map(|signal| nix::sys::signal::Signal::try_from(*signal).ok()).collect()
+}
+
+/// Ends this process by SIGINT if Ctrl-C has interrupted it, so that a calling script stops too. Call it last, with the
+/// status that the process would exit with.
+pub(crate) fn die_if_interrupted(code: u8) {
+    let Some(listener) = LISTENER.get() else { return };
+    listener.read_pending();
+
+    // The first process of a container can't die of its own signal.
+    if listener.requests.borrow().must_die_of_sigint(code) && std::process::id() != 1 {
+        // It fails only for an unknown signal.
+        _ = signal_hook::low_level::emulate_default_handler(SIGINT);
+    }
 }
 
 /// Requests to stop: a signal, or the end of the terminal. The first one stops in order, the second one at once.
 #[derive(Debug, Clone)]
 pub(crate) struct StopSignals {
-    received: watch::Receiver<Vec<i32>>,
-    /// The handler sets it. A command that got the same signal may end before a task runs.
-    latest: Arc<AtomicUsize>,
+    requests: watch::Sender<StopRequests>,
+    /// What the signal handler has stored, and `requests` does not know yet.
+    pending: Arc<Mutex<SignalsInfo<WithRawSiginfo>>>,
+    /// The signal handler sets this flag, which saves a system call in each step of each command.
+    has_pending: Arc<AtomicBool>,
     forwarded: Vec<i32>,
+    blocked_for_command: Vec<i32>,
 }
 
 impl StopSignals {
     /// Call it before anything that takes time. `chosen` is `--stop-signal`.
     pub(crate) fn listen(chosen: Option<i32>) -> std::io::Result<Self> {
+        Self::start(chosen, KeysFor::Program, &[])
+    }
+
+    /// The same for `lock`. Its command handles Ctrl-C itself, and inherits which signals are ignored or blocked. The stop
+    /// signal is the exception, because it must reach the command.
+    pub(crate) fn listen_for_lock(chosen: Option<i32>) -> std::io::Result<Self> {
+        let stop_signal = chosen.unwrap_or(SIGTERM);
+        let mut inheritable = vec![SIGINT, SIGQUIT, SIGTERM];
+        inheritable.retain(|signal| *signal != stop_signal);
+        let mut listener = Self::start(chosen, KeysFor::Command, &inheritable)?;
+
+        let blocked = INHERITED_MASK.get().into_iter().flatten().map(|signal| signal as i32);
+        listener.blocked_for_command = blocked.filter(|signal| *signal != stop_signal).collect();
+        Ok(listener)
+    }
+
+    /// A handler would keep commands from inheriting that a signal is ignored. So an ignored signal gets no handler, unless
+    /// it stops this program and is not `inheritable`.
+    fn start(chosen: Option<i32>, keys_for: KeysFor, inheritable: &[i32]) -> std::io::Result<Self> {
+        let ignored = ignored();
+        let is_ignored = |signal: &i32| ignored >> (signal - 1) & 1 == 1;
         // The image's STOPSIGNAL arrives here. If it were only forwarded, the command would end and start again.
         let chosen = chosen.filter(|signal| std::process::id() == 1 && FORWARDED.contains(signal));
-        let stops: Vec<i32> = stopping().chain(chosen).collect();
-        let forwarded = handled().filter(|signal| FORWARDED.contains(signal) && !stops.contains(signal)).collect();
-        let (mut signals, latest) = (stream_of(handled()), Arc::default());
+        let (ignored_stops, stops): (Vec<i32>, Vec<i32>) =
+            stopping().chain(chosen).partition(|signal| inheritable.contains(signal) && is_ignored(signal));
+        let mut forwarded = FORWARDED.to_vec();
+        forwarded.retain(|signal| !is_ignored(signal) && !stops.contains(signal));
+
+        // The actions of a signal run in the order of their registration: store it, set the flag, wake the task.
+        let pending = SignalsInfo::<WithRawSiginfo>::new(std::iter::empty::<i32>())?;
+        let has_pending = Arc::default();
         for &signal in &stops {
-            // See `stream_of`.
-            _ = signal_hook::flag::register_usize(signal, Arc::clone(&latest), signal.unsigned_abs() as usize);
+            // An emulator may keep a real-time signal for itself.
+            if pending.add_signal(signal).is_ok() {
+                signal_hook::flag::register(signal, Arc::clone(&has_pending))?;
+            }
         }
+        let mut handled = [stops, forwarded.clone()].concat();
+        if !is_ignored(&SIGTSTP) {
+            handled.push(SIGTSTP);
+        }
+
+        let listener = Self {
+            requests: watch::Sender::new(StopRequests::new(keys_for)),
+            pending: Arc::new(Mutex::new(pending)),
+            has_pending,
+            forwarded,
+            blocked_for_command: Vec::new(),
+        };
+        tokio::spawn(listener.clone().handle(stream_of(handled.into_iter()), has_terminal()));
+        #[cfg(target_os = "linux")]
+        listener.receive_ignored(&ignored_stops)?;
+        LISTENER.get_or_init(|| listener.clone());
+
         // With SIGTTOU blocked, this program can write to the terminal, and take it back, while the command has it.
-        SigSet::from(SIGTTOU).thread_set_mask()?;
-        let had_terminal = has_terminal();
-        let (sender, received) = watch::channel(Vec::new());
-        tokio::spawn(async move {
-            while let Some(signal) = signals.next().await {
-                // The kernel and a shell may both send it.
-                let is_hangup = signal == SIGHUP && had_terminal && !has_terminal() && sender.borrow().is_empty();
-                if is_hangup || stops.contains(&signal) {
-                    sender.send_modify(|received| received.push(signal));
-                } else if signal == SIGTSTP {
-                    refuse_to_stop();
+        (set_of(&ignored_stops) | SIGTTOU).thread_set_mask()?;
+        Ok(listener)
+    }
+
+    async fn handle(self, mut signals: BoxStream<'static, i32>, had_terminal: bool) {
+        while let Some(signal) = signals.next().await {
+            self.read_pending();
+            // The kernel and a shell may both send SIGHUP, so it is never a second request.
+            if signal == SIGHUP && had_terminal && !has_terminal() && self.signal().is_none() {
+                self.receive(signal, Sender::Process);
+            } else if signal == SIGTSTP {
+                refuse_to_stop();
+            }
+        }
+    }
+
+    /// Lets `kill -INT` stop this program although SIGINT stays ignored, as it is after `&` in a script. Linux queues an
+    /// ignored signal while it is blocked.
+    #[cfg(target_os = "linux")]
+    fn receive_ignored(&self, signals: &[i32]) -> std::io::Result<()> {
+        use nix::sys::signalfd::{SfdFlags, SignalFd};
+
+        if signals.is_empty() {
+            return Ok(());
+        }
+        let queue = SignalFd::with_flags(&set_of(signals), SfdFlags::SFD_CLOEXEC)?;
+        let listener = self.clone();
+
+        std::thread::Builder::new().spawn(move || {
+            loop {
+                match queue.read_signal() {
+                    Ok(Some(info)) if info.ssi_code != libc::SI_KERNEL => {
+                        listener.receive(info.ssi_signo.cast_signed(), Sender::Process);
+                    }
+                    // The caller has asked for Ctrl-C to be ignored.
+                    Ok(_) | Err(nix::Error::EINTR) => {}
+                    Err(error) => return tracing::error!("can't receive the signals that were ignored: {error}"),
                 }
             }
-        });
-        Ok(Self { received, latest, forwarded })
+        })?;
+        Ok(())
+    }
+
+    fn receive(&self, signal: i32, sender: Sender) {
+        self.requests.send_modify(|requests| requests.receive(signal, sender, boot_time()));
+    }
+
+    /// Not only the task calls this, because a command that got the same signal may end before the task runs.
+    fn read_pending(&self) {
+        if !self.has_pending.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        for info in pending.pending() {
+            self.receive(info.si_signo, sender_of(&info));
+        }
+    }
+
+    /// Takes each event of the main command, because the meaning of Ctrl-C depends on whether that command runs.
+    pub(super) fn follow_command(&self, event: Event) {
+        self.read_pending();
+        match event {
+            Event::Started { .. } => self.requests.send_modify(StopRequests::command_started),
+            Event::Key(signal) => {
+                self.receive(signal, Sender::Keyboard);
+                // A calling script must get the key too. The copy for this program counts as an echo.
+                signal_own_group(if signal == SIGINT { Signal::INT } else { Signal::QUIT });
+                self.read_pending();
+            }
+            Event::KeyToForward(_) => self.requests.send_modify(StopRequests::key_forwarded),
+            Event::Exited { code, is_by_signal, .. } => {
+                self.requests.send_modify(|requests| requests.command_ended(code, is_by_signal));
+            }
+            Event::Timer | Event::MustStop | Event::Insisted | Event::Signal(_) | Event::AllDead => {}
+        }
     }
 
     /// The first one, if there was one.
     pub(crate) fn signal(&self) -> Option<i32> {
-        let latest = i32::try_from(self.latest.load(Ordering::SeqCst)).ok().filter(|signal| *signal != 0);
-        self.received.borrow().first().copied().or(latest)
+        self.read_pending();
+        self.requests.borrow().first()
     }
 
     /// Waits for the first one.
     pub(crate) async fn received(&self) -> i32 {
-        match self.signal() {
-            Some(signal) => signal,
-            None => self.nth(1).await,
+        self.wait_for(StopRequests::first).await
+    }
+
+    /// Waits for a key that is meant for the main command.
+    pub(super) async fn key_to_forward(&self) -> i32 {
+        self.wait_for(StopRequests::key_to_forward).await
+    }
+
+    async fn wait_for(&self, find: fn(&StopRequests) -> Option<i32>) -> i32 {
+        self.read_pending();
+        let mut requests = self.requests.subscribe();
+        loop {
+            if let Some(signal) = find(&requests.borrow_and_update()) {
+                return signal;
+            }
+            // The channel stays open, since `self` has its sender.
+            _ = requests.changed().await;
         }
     }
 
     /// Waits for the second one.
     pub(crate) async fn insisted(&self) {
-        self.nth(2).await;
+        _ = self.requests.subscribe().wait_for(StopRequests::has_second).await;
+    }
+
+    /// Whether the command has received Ctrl-C or `Ctrl-\` without being stopped for it.
+    pub(crate) fn has_left_key_to_command(&self) -> bool {
+        self.requests.borrow().has_left_key_to_command()
     }
 
     /// Does `work`, unless a signal comes before it is done.
@@ -127,14 +280,30 @@ impl StopSignals {
         stream_of(self.forwarded.iter().copied())
     }
 
-    async fn nth(&self, number: usize) -> i32 {
-        let mut signals = self.received.clone();
-        let received = signals.wait_for(|received| received.len() >= number).await.ok().map(|received| received[0]);
-        match received {
-            Some(signal) => signal,
-            None => std::future::pending().await,
-        }
+    pub(super) fn blocked_for_command(&self) -> Vec<i32> {
+        self.blocked_for_command.clone()
     }
+}
+
+pub(super) fn sender_of(info: &libc::siginfo_t) -> Sender {
+    let has_key = matches!(info.si_signo, SIGINT | SIGQUIT);
+    if has_key && is_from_terminal(info) { Sender::Keyboard } else { Sender::Process }
+}
+
+#[cfg(target_os = "linux")]
+fn is_from_terminal(info: &libc::siginfo_t) -> bool {
+    info.si_code == libc::SI_KERNEL
+}
+
+/// macOS does not mark the terminal's signals: their sender is the terminal emulator, or unknown. So a signal counts as
+/// typed if this process is in the foreground, and the sender is not in its session.
+#[cfg(not(target_os = "linux"))]
+fn is_from_terminal(info: &libc::siginfo_t) -> bool {
+    use rustix::process::{Pid, getpgrp, getsid};
+
+    let Ok(terminal) = std::fs::File::open("/dev/tty") else { return false };
+    let is_from_session = Pid::from_raw(info.si_pid).is_some_and(|sender| getsid(Some(sender)) == getsid(None));
+    rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp()) && !is_from_session
 }
 
 fn stream_of(numbers: impl Iterator<Item = i32>) -> BoxStream<'static, i32> {
@@ -150,8 +319,12 @@ fn stream_of(numbers: impl Iterator<Item = i32>) -> BoxStream<'static, i32> {
 fn refuse_to_stop() {
     report_aside("can't be suspended, because it may hold a lease. Press Ctrl-C to end it.");
     // The terminal may have stopped the command and others in this group.
-    if let Err(error) = kill_current_process_group(Signal::CONT) {
-        report_aside(format!("can't send SIGCONT to this process's group: {error}"));
+    signal_own_group(Signal::CONT);
+}
+
+fn signal_own_group(signal: Signal) {
+    if let Err(error) = kill_current_process_group(signal) {
+        report_aside(format!("can't send signal {} to this process's group: {error}", signal.as_raw()));
     }
 }
 
@@ -162,8 +335,21 @@ fn has_terminal() -> bool {
 
 /// The mask of signals that this program was started to ignore, as by `nohup`. Without a handler of this program, the
 /// command ignores them too.
+#[cfg(target_os = "linux")]
 fn ignored() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
+}
+
+/// Without `/proc`, safe Rust can't read a disposition. So a shell tries out the one that `nohup` changes.
+#[cfg(not(target_os = "linux"))]
+fn ignored() -> u64 {
+    // The shell inherits the signal mask too. Changing it fails only for a wrong argument.
+    let hangup = set_of(&[SIGHUP]);
+    _ = hangup.thread_unblock();
+    let status = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).env_clear().status();
+    _ = hangup.thread_block();
+
+    if status.is_ok_and(|status| status.success()) { 1 << (SIGHUP - 1) } else { 0 }
 }

@@ -57,7 +57,7 @@ fn lost_lease_or_second_signal_cuts_the_drain() {
         if is_lost {
             assert_eq!(place.run(&["unlock", "e", "--yes"]).code, 0);
         } else {
-            cron.signal(Signal::TERM);
+            cron.signal_again(Signal::TERM);
         }
         assert_eq!(cron.code(), 0);
         place.assert_quiet("journal");

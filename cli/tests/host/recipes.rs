@@ -107,7 +107,7 @@ fn nginx_behind_load_balancer() {
     image.place.wait_for_line("output", "gracefully shutting down");
 
     let _detaching = image.start(&arguments(&line.replace("daemon off", "daemon on")));
-    image.place.wait_for_line("output", "nginx has ended, so its background processes were killed");
+    image.place.wait_for_line("output", "nginx has ended, and its background processes were killed");
 }
 
 #[test]

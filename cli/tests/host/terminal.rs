@@ -170,9 +170,10 @@ fn ctrl_c_leaves_job_behind_wrapper_its_time() {
     let place = Place::new();
     place.write("job", "trap 'sleep 0.3; echo done >> log; exit' INT; echo ready >> log; while :; do sleep 0.01; done");
     let mut terminal = Terminal::shell(&place);
-    terminal.write("$E run --name e -- sh -c 'env --default-signal sh job & wait'; echo $? >> log\n");
+    terminal.write("$E run --name e -- sh -c 'env --default-signal sh job & wait'\n");
     place.wait_for_line("log", "ready");
     terminal.write(CTRL_C);
+    terminal.write("echo $? >> log\n");
     place.wait_for_line("log", "130");
     assert_eq!(place.lines("log"), ["ready", "done", "130"]);
 }

@@ -116,7 +116,10 @@ fn promise_holds_however_the_sidecar_ends() {
         let place = Place::new();
         let (mut one, two) = (sidecar(&place, "one"), sidecar(&place, "two"));
         let lease = Lease::take(&one.server, "/v1/locks?name=customer/1");
-        signals.iter().for_each(|signal| one.signal(*signal));
+        one.signal(signals[0]);
+        if let Some(second) = signals.get(1) {
+            one.signal_again(*second);
+        }
         let was_told = lease.cling(&two.server, WAIT);
         assert!(signals != [Signal::TERM] || was_told && one.code() == 0);
     }

@@ -63,7 +63,10 @@ fn promise_holds_through_a_handoff_a_pause_and_a_stop() {
         match way {
             "operator" => {}
             "stop" => one.signal(Signal::TERM),
-            "second signal" => [Signal::TERM, Signal::INT].into_iter().for_each(|signal| one.signal(signal)),
+            "second signal" => {
+                one.signal(Signal::TERM);
+                one.signal_again(Signal::INT);
+            }
             path => assert_eq!(one.server.post(path).status, 202),
         }
         assert!(lease.cling(&two.server, WAIT) || way == "second signal", "{way}");

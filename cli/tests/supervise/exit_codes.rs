@@ -71,7 +71,7 @@ fn serve_that_skips_its_release_is_no_success() {
     place.wait_for_line("t", "1");
     serve.signal(Signal::TERM);
     place.wait_for_line("output", "the term ends");
-    serve.signal(Signal::TERM);
+    serve.signal_again(Signal::TERM);
     assert_eq!(serve.code(), 143);
 }
 

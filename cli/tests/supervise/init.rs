@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use dynamo_elector_rig::cli::{Done, Place, children, descendants, guard_of, outlive, wait_until};
+use dynamo_elector_rig::cli::{Place, children, descendants, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 
 /// It needs time to stop.
@@ -59,7 +59,7 @@ fn job_that_outlives_its_wrapper_is_still_killed() {
             program.signal(Signal::TERM);
             if let Some(signal) = then {
                 place.wait_for_line("asked", "");
-                program.signal(signal);
+                program.signal_again(signal);
             }
         });
     }
@@ -80,13 +80,4 @@ fn quit_stops_in_order_and_other_signals_are_forwarded() {
     }
     program.signal(Signal::QUIT);
     assert_eq!((program.code(), place.state("e").as_str()), (9, "released"));
-}
-
-#[test]
-fn killed_background_processes_are_reported() {
-    let place = Place::new();
-    for (script, is_reported) in [("sleep 100 &", true), ("sleep 0 & wait", false)] {
-        let Done { code, stderr: error, .. } = place.run(&["lock", "k", "--", "sh", "-c", script]);
-        assert_eq!((code, error.contains("background processes were killed")), (0, is_reported), "{error}");
-    }
 }

@@ -57,7 +57,7 @@ fn arguments_and_streams_reach_the_command_unchanged() {
 fn background_processes_end_with_the_command() {
     let place = Place::new();
     let script = "setsid sh -c 'while true; do echo >> alive; sleep 0.01; done' & until test -s alive; do sleep 0.01; done; exit 5";
-    assert_eq!(place.run(&["lock", "k", "--", "sh", "-c", script]).code, 5);
+    assert_eq!(place.run(&["lock", "k", "--stop-timeout", "100ms", "--", "sh", "-c", script]).code, 5);
     place.assert_quiet("alive");
 }
 

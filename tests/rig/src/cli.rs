@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes run in real time")]
 
 pub mod aws;
+mod bash;
 mod done;
 mod http;
 mod journal;
@@ -15,6 +16,7 @@ mod remote;
 mod serving;
 mod terminal;
 
+pub use bash::{Bash, Caller};
 pub use done::{Done, finish, stable};
 pub use http::{Event, Response, Server};
 pub use journal::{Effect, WORKER};

@@ -168,6 +168,7 @@ impl Runner {
             let entry = &crontab.entries[index];
             let command = supervisor
                 .job(shell.words(&entry.command), entry.user.as_ref().map(|name| &crontab.users[name]))
+                .named(format!("job {}", entry.name))
                 .with_variables(crontab.variables(entry).iter().cloned())
                 .with_variables([("JOB_NAME", &entry.name)]);
             if is_read { command.with_label(Label::Raw) } else { command }

@@ -1,7 +1,7 @@
 //! One execution of a command: what to signal, and when to kill.
 //!
 //! ```text
-//! Working ──▶ Stopping ──▶ Killing       no way leads back
+//! Working ──▶ AwaitingLeftovers ──▶ Stopping ──▶ Killing       phases may be skipped, but no way leads back
 //! ```
 //!
 //! 1. Each step passes the deadline of the lease on to the guard process.
@@ -34,6 +34,21 @@ pub(crate) struct StopPolicy {
     pub(crate) timeout: Duration,
 }
 
+/// What happens to the processes that are left when the first process ends by itself.
+///
+/// Scripts leave helpers without meaning to: Bash does not wait for the `gzip` in `tee >(gzip >file)`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeftoverPolicy {
+    /// They are killed immediately.
+    Kill,
+    /// They get this time to finish.
+    Await(Duration),
+    /// They get this time after status 0. After a failure they are killed immediately, so that failover is not delayed.
+    AwaitAfterSuccess(Duration),
+    /// They go on until they end, or must stop as the command would have to.
+    Keep,
+}
+
 /// What the driver reads before each step. Times are those of the clock that counts suspends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Facts {
@@ -58,8 +73,12 @@ pub(crate) enum Event {
     Signal(i32),
     /// The first process runs. With the terminal, Ctrl-C reaches it directly.
     Started { pid: i32, has_terminal: bool },
+    /// The terminal has sent this signal to the command's process group, to which this program does not belong.
+    Key(i32),
+    /// The terminal has sent this signal, and it is meant for the command.
+    KeyToForward(i32),
     /// The first process has ended. `has_rest`: other processes live on.
-    Exited { code: u8, has_rest: bool },
+    Exited { code: u8, is_by_signal: bool, has_rest: bool },
     /// No process is left.
     AllDead,
 }
@@ -72,8 +91,14 @@ pub(crate) enum Action {
     Signal(i32),
     /// Signals all processes that have outlived the first one.
     SignalRest(i32),
+    /// Signals the group of the first process, unless the terminal has done so.
+    ForwardKey(i32),
     /// Has the guard kill everything.
     Kill,
+    /// The same, and names the processes that have not finished in their time.
+    KillLeftovers,
+    /// Takes the terminal from the leftovers, as a shell would, so that Ctrl-C can end the wait for them.
+    TakeTerminal,
     /// Kills the guard, and then what it has left.
     KillGuard,
     /// Reports that the command has left processes in the background.
@@ -113,6 +138,10 @@ pub(crate) struct RunningCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Working,
+    /// The first process has ended by itself, and the others may finish.
+    AwaitingLeftovers {
+        until: Duration,
+    },
     Stopping {
         /// `None` when the stop signal has been sent.
         ask_at: Option<Duration>,
@@ -139,7 +168,7 @@ pub(crate) struct Execution {
     phase: Phase,
     first: FirstProcess,
     has_terminal: bool,
-    keeps_background: bool,
+    leftovers: LeftoverPolicy,
 }
 
 impl Facts {
@@ -159,34 +188,31 @@ impl Facts {
 }
 
 impl Execution {
-    pub(crate) fn new(policy: StopPolicy) -> Self {
-        Self {
-            policy,
-            phase: Phase::Working,
-            first: FirstProcess::Starting,
-            has_terminal: false,
-            keeps_background: false,
-        }
-    }
-
-    /// Processes that outlive the first one go on until they end, or must stop as the command would have to.
-    pub(crate) fn keeping_background(self) -> Self {
-        Self { keeps_background: true, ..self }
+    pub(crate) fn new(policy: StopPolicy, leftovers: LeftoverPolicy) -> Self {
+        Self { policy, phase: Phase::Working, first: FirstProcess::Starting, has_terminal: false, leftovers }
     }
 
     /// One step. The driver performs the actions in order.
     pub(crate) fn handle(&mut self, event: Event, facts: &Facts) -> Vec<Action> {
         let mut actions = vec![Action::KillAt(facts.deadline)];
+        if let Phase::AwaitingLeftovers { until } = self.phase {
+            let must_stop = matches!(event, Event::MustStop | Event::Insisted);
+            if must_stop || !facts.is_valid || facts.signal.is_some() {
+                actions.extend(self.stop_leftovers(until, facts));
+            }
+        }
+
         match event {
-            Event::Timer => {}
+            Event::Timer | Event::Key(_) => {}
             Event::MustStop | Event::Insisted if matches!(self.phase, Phase::Killing { .. }) => self.hurry(facts),
             Event::MustStop => self.begin_stop(facts),
             Event::Insisted => actions.extend(self.kill(facts)),
             Event::Signal(signal) => actions.push(self.signal(signal)),
+            Event::KeyToForward(signal) => actions.push(Action::ForwardKey(signal)),
             Event::Started { pid, has_terminal } => {
                 (self.first, self.has_terminal) = (FirstProcess::Running(pid), has_terminal);
             }
-            Event::Exited { code, has_rest } => actions.extend(self.exited(code, has_rest, facts)),
+            Event::Exited { code, has_rest, .. } => actions.extend(self.exited(code, has_rest, facts)),
             Event::AllDead => return vec![Action::Finish(self.outcome(facts))],
         }
         actions.extend(self.due(facts));
@@ -197,6 +223,7 @@ impl Execution {
     pub(crate) fn wake_at(&self, now: Duration) -> Duration {
         let timer = match self.phase {
             Phase::Working => None,
+            Phase::AwaitingLeftovers { until } => Some(until),
             Phase::Stopping { ask_at, kill_at, .. } => ask_at.or(Some(kill_at)),
             Phase::Killing { guard_until } => guard_until,
         };
@@ -214,9 +241,7 @@ impl Execution {
         if self.phase != Phase::Working {
             return;
         }
-        // Unless the lease is lost, it is renewed until all processes are dead.
-        let is_lost = facts.end_reason.is_some_and(EndReason::is_forced);
-        let time = if is_lost { facts.deadline.saturating_sub(facts.now) } else { self.policy.timeout };
+        let time = self.time_to_stop(facts);
         // Ctrl-C has asked already. After a second signal, many programs give up their work at once.
         let delay = if self.has_terminal && facts.signal == Some(SIGINT) { time / 2 } else { Duration::ZERO };
         self.phase = Phase::Stopping {
@@ -224,6 +249,28 @@ impl Execution {
             kill_at: facts.now.saturating_add(time),
             was_valid: facts.is_valid,
         };
+    }
+
+    fn time_to_stop(&self, facts: &Facts) -> Duration {
+        // Unless the lease is lost, it is renewed until all processes are dead.
+        let is_lost = facts.end_reason.is_some_and(EndReason::is_forced);
+        if is_lost { facts.deadline.saturating_sub(facts.now) } else { self.policy.timeout }
+    }
+
+    /// Cuts the wait for leftovers short. Their work may be incomplete, so the command counts as stopped.
+    fn stop_leftovers(&mut self, until: Duration, facts: &Facts) -> Option<Action> {
+        debug_assert!(matches!(self.first, FirstProcess::Ended(Outcome::Exited(_))));
+        if let FirstProcess::Ended(outcome) = &mut self.first {
+            *outcome = Outcome::Stopped(outcome.code());
+        }
+
+        let kill_at = until.min(facts.now.saturating_add(self.time_to_stop(facts)));
+        if kill_at <= facts.now && facts.is_valid {
+            self.phase = Phase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
+            return Some(Action::KillLeftovers);
+        }
+        self.phase = Phase::Stopping { ask_at: Some(facts.now), kill_at, was_valid: facts.is_valid };
+        None
     }
 
     fn hurry(&mut self, facts: &Facts) {
@@ -237,12 +284,7 @@ impl Execution {
         self.first = FirstProcess::Ended(outcome);
         match outcome {
             _ if !has_rest => Vec::new(),
-            Outcome::Exited(code) if self.keeps_background => vec![Action::Detach(code)],
-            // If the guard does not get it done, this program takes over, as after any other stop.
-            Outcome::Exited(_) => {
-                self.phase = Phase::Killing { guard_until: Some(facts.now + REST_TIME) };
-                vec![Action::Kill, Action::WarnOfBackground]
-            }
+            Outcome::Exited(code) => self.handle_leftovers(code, facts),
             // A wrapper such as `sh -c` or `npm start` dies of the signal, and does not pass it on.
             Outcome::Stopped(_) => {
                 self.begin_stop(facts);
@@ -252,6 +294,22 @@ impl Execution {
                 Vec::new()
             }
         }
+    }
+
+    fn handle_leftovers(&mut self, code: u8, facts: &Facts) -> Vec<Action> {
+        let time = match self.leftovers {
+            LeftoverPolicy::Keep => return vec![Action::Detach(code)],
+            LeftoverPolicy::Await(time) => time,
+            LeftoverPolicy::AwaitAfterSuccess(time) if code == 0 => time,
+            LeftoverPolicy::AwaitAfterSuccess(_) | LeftoverPolicy::Kill => {
+                // If the guard does not get it done, this program takes over, as after any other stop.
+                self.phase = Phase::Killing { guard_until: Some(facts.now + REST_TIME) };
+                return vec![Action::Kill, Action::WarnOfBackground];
+            }
+        };
+
+        self.phase = Phase::AwaitingLeftovers { until: facts.now.saturating_add(time) };
+        if self.has_terminal { vec![Action::TakeTerminal] } else { Vec::new() }
     }
 
     fn ended_with(&self, code: u8, facts: &Facts) -> Outcome {
@@ -271,6 +329,10 @@ impl Execution {
 
     fn due(&mut self, facts: &Facts) -> Vec<Action> {
         match self.phase {
+            Phase::AwaitingLeftovers { until } if facts.now >= until => {
+                self.phase = Phase::Killing { guard_until: Some(facts.now + REST_TIME) };
+                vec![Action::KillLeftovers]
+            }
             // After a voluntary end, the reason does not show how the lease was lost.
             Phase::Stopping { was_valid, .. } if facts.another_may_act() || was_valid && !facts.is_valid => {
                 self.kill(facts).into_iter().collect()
@@ -290,13 +352,15 @@ impl Execution {
                 self.phase = Phase::Killing { guard_until: None };
                 vec![Action::KillGuard]
             }
-            Phase::Working | Phase::Stopping { .. } | Phase::Killing { .. } => Vec::new(),
+            Phase::Working | Phase::AwaitingLeftovers { .. } | Phase::Stopping { .. } | Phase::Killing { .. } => {
+                Vec::new()
+            }
         }
     }
 
     fn kill(&mut self, facts: &Facts) -> Option<Action> {
         match self.phase {
-            Phase::Working | Phase::Stopping { .. } => {
+            Phase::Working | Phase::AwaitingLeftovers { .. } | Phase::Stopping { .. } => {
                 self.phase = Phase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
                 Some(Action::Kill)
             }

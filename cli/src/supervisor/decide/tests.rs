@@ -6,7 +6,9 @@ use dynamo_elector::EndReason::{self, Deadline, Resigned, TakenOver};
 use fastrand::Rng;
 use signal_hook::consts::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
-use super::Action::{Finish, Kill, KillGuard, Signal, SignalRest, WarnOfBackground, WarnOfTimeout};
+use super::Action::{
+    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalRest, TakeTerminal, WarnOfBackground, WarnOfTimeout,
+};
 use super::Event::{AllDead, Insisted, MustStop, Timer};
 use super::Outcome::{Exited, Stopped};
 use super::*;
@@ -19,7 +21,7 @@ const POLICY: StopPolicy = StopPolicy { signal: None, timeout: ms(1_000) };
 const HELD: Facts = Facts { now: ms(0), deadline: ms(3_000), is_valid: true, end_reason: None, signal: None };
 const ASK: &[Action] = &[Signal(SIGTERM), Signal(SIGCONT)];
 const ASK_REST: &[Action] = &[SignalRest(SIGTERM), SignalRest(SIGCONT)];
-const LEAVES_REST: Event = Event::Exited { code: 0, has_rest: true };
+const LEAVES_REST: Event = Event::Exited { code: 0, is_by_signal: false, has_rest: true };
 
 fn lost(reason: EndReason) -> Facts {
     Facts { is_valid: false, end_reason: Some(reason), ..HELD }
@@ -32,7 +34,11 @@ fn got(signal: i32) -> Facts {
 /// Each row: the time, what is read, what happens, and what must be done. The command has started in a terminal.
 #[track_caller]
 fn assert_steps(policy: StopPolicy, rows: &[(u64, Facts, Event, &[Action])]) {
-    let mut execution = Execution::new(policy);
+    assert_steps_of(Execution::new(policy, LeftoverPolicy::Kill), rows);
+}
+
+#[track_caller]
+fn assert_steps_of(mut execution: Execution, rows: &[(u64, Facts, Event, &[Action])]) {
     execution.handle(Event::Started { pid: 7, has_terminal: true }, &HELD);
     for &(at, facts, event, expected) in rows {
         let mut actions = execution.handle(event, &Facts { now: ms(at), ..facts });
@@ -77,6 +83,35 @@ fn rest_gets_signal_and_remaining_time_only_during_stop() {
 }
 
 #[test]
+fn leftovers_get_their_time_unless_a_failure_must_fail_over() {
+    let fails = Event::Exited { code: 1, is_by_signal: false, has_rest: true };
+    let of_lock = Execution::new(POLICY, LeftoverPolicy::Await(ms(1_000)));
+    assert_steps_of(
+        of_lock,
+        &[
+            (0, HELD, fails, &[TakeTerminal]),
+            (999, HELD, Timer, &[]),
+            (1_000, HELD, Timer, &[KillLeftovers]),
+            (2_000, HELD, Timer, &[KillGuard]),
+            (2_001, HELD, AllDead, &[Finish(Some(Exited(1)))]),
+        ],
+    );
+
+    let of_run = || Execution::new(POLICY, LeftoverPolicy::AwaitAfterSuccess(ms(1_000)));
+    assert_steps_of(of_run(), &[(0, HELD, fails, &[Kill, WarnOfBackground])]);
+    for next in [
+        (9, HELD, MustStop, ASK_REST),
+        (9, HELD, Insisted, &[Kill]),
+        (9, lost(TakenOver), MustStop, &[Kill]),
+        (9, HELD, AllDead, &[Finish(Some(Exited(0)))]),
+        (9, lost(Deadline), AllDead, &[Finish(Some(Stopped(0)))]),
+        (9, got(SIGTERM), AllDead, &[Finish(Some(Stopped(0)))]),
+    ] {
+        assert_steps_of(of_run(), &[(0, HELD, LEAVES_REST, &[TakeTerminal]), next]);
+    }
+}
+
+#[test]
 fn guard_that_does_not_kill_the_background_is_replaced() {
     assert_steps(
         POLICY,
@@ -114,7 +149,7 @@ fn lease_decides_time_to_stop() {
     assert_steps(endless, &[(1, HELD, MustStop, ASK), (2, HELD, Insisted, &[Kill])]);
     assert_steps(StopPolicy::default(), &[(0, HELD, MustStop, &[Kill])]);
     assert_eq!([HELD, cut_off].map(|facts| facts.first_deadline()), [HELD.deadline, ms(0)]);
-    assert_eq!(Execution::new(POLICY).handle(AllDead, &HELD), [Finish(None)]);
+    assert_eq!(Execution::new(POLICY, LeftoverPolicy::Kill).handle(AllDead, &HELD), [Finish(None)]);
 }
 
 /// What happens to one lease.
@@ -137,14 +172,17 @@ fn simulate(rng: &mut Rng, lease: &History) -> Outcome {
     // It may have a time limit of its own.
     let stop_at = lease.ends_at.min(ms(rng.u64(1..6_000)));
     let (exit_at, has_rest, is_guard_stuck) = (ms(rng.u64(1..6_000)), rng.bool(), rng.bool());
+    let dead_at = exit_at + ms(if has_rest { rng.u64(..6_000) } else { 0 });
     let mut events = vec![
         (ms(0), Event::Started { pid: 7, has_terminal: rng.bool() }),
         (stop_at, MustStop),
-        (exit_at, Event::Exited { code: 0, has_rest }),
-        (exit_at + ms(if has_rest { rng.u64(..6_000) } else { 0 }), AllDead),
+        (exit_at, Event::Exited { code: 0, is_by_signal: false, has_rest }),
+        (dead_at, AllDead),
     ];
     events.sort_by_key(|(at, _)| *at);
-    let mut execution = Execution::new(StopPolicy { signal: None, timeout });
+    let leftovers = rng.choice([LeftoverPolicy::Kill, LeftoverPolicy::Await(timeout)]).unwrap();
+    let work_ends_at = if leftovers == LeftoverPolicy::Kill { exit_at } else { dead_at.min(exit_at + timeout) };
+    let mut execution = Execution::new(StopPolicy { signal: None, timeout }, leftovers);
     let (mut now, mut done) = (ms(0), Vec::new());
     loop {
         let wake_at = execution.wake_at(now);
@@ -161,7 +199,7 @@ fn simulate(rng: &mut Rng, lease: &History) -> Outcome {
             match action {
                 Finish(outcome) => {
                     assert_eq!(event, AllDead);
-                    assert_eq!(outcome == Some(Exited(0)), exit_at < stop_at, "{outcome:?}");
+                    assert_eq!(outcome == Some(Exited(0)), work_ends_at < stop_at, "{outcome:?}");
                     return outcome.unwrap();
                 }
                 Signal(_) | SignalRest(_) => assert!(now >= stop_at && !done.contains(&action), "{action:?}"),
@@ -169,9 +207,10 @@ fn simulate(rng: &mut Rng, lease: &History) -> Outcome {
                     assert_eq!(now, stop_at + timeout, "the time to stop was cut");
                     assert!(done.contains(&if exit_at < now { SignalRest(SIGTERM) } else { Signal(SIGTERM) }));
                 }
+                KillLeftovers => assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut"),
                 _ => {}
             }
-            if action == KillGuard || action == Kill && !is_guard_stuck {
+            if action == KillGuard || matches!(action, Kill | KillLeftovers) && !is_guard_stuck {
                 events = vec![(now, AllDead)];
             }
             done.push(action);
@@ -283,7 +322,7 @@ fn only_failed_checks_in_a_row_stop_a_running_command() {
 
 #[test]
 fn kept_background_goes_on_and_is_stopped_like_a_command() {
-    let mut execution = Execution::new(POLICY).keeping_background();
+    let mut execution = Execution::new(POLICY, LeftoverPolicy::Keep);
     execution.handle(Event::Started { pid: 7, has_terminal: false }, &HELD);
     let rows: [(u64, Event, &[Action]); 5] = [
         (0, LEAVES_REST, &[Action::Detach(0)]),

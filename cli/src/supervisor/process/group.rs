@@ -95,3 +95,23 @@ impl ProcessGroup {
 pub(super) fn as_survivors(group: Pid) -> BTreeSet<i32> {
     BTreeSet::from([-group.as_raw_nonzero().get()])
 }
+
+/// The name and the id of each member of a group, if `ps` tells them promptly.
+#[cfg(not(target_os = "linux"))]
+pub(super) async fn describe_members(group: Option<Pid>) -> Option<Vec<String>> {
+    let group = group?.to_string();
+    let mut ps = tokio::process::Command::new("/bin/ps");
+    ps.args(["-A", "-o", "pgid=", "-o", "pid=", "-o", "ucomm="]).kill_on_drop(true);
+    let table = tokio::time::timeout(Duration::from_millis(500), ps.output()).await.ok()?.ok()?;
+
+    let mut names = Vec::new();
+    for line in String::from_utf8_lossy(&table.stdout).lines() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        if let [its_group, pid, name @ ..] = words.as_slice()
+            && *its_group == group
+        {
+            names.push(format!("{} ({pid})", name.join(" ")));
+        }
+    }
+    Some(names)
+}

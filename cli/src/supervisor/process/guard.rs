@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use jiff::Timestamp;
 use nix::sys::signal::{SIGCHLD, SigSet};
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, setpgid, setpriority_process, setsid, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, setpgid, setpriority_process, setsid, wait,
+};
 use rustix::stdio::dup2_stdin;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +34,7 @@ use super::release::{InheritedLease, LeaseOptions};
 use super::role::Role;
 use super::send::Target;
 use super::shim::{Setup, Shim};
-use super::terminal::{Job, ask_leader_to_end, start_leader};
+use super::terminal::{Job, Keys, ask_leader_to_end, start_leader};
 use crate::exit;
 use crate::output::{report, report_within};
 use crate::supervisor::files::remover;
@@ -76,7 +78,13 @@ impl Role for Guard {
         };
 
         let mut lease = None;
-        let mut tree = Tree { command: None, group: ProcessGroup::new(None), leader: None };
+        let mut tree = Tree {
+            command: None,
+            group: ProcessGroup::new(None),
+            leader: None,
+            keys: Keys::default(),
+            foreground: None,
+        };
         let result = catch_unwind(AssertUnwindSafe(|| guard(&self, &mut tree, &mut lease)));
 
         // Whatever has failed, nothing may go on without a guard.
@@ -142,7 +150,7 @@ fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -
 
     tree.watch(&mut supervisor, &mut deadline, &child_ended)?;
     let ran_until_deadline = tree.command.is_some() && deadline.has_passed();
-    tree.kill(|code| supervisor.tell(FromGuard::Exited { code, has_rest: false }));
+    tree.kill(|status| supervisor.tell(exited(status, false)));
 
     // The supervisor may start the next tree as soon as it knows.
     if let Some(lease) = lease {
@@ -159,6 +167,9 @@ struct Tree {
     group: ProcessGroup,
     /// The process that forwards the terminal's signals.
     leader: Option<Pid>,
+    keys: Keys,
+    /// The terminal's foreground group, if the command was started in it. It is only compared, and never signalled.
+    foreground: Option<Pid>,
 }
 
 /// Which processes are left after reaping.
@@ -177,7 +188,9 @@ impl Tree {
         match options.job {
             Some(job) if job.is_shared => shared_group = Pid::from_raw(job.group),
             Some(job) => {
-                self.leader = Some(start_leader(job.group)?);
+                let (leader, keys) = start_leader(job.group)?;
+                self.leader = Some(leader);
+                self.keys = keys;
                 self.group = ProcessGroup::new(self.leader);
             }
             None => {}
@@ -187,6 +200,7 @@ impl Tree {
         let shim = Shim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
         // Without the terminal, the command leads its own group.
         let group = self.leader.or(shared_group);
+        self.foreground = group;
         let command = Pid::from_child(&shim.start().process_group(Pid::as_raw(group)).spawn()?);
         let group = group.unwrap_or(command);
         self.command = Some(command);
@@ -216,7 +230,9 @@ impl Tree {
             } else {
                 None
             };
-            deadline.wait(&[supervisor.socket.as_fd(), child_ended.as_fd()], timeout)?;
+            let mut files = vec![supervisor.socket.as_fd(), child_ended.as_fd()];
+            files.extend(self.keys.file());
+            deadline.wait(&files, timeout)?;
 
             // The deadline first: a flood of messages must not delay it.
             if deadline.has_passed() {
@@ -227,12 +243,19 @@ impl Tree {
                 break;
             }
 
-            let mut code = None;
-            left = self.reap(child_ended, &mut code);
-            if let Some(code) = code {
+            let mut status = None;
+            left = self.reap(child_ended, &mut status);
+            if status.is_some() {
                 self.end_leader(deadline, child_ended)?;
                 left = self.reap(child_ended, &mut None);
-                supervisor.tell(FromGuard::Exited { code, has_rest: left != Left::Nothing });
+            }
+
+            // Keys come first, because one of them may have ended the command.
+            for signal in self.keys.read() {
+                supervisor.tell(FromGuard::Key(signal));
+            }
+            if let Some(status) = status {
+                supervisor.tell(exited(status, left != Left::Nothing));
             }
         }
         Ok(())
@@ -261,6 +284,16 @@ impl Tree {
         std::thread::sleep(FROZEN);
     }
 
+    /// Ctrl-C misses a command that was started without the terminal, or that has made its own group, as `timeout` does.
+    fn forward_key(&self, signal: Signal) {
+        if let Some(command) = self.command
+            && let Ok(group) = getpgid(Some(command))
+            && Some(group) != self.foreground
+        {
+            Target::Group(group).send_or_report(signal);
+        }
+    }
+
     fn signal_all(&self, signal: Signal) {
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
@@ -269,13 +302,13 @@ impl Tree {
         }
     }
 
-    /// Kills all processes, and returns when none is left. `command_ended` gets the exit code, if the command still ran.
-    fn kill(&mut self, mut command_ended: impl FnMut(u8)) {
+    /// Kills all processes, and returns when none is left. `command_ended` gets the status, if the command still ran.
+    fn kill(&mut self, mut command_ended: impl FnMut(WaitStatus)) {
         let mut group = std::mem::replace(&mut self.group, ProcessGroup::new(None));
         let command = self.command.take();
         let mut reaped = |pid, status| {
             if Some(pid) == command {
-                command_ended(exit_code(status));
+                command_ended(status);
             }
         };
 
@@ -303,8 +336,8 @@ impl Tree {
         }
     }
 
-    /// Sets `code` if the command is among the dead.
-    fn reap(&mut self, mut child_ended: &UnixStream, code: &mut Option<u8>) -> Left {
+    /// Sets `command_status` if the command is among the dead.
+    fn reap(&mut self, mut child_ended: &UnixStream, command_status: &mut Option<WaitStatus>) -> Left {
         // The socket is emptied first, so that a child that ends from now on wakes the next wait.
         _ = child_ended.read(&mut [0; 1_024]);
 
@@ -312,7 +345,7 @@ impl Tree {
             Ok(Some((pid, status))) => {
                 self.leader.take_if(|leader| *leader == pid);
                 if self.command.take_if(|command| *command == pid).is_some() {
-                    *code = Some(exit_code(status));
+                    *command_status = Some(status);
                 }
                 None
             }
@@ -337,6 +370,10 @@ fn leave_session(group: Pid) -> anyhow::Result<()> {
     setpgid(None, Some(group)).context("can't join the command's process group")?;
     setsid().context("can't leave the command's session")?;
     Ok(())
+}
+
+fn exited(status: WaitStatus, has_rest: bool) -> FromGuard {
+    FromGuard::Exited { code: exit_code(status), is_by_signal: status.signaled(), has_rest }
 }
 
 /// As shells report it.
@@ -395,6 +432,7 @@ impl Supervisor {
                     }
                 }
                 ToGuard::SignalRest(signal) => tree.signal_all(named(signal)?),
+                ToGuard::ForwardKey(signal) => tree.forward_key(named(signal)?),
                 ToGuard::Kill => return Ok(false),
             }
         }

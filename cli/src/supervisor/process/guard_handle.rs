@@ -51,6 +51,13 @@ impl GuardHandle {
         }
     }
 
+    /// For reading the process table only. Signals go through [`signal`](Self::signal).
+    #[cfg(target_os = "linux")]
+    pub(super) fn pid(&self) -> Option<Pid> {
+        let State::Unreaped(child) = &*self.state() else { return None };
+        Some(Pid::from_child(child))
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         !matches!(*self.state(), State::Unreaped(_))
     }

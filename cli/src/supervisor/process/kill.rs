@@ -149,6 +149,25 @@ pub(super) fn is_in_own_group(pid: i32) -> bool {
     group(pid).is_some_and(|other| Some(other) == group(getpid().as_raw_nonzero().get()))
 }
 
+/// The name and the id of each living process that descends from `guard`, or belongs to `group`.
+pub(super) fn describe_tree(guard: Option<Pid>, group: Option<Pid>) -> Vec<String> {
+    let processes = processes();
+    let below_guard = guard.map(|guard| descendants(&processes, guard.as_raw_nonzero().get())).unwrap_or_default();
+
+    let mut names = Vec::new();
+    for process in processes {
+        let is_member = group.is_some_and(|group| group.as_raw_nonzero().get() == process.group);
+        let is_of_tree = is_member || below_guard.contains(&process.pid);
+        if is_of_tree
+            && !process.is_zombie
+            && let Ok(name) = read(&format!("{}/comm", process.pid))
+        {
+            names.push(format!("{} ({})", String::from_utf8_lossy(&name).trim_end(), process.pid));
+        }
+    }
+    names
+}
+
 /// How many processes a group has.
 pub(super) fn members(group: Pid) -> usize {
     processes().iter().filter(|process| Pid::from_raw(process.group) == Some(group)).count()

@@ -13,6 +13,8 @@ pub(super) enum ToGuard {
     Signal(i32),
     /// Send this signal to all processes that have outlived the command.
     SignalRest(i32),
+    /// Send this signal to the command's group, unless the terminal has done so.
+    ForwardKey(i32),
     /// Kill everything now.
     Kill,
 }
@@ -24,9 +26,12 @@ pub(super) enum FromGuard {
         pid: i32,
         group: i32,
     },
+    /// The terminal has sent this signal to the command's group.
+    Key(i32),
     /// The command has ended, with this exit code. `has_rest`: other processes live on, until they are killed.
     Exited {
         code: u8,
+        is_by_signal: bool,
         has_rest: bool,
     },
     /// No process of the tree is left.

@@ -15,7 +15,7 @@ use super::role::Role;
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::command_line::CommandLine;
-use crate::supervisor::signals::release_signals;
+use crate::supervisor::signals::block_only;
 use crate::supervisor::user::User;
 
 /// Marks the variables that are for the command alone. Under their own names, `AWS_PROFILE` or `LD_PRELOAD` would change
@@ -63,6 +63,7 @@ pub(super) struct Setup {
     allow_new_privileges: bool,
     pub(super) is_parked: bool,
     open_files: Option<u64>,
+    blocked_signals: Vec<i32>,
     user: Option<User>,
 }
 
@@ -73,6 +74,7 @@ impl Setup {
             allow_new_privileges: command.allow_new_privileges,
             is_parked: command.is_parked,
             open_files: OPEN_FILES.get().copied().flatten(),
+            blocked_signals: command.blocked_signals.clone(),
             user: command.user.clone(),
         }
     }
@@ -90,8 +92,8 @@ impl Role for Shim {
 
 fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     let Some((program, arguments)) = command.split_first() else { return ExitCode::from(exit::FAILED) };
-    // The guard blocks them.
-    release_signals();
+    // The guard blocks all signals.
+    block_only(&options.setup.blocked_signals);
     // Before the next step, which a change of the user would undo.
     #[cfg(target_os = "linux")]
     if let Some(user) = &options.setup.user
@@ -133,6 +135,10 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
         command.envs(variables);
     }
     let error = command.exec();
+    if error.raw_os_error() == Some(nix::libc::ENOEXEC) {
+        // If there is no shell, the first error is the one to report.
+        _ = in_shell(&command).exec();
+    }
     report(format_args!("can't run {}: {error}", program.display()));
     ExitCode::from(exit::of_exec(&error))
 }
@@ -156,4 +162,17 @@ fn keep_killable(setup: &Setup) -> anyhow::Result<()> {
         rustix::thread::set_no_new_privs(true).context("can't keep the command from gaining privileges")?;
     }
     Ok(())
+}
+
+/// For a script without a `#!` line. Shells and glibc's `execvp` run it with a shell, but musl's `execvp` does not.
+fn in_shell(script: &Command) -> Command {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", r#"exec "$0" "$@""#]).arg(script.get_program()).args(script.get_args());
+    for (name, value) in script.get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
+    }
+    shell
 }

@@ -2,12 +2,13 @@
 //!
 //! The command's process group becomes the terminal's foreground group, so that the guard can kill all of it at one moment.
 //! Ctrl-C then reaches that group only. A small process leads it, and forwards the signals to this program's own group.
+//! It reports typed keys through the guard instead, so that this program can tell them from signals that a process sends.
 
 use std::fs::File;
-use std::io::{IsTerminal, Read, Write};
-use std::os::fd::AsFd;
+use std::io::{ErrorKind, IsTerminal, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::process::CommandExt;
-use std::process::{ExitCode, Stdio};
+use std::process::{ChildStdout, ExitCode, Stdio};
 
 use anyhow::Context;
 use nix::sys::signal::{SIGTTOU, SigSet};
@@ -16,7 +17,8 @@ use rustix::process::{Pid, Signal, getpgid, getpgrp};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::Signals;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use super::group::ProcessGroup;
 use super::kind::GuardKind;
@@ -24,6 +26,8 @@ use super::role::Role;
 use super::send::Target;
 use crate::exit;
 use crate::output::report;
+use crate::supervisor::decide::Sender;
+use crate::supervisor::signals::sender_of;
 
 /// Signals that a terminal sends to its foreground group.
 const OF_TERMINAL: [i32; 4] = [SIGINT, SIGQUIT, SIGTSTP, SIGHUP];
@@ -110,12 +114,44 @@ pub(super) fn take_terminal_back() {
     }
 }
 
+/// Takes the terminal from the processes that a command has left in its group.
+pub(super) fn take_terminal_from(group: Pid) {
+    if foreground_group() == Some(group) {
+        // The terminal may be gone.
+        _ = take_terminal();
+    }
+}
+
+/// The pipe on which a group's leader reports Ctrl-C and `Ctrl-\`. Each byte is the number of a signal.
+#[derive(Debug, Default)]
+pub(super) struct Keys(Option<ChildStdout>);
+
+impl Keys {
+    /// `None` if there is no leader, or if it has ended.
+    pub(super) fn file(&self) -> Option<BorrowedFd<'_>> {
+        self.0.as_ref().map(AsFd::as_fd)
+    }
+
+    /// Returns the signals that were reported since the last call. It never waits.
+    pub(super) fn read(&mut self) -> Vec<i32> {
+        let Some(pipe) = &mut self.0 else { return Vec::new() };
+        let mut signals = [0; 64];
+        match pipe.read(&mut signals) {
+            Ok(length @ 1..) => return signals[..length].iter().copied().map(i32::from).collect(),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Ok(0) | Err(_) => self.0 = None,
+        }
+        Vec::new()
+    }
+}
+
 /// Starts the leader of the command's process group, and returns when that group has the terminal.
-pub(super) fn start_leader(job: i32) -> anyhow::Result<Pid> {
+pub(super) fn start_leader(job: i32) -> anyhow::Result<(Pid, Keys)> {
     let mut leader = GroupLeader { job }.start().process_group(0).stdout(Stdio::piped()).spawn()?;
-    let mut ready = leader.stdout.take().context("no pipe")?;
-    ready.read_exact(&mut [0]).context("can't give the terminal to the command")?;
-    Ok(Pid::from_child(&leader))
+    let mut pipe = leader.stdout.take().context("no pipe")?;
+    pipe.read_exact(&mut [0]).context("can't give the terminal to the command")?;
+    rustix::io::ioctl_fionbio(&pipe, true)?;
+    Ok((Pid::from_child(&leader), Keys(Some(pipe))))
 }
 
 /// The leader forwards the signals that it has got so far, and then exits.
@@ -133,15 +169,24 @@ fn forward_signals(job: i32) -> std::io::Result<()> {
     }
 
     // The command may send the others to its whole group. This process outlives them.
-    let mut signals = Signals::new(OF_TERMINAL.into_iter().chain([END.as_raw(), SIGTERM, SIGUSR1, SIGUSR2]))?;
+    let mut signals =
+        SignalsInfo::<WithRawSiginfo>::new(OF_TERMINAL.into_iter().chain([END.as_raw(), SIGTERM, SIGUSR1, SIGUSR2]))?;
     // The guard blocks all signals.
     SigSet::from(SIGTTOU).thread_set_mask()?;
     take_terminal()?;
     // The guard waits for it, and then starts the command.
     std::io::stdout().write_all(b"\n")?;
+
     // Those of the terminal come before `END`, in the order above.
-    let signals = signals.forever().take_while(|signal| *signal != END.as_raw());
-    for signal in signals.filter(|signal| OF_TERMINAL.contains(signal)) {
+    let signals = signals.forever().take_while(|info| info.si_signo != END.as_raw());
+    for info in signals.filter(|info| OF_TERMINAL.contains(&info.si_signo)) {
+        let signal = info.si_signo;
+        if sender_of(&info) == Sender::Keyboard {
+            let byte = u8::try_from(signal).map_err(std::io::Error::other)?;
+            rustix::io::write(std::io::stdout(), &[byte])?;
+            continue;
+        }
+
         // That group may be gone. Then the guard kills this process soon.
         if let Some((job, signal)) = Pid::from_raw(job).zip(Signal::from_named_raw(signal)) {
             Target::Group(job).send_or_report(signal);

@@ -31,7 +31,7 @@ use super::release::{GuardedLease, Tree};
 use super::requirements::check_system;
 use super::role::Role;
 use super::shim::{Setup, word_variable, wrapped};
-use super::terminal::{Job, take_terminal_back};
+use super::terminal::{Job, take_terminal_back, take_terminal_from};
 use crate::supervisor::command_line::{CommandLine, Kind};
 use crate::supervisor::decide::Event;
 
@@ -41,6 +41,8 @@ const START: Duration = Duration::from_secs(10);
 const END: Duration = Duration::from_secs(1);
 /// How long the guard may leave a message, if the socket is full.
 const READ: Duration = Duration::from_millis(100);
+/// How many processes a message names.
+const NAMED: usize = 10;
 
 /// Dropping it kills the tree: the guard notices, and a thread kills what a guard that is gone has left.
 #[derive(Debug)]
@@ -167,8 +169,36 @@ impl ProcessTree {
         self.tell(ToGuard::SignalRest(signal)).await;
     }
 
+    pub(crate) async fn forward_key(&mut self, signal: i32) {
+        self.tell(ToGuard::ForwardKey(signal)).await;
+    }
+
     pub(crate) async fn kill(&mut self) {
         self.tell(ToGuard::Kill).await;
+    }
+
+    /// Takes the terminal back although the command has left processes.
+    pub(crate) fn take_terminal(&self) {
+        if let Some(group) = self.group {
+            take_terminal_from(group);
+        }
+    }
+
+    /// Lists the living processes for the log, as in "gzip (4711), tee (4712)".
+    pub(crate) async fn describe_processes(&self) -> String {
+        #[cfg(target_os = "linux")]
+        let mut names = {
+            let is_shared = self.job.is_some_and(|job| job.is_shared);
+            super::kill::describe_tree(self.guard.pid(), if is_shared { None } else { self.group })
+        };
+        #[cfg(not(target_os = "linux"))]
+        let mut names = super::group::describe_members(self.group).await.unwrap_or_default();
+
+        if names.len() > NAMED {
+            let others = names.split_off(NAMED);
+            names.push(format!("and {} more", others.len()));
+        }
+        if names.is_empty() { "their names are unknown".to_owned() } else { names.join(", ") }
     }
 
     /// Ends a guard that does not respond, and its command.
@@ -216,7 +246,10 @@ impl ProcessTree {
                     self.group = Pid::from_raw(group);
                     return Ok(Event::Started { pid, has_terminal: self.job.is_some() });
                 }
-                FromGuard::Exited { code, has_rest } => return Ok(Event::Exited { code, has_rest }),
+                FromGuard::Key(signal) => return Ok(Event::Key(signal)),
+                FromGuard::Exited { code, is_by_signal, has_rest } => {
+                    return Ok(Event::Exited { code, is_by_signal, has_rest });
+                }
                 FromGuard::AllDead => self.end = Some(Instant::now() + END),
             }
         };

@@ -56,6 +56,12 @@ impl Running {
         kill_process(self.pid(), signal).unwrap();
     }
 
+    /// Sends a second signal, so late that the program does not take it for an echo of the first.
+    pub fn signal_again(&self, signal: Signal) {
+        std::thread::sleep(Duration::from_millis(500));
+        self.signal(signal);
+    }
+
     /// Waits for its end.
     pub fn ended(&mut self) -> ExitStatus {
         wait_for("the end of the program", || self.0.try_wait().unwrap())

@@ -1,0 +1,201 @@
+//! What each SIGTERM, SIGINT or SIGQUIT means: a request to stop, an echo of one, or a key for the command.
+
+use std::time::Duration;
+
+use signal_hook::consts::SIGINT;
+
+use crate::exit;
+
+/// Wrappers such as `timeout`, make and npm forward a signal that their whole process group has already received. A signal
+/// that a process sends within this time after the first one counts as such an echo.
+const ECHO_TIME: Duration = Duration::from_millis(400);
+
+/// Who has sent a signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// Somebody has typed Ctrl-C or `Ctrl-\`.
+    Keyboard,
+    Process,
+}
+
+/// Whom Ctrl-C and `Ctrl-\` address while a command runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum KeysFor {
+    /// They stop this program, which would otherwise restart the command.
+    #[default]
+    Program,
+    /// The command decides what they mean. For example, psql only cancels its query.
+    Command,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Received {
+    signal: i32,
+    at: Duration,
+}
+
+/// The signals that this program has received.
+#[derive(Debug, Default)]
+pub(crate) struct StopRequests {
+    keys_for: KeysFor,
+    is_command_running: bool,
+    first: Option<Received>,
+    has_second: bool,
+    /// The latest key that was left to the command.
+    key_for_command: Option<Received>,
+    /// A key that the command may not have received, because it may be outside the terminal's foreground group.
+    key_to_forward: Option<i32>,
+    /// Ctrl-C was typed, and no command has answered it with an exit status of its own.
+    is_interrupted: bool,
+}
+
+impl StopRequests {
+    pub(crate) fn new(keys_for: KeysFor) -> Self {
+        Self { keys_for, ..Self::default() }
+    }
+
+    pub(crate) fn receive(&mut self, signal: i32, sender: Sender, now: Duration) {
+        let is_key = sender == Sender::Keyboard;
+        if !is_key && self.is_echo(signal, now) {
+            return;
+        }
+        if is_key && signal == SIGINT {
+            self.is_interrupted = true;
+        }
+
+        let received = Received { signal, at: now };
+        if self.first.is_some() {
+            self.has_second = true;
+        } else if is_key && self.is_command_running && self.keys_for == KeysFor::Command {
+            self.key_for_command = Some(received);
+            self.key_to_forward = Some(signal);
+        } else {
+            self.first = Some(received);
+        }
+    }
+
+    fn is_echo(&self, signal: i32, now: Duration) -> bool {
+        match (self.first, self.key_for_command) {
+            // The signals may differ, because some wrappers answer each signal with SIGTERM.
+            (Some(first), _) => now < first.at + ECHO_TIME,
+            (None, Some(key)) => signal == key.signal && now < key.at + ECHO_TIME,
+            (None, None) => false,
+        }
+    }
+
+    pub(crate) fn command_started(&mut self) {
+        self.is_command_running = true;
+    }
+
+    pub(crate) fn key_to_forward(&self) -> Option<i32> {
+        self.key_to_forward
+    }
+
+    pub(crate) fn key_forwarded(&mut self) {
+        self.key_to_forward = None;
+    }
+
+    /// The command's first process has ended. `is_by_signal` tells a death by SIGINT from `exit 130`.
+    pub(crate) fn command_ended(&mut self, code: u8, is_by_signal: bool) {
+        self.is_command_running = false;
+
+        let has_handled_ctrl_c = if self.key_for_command.is_some() {
+            !is_by_signal || code != exit::of_signal(SIGINT)
+        } else {
+            // This program has stopped the command, so status 0 does not show that the work is done.
+            !is_by_signal && code != 0
+        };
+        if has_handled_ctrl_c {
+            self.is_interrupted = false;
+        }
+    }
+
+    /// The signal that has asked this program to stop.
+    pub(crate) fn first(&self) -> Option<i32> {
+        self.first.map(|first| first.signal)
+    }
+
+    /// Whether a second request has come, which kills all commands.
+    pub(crate) fn has_second(&self) -> bool {
+        self.has_second
+    }
+
+    pub(crate) fn has_left_key_to_command(&self) -> bool {
+        self.key_for_command.is_some()
+    }
+
+    /// Whether this program must die of SIGINT instead of exiting with `code`. After Ctrl-C, Bash continues its script
+    /// unless its child has died of the signal.
+    pub(crate) fn must_die_of_sigint(&self, code: u8) -> bool {
+        match self.keys_for {
+            KeysFor::Command => self.is_interrupted,
+            // A service that has shut down gracefully keeps its status 0.
+            KeysFor::Program => self.is_interrupted && code > exit::SIGNAL,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use signal_hook::consts::{SIGQUIT, SIGTERM};
+
+    use super::Sender::{Keyboard, Process};
+    use super::*;
+
+    fn at_terminal(keys_for: KeysFor, signals: &[(i32, Sender, u64)]) -> StopRequests {
+        let mut requests = StopRequests::new(keys_for);
+        requests.command_started();
+        for &(signal, sender, ms) in signals {
+            requests.receive(signal, sender, Duration::from_millis(ms));
+        }
+        requests
+    }
+
+    #[test]
+    fn only_a_late_or_typed_signal_is_a_second_request() {
+        for gap in 0..1_000 {
+            for (signal, sender) in [(SIGTERM, Process), (SIGINT, Process), (SIGINT, Keyboard)] {
+                // The echo in between must not extend the time.
+                let signals = [(SIGINT, Keyboard, 0), (SIGINT, Process, gap / 3), (signal, sender, gap)];
+                let requests = at_terminal(KeysFor::Program, &signals);
+                assert_eq!(requests.first(), Some(SIGINT));
+                assert_eq!(requests.has_second(), gap >= 400 || sender == Keyboard, "{signals:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn keys_and_their_echoes_are_left_to_the_command() {
+        for (next, request) in [
+            ((SIGINT, Keyboard, 5_000), None),
+            ((SIGQUIT, Keyboard, 30), None),
+            ((SIGINT, Process, 30), None),
+            ((SIGINT, Process, 400), Some(SIGINT)),
+            ((SIGTERM, Process, 30), Some(SIGTERM)),
+        ] {
+            let requests = at_terminal(KeysFor::Command, &[(SIGINT, Keyboard, 0), next]);
+            assert_eq!(requests.first(), request, "{next:?}");
+            assert!(!requests.has_second(), "{next:?}");
+        }
+    }
+
+    #[test]
+    fn program_dies_of_ctrl_c_unless_the_command_has_handled_it() {
+        // The command's code, whether a signal caused it, this program's code, and whether it dies.
+        for row @ (keys_for, sender, code, is_by_signal, own_code, dies) in [
+            (KeysFor::Command, Keyboard, 130, true, 130, true),
+            (KeysFor::Command, Keyboard, 130, false, 130, false),
+            (KeysFor::Command, Keyboard, 0, false, 0, false),
+            (KeysFor::Command, Keyboard, 143, true, 143, false),
+            (KeysFor::Command, Process, 130, true, 130, false),
+            (KeysFor::Program, Keyboard, 143, true, 143, true),
+            (KeysFor::Program, Keyboard, 0, false, 130, true),
+            (KeysFor::Program, Keyboard, 0, false, 0, false),
+            (KeysFor::Program, Keyboard, 130, false, 130, false),
+        ] {
+            let mut requests = at_terminal(keys_for, &[(SIGINT, sender, 0)]);
+            requests.command_ended(code, is_by_signal);
+            assert_eq!(requests.must_die_of_sigint(own_code), dies, "{row:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Ctrl-C at a terminal, and what the calling shell does next.
+
+#![cfg(target_os = "linux")]
+
+use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
+
+const CTRL_C: &str = "\x03";
+/// The pause lets the guard report the start.
+const WORK: &str = "sleep 0.3; echo ready >> log; until test -e finish; do sleep 0.05; done";
+
+/// Runs `check` when the script `job` is ready: once below a calling script, and once below an interactive shell.
+fn at_terminals(verb: &str, job: &str, check: impl Fn(&Place, &mut Bash)) {
+    for caller in [Caller::ScriptAtTerminal, Caller::Prompt] {
+        println!("{verb}, {caller:?}");
+        let place = Place::new();
+        place.write("job", job);
+        let line = format!("sh -c 'echo $$ > pid; exec \"$@\"' sh $E {verb} -- sh job; echo next $? >> log");
+        let mut shell = Bash::start(&place, caller, &line);
+        place.wait_for_line("log", "ready");
+
+        check(&place, &mut shell);
+        assert_eq!(place.state("k"), "released");
+    }
+}
+
+#[test]
+fn calling_script_stops_after_the_release() {
+    for (verb, job) in [
+        ("lock k", WORK),
+        ("lock k < /dev/null", WORK),
+        ("lock k", &format!("exec timeout 100 sh -c '{WORK}'")),
+        ("run k --on-success exit", WORK),
+        ("lock k --stop-timeout 1h", &format!("({WORK}) &")),
+    ] {
+        at_terminals(verb, job, |place, shell| {
+            shell.type_keys(CTRL_C);
+            shell.finish();
+            assert_eq!(place.lines("log"), ["ready"]);
+        });
+    }
+}
+
+#[test]
+fn calling_script_stops_during_the_wait() {
+    let place = Place::new();
+    let _holder = Running::start(place.command(&["lock", "k", "--", "sh", "-c", WORK]));
+    place.wait_for_line("log", "ready");
+
+    for verb in ["lock", "run"] {
+        let line = format!("$E {verb} k -- true 2> {verb}.log; echo next >> log");
+        let mut shell = Bash::start(&place, Caller::ScriptAtTerminal, &line);
+        place.wait_for_line(&format!("{verb}.log"), "waiting");
+
+        shell.type_keys(CTRL_C);
+        shell.finish();
+        assert_eq!(place.lines("log"), ["ready"], "{verb}");
+    }
+}
+
+/// With this stop timeout, a stop would kill the command immediately.
+#[test]
+fn command_of_lock_survives_each_key_that_it_handles() {
+    let job = format!("ulimit -c 0; trap 'echo >> keys' INT QUIT; {WORK}; exit 0");
+    at_terminals("lock k --stop-timeout 0s --once v1", &job, |place, shell| {
+        for (index, key) in [CTRL_C, CTRL_C, "\x1c"].into_iter().enumerate() {
+            shell.type_keys(key);
+            wait_until("the handler", || place.lines("keys").len() > index);
+        }
+        place.write("finish", "");
+
+        let (_, screen) = shell.finish();
+        assert_eq!(place.lines("log"), ["ready", "next 0"]);
+        assert!(screen.contains("it will run again for v1"), "{screen}");
+        assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
+    });
+}
+
+/// The portable guard does not give the terminal to such a command.
+#[test]
+fn command_with_redirected_input_gets_ctrl_c() {
+    let job = format!("trap 'sleep 0.3; exit 4' INT; {WORK}");
+    at_terminals("lock k --stop-timeout 0s < /dev/null", &job, |place, shell| {
+        shell.type_keys(CTRL_C);
+        shell.finish();
+        assert_eq!(place.lines("log"), ["ready", "next 4"]);
+    });
+}
+
+#[test]
+fn sigint_of_a_process_stops_the_command_also_at_a_terminal() {
+    at_terminals("lock k --stop-timeout 3s", &format!("trap 'exit 0' TERM; {WORK}"), |place, shell| {
+        let lock = Pid::from_raw(place.lines("pid")[0].parse().unwrap()).unwrap();
+        kill_process(lock, Signal::INT).unwrap();
+
+        shell.finish();
+        assert_eq!(place.lines("log"), ["ready", "next 130"]);
+    });
+}

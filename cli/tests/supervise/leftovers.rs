@@ -1,0 +1,126 @@
+//! Processes that are still working when their script has ended.
+
+use dynamo_elector_rig::cli::{Place, Running};
+use rustix::process::Signal;
+
+/// Leaves a helper that does its work well after the script has ended.
+const LATE_HELPER: &str = "(while kill -0 $$ 2>/dev/null; do sleep 0.05; done; sleep 0.3; echo helper >> log) &";
+/// Leaves a helper that starts to write when the script has ended, and never ends.
+const DAEMON: &str = "(trap 'echo >> asked' TERM; while kill -0 $$ 2>/dev/null; do sleep 0.05; done; sleep 0.3
+    while echo daemon >> log; do sleep 0.05; done) &";
+
+fn start(place: &Place, verb: &str, script: &str) -> Running {
+    let mut command = place.command(verb);
+    command.args(["--", "sh", "-c", script]);
+    place.logged(command)
+}
+
+#[test]
+fn helper_finishes_before_the_program_exits() {
+    for (verb, code) in [("lock k", 0), ("lock k", 3), ("run k --on-success exit", 0)] {
+        let place = Place::new();
+        let mut program = start(&place, &format!("-q {verb} --stop-timeout 1h"), &format!("{LATE_HELPER} exit {code}"));
+
+        assert_eq!(program.code(), code, "{verb}");
+        assert_eq!(place.lines("log"), ["helper"], "{verb}");
+        assert_eq!(place.lines("output").concat(), "", "{verb}");
+    }
+}
+
+#[test]
+fn helper_of_a_shard_finishes() {
+    let place = Place::new();
+    let _member = start(&place, "run k --shards 1 --stop-timeout 1h", LATE_HELPER);
+    place.wait_for_line("log", "helper");
+}
+
+#[test]
+fn helpers_of_hooks_finish_also_during_a_shutdown() {
+    let place = Place::new();
+    let mut command = place.command("serve --name e --listen 127.0.0.1:0 --drain 0s --token-file token");
+    command.args(["--on-elected", LATE_HELPER, "--on-lost", LATE_HELPER]);
+    let mut serve = place.logged(command);
+    place.wait_for_line("token", "1");
+
+    serve.signal(Signal::TERM);
+    assert_eq!(serve.code(), 0);
+    assert_eq!(place.lines("log"), ["helper", "helper"]);
+}
+
+#[test]
+fn hook_succeeds_although_its_daemon_is_killed() {
+    let place = Place::new();
+    let mut command = place.command("run e --restart never --stop-timeout 1h --hook-timeout 3s");
+    command.args(["--on-elected", "sleep 100 &", "--", "sh", "-c", "exit 7"]);
+
+    assert_eq!(place.logged(command).code(), 7);
+    place.wait_for_line("output", "--on-elected has ended, and its background processes were killed");
+}
+
+#[test]
+fn killed_leftovers_are_named_despite_quiet() {
+    let place = Place::new();
+    let mut lock = start(&place, "-q lock k --stop-timeout 1s", "sleep 100 & echo $! > pid");
+
+    assert_eq!(lock.code(), 0);
+    let line = place.wait_for_line("output", "background processes were killed");
+    assert!(line.contains(&format!("sleep ({})", place.lines("pid")[0])), "{line}");
+}
+
+#[test]
+fn failed_service_does_not_wait_for_its_leftovers() {
+    let place = Place::new();
+    let mut run = start(&place, "run e --restart never --stop-timeout 1h", "sleep 1000 & exit 3");
+
+    assert_eq!(run.code(), 3);
+    place.wait_for_line("output", "background processes were killed");
+}
+
+#[test]
+fn stopped_leftovers_are_no_success() {
+    let place = Place::new();
+    let mut lock = start(&place, "lock k --once v1 --stop-timeout 1h", DAEMON);
+    place.wait_for_line("log", "daemon");
+
+    lock.signal(Signal::TERM);
+    place.wait_for_line("asked", "");
+    lock.signal_again(Signal::TERM);
+    assert_eq!(lock.code(), 143);
+    assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
+}
+
+#[track_caller]
+fn assert_daemon_dies_before_next_holder(stop_timeout: &str, fault: impl Fn(&Place, &mut Running)) {
+    let place = Place::new();
+    let mut lock = start(&place, &format!("lock k --stop-timeout {stop_timeout}"), DAEMON);
+    place.wait_for_line("log", "daemon");
+
+    fault(&place, &mut lock);
+    place.run(&["lock", "k", "--", "sh", "-c", "echo next >> log"]).ok();
+    place.assert_quiet("log");
+    assert_eq!(place.lines("log").last().unwrap(), "next");
+}
+
+#[test]
+fn leftovers_die_before_the_release() {
+    assert_daemon_dies_before_next_holder("3s", |_, _| {});
+}
+
+#[test]
+fn leftovers_die_with_the_program() {
+    assert_daemon_dies_before_next_holder("1h", |_, lock| lock.signal(Signal::KILL));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn leftovers_of_a_suspended_program_die_at_the_deadline() {
+    assert_daemon_dies_before_next_holder("1h", |place, lock| place.suspend(lock));
+}
+
+#[test]
+fn leftovers_die_in_an_outage() {
+    assert_daemon_dies_before_next_holder("1h", |place, lock| {
+        let _outage = place.block_table();
+        assert_eq!(lock.code(), 123);
+    });
+}

@@ -1,0 +1,69 @@
+//! Bash as the caller of the program, in a session of its own. It needs util-linux and GNU's `env`.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::process::ExitStatus;
+
+use super::place::Place;
+use super::process::{Running, built_program, program_at, wait_for};
+use super::terminal::start_on_terminal;
+
+/// How Bash runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Caller {
+    /// As in CI or under cron.
+    ScriptWithoutTerminal,
+    /// Its commands share its process group.
+    ScriptAtTerminal,
+    /// Interactive, so each command gets a process group of its own.
+    Prompt,
+}
+
+#[derive(Debug)]
+pub struct Bash {
+    process: Running,
+    /// The terminal, or the file that has the output.
+    screen: File,
+}
+
+impl Bash {
+    /// Runs a line in the folder. `$E` is `dynamo-elector` with the table of the place.
+    pub fn start(place: &Place, caller: Caller, line: &str) -> Self {
+        let words = match caller {
+            Caller::ScriptWithoutTerminal => "setsid bash -c",
+            Caller::ScriptAtTerminal => "setsid --ctty bash -c",
+            Caller::Prompt => "setsid --ctty bash --norc --noediting +o history -ic",
+        };
+        // The path of the program may have blanks, which the shell would split `$E` at.
+        let link = place.path().join("dynamo-elector");
+        if !link.exists() {
+            std::os::unix::fs::symlink(built_program(), link).unwrap();
+        }
+        let mut command = program_at("env".as_ref());
+        command.arg("--default-signal").args(words.split(' ')).arg(line).current_dir(place.path());
+        command.env("E", "./dynamo-elector --embedded locks.db");
+
+        if caller == Caller::ScriptWithoutTerminal {
+            let process = place.logged(command);
+            return Self { process, screen: File::open(place.path().join("output")).unwrap() };
+        }
+        let (process, screen) = start_on_terminal(command);
+        Self { process, screen }
+    }
+
+    pub fn type_keys(&mut self, keys: &str) {
+        self.screen.write_all(keys.as_bytes()).unwrap();
+    }
+
+    /// Waits for the end of the shell, and returns its status and all output.
+    pub fn finish(&mut self) -> (ExitStatus, String) {
+        let mut output = Vec::new();
+        let status = wait_for("the end of the shell", || {
+            let status = self.process.0.try_wait().unwrap();
+            // A terminal without further output returns an error.
+            _ = self.screen.read_to_end(&mut output);
+            status
+        });
+        (status, String::from_utf8_lossy(&output).replace('\r', ""))
+    }
+}
