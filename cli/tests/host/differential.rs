@@ -1,0 +1,117 @@
+//! Scripts behave under `lock` as they do alone or under `flock`, except for the differences that `docs/locks.md` lists.
+
+mod scripts;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitStatus;
+
+use dynamo_elector_rig::cli::{Bash, Caller, Place};
+use scripts::{DIFFERENT, SAME, Script};
+
+const LOCK: &str = "$E lock k --";
+const THREADS: usize = 4;
+
+/// All that the user of a script can see.
+#[derive(Debug, PartialEq)]
+struct Observed {
+    /// That of the calling shell.
+    status: ExitStatus,
+    /// It has the status of the script too, if the calling shell has continued.
+    output: String,
+    files: BTreeMap<String, String>,
+}
+
+fn observe(script: &Script, caller: Caller, wrapper: &str) -> Observed {
+    let place = Place::new();
+    place.write("job", script.job);
+    // The second `flock` waits for the helpers that have inherited the lock of the first.
+    let line = format!("{}; echo next $?; flock lockfile true", script.call.replace("WRAP", wrapper));
+    let mut shell = Bash::start(&place, caller, &format!("ulimit -c 0; {line}; exit"));
+    if !script.keys.is_empty() {
+        place.wait_for_line("ready", "");
+        shell.type_keys(script.keys);
+        place.write("typed", "");
+    }
+    let (status, output) = shell.finish();
+
+    let mut files = BTreeMap::new();
+    for entry in std::fs::read_dir(place.path()).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name.ends_with(".out") {
+            let text = std::fs::read_to_string(place.path().join(&name)).unwrap();
+            files.insert(name, text);
+        }
+    }
+    // The terminal sends its signal before it echoes the key, so the echo has no fixed place.
+    Observed { status, output: output.replace("^C", "").replace("^\\", ""), files }
+}
+
+impl Observed {
+    fn shows(&self, text: &str) -> bool {
+        self.output.contains(text) || self.files.values().any(|file| file.contains(text))
+    }
+}
+
+/// Returns how a script has failed the comparison. `difference` is what only its run under `lock` must show.
+fn compare(script: &Script, difference: Option<&str>) -> Vec<String> {
+    let mut failures = Vec::new();
+    for &caller in script.callers {
+        let reference = observe(script, caller, script.reference);
+        let locked = observe(script, caller, LOCK);
+
+        let is_as_listed = match difference {
+            Some(text) => locked.shows(text) && !reference.shows(text),
+            None => locked == reference,
+        };
+        if !is_as_listed || !reference.shows(script.shows) {
+            let Script { call, job, .. } = script;
+            failures.push(format!("{caller:?}: {call}: {job}\n  reference: {reference:?}\n  lock:      {locked:?}"));
+        }
+    }
+    failures
+}
+
+fn assert_no_failures<T: Sync>(rows: &[T], check: impl Fn(&T) -> Vec<String> + Sync) {
+    let mut failures = Vec::new();
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for first in 0..THREADS {
+            let share = rows.iter().skip(first).step_by(THREADS);
+            threads.push(scope.spawn(|| share.flat_map(&check).collect::<Vec<_>>()));
+        }
+        for thread in threads {
+            failures.extend(thread.join().unwrap());
+        }
+    });
+    assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
+}
+
+#[test]
+fn scripts_behave_as_without_lock() {
+    assert_no_failures(SAME, |script| compare(script, None));
+}
+
+#[test]
+fn differences_are_those_of_the_manual() {
+    let (_, section) = include_str!("../../../docs/locks.md").split_once("## What differs under a lock").unwrap();
+    let lines = section.lines().take_while(|line| !line.starts_with("## "));
+    let listed: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix("- **")?.split("**").next()).collect();
+    assert_eq!(listed, DIFFERENT.iter().map(|difference| difference.listed_as).collect());
+
+    assert_no_failures(DIFFERENT, |difference| compare(&difference.script, Some(difference.lock_shows)));
+}
+
+#[test]
+fn hundred_archives_and_logs_are_whole() {
+    let job = r#"exec > >(while read -r line; do echo "$(date +%s) $line"; done > log)
+        seq 300000 | tee >(gzip > archive.gz) | cksum > sum; echo last line"#;
+    let check = "gzip -dc archive.gz | cksum | cmp - sum && echo archive; grep -o 'last line' log";
+
+    assert_no_failures(&[(); 100], |()| {
+        let place = Place::new();
+        place.write("job", job);
+        let line = format!("{LOCK} bash job; echo $?; {check}");
+        let (_, output) = Bash::start(&place, Caller::ScriptWithoutTerminal, &line).finish();
+        if output == "0\narchive\nlast line\n" { Vec::new() } else { vec![format!("{output:?}")] }
+    });
+}

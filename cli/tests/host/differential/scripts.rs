@@ -1,0 +1,179 @@
+//! The table of scripts. Files whose names end with `.out` are compared.
+
+use dynamo_elector_rig::cli::Caller::{self, Prompt, ScriptAtTerminal, ScriptWithoutTerminal};
+
+const CTRL_C: &str = "\x03";
+const AT_TERMINAL: &[Caller] = &[ScriptAtTerminal, Prompt];
+const IN_SCRIPT: &[Caller] = &[ScriptWithoutTerminal, ScriptAtTerminal];
+
+pub(super) struct Script {
+    /// The line of the calling shell. `WRAP` stands for `lock`, or for the reference.
+    pub(super) call: &'static str,
+    /// The content of the file `job`.
+    pub(super) job: &'static str,
+    /// A part of the reference's output or files, which proves that the script works.
+    pub(super) shows: &'static str,
+    pub(super) reference: &'static str,
+    /// What is typed when the file `ready` has a line. Then the file `typed` appears.
+    pub(super) keys: &'static str,
+    pub(super) callers: &'static [Caller],
+}
+
+const fn call(call: &'static str, shows: &'static str) -> Script {
+    let callers = &[ScriptWithoutTerminal, ScriptAtTerminal, Prompt];
+    Script { call, job: "", shows, reference: "env", keys: "", callers }
+}
+
+const fn job(job: &'static str, shows: &'static str) -> Script {
+    Script { job, ..call("WRAP bash job", shows) }
+}
+
+impl Script {
+    const fn called(self, call: &'static str) -> Self {
+        Self { call, ..self }
+    }
+
+    const fn like_flock(self) -> Self {
+        Self { reference: "flock lockfile", ..self }
+    }
+
+    const fn typing(self, keys: &'static str) -> Self {
+        Self { keys, callers: AT_TERMINAL, ..self }
+    }
+
+    const fn only(self, callers: &'static [Caller]) -> Self {
+        Self { callers, ..self }
+    }
+}
+
+/// Prints the blocked and the ignored signals up to 28. The C library keeps some higher ones for itself.
+const SIGNALS: &str = r"s/^Sig(Blk|Ign).*(.{7})$/\1 \2/p";
+const WAITS_FOR_KEYS: &str =
+    "sleep 0.3; echo > ready; until test -e typed; do sleep 0.1; done; sleep 0.5; echo survived";
+const SLEEPS: &str = "echo started; sleep 0.3; exec sh -c 'echo > ready; exec sleep 20'";
+const CANCELS_QUERY: &str = "import pathlib, time
+time.sleep(0.3)
+try:
+    pathlib.Path('ready').write_text('\\n')
+    time.sleep(20)
+except KeyboardInterrupt:
+    time.sleep(3)
+    print('saved')";
+
+pub(super) const SAME: &[Script] = &[
+    // Status and streams.
+    job("echo out; echo error >&2; exit 3", "next 3").called("WRAP bash job 2> error.out"),
+    job("exit 255", "next 255"),
+    job("exit 130", "next 130"),
+    job("kill -TERM $$", "next 143").like_flock(),
+    job("kill -INT $$", "next 130").like_flock(),
+    job("echo failing; false", "failing").called("set -e; WRAP bash job"),
+    job("read -r line; echo got $line", "got 1\n2").called("seq 2 | { WRAP bash job; cat; }"),
+    call("set -o pipefail; WRAP yes | head -n 1", "next 141"),
+    call("seq 100000 | WRAP gzip | gzip -d | wc -l", "100000"),
+    call("echo \"[$(WRAP echo inner)]\"", "[inner]"),
+    call(r"WRAP printf '%q ' '' 'a b' -- --help $'\xff\n'", "377"),
+    job("echo no interpreter line $1", "line 1").called("chmod +x job; WRAP ./job 1"),
+    // Helpers.
+    job("seq 9 | tee >(sleep 0.3; wc -l > count.out) > /dev/null", "9").like_flock(),
+    job("exec > >(sleep 0.3; cat > log.out); echo last words; exit 1", "last words").like_flock(),
+    job("setsid sh -c 'echo > busy.out; sleep 0.3; rm busy.out; echo tidy > gc.out' &", "tidy").like_flock(),
+    job("coproc { sort > sorted.out; }; echo line >&${COPROC[1]}", "line").like_flock(),
+    job("sleep 20 & trap 'kill $!' EXIT; sleep 0.3", "next 0").like_flock(),
+    job("timeout 0.1 sleep 20", "next 124"),
+    job("all: a b\na b:\n\t@echo made > $@.out\nouter:\n\t+@$(W) make -sf job", "made")
+        .called("make -sj2 -f job outer W=\"WRAP\""),
+    // What the command inherits. The first caller closes the terminals that it has inherited from other tests.
+    call("for fd in {3..99}; do exec {fd}>&-; done; WRAP ls /proc/self/fd 7< job 9> nine.out", "7"),
+    call("WRAP cat <(echo substituted)", "substituted"),
+    call("WRAP grep -h flags /proc/self/fdinfo/{0,1,2}", "flags"),
+    call("ulimit -Sn 200 -Ss 4096; WRAP cat /proc/self/limits", "200"),
+    job("umask; nice; id; cat /proc/self/oom_score_adj", "0027").called("umask 027; nice WRAP bash job"),
+    call(
+        r"ODD=$'a\n\xff' EMPTY= WRAP env -0 | grep -zvE '^(ELECTION_[A-Z_]*|.*_ANCESTORS|PWD|_)=' | sort -z | cksum",
+        "next 0",
+    ),
+    job("greet", "hello").called("greet() { echo hello; }; export -f greet; WRAP bash job"),
+    job(SIGNALS, "Ign 0000000").called("WRAP sed -Enf job /proc/self/status"),
+    job(SIGNALS, "Ign 0000006").called("WRAP sed -Enf job /proc/self/status & wait").only(IN_SCRIPT),
+    job(SIGNALS, "Ign 0380207")
+        .called("env --ignore-signal=HUP,INT,QUIT,USR1,TSTP,TTIN,TTOU WRAP sed -Enf job /proc/self/status"),
+    job(SIGNALS, "Blk 0002202").called("env --block-signal=INT,USR1,ALRM WRAP sed -Enf job /proc/self/status"),
+    // Signals of other processes.
+    job("trap 'kill $!; echo reloaded' HUP; sleep 20 & sleep 0.3; echo > ready; wait; wait", "reloaded")
+        .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill -HUP $!; wait $!")
+        .only(IN_SCRIPT),
+    // The terminal.
+    job("stty -a; test -t 1", "rows 24").only(AT_TERMINAL),
+    job("stty -echo; echo > ready; read -r word < /dev/tty; echo got $word", "got secret").typing("secret\n"),
+    job("echo > ready; wc -l", "1\n").typing("line\n\x04"),
+    call("WRAP bash --norc +o history -ic '/bin/echo inner; true'; stty echo", "inner\nnext 0").only(AT_TERMINAL),
+    job(SLEEPS, "started").typing(CTRL_C),
+    job(SLEEPS, "started").called("for round in 1 2; do WRAP bash job; done").typing(CTRL_C),
+    job(SLEEPS, "started").called("WRAP bash job | cat").typing(CTRL_C),
+    job(SLEEPS, "started").called("WRAP $E lock inner -- bash job").typing(CTRL_C),
+    job(SLEEPS, "started").called("WRAP timeout 60 bash job").typing(CTRL_C).only(&[Prompt]),
+    job(CANCELS_QUERY, "saved\nnext 0").called("WRAP python3 job").typing(CTRL_C),
+    job("trap 'exit 130' INT; sleep 0.3; echo > ready; while :; do sleep 0.1; done", "next 130").typing(CTRL_C),
+    job(WAITS_FOR_KEYS, "survived").called("WRAP env --ignore-signal=QUIT bash job").typing("\x1c"),
+    job(WAITS_FOR_KEYS, "survived").called("trap '' INT; WRAP bash job").typing(CTRL_C),
+];
+
+pub(super) struct Difference {
+    /// The bold words of its item in the manual.
+    pub(super) listed_as: &'static str,
+    pub(super) script: Script,
+    pub(super) lock_shows: &'static str,
+}
+
+pub(super) const DIFFERENT: &[Difference] = &[
+    Difference {
+        listed_as: "Daemons don't survive.",
+        script: job("setsid sleep 20 & echo $! > pid", "next 0")
+            .called("WRAP bash job; kill $(cat pid)")
+            .only(&[ScriptWithoutTerminal]),
+        lock_shows: "No such process",
+    },
+    Difference {
+        listed_as: "`sudo` gains no privileges",
+        script: call("WRAP grep NoNewPrivs /proc/self/status", "NoNewPrivs:\t0"),
+        lock_shows: "NoNewPrivs:\t1",
+    },
+    Difference {
+        listed_as: "The command can't be suspended",
+        script: job(WAITS_FOR_KEYS, "Stopped").called("WRAP bash job; kill -9 %1").typing("\x1a").only(&[Prompt]),
+        lock_shows: "survived",
+    },
+    Difference {
+        listed_as: "The command can't be suspended",
+        script: call("WRAP cat & wait $!; echo waited $?; kill -9 %1", "waited 149").only(&[Prompt]),
+        lock_shows: "waited 1\n",
+    },
+    Difference {
+        listed_as: "`kill` stops the command",
+        script: job("trap 'exit 0' TERM; echo > ready; while :; do sleep 0.1; done", "next 0")
+            .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill $!; wait $!"),
+        lock_shows: "next 143",
+    },
+    Difference {
+        listed_as: "The command inherits slightly different settings.",
+        script: job(SIGNALS, "Ign 0015000")
+            .called("env --ignore-signal=TERM,PIPE,CHLD WRAP sed -Enf job /proc/self/status"),
+        lock_shows: "Ign 0000000",
+    },
+    Difference {
+        listed_as: "The command inherits slightly different settings.",
+        script: call("WRAP readlink /proc/self/fd/0 <&-", "next 1"),
+        lock_shows: "/dev/null",
+    },
+    Difference {
+        listed_as: "The command inherits slightly different settings.",
+        script: call("WRAP printenv ELECTION_NAME", "next 1"),
+        lock_shows: "k\nnext 0",
+    },
+    Difference {
+        listed_as: "The command inherits slightly different settings.",
+        script: job("kill -0 -- -$$", "next 1").only(&[ScriptWithoutTerminal]),
+        lock_shows: "next 0",
+    },
+];
