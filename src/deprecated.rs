@@ -1,4 +1,4 @@
-//! Names of earlier releases, which programs still use. `CHANGELOG.md` lists what could not be kept.
+//! Names of earlier releases, which programs still use. `docs/upgrading.md` lists what could not be kept.
 //!
 //! Former fields stand in their structs, and former metrics in `telemetry/former_names.rs`.
 
