@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ::axum::extract::{FromRef, FromRequestParts};
+use ::axum::extract::{FromRef, FromRequestParts, OriginalUri};
 use ::axum::http::request::Parts;
 use ::axum::http::{StatusCode, Uri, header};
 use ::axum::response::{IntoResponse, Redirect, Response};
@@ -38,7 +38,26 @@ use crate::status::LeaderInfo;
 /// }
 /// ```
 ///
-/// If your routes have their own state, implement [`FromRef`] of that state for [`Elector`].
+/// If your routes have their own state, implement [`FromRef`] of that state for [`Elector`]. Rust does not allow that
+/// for `Arc<AppState>`, so put the `Arc` inside your state:
+///
+/// ```
+/// # use std::sync::Arc;
+/// # use axum::extract::FromRef;
+/// # use dynamo_elector::Elector;
+/// # struct Settings;
+/// #[derive(Clone)]
+/// struct AppState {
+///     elector: Elector,
+///     settings: Arc<Settings>,
+/// }
+///
+/// impl FromRef<AppState> for Elector {
+///     fn from_ref(state: &AppState) -> Self {
+///         state.elector.clone()
+///     }
+/// }
+/// ```
 #[derive(Debug, Clone)]
 #[allow(clippy::exhaustive_structs, reason = "handlers destructure extractors")]
 pub struct LeaderOnly(pub LeadershipView);
@@ -64,8 +83,8 @@ where
         }
         // Never to this process, which stays the leader in the record while it steps down.
         let leader = elector.status().latest().leader_elsewhere().cloned();
-        let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
-        Err(match leader.as_ref().and_then(LeaderInfo::advertised_text).and_then(|address| location(address, path)) {
+        let address = leader.as_ref().and_then(LeaderInfo::advertised_text);
+        Err(match address.and_then(|address| location(address, request)) {
             Some(location) => Redirect::temporary(&location).into_response(),
             None => (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], "no leader\n").into_response(),
         })
@@ -73,11 +92,20 @@ where
 }
 
 /// The URL of the leader for a redirected request. `None` if the leader advertises no URL of a web server.
-fn location(address: &str, path: &str) -> Option<String> {
+fn location(address: &str, request: &Parts) -> Option<String> {
     let uri: Uri = address.parse().ok()?;
     let is_server =
         matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some_and(|host| !host.is_empty());
-    is_server.then(|| format!("{}{path}", address.trim_end_matches('/')))
+    if !is_server {
+        return None;
+    }
+
+    // `Router::nest` removes its prefix from the URI of the request. The advertised URL may end in that prefix already.
+    let original = request.extensions.get::<OriginalUri>().map_or(&request.uri, |original| &original.0);
+    let joined = format!("{}{}", uri.path().trim_end_matches('/'), request.uri.path());
+    let target = if joined.ends_with(original.path()) { &request.uri } else { original };
+    let path = target.path_and_query().map_or("/", |path| path.as_str());
+    Some(format!("{}{path}", address.trim_end_matches('/')))
 }
 
 /// What [`probes`] report on: one [`Elector`], or all electors of an [`ElectorSet`].
@@ -127,7 +155,8 @@ mod tests {
 
     #[test]
     fn redirects_go_only_to_http_urls() {
-        let jobs = |address| location(address, "/jobs?id=7");
+        let (request, ()) = ::axum::http::Request::get("/jobs?id=7").body(()).unwrap().into_parts();
+        let jobs = |address| location(address, &request);
         assert_eq!(jobs("http://10.0.0.7:8080").as_deref(), Some("http://10.0.0.7:8080/jobs?id=7"));
         assert_eq!(jobs("https://leader.example/").as_deref(), Some("https://leader.example/jobs?id=7"));
         for address in ["", "node-7", "//evil.example", "javascript:alert(1)", "ftp://a", "http://", "http://a\r\nX: y"]

@@ -76,3 +76,33 @@ async fn probes_distinguish_liveness_from_readiness() {
     let health: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert!(health["e"]["problems"][0].as_str().unwrap().contains("has not answered"), "{health}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn nested_routes_are_redirected_with_their_whole_path() {
+    let [one, two] = candidate().pair().await;
+    let leader = replica(&one, 1);
+    let leadership = leader.campaign().await.unwrap();
+    let follower = replica(&two, 2);
+    follower.start(Idle).unwrap();
+
+    let inner: Router = Router::new().route("/", get(jobs)).route("/jobs", get(jobs)).with_state(follower);
+    let routes = Router::new()
+        .nest("/api", Router::new().nest("/v1", inner.clone()))
+        .nest("/tenants/{tenant}", inner.clone())
+        .nest_service("/service", inner);
+
+    for (advertised, path, location) in [
+        ("http://a", "/api/v1/jobs?id=7", "http://a/api/v1/jobs?id=7"),
+        ("http://a", "/api/v1?id=7", "http://a/api/v1?id=7"),
+        ("http://a", "/tenants/x%2Fy/jobs", "http://a/tenants/x%2Fy/jobs"),
+        ("http://service", "/service/jobs", "http://service/service/jobs"),
+        ("http://proxy/a/", "/api/v1/jobs", "http://proxy/a/api/v1/jobs"),
+        ("http://a/api/v1", "/api/v1/jobs?id=7", "http://a/api/v1/jobs?id=7"),
+    ] {
+        leadership.advertise(advertised).unwrap();
+        sleep(10_000).await;
+        let request = Request::builder().uri(path).body(Body::empty()).unwrap();
+        let response = routes.clone().oneshot(request).await.unwrap();
+        assert_eq!(response.headers()[header::LOCATION], location);
+    }
+}
