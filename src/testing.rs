@@ -32,7 +32,11 @@ const MAX_WAIT: Duration = Duration::from_secs(3_600);
 /// scripted. The rival leads at first. The lock table is `locks`.
 ///
 /// It needs a tokio runtime with paused time (`#[tokio::test(start_paused = true)]`). There, time advances whenever all
-/// tasks wait, so a lease of ten seconds takes no real time.
+/// tasks wait, so a lease of ten seconds takes no real time. Time stands still while
+/// [`guard_blocking`](crate::Leadership::guard_blocking) runs, so such work must end by itself.
+///
+/// An elector catches the panics of its work. Set [`stop_after_failure`](ElectorBuilder::stop_after_failure), so that a
+/// failed assertion in the work fails the test.
 ///
 /// # Examples
 ///
@@ -41,14 +45,11 @@ const MAX_WAIT: Duration = Duration::from_secs(3_600);
 ///
 /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
 /// let election = ScriptedElection::new("nightly-billing").await?;
-/// let elector = election.elector().build()?;
-/// let running = elector.clone();
-/// let service = tokio::spawn(async move {
-///     running.run(async |leadership| {
-///         leadership.cancelled().await; // your work, until then
-///         Ok(())
-///     }).await
-/// });
+/// let elector = election.elector().stop_after_failure(true).build()?;
+/// let service = elector.run_in_background(async |leadership| {
+///     leadership.cancelled().await; // your work, until then
+///     Ok(())
+/// })?;
 ///
 /// election.elect().await?;
 /// assert!(elector.status().latest().is_leader());
@@ -58,8 +59,7 @@ const MAX_WAIT: Duration = Duration::from_secs(3_600);
 /// election.depose().await?;
 /// assert!(!elector.status().latest().is_leader());
 ///
-/// elector.shutdown().await;
-/// service.await??;
+/// service.shutdown().await?;
 /// # Ok::<(), Box<dyn std::error::Error>>(()) })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -150,7 +150,7 @@ impl ScriptedElection {
         &self.engine
     }
 
-    /// The rival steps down. Returns when the elector under test leads.
+    /// The rival steps down. Returns when the elector under test leads, or has won a term that ended immediately.
     ///
     /// # Errors
     ///
@@ -160,16 +160,20 @@ impl ScriptedElection {
     ///
     /// What the step has begun continues if the future is dropped.
     pub async fn elect(&self) -> Result<(), Error> {
+        let earlier_terms = terms_won(&self.locks, &self.key);
         self.faults.set(|_| Fault::Deliver);
         if let Some(lock) = self.rival_lock.lock().await.take() {
             lock.release().await?;
         }
-        self.wait_until(|locks| leads(locks, &self.key), "is not elected: is it started, and not paused?").await
+
+        // A whole term can pass between two checks.
+        let is_elected = |locks: &LockClient| leads(locks, &self.key) || terms_won(locks, &self.key) != earlier_terms;
+        self.wait_until(is_elected, "is not elected: is it started, and not paused?").await
     }
 
     /// The store stops responding to the elector. Returns when it has missed a heartbeat.
     ///
-    /// The elector still leads, until its deadline.
+    /// The elector still leads until its deadline, unless its work or its settings end the term earlier.
     ///
     /// # Errors
     ///
@@ -181,7 +185,8 @@ impl ScriptedElection {
     pub async fn put_at_risk(&self) -> Result<(), Error> {
         self.must_lead()?;
         self.hang();
-        self.wait_until(|locks| at_risk(locks, &self.key), "does not miss a heartbeat").await
+        let has_missed = |locks: &LockClient| at_risk(locks, &self.key) || !leads(locks, &self.key);
+        self.wait_until(has_missed, "does not miss a heartbeat").await
     }
 
     /// The store responds again. Returns when a heartbeat has succeeded, or at once if the elector no longer leads.
@@ -227,7 +232,8 @@ impl ScriptedElection {
         if leads(&self.locks, &self.key) {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NotHeld, format!("the elector for {} does not lead: elect it first", self.key)))
+        let message = format!("the elector for {} does not lead: elect it first, and keep its work running", self.key);
+        Err(Error::new(ErrorKind::NotHeld, message))
     }
 
     async fn wait_until(&self, check: impl Fn(&LockClient) -> bool + Send + Sync, failure: &str) -> Result<(), Error> {
@@ -247,6 +253,10 @@ impl ScriptedElection {
 
 fn leads(locks: &LockClient, key: &Key) -> bool {
     locks.held().iter().any(|held| held.key == *key)
+}
+
+fn terms_won(locks: &LockClient, key: &Key) -> u16 {
+    locks.context().with_cached(key, |record| record.acquisitions)
 }
 
 fn at_risk(locks: &LockClient, key: &Key) -> bool {

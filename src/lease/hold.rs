@@ -268,6 +268,8 @@ fn grant(
     // A leadership is unique; the same client may acquire any other lock once more.
     let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };
     context.held.add(key, state, reentrant);
+    #[cfg(feature = "test-util")]
+    context.with_cached(key, |record| record.acquisitions = record.acquisitions.wrapping_add(1));
     context.wake_queue(key);
     catch_panic(|| drop(answer.send(Ok(Some(lease)))));
 }

@@ -45,6 +45,9 @@ pub(crate) struct CachedRecord {
     pub(super) news: Option<Arc<Notify>>,
     /// The acquisitions that follow the record.
     pub(super) followers: usize,
+    /// How often this client has acquired the key, for scripted elections. The count wraps around.
+    #[cfg(feature = "test-util")]
+    pub(crate) acquisitions: u16,
     last_used: Moment,
     /// By how much the clock had gone back in total at the last use.
     clock_set_back: u64,

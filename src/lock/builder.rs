@@ -366,7 +366,8 @@ impl LockClientBuilder {
                  Use sdk_factory to make one on the keeper's thread, or share_http_client to accept that",
             ));
         }
-        if self.transport == Transport::Shared {
+        // A simulated keeper runs on the caller's runtime anyway.
+        if self.transport == Transport::Shared && matches!(self.keeper_runtime, KeeperRuntime::Thread) {
             tracing::warn!(
                 "the keeper shares your http_client: if the runtime that drives its connections is blocked, \
                  renewals stall"

@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_sdk_dynamodb::types::{Put, TransactWriteItem};
-use dynamo_elector::testing::ScriptedElection;
+use dynamo_elector::testing::{ScriptedElection, ScriptedGroup};
 use dynamo_elector::{
     Demoted, EndReason, ErrorKind, Fenced, FencingTokens, Leadership, LeadershipView, Service, WorkResult,
 };
 use tokio::time::Instant;
 
-use crate::support::{kind, sleep, text, within};
+use crate::support::{Lines, kind, sleep, text, within};
 
 /// The user's service. It processes jobs while it leads, and starts one only if the remaining validity is long enough.
 #[derive(Clone, Default)]
@@ -134,4 +134,45 @@ async fn transactions_of_the_work_can_be_tested() {
     assert!(matches!(fence.transact(payment()).await.unwrap(), Fenced::Applied(_)));
     election.depose().await.unwrap();
     assert_eq!(fence.transact(payment()).await.unwrap(), Fenced::Deposed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn elect_returns_after_a_term_that_ends_immediately() {
+    for reason in [EndReason::WorkFailed, EndReason::WorkEnded] {
+        let election = ScriptedElection::new("e").await.unwrap();
+        let elector = election.elector().build().unwrap();
+        let terms = std::cell::Cell::new(0);
+        let work = async |_: Leadership| {
+            terms.set(terms.get() + 1);
+            if reason == EndReason::WorkFailed { Err("injected".into()) } else { Ok(()) }
+        };
+        let script = async {
+            for term in 1..=3 {
+                within(60_000, election.elect()).await.unwrap();
+                sleep(1).await;
+                assert_eq!(terms.get(), term);
+                assert_eq!(elector.status().latest().last_end, Some(reason));
+            }
+        };
+        assert_eq!(elector.run_until(script, work).await.unwrap(), Some(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn put_at_risk_returns_if_the_work_ends_at_the_first_miss() {
+    let election = ScriptedElection::new("e").await.unwrap();
+    let elector = election.elector().cancel_on_first_miss(true).start().unwrap().into_elector();
+    election.elect().await.unwrap();
+
+    within(10_000, election.put_at_risk()).await.unwrap();
+    assert!(elector.leadership().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn scripted_clients_start_without_a_warning() {
+    let (lines, _recording) = Lines::record();
+    ScriptedElection::new("e").await.unwrap();
+    let group = ScriptedGroup::new("g", async |_| Ok(())).await.unwrap();
+    group.join(|member| member.count(1)).await.unwrap();
+    assert!(!lines.text().contains("WARN"), "{}", lines.text());
 }
