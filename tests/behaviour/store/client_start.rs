@@ -1,4 +1,4 @@
-//! What `build()` returns when something prevents a normal start, and after how long. `docs/rust-services.md` lists the
+//! What `build()` returns when something prevents a normal start, and after how long. `docs/internals/startup.md` lists the
 //! results.
 
 use dynamo_elector::testing::{Fault, Faults};
@@ -104,7 +104,7 @@ async fn client_start_results_match_documentation() {
     ];
     // The SDK jitters its retries with this generator.
     fastrand::seed(1);
-    let documented = include_str!("../../../docs/rust-services.md");
+    let documented = include_str!("../../../docs/internals/startup.md");
     let mut rows = Vec::new();
     for obstacle in obstacles {
         let plain = start_result(obstacle.builder().await).await;
@@ -117,7 +117,7 @@ async fn client_start_results_match_documentation() {
         rows.push(format!("| {} | {plain} | {creating} |", obstacle.name()));
     }
     let missing = rows.iter().filter(|row| !documented.lines().any(|line| line == **row)).count();
-    assert_eq!(missing, 0, "docs/rust-services.md should have:\n{}", rows.join("\n"));
+    assert_eq!(missing, 0, "docs/internals/startup.md should have:\n{}", rows.join("\n"));
 }
 
 /// The old table disappears while the client waits for it. Then the client creates a new one.
