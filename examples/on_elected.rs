@@ -20,7 +20,7 @@ use dynamo_elector::{
     Demoted, Elector, Embedded, EndReason, Leadership, LockClient, ReleaseOutcome, Service, TermEnded, Timing,
     WorkResult,
 };
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 const ELECTION: &str = "poll-the-partner";
 
@@ -64,29 +64,23 @@ async fn main() -> anyhow::Result<()> {
     partner.wait_for_visitor().await;
 
     // The second replica starts a job and returns. `on_demoted` stops the job.
-    let (job, partner_of_second) = (Arc::new(Mutex::new(None::<JoinHandle<()>>)), partner.clone());
+    let (job, partner_of_second) = (Arc::new(Mutex::new(JoinSet::new())), partner.clone());
     let (running, visited) = (Arc::clone(&job), partner.clone());
     let second = Elector::builder(&other_locks, ELECTION)
         .on_elected(move |leadership| {
             println!("second: leads, term {}", leadership.fencing_token());
             let visit = visited.visit("second", leadership.fencing_token());
-            let work = tokio::spawn(async move {
+            running.lock().unwrap_or_else(PoisonError::into_inner).spawn(async move {
                 let _visit = visit;
-                std::future::pending().await
+                leadership.guard(std::future::pending::<()>()).await
             });
-            *running.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
             async { Ok(()) }
         })
         .on_demoted(move |term| {
             println!("second: {} after {:?}", term.reason, term.held_for);
             partner_of_second.leave("second", term);
-            let work = job.lock().unwrap_or_else(PoisonError::into_inner).take();
-            async move {
-                if let Some(work) = work {
-                    work.abort();
-                    let _ = work.await; // the job has ended before the release is written
-                }
-            }
+            let mut tasks = std::mem::take(&mut *job.lock().unwrap_or_else(PoisonError::into_inner));
+            async move { tasks.shutdown().await } // the job has ended before the release is written
         })
         .on_leader_changed(|leader| async move {
             println!("second: sees {} lead", leader.map_or("no replica".into(), |leader| leader.owner.clone()));

@@ -41,9 +41,11 @@ use crate::protocol::{EndReason, ReleaseOutcome};
 ///
 /// The effect of a drop depends on how the elector is used:
 ///
-/// - after [`Elector::campaign`](crate::Elector::campaign), the cancellation token fires and the lease is released;
-/// - under [`Elector::run`](crate::Elector::run), the cancellation token fires, and the term ends when the work
-///   returns;
+/// - after [`Elector::campaign`](crate::Elector::campaign), the cancellation token fires and the lease is released. A
+///   [`token`](Self::token) or a [`view`](Self::view) does not keep the term, so keep the leadership in a variable;
+/// - in the running work of [`Elector::run`](crate::Elector::run), the cancellation token fires, and the term ends when
+///   the work returns;
+/// - before the first poll of that work, as in `|leadership| worker(leadership.token())`, the term continues;
 /// - in a [`Service`](crate::Service), the term continues.
 ///
 /// Dropping never blocks and never panics, also outside of a runtime. To wait for the release, use
@@ -64,7 +66,7 @@ pub struct Leadership {
 pub(super) enum Scope {
     /// Under `campaign`: the term ends.
     Own,
-    /// Under `run`: work must stop. The end of the work ends the term, and decides the reason.
+    /// Under `run`: work that has begun must stop. The end of the work ends the term, and decides the reason.
     Work,
     /// Under a service: the term goes on.
     Term,
@@ -151,6 +153,9 @@ impl Leadership {
 
     /// Checks that the leadership stays valid for at least `duration`, whatever happens to the network. Call it right
     /// before a side effect.
+    ///
+    /// Ask for at most 3 s with the default [`Timing`](crate::Timing). More can fail between two successful heartbeats,
+    /// and more than [`Timing::validity`](crate::Timing::validity) (8 s) always fails. For longer steps, use a longer lease.
     ///
     /// After a voluntary end, work still gets no more than the [drain timeout](crate::ElectorBuilder::drain_timeout),
     /// so make that timeout longer than each step of your work. If this check fails because heartbeats are missing, and
@@ -241,6 +246,9 @@ impl Leadership {
     /// [`abort_on_drain_timeout`](crate::ElectorBuilder::abort_on_drain_timeout).
     ///
     /// On a thread pool of your own, give each job a [`view`](Self::view), and let it check the same way.
+    ///
+    /// In a test with `start_paused = true`, tokio's time stands still while blocking work runs. Work that runs until
+    /// the term ends would hang such a test, so test it in real time.
     ///
     /// # Errors
     ///
@@ -359,7 +367,13 @@ impl Leadership {
 impl Drop for Leadership {
     fn drop(&mut self) {
         let Some(lock) = self.lock.take() else { return };
-        if self.scope != Scope::Term {
+        let is_resignation = match self.scope {
+            Scope::Own => true,
+            // A closure that passes only the cancellation token to its future drops the leadership without meaning to.
+            Scope::Work => self.control.has_work_begun(),
+            Scope::Term => false,
+        };
+        if is_resignation {
             // Here and not by the keeper, so that the token fires at once.
             self.control.state().cancel();
         }

@@ -55,7 +55,10 @@ impl Elector {
     ///   lease is renewed until then. After a forced end, work is dropped at
     ///   [`Timing::hard_limit`](crate::Timing::hard_limit), or immediately if the clock went back.
     /// - If the process was paused past that limit, work is polled only once more, with its cancellation token fired,
-    ///   and is then dropped. So on cancellation, stop the tasks that you have spawned before you await anything else.
+    ///   and is then dropped. So don't rely on code that runs after the cancellation: run each step under
+    ///   [`Leadership::guard`], and spawn tasks in a [`JoinSet`](tokio::task::JoinSet), whose drop aborts them. In
+    ///   `select!`, write `biased;` and put the cancellation first, or that last poll may begin another step.
+    /// - Failures are logged with `tracing`. Without a subscriber, work that returns `Err` prints nothing.
     ///
     /// [`stop_after_success`] suits a one-off job. But any `Ok` counts as success, even if the work returned early
     /// because its term ended. In that case return the error of [`Leadership::guard`] instead, so that the elector
@@ -107,7 +110,12 @@ impl Elector {
             };
             let guard = TermGuard::new(&term);
             let leadership = Leadership::new(lock, term.clone(), &self.inner.publisher, Scope::Work);
-            let outcome = self.run_work(&term, async { work(leadership).await }).await;
+            let term_work = async {
+                let future = work(leadership);
+                term.begin_work();
+                future.await
+            };
+            let outcome = self.run_work(&term, term_work).await;
             let is_quick = matches!(outcome, Outcome::Ended) && term.state().held_for() < QUICK_RETURN;
             quick_returns = if is_quick { quick_returns + 1 } else { 0 };
             if quick_returns == MAX_QUICK_RETURNS {

@@ -23,6 +23,10 @@ impl Elector {
     /// has no effect. Give the process the grace period that is documented at
     /// [`shutdown_on_signal`](Self::shutdown_on_signal).
     ///
+    /// Beside a web server, await both with `tokio::join!` in `main`, and let the server shut down at
+    /// [`stopped`](Self::stopped). If you spawn this call, the server may never learn of the signal. With `select!`, the
+    /// process can exit before the release.
+    ///
     /// # Errors
     ///
     /// As [`run`](Self::run) and [`termination`](crate::termination). Errors of DynamoDB never end the call.
@@ -47,9 +51,10 @@ impl Elector {
 
     /// As [`run_until_signal`](Self::run_until_signal), but until `stop` completes. It installs no signal handlers.
     ///
-    /// `stop` may be a shutdown signal of your own, or the rest of your program, such as a web server. The call returns the
-    /// output of `stop`, after the elector has [shut down](Self::shutdown). It drops `stop` and returns `None` if the elector
-    /// stops first, for example because another task has called `shutdown`.
+    /// `stop` is a shutdown signal of your own. Don't pass a web server: a signal would then end the process without a
+    /// release, unless that server handles it. The call returns the output of `stop`, after the elector has
+    /// [shut down](Self::shutdown). It drops `stop` and returns `None` if the elector stops first, for example because
+    /// another task has called `shutdown`.
     ///
     /// `stop` and `work` are polled by one task, so neither may block its thread.
     ///

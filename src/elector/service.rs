@@ -37,21 +37,19 @@ use crate::work::WorkResult;
 ///
 /// ```
 /// use dynamo_elector::{Demoted, Leadership, Service, TermEnded, WorkResult};
-/// use tokio::task::JoinHandle;
+/// use tokio::task::JoinSet;
 ///
-/// struct CacheWarmer(Option<JoinHandle<()>>);
+/// struct CacheWarmer(JoinSet<()>);
 ///
 /// impl Service for CacheWarmer {
 ///     async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
-///         self.0 = Some(tokio::spawn(async move { leadership.cancelled().await /* or: work */ }));
+///         let work = std::future::pending::<()>(); // your work
+///         self.0.spawn(async move { _ = leadership.guard(work).await });
 ///         Ok(())
 ///     }
 ///     async fn on_demoted(&mut self, demoted: Demoted) {
 ///         println!("stopping: {}, {:?} left", demoted.reason, demoted.time_left);
-///         if let Some(job) = self.0.take() {
-///             job.abort();
-///             let _ = job.await;
-///         }
+///         self.0.shutdown().await;
 ///     }
 ///     async fn on_released(&mut self, term: TermEnded) {
 ///         println!("led for {:?}, {}", term.held_for, term.outcome.as_str());

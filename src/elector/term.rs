@@ -25,6 +25,8 @@ struct Shared {
     control: Weak<ControlSender>,
     fence: Fence,
     leadership_exists: AtomicBool,
+    /// Under `run`: the user's closure has returned the future of the work.
+    has_work_begun: AtomicBool,
     /// A handoff was requested. The next candidacy yields, whatever ends the term first.
     handed_off: AtomicBool,
     /// A schedule runs its jobs in this term.
@@ -45,6 +47,7 @@ impl TermControl {
                 control: acquired.control.clone(),
                 fence: Fence::new(acquired.state.token(), acquired.fence_check.clone()),
                 leadership_exists: AtomicBool::new(false),
+                has_work_begun: AtomicBool::new(false),
                 handed_off: AtomicBool::new(false),
                 #[cfg(feature = "schedule")]
                 has_schedule: AtomicBool::new(false),
@@ -120,6 +123,14 @@ impl TermControl {
 
     pub(super) fn leadership_exists(&self) -> bool {
         self.shared.leadership_exists.load(Ordering::Acquire)
+    }
+
+    pub(super) fn begin_work(&self) {
+        self.shared.has_work_begun.store(true, Ordering::Release);
+    }
+
+    pub(super) fn has_work_begun(&self) -> bool {
+        self.shared.has_work_begun.load(Ordering::Acquire)
     }
 
     /// Whether the keeper has ended the term, its deadline has passed, or its work has been told of an end. A token that

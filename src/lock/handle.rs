@@ -29,7 +29,8 @@ use crate::work::LOCK_ENDED;
 ///
 /// Dropping the lock releases it in the background, as a best effort. A drop never blocks and never panics, also
 /// outside of a runtime. If the process ends first, the lock stays held for its lease. So prefer
-/// [`Acquire::run`](crate::Acquire::run), or await [`release`](Self::release) on every path.
+/// [`Acquire::run`](crate::Acquire::run), or await [`release`](Self::release) on every path. A
+/// [`token`](Self::token) does not keep the lock, so keep the handle in a variable.
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {
     lease: Arc<HeldLease>,
@@ -68,6 +69,7 @@ impl Lock {
     }
 
     /// Checks that the lock stays valid for at least `duration`, whatever happens to the network.
+    /// [`Leadership::ensure`](crate::Leadership::ensure) says how much you can ask for.
     ///
     /// While this handle exists, a [shutdown](crate::LockClient::shutdown) or a
     /// [release by key](crate::LockClient::release) does not release the lock within that time. Either waits for 5
