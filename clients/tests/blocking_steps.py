@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from fleet import wait_for
-from python_scripts import GEVENT, LEASE, PRELUDE, new_fleet, said, start_rival
+from python_scripts import GEVENT, LEASE, PRELUDE, new_fleet, report, said, start_rival
 
 ASYNCIO = """
 async def main():
@@ -123,10 +123,7 @@ def main(limit):
         for case, *arguments in cases(limit):
             runs[f"{case.__name__} {arguments}"] = threads.submit(case, *arguments)
             time.sleep(0.5)  # so that not all processes start together
-    for name, run in runs.items():
-        print(f"{name}: {run.exception()!r}" if run.exception() else f"{name}: ok")
-    for run in runs.values():
-        run.result()
+    report(runs)
 
 
 if __name__ == "__main__":

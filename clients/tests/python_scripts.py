@@ -322,6 +322,14 @@ CASES = [
 ]
 
 
+def report(runs):
+    """Prints the outcome of each future, and raises the first failure."""
+    for name, run in runs.items():
+        print(f"{name}: {run.exception()!r}" if run.exception() else f"{name}: ok")
+    for run in runs.values():
+        run.result()
+
+
 def main(names):
     cases = [case for case in CASES if case.__name__ in (names or [case.__name__])]
     assert len(cases) == len(names or CASES), "there is no such case"
@@ -330,10 +338,7 @@ def main(names):
         for case in cases:
             runs[case.__name__] = threads.submit(case)
             time.sleep(0.3)  # so that not all processes start together
-    for name, run in runs.items():
-        print(f"{name}: {run.exception()!r}" if run.exception() else f"{name}: ok")
-    for run in runs.values():
-        run.result()
+    report(runs)
 
 
 if __name__ == "__main__":
