@@ -78,7 +78,7 @@ fn of_locks(all: &[&Snapshot]) -> String {
 
 /// Such as `, 1 paused, 2 free`.
 fn others(all: &[&Snapshot], free: &str) -> String {
-    let counts = [(State::Paused, "paused"), (State::Free, free), (State::Starting, "being checked")]
+    let counts = [(State::Paused, "paused"), (State::Free, free), (State::Starting, "not known yet")]
         .map(|(state, what)| (count(all, state), what));
     counts
         .iter()

@@ -326,7 +326,7 @@ impl Snapshot {
             State::Free if self.is_retired => "none (retired)",
             State::Free if self.has_finished => "none (finished)",
             State::Paused => "none (paused)",
-            State::Starting => "checking",
+            State::Starting => "not known yet",
             _ if self.state == State::Damaged || !self.verdict.is_vacant() => "unknown",
             _ => "no leader",
         }
