@@ -116,7 +116,9 @@ pub(super) fn run(seed: u64) -> Result<Tally, String> {
         account: Account::default(),
     };
     world.account.edits_only_paths = seed % 4 == 3;
-    (0..4).for_each(|_| world.add_line());
+    // With more lines, several schedules have lines that no guess can tell apart.
+    let lines = if world.account.edits_only_paths { 8 } else { 4 };
+    (0..lines).for_each(|_| world.add_line());
     world.earlier = (seed % 3 == 2).then(|| world.file.clone());
     while world.now < END && world.account.broken.is_none() {
         world.now += 1;

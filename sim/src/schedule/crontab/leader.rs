@@ -281,7 +281,10 @@ impl World {
 
     /// A job whose term is over. Returns whether it has more to do.
     pub(super) fn drive(&mut self, driver: &mut Driver) -> bool {
+        let before = self.work.len();
         self.drive_with(driver, &Control::default());
+        let started = self.work.split_off(before);
+        self.account.check(started.is_empty(), || format!("S5: {started:?} has started after its term"));
         driver.blocked_until > self.now
     }
 
