@@ -82,7 +82,7 @@ fn query_that_is_suspended_with_an_old_answer_calls_no_leader_dead() {
         }
     });
     let viewer = Viewer::with_network(&aws, network);
-    let mut status = Running::start(viewer.command("--timing economy status e --verify"));
+    let mut status = aws.table.logged(viewer.command("--timing economy status e --verify"));
     wait_until("the second read", || reads.lock().unwrap().len() >= 2);
     status.signal(Signal::STOP);
     is_stopped.store(true, Ordering::SeqCst);

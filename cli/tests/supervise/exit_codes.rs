@@ -29,7 +29,9 @@ fn job_whose_term_ends_is_no_success() {
     ] {
         let place = Place::new();
         let mut program = start(&place, verb, script);
-        let _operator = Running::start(place.command(&words(operation)));
+        let mut operator = place.command(&words(operation));
+        operator.stdout(std::io::stderr());
+        let _operator = Running::start(operator);
         assert_eq!(program.code(), 123, "{verb}, {operation}");
         place.wait_for_line("output", message);
     }
