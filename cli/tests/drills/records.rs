@@ -37,7 +37,10 @@ fn dead_holder_with_a_lease_of_hours() {
     operator.confirms(&site, "--fencing-token").ok();
     works_above(&site, 1);
 
-    let site = with_item(&FOREIGN);
+    // Candidates that share a record with another lock client need a fence record.
+    let mut site = Site::unmonitored();
+    site.put(&FOREIGN);
+    site.start("web-1", "dynamo-elector run billing --fence-record -- sh worker");
     operator.confirms(&site, "--holder").ok();
     site.works("journal");
     operator.has_run_all("leaderelectionnoleader");
