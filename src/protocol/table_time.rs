@@ -38,15 +38,16 @@ impl TableTime {
         let date = date.saturating_mul(1_000);
         let earliest = date.saturating_sub(received.monotonic);
         let latest = date.saturating_add(1_000).saturating_sub(sent);
-        let fits = |time: Self| (earliest..=latest).contains(&time.origin);
+        let misses_by = |time: Self| earliest.saturating_sub(time.origin).max(time.origin.saturating_sub(latest));
         let wall = Self::of_wall_clock(received);
 
-        // An estimate that still fits is kept, so that the time does not jump with each response.
-        if let Some(known) = known
-            && fits(known)
-        {
-            let was_set_right = fits(wall) && known.ahead(received).saturating_abs() <= MAX_ERROR;
-            return if was_set_right { wall } else { known };
+        // A correction that is about right is kept, so that the time does not jump between two stamps of one term.
+        if let Some(known) = known {
+            let correction = known.ahead(received).saturating_abs();
+            let was_set_right = misses_by(wall) <= 0 && correction <= MAX_ERROR;
+            if correction > 0 && misses_by(known) <= TOLERATED && !was_set_right {
+                return known;
+            }
         }
         Self { origin: wall.origin.max(earliest).min(latest) }
     }
@@ -109,6 +110,16 @@ mod tests {
     fn response_after_a_long_freeze_does_not_undo_a_correction() {
         let known = exchange(None, 300_000, [0, 5, 10]);
         assert_eq!(exchange(Some(known), 300_000, [20, 25, 600_000]).origin, known.origin);
+    }
+
+    #[test]
+    fn corrected_time_does_not_jump_with_later_responses() {
+        for offset in [-300_000, 300_000] {
+            let known = exchange(None, offset, [-500, -495, -490]);
+            for trip in round_trips() {
+                assert_eq!(exchange(Some(known), offset, trip).origin, known.origin, "{offset} {trip:?}");
+            }
+        }
     }
 
     #[test]
