@@ -23,10 +23,11 @@ use aws_smithy_runtime_api::client::runtime_components::RuntimeComponents;
 use aws_smithy_runtime_api::http::StatusCode;
 use aws_smithy_types::body::SdkBody;
 
+use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::fuzz::fuzz;
 use crate::protocol::{Consistency, Plan, Urgency, Version, Write, WriteKind};
-use crate::store::{Key, RecordFields, RequestTimeouts, Schema, Store, Written};
+use crate::store::{HostInfo, Key, RecordFields, RequestTimeouts, Schema, Store, Written};
 use crate::timing::Timing;
 
 #[test]
@@ -146,7 +147,7 @@ fn store(answer: FuzzedResponse) -> Store {
     let schema = Schema::new("locks".into(), "key".into(), None, None).unwrap();
     let client = aws_sdk_dynamodb::Client::from_conf(config);
     let timeouts = RequestTimeouts::of(&Timing::default());
-    Store::new(client, None, Arc::default(), schema, Arc::new(|_, _| {}), timeouts)
+    Store::new(client, None, HostInfo::new(Clock::System), schema, Arc::new(|_, _| {}), timeouts)
 }
 
 /// Sends a write of a holder and returns its result. `None` for other operations.
