@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 use crate::input;
-use crate::output::{InvalidInput, Location, millis, store_time};
+use crate::output::{InvalidInput, TableLocation, millis, store_time};
 use aws::Aws;
 pub(crate) use aws::configured_region;
 
@@ -212,7 +212,7 @@ impl StoreOptions {
     }
 
     pub(crate) async fn connect(&self, grace: Option<Duration>) -> anyhow::Result<LockClient> {
-        Ok(self.builder(grace).await?.build().await.inspect(store_time::follow)?)
+        Ok(self.builder(grace).await?.build().await.inspect(store_time::sync_with)?)
     }
 
     /// The first call opens the file, or loads the AWS settings and credentials.
@@ -235,10 +235,10 @@ impl StoreOptions {
     }
 
     /// On AWS, `None` until [`backend`](Self::backend) has loaded the settings.
-    fn location(&self) -> Option<Location> {
+    fn location(&self) -> Option<TableLocation> {
         match self.backend.get() {
             Some(Backend::Aws(aws)) => Some(aws.location()),
-            _ => self.embedded.clone().map(Location::File),
+            _ => self.embedded.clone().map(TableLocation::File),
         }
     }
 
@@ -270,7 +270,7 @@ pub(crate) async fn build(store: &StoreOptions, builder: LockClientBuilder) -> a
         // The engine would create a missing table.
         builder.table()?.check().await?;
     }
-    Ok(builder.build().await.inspect(store_time::follow)?)
+    Ok(builder.build().await.inspect(store_time::sync_with)?)
 }
 
 /// The settings of such a client.

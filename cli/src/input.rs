@@ -6,7 +6,7 @@ use axum::http::Uri;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command};
 
-use crate::output::{span, warn};
+use crate::output::{format_duration, warn};
 
 /// Sums of a few such durations still fit into 64 bits of nanoseconds.
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
@@ -56,7 +56,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     {
         warn(format_args!(
             "{number} means {number} seconds, which is {}; write {number}ms or {number}s",
-            span(duration)
+            format_duration(duration)
         ));
     }
     Ok(duration)

@@ -43,7 +43,7 @@ use commands::{
     Command, Options, cron, doctor, history, jobs, list, lock, manual, operate, run, serve, shards, status, table, ui,
     usage, watch,
 };
-use output::{Log, LogFormat, LogOptions, Output, TextLog};
+use output::{LogFormat, LogOptions, LogWriter, Output, TextLogFormatter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -142,12 +142,12 @@ fn on_runtime<T>(
     tasks: Tasks,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let written = Log::start()?;
+    let written = LogWriter::start()?;
     let lines = tracing_subscriber::fmt().with_writer(written.clone()).with_max_level(log.level(usual));
     // They would go to stderr too, with a panic if its reader is gone.
     let lines = lines.log_internal_errors(false).with_ansi(false);
     match log.log_format {
-        LogFormat::Text => lines.event_format(TextLog).finish().with(log.targets()).init(),
+        LogFormat::Text => lines.event_format(TextLogFormatter).finish().with(log.targets()).init(),
         // Each event has the name of its election.
         LogFormat::Json => {
             let lines = lines.json().flatten_event(true).with_current_span(false).with_span_list(false);

@@ -1,6 +1,6 @@
 //! Where the metrics of this process go: to clients of its HTTP server, or into its log.
 
-mod by_election;
+mod per_election_recorder;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +11,7 @@ use metrics_cloudwatch_embedded::{Builder, Collector};
 use serde_json::Value;
 
 use crate::output;
-use by_election::ByElection;
+use per_election_recorder::PerElectionRecorder;
 
 /// CloudWatch keeps one value a minute.
 const EMF_PERIOD: Duration = Duration::from_secs(60);
@@ -21,11 +21,11 @@ const EMF_NAMESPACE: &str = "dynamo-elector";
 pub(crate) struct MetricsOptions {
     /// Where metrics go.
     #[arg(long, value_enum, default_value_t)]
-    metrics: Target,
+    metrics: MetricsDestination,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-enum Target {
+enum MetricsDestination {
     /// To `/metrics` of the HTTP server, for Prometheus.
     #[default]
     Http,
@@ -37,7 +37,7 @@ enum Target {
 pub(crate) enum Metrics {
     /// Nobody could read them.
     Unused,
-    Prometheus(ByElection),
+    Prometheus(PerElectionRecorder),
     Emf(&'static Collector),
 }
 
@@ -55,11 +55,11 @@ impl MetricsOptions {
     /// Starts to record. Call it before the lock client is built, which registers its metrics then.
     pub(crate) fn record(self, has_server: bool) -> anyhow::Result<Metrics> {
         Ok(match self.metrics {
-            Target::Http if !has_server => Metrics::Unused,
-            Target::Http => Metrics::Prometheus(ByElection::install()?),
-            Target::Emf => {
+            MetricsDestination::Http if !has_server => Metrics::Unused,
+            MetricsDestination::Http => Metrics::Prometheus(PerElectionRecorder::install()?),
+            MetricsDestination::Emf => {
                 // CloudWatch reads JSON only from a line that has nothing else.
-                output::break_line_first();
+                output::start_lines_with_newline();
                 let collector = Builder::new().cloudwatch_namespace(EMF_NAMESPACE).init();
                 let collector = collector.map_err(anyhow::Error::from_boxed)?;
                 // A thread of its own, since nobody may read stderr, and then a write takes for ever.

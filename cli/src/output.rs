@@ -3,13 +3,13 @@
 //! Records contain text of other clients. Everything that goes through this module is escaped, so that no record can
 //! send control characters to a terminal.
 
+mod durations;
 mod escape;
-mod journal;
-mod location;
-mod log;
+mod journald;
+mod log_options;
 pub(crate) mod store_time;
+mod table_location;
 mod text_log;
-mod units;
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
@@ -25,12 +25,12 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::exit;
+pub(crate) use durations::{ago, format_duration, format_live_duration, millis, ms_between, ms_since, time_until};
 use escape::escape_json;
-pub(crate) use escape::{escape, quoted};
-pub(crate) use location::Location;
-pub(crate) use log::{LogFormat, LogOptions};
-pub(crate) use text_log::TextLog;
-pub(crate) use units::{ago, millis, ms_between, ms_since, span, steady, time_until};
+pub(crate) use escape::{escape, shell_quote};
+pub(crate) use log_options::{LogFormat, LogOptions};
+pub(crate) use table_location::TableLocation;
+pub(crate) use text_log::TextLogFormatter;
 
 /// The version of all JSON documents. A field never changes its meaning in one version.
 const SCHEMA: u32 = 1;
@@ -52,7 +52,7 @@ static BREAKS_LINE_FIRST: AtomicBool = AtomicBool::new(false);
 /// From now on, each line on stderr begins with a line break, for a reader that parses lines and drops empty ones.
 ///
 /// Commands and hooks write to the same stderr directly, so this process can't know whether their last line is complete.
-pub(crate) fn break_line_first() {
+pub(crate) fn start_lines_with_newline() {
     BREAKS_LINE_FIRST.store(true, Ordering::Relaxed);
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn inform(text: impl Display) {
 }
 
 fn say(level: Level, mark: &str, text: impl Display) {
-    let (priority, level) = (journal::priority(level), level.as_str());
+    let (priority, level) = (journald::priority(level), level.as_str());
     match LogFormat::chosen() {
         LogFormat::Text => print(format_args!("{priority}dynamo-elector: {mark}{text}")),
         LogFormat::Json => {
@@ -96,12 +96,12 @@ fn say(level: Level, mark: &str, text: impl Display) {
 }
 
 /// The same for those who must go on: if the reader stands still, it takes for ever.
-pub(crate) fn report_aside(text: impl Display + Send + 'static) {
-    report_within(text, Duration::ZERO);
+pub(crate) fn report_in_background(text: impl Display + Send + 'static) {
+    report_with_timeout(text, Duration::ZERO);
 }
 
 /// The same for a process that is about to end: it waits until the line is written, but only for this time.
-pub(crate) fn report_within(text: impl Display + Send + 'static, time: Duration) {
+pub(crate) fn report_with_timeout(text: impl Display + Send + 'static, time: Duration) {
     let (writing, written) = sync_channel::<()>(0);
     _ = std::thread::Builder::new().spawn(move || {
         report(text);
@@ -113,7 +113,7 @@ pub(crate) fn report_within(text: impl Display + Send + 'static, time: Duration)
 /// Writes the log to stderr, in a thread: a reader that stands still blocks each write, and must not block who holds a
 /// lease. `tracing-appender` does the same, but it may print to stdout at the end, and that can block too.
 #[derive(Debug, Clone)]
-pub(crate) struct Log {
+pub(crate) struct LogWriter {
     lines: SyncSender<Vec<u8>>,
     /// How many are not written yet.
     waiting: Arc<AtomicUsize>,
@@ -121,7 +121,7 @@ pub(crate) struct Log {
     priority: &'static str,
 }
 
-impl Log {
+impl LogWriter {
     pub(crate) fn start() -> std::io::Result<Self> {
         let (lines, queue) = sync_channel::<Vec<u8>>(LOG_LINES);
         let log = Self { lines, waiting: Arc::default(), priority: "" };
@@ -144,7 +144,7 @@ impl Log {
     }
 }
 
-impl MakeWriter<'_> for Log {
+impl MakeWriter<'_> for LogWriter {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
@@ -152,11 +152,11 @@ impl MakeWriter<'_> for Log {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        Self { priority: journal::priority(*event.level()), ..self.clone() }
+        Self { priority: journald::priority(*event.level()), ..self.clone() }
     }
 }
 
-impl Write for Log {
+impl Write for LogWriter {
     /// Gets a whole line.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let text = match (LogFormat::chosen(), str::from_utf8(line)) {
@@ -193,14 +193,14 @@ pub(crate) enum Colour {
 }
 
 #[derive(Serialize)]
-struct Document<'a, T> {
+struct VersionedJson<'a, T> {
     schema: u32,
     #[serde(flatten)]
     content: &'a T,
 }
 
 #[derive(Serialize)]
-struct Failure {
+struct JsonErrorReport {
     error: ErrorText,
 }
 
@@ -302,7 +302,7 @@ impl Output {
         let text = ErrorText::from(&error);
         if self.json {
             // Serializing two texts can't fail.
-            print(json(&Failure { error: text }).unwrap_or_default());
+            print(json(&JsonErrorReport { error: text }).unwrap_or_default());
         } else {
             report(escape(&text.message));
         }
@@ -340,7 +340,7 @@ fn in_options(message: &str) -> String {
     const MISSING_TABLE: &str =
         "no such table; check the Region and the name first, and create it only if both are right";
     let message = without_library_names(message);
-    match Location::missing_table_advice() {
+    match TableLocation::missing_table_advice() {
         Some(advice) => message.replace(MISSING_TABLE, &advice),
         None => message,
     }
@@ -385,7 +385,7 @@ fn without_library_names(message: &str) -> String {
 }
 
 fn json(content: &impl Serialize) -> anyhow::Result<String> {
-    Ok(escape_json(&serde_json::to_string(&Document { schema: SCHEMA, content })?))
+    Ok(escape_json(&serde_json::to_string(&VersionedJson { schema: SCHEMA, content })?))
 }
 
 fn write(line: &str) -> anyhow::Result<()> {

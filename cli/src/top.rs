@@ -1,10 +1,10 @@
 //! The screen of `top`: all elections of a table, in a terminal, and what operators can do with them.
 
 mod draw;
-mod groups;
-mod jobs;
-mod keys;
-mod screen;
+mod elections_screen;
+mod jobs_screen;
+mod navigation_keys;
+mod shard_groups;
 #[cfg(test)]
 mod tests;
 
@@ -14,16 +14,16 @@ use ratatui::crossterm::event::{self, Event};
 use tokio::sync::mpsc;
 
 use crate::view::TableView;
-use screen::Screen;
+use elections_screen::ElectionsScreen;
 
 /// How often ages and leases are drawn again.
 const PERIOD: Duration = Duration::from_millis(250);
 
 /// Gives the terminal back, however this program ends. After a panic, the hook of `ratatui` does so first, so that the
 /// message can be read.
-struct Restore;
+struct RestoreTerminalOnDrop;
 
-impl Drop for Restore {
+impl Drop for RestoreTerminalOnDrop {
     fn drop(&mut self) {
         ratatui::restore();
     }
@@ -31,9 +31,9 @@ impl Drop for Restore {
 
 /// Shows the table until a key or a signal ends it.
 pub(crate) async fn show(table: TableView<'_>) -> anyhow::Result<u8> {
-    let mut screen = Screen::new(table.view());
+    let mut screen = ElectionsScreen::new(table.view());
     let mut changes = table.view().changes();
-    let _restore = Restore;
+    let _restore = RestoreTerminalOnDrop;
     let mut terminal = ratatui::try_init()?;
     let mut typed = typed();
     let (mut stop, mut follow) = (Box::pin(dynamo_elector::termination()), Box::pin(table.follow()));

@@ -224,7 +224,7 @@ impl View {
     /// What the search for new names costs. `None` if the table is not scanned.
     pub(crate) fn scan_text(&self) -> Option<String> {
         let (units, pause) = (*self.scans.lock().unwrap_or_else(PoisonError::into_inner))?;
-        let (a_day, pause) = (units * 86_400.0 / pause.as_secs_f64(), crate::output::span(pause));
+        let (a_day, pause) = (units * 86_400.0 / pause.as_secs_f64(), crate::output::format_duration(pause));
         Some(format!(
             "New names and free locks are checked by a table scan every {pause} ({a_day:.0} read units per day)."
         ))

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::process::{is_running, process_ended};
 use super::promise::{Promise, Renewed};
 use super::shared::{Broker, FAILURES, Message, Place, Tie, Wish};
-use crate::output::span;
+use crate::output::format_duration;
 use crate::supervisor::{Lease, boot_time};
 
 /// A new lease of a client.
@@ -127,7 +127,7 @@ impl Broker {
             return End::Over;
         }
         metrics::counter!(FAILURES, "kind" => "expired").increment(1);
-        tracing::warn!(name = %place.name, "the client has not renewed for {}, so its lease is released", span(wish.ttl));
+        tracing::warn!(name = %place.name, "the client has not renewed for {}, so its lease is released", format_duration(wish.ttl));
         End::Expired
     }
 }

@@ -4,27 +4,27 @@
 
 mod access;
 #[cfg(target_os = "linux")]
-mod clock;
-mod cpu;
+mod clock_rate;
+mod cpu_quota;
 mod election;
+mod fault_injector;
 mod findings;
-mod process;
-mod responses;
+mod guard_process;
 mod roles;
 mod self_test;
-mod wire;
+mod store_conformance;
 
 use clap::Args;
 use dynamo_elector::{Error, ErrorKind, LockTable};
 
-use super::table::policy::{Action, Grant, Role};
+use super::table::policy::{IamAction, IamGrant, IamRole};
 use crate::connect::{StoreOptions, builder};
-use crate::output::{ErrorText, NoCredentials, Output, span, store_time};
+use crate::output::{ErrorText, NoCredentials, Output, format_duration, store_time};
 use crate::supervisor::GuardOptions;
 use crate::view::groups::records::is_group;
-use access::Prober;
+use access::PermissionProber;
 pub(crate) use findings::Findings;
-use roles::{Answer, Answers, Question};
+use roles::{ProbePlan, ProbeResult, ProbeResults};
 
 /// Stands for an election if none is named. No record has this key.
 const NO_NAME: &str = "dynamo-elector-doctor";
@@ -40,7 +40,7 @@ pub(crate) struct DoctorOptions {
     /// Checks that every permission of this policy is granted. Without this option, the roles are inferred from what is
     /// granted, so a policy that is missing entirely goes unnoticed.
     #[arg(long = "role", value_name = "ROLE", value_enum)]
-    roles: Vec<Role>,
+    roles: Vec<IamRole>,
     /// Also proves claims, heartbeats, takeover, fencing, handoff and pause on this table, with this role. It changes only
     /// the item NAME#self-test (for a member of a group, NAME#member#self-test), and with `--fence-record` its fence record.
     #[arg(long)]
@@ -52,17 +52,17 @@ pub(crate) struct DoctorOptions {
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &DoctorOptions) -> anyhow::Result<u8> {
     options.guard.choose();
     #[cfg(target_os = "linux")]
-    let clock = clock::Sample::take();
+    let clock = clock_rate::ClockSample::take();
     let mut findings = Findings::about(store);
     match check_store(store, options, output, &mut findings).await {
         Err(error) if error.is::<NoCredentials>() => findings.unknown("credentials", &error),
         checked => checked?,
     }
     #[cfg(target_os = "linux")]
-    clock::check(&clock, &store.timing()?, &mut findings).await;
-    process::check(&mut findings);
+    clock_rate::check(&clock, &store.timing()?, &mut findings).await;
+    guard_process::check(&mut findings);
     check_time_of_day(&mut findings);
-    cpu::check(&mut findings);
+    cpu_quota::check(&mut findings);
     findings.report(output)
 }
 
@@ -70,10 +70,11 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &DoctorOp
 fn check_time_of_day(findings: &mut Findings) {
     let Some(ahead) = store_time::ahead() else { return };
     if ahead.unsigned_abs() <= store_time::TOLERANCE {
-        return findings.ok("clock", format!("its time is within {} of DynamoDB's", span(store_time::TOLERANCE)));
+        return findings
+            .ok("clock", format!("its time is within {} of DynamoDB's", format_duration(store_time::TOLERANCE)));
     }
     let direction = if ahead.is_positive() { "ahead of" } else { "behind" };
-    let what = format!("its time is {} {direction} DynamoDB's", span(ahead.unsigned_abs()));
+    let what = format!("its time is {} {direction} DynamoDB's", format_duration(ahead.unsigned_abs()));
     let why =
         "Leases stay safe, but this machine writes wrong times, and AWS refuses requests that are 15 minutes off.";
     findings.problem("clock", what, why, "synchronize the clock, for example with chrony".to_owned());
@@ -99,16 +100,17 @@ async fn check_store(
         return Ok(());
     }
     findings.print_new(output)?;
-    let locks = builder.build().await.inspect(store_time::follow)?;
+    let locks = builder.build().await.inspect(store_time::sync_with)?;
     let name = options.name.as_deref().or(options.election.as_deref());
     let key = name.unwrap_or(NO_NAME);
-    let question = Question {
+    let question = ProbePlan {
         named: &options.roles,
         self_test: options.self_test,
         fence_record: store.fence_record,
         is_group: name.is_some() && is_group(&locks, key).await.unwrap_or_default(),
     };
-    let mut prober = Prober { store, name: key, has_transactions, answers: Answers::default(), is_broken: false };
+    let mut prober =
+        PermissionProber { store, name: key, has_transactions, answers: ProbeResults::default(), is_broken: false };
     let roles = check_roles(&mut prober, &question, output, findings).await.unwrap_or_else(|error| {
         findings.unknown("permissions", &error);
         Vec::new()
@@ -121,12 +123,13 @@ async fn check_store(
     }
     findings.print_new(output)?;
     match name {
-        Some(name) if question.is_group || roles == [Role::ShardMember] => {
+        Some(name) if question.is_group || roles == [IamRole::ShardMember] => {
             election::check_group(&locks, name, question.is_group, options.self_test, findings).await;
         }
         // A denied read was reported above.
-        Some(name) if answers.0.get(&Grant::new(Action::GetItem, "")) != Some(&Answer::Denied) => {
-            election::check_record(&locks, store, name, options.self_test || roles == [Role::LockUser], findings).await;
+        Some(name) if answers.0.get(&IamGrant::new(IamAction::GetItem, "")) != Some(&ProbeResult::Denied) => {
+            election::check_record(&locks, store, name, options.self_test || roles == [IamRole::LockUser], findings)
+                .await;
             election::check_jobs(&locks, name, findings).await;
         }
         _ => {}
@@ -136,14 +139,14 @@ async fn check_store(
 
 /// Checks permissions, and returns the roles that they belong to.
 async fn check_roles(
-    prober: &mut Prober<'_>,
-    question: &Question<'_>,
+    prober: &mut PermissionProber<'_>,
+    question: &ProbePlan<'_>,
     output: Output,
     findings: &mut Findings,
-) -> anyhow::Result<Vec<Role>> {
-    let read = Grant::new(Action::GetItem, "");
+) -> anyhow::Result<Vec<IamRole>> {
+    let read = IamGrant::new(IamAction::GetItem, "");
     prober.try_all([read.clone()].into(), findings).await?;
-    if prober.name == NO_NAME && prober.answers.0.get(&read) == Some(&Answer::Denied) {
+    if prober.name == NO_NAME && prober.answers.0.get(&read) == Some(&ProbeResult::Denied) {
         let (what, why) = (
             format!("dynamodb:GetItem is denied for {NO_NAME}"),
             "A policy usually allows the keys of one election, so name yours.",
@@ -169,8 +172,8 @@ async fn check_roles(
 
 /// Runs the self-test on the first scratch key that this role may use.
 async fn test_on_scratch(
-    prober: &mut Prober<'_>,
-    question: &Question<'_>,
+    prober: &mut PermissionProber<'_>,
+    question: &ProbePlan<'_>,
     output: Output,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {

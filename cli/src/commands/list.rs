@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::status::announce_watch;
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
-use crate::output::{Output, quoted};
+use crate::output::{Output, shell_quote};
 use crate::view::record::{Leader, Record, State};
 use crate::view::scan::{FEW, Found, Listed, Scanner, fits, glob};
 use crate::view::verdict::{PATIENCE, Watch};
@@ -120,7 +120,7 @@ async fn settle(locks: &LockClient, found: Vec<Listed>, are_few: bool, watch: Wa
 }
 
 fn group_row(name: &str) -> [String; 6] {
-    [name, "shards", "-", "-", "-", &format!("see `shards {} status`", quoted(name))].map(str::to_owned)
+    [name, "shards", "-", "-", "-", &format!("see `shards {} status`", shell_quote(name))].map(str::to_owned)
 }
 
 fn row(record: &Record) -> [String; 6] {

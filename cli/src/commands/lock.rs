@@ -13,7 +13,7 @@ use clap::Args;
 use dynamo_elector::{ErrorKind, Lock, LockClient, LockRecord};
 
 use crate::connect::StoreOptions;
-use crate::output::{InvalidInput, escape, ms_since, quoted, span};
+use crate::output::{InvalidInput, escape, format_duration, ms_since, shell_quote};
 use crate::supervisor::{
     Ancestors, LeftoverPolicy, Outcome, StopOptions, StopSignals, Supervisor, Until, exit_of_lock,
 };
@@ -165,7 +165,7 @@ async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> 
     };
     // A paused lock is news for cron too, since its command runs on no machine.
     if error.is_paused() {
-        tracing::error!(name, "the lock is paused: `dynamo-elector resume {}` ends that", quoted(&keys[0]));
+        tracing::error!(name, "the lock is paused: `dynamo-elector resume {}` ends that", shell_quote(&keys[0]));
     } else {
         let why = error.holder().map_or_else(|| "the lock was in use".to_owned(), |holder| held_by(holder, keys));
         let waited = options.wait.map_or_else(String::new, |wait| format!(" after --wait {wait:?}"));
@@ -210,7 +210,8 @@ async fn report_wait(locks: &LockClient, name: &str, keys: &[String]) -> std::co
         });
         if let Some(why) = reason.as_ref().filter(|_| reason != logged) {
             let since = record.as_ref().filter(|record| !record.is_released()).and_then(LockRecord::acquired_at);
-            let since = since.and_then(ms_since).map(|ms| format!(", for {}", span(Duration::from_millis(ms))));
+            let since =
+                since.and_then(ms_since).map(|ms| format!(", for {}", format_duration(Duration::from_millis(ms))));
             // Holders of older releases write no time, which is no reason for doubt.
             let looks_dead = |record: &LockRecord| {
                 record.written_at().is_some() && matches!(Verdict::of(record), Verdict::Unknown | Verdict::Silent)

@@ -8,7 +8,7 @@ use clap::{Command, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use super::usage::{Entry, PROGRAM, example, exit_codes, variables, verb_of, with_usages};
+use super::usage::{HelpEntry, PROGRAM, example, exit_codes, variables, verb_of, with_usages};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Manual {
@@ -60,7 +60,7 @@ fn page(command: &Command, path: &str) -> anyhow::Result<String> {
 }
 
 /// Without entries it is empty.
-fn section(heading: &str, introduction: &str, entries: &[Entry]) -> String {
+fn section(heading: &str, introduction: &str, entries: &[HelpEntry]) -> String {
     let head = (!entries.is_empty()).then(|| format!(".SH \"{heading}\"\n{introduction}\n"));
     let entries = entries.iter().map(|(name, meaning)| format!(".TP\n\\fB{name}\\fR\n{}\n", roff(meaning)));
     head.into_iter().chain(entries).collect()

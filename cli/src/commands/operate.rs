@@ -9,7 +9,7 @@ use clap::Subcommand;
 use dynamo_elector::LockClient;
 
 use crate::connect::{StoreOptions, connect};
-use crate::output::{InvalidInput, Output, quoted};
+use crate::output::{InvalidInput, Output, shell_quote};
 use crate::view::Change;
 use crate::view::other_kinds::group_of_record;
 use change::{ChangeOptions, Operator, RepairOptions};
@@ -52,7 +52,7 @@ impl Operation {
             Self::Resume(_) | Self::Repair(_) => return Ok(()),
         };
         if let Some(group) = group_of_record(locks, name).await? {
-            let advice = format!("use `shards {0} drain` or `shards {0} pause`", quoted(group));
+            let advice = format!("use `shards {0} drain` or `shards {0} pause`", shell_quote(group));
             return Err(InvalidInput(format!("{name} belongs to a group of shards: {advice}")).into());
         }
         Ok(())

@@ -8,7 +8,7 @@ use dynamo_elector::{Error, Key, LockClient, LockRecord};
 use crate::connect::{self, StoreOptions};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{InvalidInput, Output, quoted};
+use crate::output::{InvalidInput, Output, shell_quote};
 use crate::view::failure;
 use crate::view::other_kinds::hint_at_other_kind;
 use crate::view::record::{Record, State, title_of};
@@ -127,8 +127,8 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &Re
         output.note(&format!(
             "The owner of {} is {}, not {}. --owner takes the whole owner name, and no --id or host name.",
             options.name.as_str(),
-            quoted(record.owner()),
-            quoted(owner)
+            shell_quote(record.owner()),
+            shell_quote(owner)
         ));
     }
     Ok(exit_code(verdict, output))

@@ -27,7 +27,7 @@ pub(crate) struct CreateOptions {
 }
 
 #[derive(serde::Serialize)]
-struct Created<'a> {
+struct CreateTableReport<'a> {
     table: &'a str,
     /// `false` if it was there.
     is_created: bool,
@@ -57,7 +57,7 @@ async fn create(store: &StoreOptions, output: Output, options: &CreateOptions) -
     table.ensure(&settings).await?;
     let name = store.describe_table();
     if output.json {
-        output.document(&Created { table: &store.table, is_created })?;
+        output.document(&CreateTableReport { table: &store.table, is_created })?;
     } else if is_created {
         output.line(&format!("{name} is created and active"))?;
     } else {

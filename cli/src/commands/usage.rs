@@ -2,9 +2,9 @@
 //!
 //! Examples and tips are added only here, after the parser has given up, so a correct start does not pay for them.
 
-mod pages;
-mod sources;
-mod texts;
+mod env_var_tips;
+mod help_pages;
+mod help_texts;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, CommandFactory, Error};
@@ -12,8 +12,8 @@ use clap::{ArgMatches, Command, CommandFactory, Error};
 use super::Options;
 use crate::output::{LogFormat, report};
 use crate::{exit, input};
-pub(super) use pages::{PROGRAM, example, verb_of, with_usages};
-pub(super) use texts::{Entry, exit_codes, variables};
+pub(super) use help_pages::{PROGRAM, example, verb_of, with_usages};
+pub(super) use help_texts::{HelpEntry, exit_codes, variables};
 
 /// Options of other verbs, and of `flock`, `consul lock`, `etcdctl` and `timeout`, that people try on a verb, and what does
 /// the same here.
@@ -43,7 +43,7 @@ pub(crate) fn explain(mut error: Error) -> u8 {
     let is_help = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand);
     // A wrong value has no usage line, and its parser may have printed a warning that must not come twice.
     if is_help || error.get(ContextKind::Usage).is_some() {
-        let explained = if is_help { pages::for_help } else { with_usages };
+        let explained = if is_help { help_pages::for_help } else { with_usages };
         error = explained(input::lenient(Options::command())).try_get_matches().err().unwrap_or(error);
     }
     drop_far_guesses(&mut error);
@@ -53,7 +53,7 @@ pub(crate) fn explain(mut error: Error) -> u8 {
             .map(|kind| error.remove(kind));
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
-    if let Some(tip) = sources::tip(&input::lenient(Options::command()), &error) {
+    if let Some(tip) = env_var_tips::tip(&input::lenient(Options::command()), &error) {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     if error.use_stderr() && LogFormat::chosen() == LogFormat::Json {

@@ -12,7 +12,7 @@ use super::credentials::Source;
 use super::profile::{AwsProfile, variable};
 use super::renewal::Renewing;
 use super::trust::Trust;
-use crate::output::{InvalidInput, Location};
+use crate::output::{InvalidInput, TableLocation};
 
 #[derive(Debug)]
 pub(crate) struct Aws {
@@ -56,11 +56,11 @@ impl Aws {
         Ok(Self { client, trust, region, endpoint, source, key_id })
     }
 
-    pub(super) fn location(&self) -> Location {
+    pub(super) fn location(&self) -> TableLocation {
         let region = self.region.to_string();
         match self.endpoint.clone() {
-            Some(url) => Location::Endpoint { url, region },
-            None => Location::Region(region),
+            Some(url) => TableLocation::Endpoint { url, region },
+            None => TableLocation::Region(region),
         }
     }
 }

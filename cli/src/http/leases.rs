@@ -23,7 +23,7 @@ use super::election::SCHEMA;
 use super::request::{Query, Refusal, refusal};
 use crate::broker::{Broker, Granted, Refused, Tie, Wish};
 use crate::input;
-use crate::output::{millis, span};
+use crate::output::{format_duration, millis};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const WAIT: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
@@ -136,7 +136,7 @@ fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<Wish, Wrong> {
     let duration = |name, limits: RangeInclusive<Duration>, default| {
         let Some(text) = query.get(name) else { return Ok(default) };
         let time = input::duration_of_program(text).map_err(|why| Wrong(format!("{name}: {why}")))?;
-        let outside = || Wrong(format!("{name} must be from {} to 1 h", span(*limits.start())));
+        let outside = || Wrong(format!("{name} must be from {} to 1 h", format_duration(*limits.start())));
         Some(time).filter(|time| limits.contains(time)).ok_or_else(outside)
     };
     let name = query.get("name").filter(|name| !name.is_empty());

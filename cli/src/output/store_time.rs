@@ -12,7 +12,7 @@ pub(crate) const TOLERANCE: Duration = Duration::from_secs(5);
 static OFFSET_MILLIS: OnceLock<Box<dyn Fn() -> Option<i64> + Send + Sync>> = OnceLock::new();
 
 /// Takes the time from this client's responses. The first call counts, because all clients of a process use one table.
-pub(crate) fn follow(locks: &LockClient) {
+pub(crate) fn sync_with(locks: &LockClient) {
     OFFSET_MILLIS.get_or_init(|| Box::new(locks.clock_offset_millis()));
 }
 

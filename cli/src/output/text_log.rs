@@ -11,18 +11,18 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::{escape, in_options, span};
+use super::{escape, format_duration, in_options};
 
 #[derive(Debug)]
-pub(crate) struct TextLog;
+pub(crate) struct TextLogFormatter;
 
-impl<S, N> FormatEvent<S, N> for TextLog
+impl<S, N> FormatEvent<S, N> for TextLogFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         let Some(text) = fields.line() else { return Ok(()) };
         writeln!(line, "{:.3} {:>5} {}", jiff::Timestamp::now(), event.metadata().level(), escape(&text))
@@ -30,9 +30,9 @@ where
 }
 
 #[derive(Debug, Default)]
-struct Fields(Vec<(&'static str, String)>);
+struct EventFields(Vec<(&'static str, String)>);
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.0.push((field.name(), value.to_owned()));
     }
@@ -42,7 +42,7 @@ impl Visit for Fields {
     }
 }
 
-impl Fields {
+impl EventFields {
     fn take(&mut self, name: &str) -> Option<String> {
         let index = self.0.iter().position(|(field, _)| *field == name)?;
         Some(self.0.remove(index).1)
@@ -57,7 +57,9 @@ impl Fields {
     }
 
     fn seconds(&mut self, name: &str) -> String {
-        span(self.text(name).parse().ok().and_then(|time| Duration::try_from_secs_f64(time).ok()).unwrap_or_default())
+        format_duration(
+            self.text(name).parse().ok().and_then(|time| Duration::try_from_secs_f64(time).ok()).unwrap_or_default(),
+        )
     }
 
     /// The name of the election or lock, and what has happened. `None` for an event that another line covers.

@@ -14,7 +14,7 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use tokio::sync::oneshot;
 
-use crate::output::{report, report_within};
+use crate::output::{report, report_with_timeout};
 
 /// How long the file system may take. A dead network mount blocks for ever.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -231,7 +231,7 @@ pub(crate) fn remover(paths: Vec<OsString>) -> anyhow::Result<impl FnOnce()> {
     Ok(move || {
         drop(remove);
         if is_done.recv_timeout(PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
-            report_within(SILENT, LAST_LINE);
+            report_with_timeout(SILENT, LAST_LINE);
         }
     })
 }

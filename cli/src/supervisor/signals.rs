@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::decide::{Event, KeysFor, Sender, StopRequests};
 use super::process::boot_time;
-use crate::output::report_aside;
+use crate::output::report_in_background;
 
 /// The signal mask with which this process was started.
 static INHERITED_MASK: OnceLock<SigSet> = OnceLock::new();
@@ -317,14 +317,14 @@ fn stream_of(numbers: impl Iterator<Item = i32>) -> BoxStream<'static, i32> {
 
 /// A suspended command would stand still while its lease is renewed, and no other process could lead.
 fn refuse_to_stop() {
-    report_aside("can't be suspended, because it may hold a lease. Press Ctrl-C to end it.");
+    report_in_background("can't be suspended, because it may hold a lease. Press Ctrl-C to end it.");
     // The terminal may have stopped the command and others in this group.
     signal_own_group(Signal::CONT);
 }
 
 fn signal_own_group(signal: Signal) {
     if let Err(error) = kill_current_process_group(signal) {
-        report_aside(format!("can't send signal {} to this process's group: {error}", signal.as_raw()));
+        report_in_background(format!("can't send signal {} to this process's group: {error}", signal.as_raw()));
     }
 }
 

@@ -9,8 +9,8 @@ use ratatui::widgets::{
     Axis, Block, Borders, Cell, Chart, Dataset, GraphType, Paragraph, Row, Table, TableState, Wrap,
 };
 
-use super::screen::Screen;
-use crate::output::{ago, escape, steady};
+use super::elections_screen::ElectionsScreen;
+use crate::output::{ago, escape, format_live_duration};
 use crate::view::{Change, Lease, Snapshot, State, Term, groups, headline};
 
 /// The height of the lower part. Low terminals have the table alone.
@@ -20,7 +20,7 @@ const MIN_TABLE: u16 = 8;
 const WIDE: u16 = 70;
 const BAR: usize = 8;
 
-pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen) {
+pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut ElectionsScreen) {
     if let Some(jobs) = &screen.jobs {
         return jobs.draw(frame);
     }
@@ -34,7 +34,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen) {
     ])
     .areas(frame.area());
     frame.render_widget(title(screen, top.width), top);
-    let table = super::groups::draw(frame, &screen.groups, screen.elections.len(), table);
+    let table = super::shard_groups::draw(frame, &screen.groups, screen.elections.len(), table);
     draw_table(frame, screen, table);
     if has_details {
         draw_details(frame, screen, bottom);
@@ -43,7 +43,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut Screen) {
 }
 
 /// What keys do now.
-fn footer(screen: &Screen) -> Paragraph<'static> {
+fn footer(screen: &ElectionsScreen) -> Paragraph<'static> {
     let text = match (&screen.question, screen.failure) {
         (Some((name, order)), _) => {
             let what = match order.change {
@@ -61,7 +61,7 @@ fn footer(screen: &Screen) -> Paragraph<'static> {
     Paragraph::new(text).dim()
 }
 
-fn title(screen: &Screen, width: u16) -> Paragraph<'static> {
+fn title(screen: &ElectionsScreen, width: u16) -> Paragraph<'static> {
     let has_trouble = screen.elections.iter().any(Snapshot::is_trouble);
     let has_trouble = has_trouble || screen.groups.iter().any(|(_, reading)| groups::problem(reading).is_some());
     let headline = headline(&screen.elections, &screen.groups);
@@ -73,7 +73,7 @@ fn title(screen: &Screen, width: u16) -> Paragraph<'static> {
     Paragraph::new(Line::from(vec![" ".into(), text, " ".repeat(space).into(), source.dim()]))
 }
 
-fn draw_table(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
+fn draw_table(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
     let is_wide = area.width >= WIDE;
     let rows = screen.elections.iter().map(|election| row(election, is_wide));
     let widths: &[Constraint] = if is_wide {
@@ -114,15 +114,15 @@ fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
         Some(leader) => Span::raw(escape(&leader)),
         None => Span::styled(election.without_leader(), style),
     };
-    let left = election.lease.map_or_else(String::new, |lease| steady(lease.left));
+    let left = election.lease.map_or_else(String::new, |lease| format_live_duration(lease.left));
     let cells = if is_wide {
         let token = election.fencing_token.map_or_else(String::new, |token| token.to_string());
-        let read = election.read.map(|age| format!("checked {} ago", steady(age))).unwrap_or_default();
+        let read = election.read.map(|age| format!("checked {} ago", format_live_duration(age))).unwrap_or_default();
         let lease = election
             .lease
             .map_or_else(|| Line::from(read).dim(), |lease| Line::from(vec![bar(lease), format!(" {left}").into()]));
         let beat = election.lease.map(Lease::age).or(election.last_heartbeat);
-        let beat = beat.map_or_else(|| "–".to_owned(), |age| format!("{} ago", steady(age)));
+        let beat = beat.map_or_else(|| "–".to_owned(), |age| format!("{} ago", format_live_duration(age)));
         vec![
             name.into(),
             leader.into(),
@@ -142,7 +142,7 @@ fn bar(lease: Lease) -> Span<'static> {
     Span::raw(format!("{}{}", "━".repeat(full), "╌".repeat(BAR - full)))
 }
 
-fn draw_details(frame: &mut Frame<'_>, screen: &Screen, area: Rect) {
+fn draw_details(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
     let Some(election) = screen.elections.get(screen.index()) else { return };
     let block = Block::new().borders(Borders::TOP).title(format!(" {} ", escape(&election.name)).bold());
     let [facts, beats] = Layout::vertical([Constraint::Min(1), Constraint::Length(3)]).areas(block.inner(area));

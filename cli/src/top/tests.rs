@@ -12,7 +12,7 @@ use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::draw::draw;
-use super::screen::Screen;
+use super::elections_screen::ElectionsScreen;
 use crate::view::View;
 
 const HOSTILE: &str = "a\u{1b}[2J\u{202e}b";
@@ -38,14 +38,14 @@ async fn view() -> (Arc<View>, Elector) {
     (view, leader)
 }
 
-fn shown(screen: &mut Screen, width: u16, height: u16) -> String {
+fn shown(screen: &mut ElectionsScreen, width: u16, height: u16) -> String {
     screen.update();
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw(frame, screen)).unwrap();
     terminal.backend().to_string()
 }
 
-async fn until(screen: &mut Screen, text: &str) {
+async fn until(screen: &mut ElectionsScreen, text: &str) {
     for _ in 0..2_000 {
         if shown(screen, 120, 30).contains(text) {
             return;
@@ -58,7 +58,7 @@ async fn until(screen: &mut Screen, text: &str) {
 #[tokio::test]
 async fn all_sizes_show_leaders_and_escape_their_names() {
     let (view, _leader) = view().await;
-    let mut screen = Screen::new(view);
+    let mut screen = ElectionsScreen::new(view);
     for (width, height) in [(80, 24), (200, 60), (50, 12)] {
         let text = shown(&mut screen, width, height);
         assert!(text.contains("● jobs") && text.contains("web-3"), "{text}");
@@ -87,7 +87,7 @@ async fn groups_show_shares_and_unowned_shards() {
     let view = View::new("table".to_owned(), &locks);
     view.groups.set(&locks, [("orders".to_owned(), "orders".into())]);
     view.groups.review().await.unwrap();
-    let mut screen = Screen::new(view);
+    let mut screen = ElectionsScreen::new(view);
     let text = shown(&mut screen, 80, 24);
     for part in ["The shards of orders need attention", "▲ orders  4 shards on 1 member", "━╌╌╌╌╌     3", "web-3"]
     {
@@ -101,9 +101,9 @@ async fn groups_show_shares_and_unowned_shards() {
 #[tokio::test]
 async fn keys_select_sort_and_quit() {
     let (view, _leader) = view().await;
-    let mut screen = Screen::new(view);
-    let selected = |screen: &Screen| screen.elections[screen.index()].name.clone();
-    let press = |screen: &mut Screen, code| {
+    let mut screen = ElectionsScreen::new(view);
+    let selected = |screen: &ElectionsScreen| screen.elections[screen.index()].name.clone();
+    let press = |screen: &mut ElectionsScreen, code| {
         let ends = screen.press(KeyEvent::new(code, KeyModifiers::NONE));
         screen.update();
         ends
@@ -126,8 +126,8 @@ async fn keys_select_sort_and_quit() {
 #[tokio::test]
 async fn election_is_paused_and_resumed_after_a_confirmation() {
     let (view, _leader) = view().await;
-    let mut screen = Screen::new(Arc::clone(&view));
-    let press = |screen: &mut Screen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
+    let mut screen = ElectionsScreen::new(Arc::clone(&view));
+    let press = |screen: &mut ElectionsScreen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
     screen.update();
     press(&mut screen, KeyCode::Char('r'));
     assert!(!shown(&mut screen, 120, 30).contains("y/N"), "it is not paused");
@@ -160,9 +160,10 @@ async fn jobs_are_shown_triggered_and_paused() {
     let (view, follower) = View::of_process(&locks, vec![elector]);
     view.schedules.set(&locks, [("e".to_owned(), "e".into())]);
     let _running = (tokio::spawn(follower), schedule.build().unwrap().start().unwrap());
-    let screen = &mut Screen::new(view);
-    let press = |screen: &mut Screen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
-    let write = |screen: &mut Screen, keys: &str| keys.chars().for_each(|key| press(screen, KeyCode::Char(key)));
+    let screen = &mut ElectionsScreen::new(view);
+    let press = |screen: &mut ElectionsScreen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
+    let write =
+        |screen: &mut ElectionsScreen, keys: &str| keys.chars().for_each(|key| press(screen, KeyCode::Char(key)));
     until(screen, "2 jobs. Press Enter").await;
     press(screen, KeyCode::Enter);
     write(screen, "pnjty");

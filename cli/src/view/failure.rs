@@ -9,7 +9,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use super::problem::Problem;
 use super::title::title_of;
 use crate::connect::StoreOptions;
-use crate::output::{ago, millis, ms_since, quoted, span};
+use crate::output::{ago, format_duration, millis, ms_since, shell_quote};
 
 /// An additional attribute of the record: the fencing token of the last term whose command failed, and its exit code.
 const ATTRIBUTE: &str = "lastFailure";
@@ -65,7 +65,7 @@ pub(crate) fn find(record: &LockRecord, past: &[PastTerm]) -> Option<Problem> {
     let recent: Vec<_> = failed.filter(is_recent).collect();
     let last = recent.last().filter(|_| recent.len() >= MANY)?;
     let owner = if last.owner == record.owner() { title_of(record) } else { last.owner.clone() };
-    let (number, time, code) = (recent.len(), span(RECENT), with_code(last.fencing_token));
+    let (number, time, code) = (recent.len(), format_duration(RECENT), with_code(last.fencing_token));
     Some(Problem::with_advice(format!("{number} terms failed in {time}, the last on {owner}{code}"), "Read its log."))
 }
 
@@ -77,7 +77,7 @@ pub(super) fn when_ended(record: &LockRecord) -> String {
 
 /// The advice for an election or a crontab that has no leader.
 pub(crate) fn restart_or_retire(name: &str) -> String {
-    format!("Start a candidate, or run `retire {}` if it is no longer used.", quoted(name))
+    format!("Start a candidate, or run `retire {}` if it is no longer used.", shell_quote(name))
 }
 
 /// The same with the history in the table. Locks have none, and a role need not have access to it.

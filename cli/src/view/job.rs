@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use dynamo_elector::schedule::{JobStatus, RunState, RunStatus};
 
-use crate::output::{ago, span, time_until};
+use crate::output::{ago, format_duration, time_until};
 
 /// A job that has been due for longer is overdue.
 const PUNCTUAL: Duration = Duration::from_secs(5);
@@ -112,9 +112,11 @@ impl<'a> Job<'a> {
 
     pub(crate) fn next(self) -> String {
         match self.next_due() {
-            Some(next) if since(next).is_zero() => format!("in {}", span(until(next))),
+            Some(next) if since(next).is_zero() => format!("in {}", format_duration(until(next))),
             Some(_) if self.waits_for_drain() => "after the drain".to_owned(),
-            Some(_) => self.overdue().map_or_else(|| "now".to_owned(), |late| format!("overdue by {}", span(late))),
+            Some(_) => {
+                self.overdue().map_or_else(|| "now".to_owned(), |late| format!("overdue by {}", format_duration(late)))
+            }
             None => "-".to_owned(),
         }
     }
@@ -213,7 +215,10 @@ impl<'a> Job<'a> {
             pause.filter(|pause| !pause.is_confirmed && !self.is_deserted).map(|_| "waiting for the leader".to_owned()),
             self.doubt_about_pause(),
             job.ahead_until.map(|end| {
-                format!("a clock that was ahead has marked the next {} as done: trigger it meanwhile", span(until(end)))
+                format!(
+                    "a clock that was ahead has marked the next {} as done: trigger it meanwhile",
+                    format_duration(until(end))
+                )
             }),
             (job.is_behind && !job.is_removed).then(|| "skipped a run".to_owned()),
             (job.backfill_left > 0).then(|| format!("{} left to backfill, of {all}", job.backfill_left)),

@@ -4,7 +4,7 @@ use dynamo_elector::{Error, LockClient};
 
 use super::groups::records::{is_group, is_held_slot, possible_group};
 use crate::input::slot_keys;
-use crate::output::quoted;
+use crate::output::shell_quote;
 
 /// Scripts ask for absent names in loops, and reading all 64 slots each time could throttle a small table.
 const SLOTS_READ: u8 = 4;
@@ -14,7 +14,7 @@ const SLOTS_READ: u8 = 4;
 /// The hint is optional, so a record that can't be read counts as absent.
 pub(crate) async fn hint_at_other_kind(locks: &LockClient, name: &str) -> Option<String> {
     if is_group(locks, name).await.unwrap_or_default() {
-        let verb = format!("shards {}", quoted(name));
+        let verb = format!("shards {}", shell_quote(name));
         return Some(format!(
             "{name} is a group of shards: use `{verb} status`, `{verb} pause SHARD...`, `{verb} resume SHARD...` or \
              `{verb} drain MEMBER`"
@@ -25,7 +25,7 @@ pub(crate) async fn hint_at_other_kind(locks: &LockClient, name: &str) -> Option
         if locks.get(slot.as_str()).await.ok()?.is_some() {
             return Some(format!(
                 "{name} looks like a semaphore, whose slots are separate locks such as {slot}: `list {}` shows them",
-                quoted(&format!("{name}/*"))
+                shell_quote(&format!("{name}/*"))
             ));
         }
     }

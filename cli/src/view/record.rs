@@ -10,7 +10,7 @@ use super::problem::Problem;
 pub(crate) use super::title::{title, title_of};
 use super::verdict::{Look, Verdict};
 use crate::connect::StoreOptions;
-use crate::output::{ErrorText, ago, millis, ms_since, quoted, span};
+use crate::output::{ErrorText, ago, format_duration, millis, ms_since, shell_quote};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -160,8 +160,8 @@ pub(super) fn silence(look: &Look) -> Option<Problem> {
 /// The arguments that release this term alone. Each advice to unlock has this form, since it is followed later.
 pub(crate) fn unlock_command(name: &str, owner: &str, fencing_token: Option<u64>) -> String {
     match fencing_token {
-        Some(token) => format!("unlock {} --fencing-token {token}", quoted(name)),
-        None => format!("unlock {} --holder={}", quoted(name), quoted(owner)),
+        Some(token) => format!("unlock {} --fencing-token {token}", shell_quote(name)),
+        None => format!("unlock {} --holder={}", shell_quote(name), shell_quote(owner)),
     }
 }
 
@@ -294,7 +294,7 @@ impl Record {
         lines.extend(self.pause.as_ref().map(|pause| ("paused by", pause.by.clone())));
         let reason = self.pause.as_ref().and_then(|pause| pause.reason.clone());
         lines.extend(reason.map(|reason| ("reason", reason)));
-        lines.extend(self.lease_ms.map(|ms| ("lease", span(Duration::from_millis(ms)))));
+        lines.extend(self.lease_ms.map(|ms| ("lease", format_duration(Duration::from_millis(ms)))));
         lines.extend(self.problem.clone().map(|problem| ("problem", problem)));
         if self.problem.is_none() {
             lines.extend(self.stopped.clone().map(|text| ("details", text)));

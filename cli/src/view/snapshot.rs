@@ -14,7 +14,7 @@ use super::problem::Problem;
 use super::read_schedule::{next_read, period};
 use super::record::{Leader, asked, author, is_lock, is_retired, reason, silence, stopped, title, title_of};
 use super::verdict::{Look, Verdict};
-use crate::output::{ago, ms_since, steady};
+use crate::output::{ago, format_live_duration, ms_since};
 
 /// A lease with less than this share left has missed heartbeats. With each profile, more is left before a heartbeat.
 const LATE: f64 = 0.45;
@@ -244,7 +244,7 @@ impl Snapshot {
         }
 
         if has_missed_heartbeat && lease.share() < LATE {
-            self.set(State::AtRisk, format!("No heartbeat for {}", steady(age)));
+            self.set(State::AtRisk, format!("No heartbeat for {}", format_live_duration(age)));
         }
     }
 
@@ -258,7 +258,7 @@ impl Snapshot {
         if lease.share() >= LATE {
             self.state = State::Led;
         } else if is_own || self.read.unwrap_or_default() < ANSWERED.max(lease.age() / 2) {
-            self.set(State::AtRisk, format!("No heartbeat for {}", steady(lease.age())));
+            self.set(State::AtRisk, format!("No heartbeat for {}", format_live_duration(lease.age())));
         } else {
             // The heartbeats may have come.
             self.set_blind();
@@ -283,7 +283,7 @@ impl Snapshot {
     }
 
     fn set_blind(&mut self) {
-        let time = self.read.map(|age| format!(" for {}", steady(age))).unwrap_or_default();
+        let time = self.read.map(|age| format!(" for {}", format_live_duration(age))).unwrap_or_default();
         self.set(State::Unknown, format!("dynamo-elector could not read the record{time}, so its state is unknown"));
     }
 

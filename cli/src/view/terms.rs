@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::record::title;
 use super::verdict::{Look, Verdict};
-use crate::output::{ms_between, ms_since, span, store_time};
+use crate::output::{format_duration, ms_between, ms_since, store_time};
 
 /// How many terms are kept.
 pub(super) const CAPACITY: usize = 50;
@@ -145,7 +145,7 @@ impl Term {
     /// Such as `at most 3.2 s`.
     pub(crate) fn length(&self) -> String {
         if self.is_time_doubtful {
-            return self.recorded_length().map_or_else(|| "unknown".to_owned(), span);
+            return self.recorded_length().map_or_else(|| "unknown".to_owned(), format_duration);
         }
         let (bound, until) = match self.ended {
             None if self.is_alive => ("", Duration::ZERO),
@@ -157,7 +157,7 @@ impl Term {
         if bound == "at least " && length < MEANINGFUL {
             return "unknown".to_owned();
         }
-        format!("{bound}{}", span(length))
+        format!("{bound}{}", format_duration(length))
     }
 
     /// The gap, unless it counts from the moment at which the successor noticed a crash, and so says nothing.
@@ -168,7 +168,7 @@ impl Term {
     /// For how long nobody led afterwards.
     pub(crate) fn gap_text(&self) -> String {
         match self.known_gap() {
-            Some(gap) => format!("{}{}", if self.has_fallen_silent() { "at most " } else { "" }, span(gap)),
+            Some(gap) => format!("{}{}", if self.has_fallen_silent() { "at most " } else { "" }, format_duration(gap)),
             None if self.is_alive => "-".to_owned(),
             None => "unknown".to_owned(),
         }

@@ -10,10 +10,10 @@ use dynamo_elector::aws_sdk_dynamodb::types::{AttributeValue, ConditionCheck, Tr
 use dynamo_elector::{Error, ErrorKind};
 
 use super::findings::Findings;
-use super::roles::{Answer, Answers};
-use crate::commands::table::policy::{Action, Grant, Role};
+use super::roles::{ProbeResult, ProbeResults};
+use crate::commands::table::policy::{IamAction, IamGrant, IamRole};
 use crate::connect::{Backend, StoreOptions};
-use crate::output::quoted;
+use crate::output::shell_quote;
 use crate::view::scan::SCRATCH;
 
 /// No item satisfies this condition. IAM is checked before it, so a refusal proves the permission.
@@ -81,26 +81,26 @@ pub(super) async fn describe_expiry(store: &StoreOptions) -> anyhow::Result<()> 
 }
 
 /// Tries permissions on the keys of one name, with requests that change nothing.
-pub(super) struct Prober<'a> {
+pub(super) struct PermissionProber<'a> {
     pub(super) store: &'a StoreOptions,
     pub(super) name: &'a str,
     pub(super) has_transactions: bool,
-    pub(super) answers: Answers,
+    pub(super) answers: ProbeResults,
     /// The store has ignored a condition, so it might apply the next write too.
     pub(super) is_broken: bool,
 }
 
-impl Prober<'_> {
+impl PermissionProber<'_> {
     /// Sends one request after the other, so that the first ignored condition is the last.
-    pub(super) async fn try_all(&mut self, grants: BTreeSet<Grant>, findings: &mut Findings) -> anyhow::Result<()> {
+    pub(super) async fn try_all(&mut self, grants: BTreeSet<IamGrant>, findings: &mut Findings) -> anyhow::Result<()> {
         for grant in grants {
-            let is_read = matches!(grant.action, Action::GetItem | Action::Scan | Action::Query);
-            let is_possible = self.has_transactions || grant.action != Action::ConditionCheckItem;
+            let is_read = matches!(grant.action, IamAction::GetItem | IamAction::Scan | IamAction::Query);
+            let is_possible = self.has_transactions || grant.action != IamAction::ConditionCheckItem;
             if self.answers.0.contains_key(&grant) || !is_possible || (self.is_broken && !is_read) {
                 continue;
             }
             let answer = match self.send(&grant).await? {
-                Ok(()) if is_read => Answer::Granted,
+                Ok(()) if is_read => ProbeResult::Granted,
                 Ok(()) => {
                     self.is_broken = true;
                     let what = format!("the store has applied a {:?} whose condition was false", grant.action);
@@ -113,13 +113,13 @@ impl Prober<'_> {
                     continue;
                 }
                 Err(Some(code)) => match code.as_str() {
-                    "ConditionalCheckFailedException" | "TransactionCanceledException" => Answer::Granted,
-                    "AccessDeniedException" => Answer::Denied,
+                    "ConditionalCheckFailedException" | "TransactionCanceledException" => ProbeResult::Granted,
+                    "AccessDeniedException" => ProbeResult::Denied,
                     "ProvisionedThroughputExceededException" | "RequestLimitExceeded" | "ThrottlingException" => {
                         self.report_throttling(&grant, &code, findings);
-                        Answer::Throttled
+                        ProbeResult::Throttled
                     }
-                    _ => Answer::Unknown(code),
+                    _ => ProbeResult::Unknown(code),
                 },
                 // Each further request would wait for its timeout too.
                 Err(None) => anyhow::bail!("{} got no response", self.describe(&grant, "on")),
@@ -130,7 +130,7 @@ impl Prober<'_> {
     }
 
     /// Only the first throttled request is reported.
-    fn report_throttling(&self, grant: &Grant, code: &str, findings: &mut Findings) {
+    fn report_throttling(&self, grant: &IamGrant, code: &str, findings: &mut Findings) {
         if !self.answers.has_throttled() {
             let what = format!("{} was throttled ({code})", self.describe(grant, "on"));
             let fix = "raise the table's capacity, or give the locks an on-demand table of their own";
@@ -139,7 +139,7 @@ impl Prober<'_> {
     }
 
     /// `Err` inside has the code of the error, if there was a response.
-    async fn send(&self, grant: &Grant) -> anyhow::Result<Result<(), Option<String>>> {
+    async fn send(&self, grant: &IamGrant) -> anyhow::Result<Result<(), Option<String>>> {
         fn code<T, E: ProvideErrorMetadata, R>(result: Result<T, SdkError<E, R>>) -> Result<(), Option<String>> {
             result.map(drop).map_err(|error| error.code().map(str::to_owned))
         }
@@ -151,22 +151,22 @@ impl Prober<'_> {
         }
         let item = store.update(&key).await?.get_key().clone();
         Ok(match grant.action {
-            Action::GetItem => code(client.get_item().table_name(table).set_key(item).send().await),
-            Action::UpdateItem => {
+            IamAction::GetItem => code(client.get_item().table_name(table).set_key(item).send().await),
+            IamAction::UpdateItem => {
                 let update = client.update_item().table_name(table).set_key(item);
                 code(update.update_expression("REMOVE doctorProbe").condition_expression(NEVER).send().await)
             }
-            Action::DeleteItem => {
+            IamAction::DeleteItem => {
                 code(client.delete_item().table_name(table).set_key(item).condition_expression(NEVER).send().await)
             }
-            Action::ConditionCheckItem => {
+            IamAction::ConditionCheckItem => {
                 let check =
                     ConditionCheck::builder().table_name(table).set_key(item).condition_expression(NEVER).build()?;
                 let check = TransactWriteItem::builder().condition_check(check).build();
                 code(client.transact_write_items().transact_items(check).send().await)
             }
-            Action::Scan => code(client.scan().table_name(table).limit(1).send().await),
-            Action::Query => {
+            IamAction::Scan => code(client.scan().table_name(table).limit(1).send().await),
+            IamAction::Query => {
                 let query = client.query().table_name(table).key_condition_expression("#key = :key");
                 let query = query.expression_attribute_names("#key", &store.partition_key);
                 code(query.expression_attribute_values(":key", AttributeValue::S(key)).limit(1).send().await)
@@ -174,8 +174,8 @@ impl Prober<'_> {
         })
     }
 
-    fn describe(&self, grant: &Grant, verb: &str) -> String {
-        let key = if grant.action == Action::Scan {
+    fn describe(&self, grant: &IamGrant, verb: &str) -> String {
+        let key = if grant.action == IamAction::Scan {
             self.store.table.clone()
         } else {
             format!("{}{}", self.name, grant.suffix)
@@ -184,22 +184,24 @@ impl Prober<'_> {
     }
 
     /// Reports each of the needs of a role that is not granted.
-    pub(super) fn report(&self, role: Role, needs: &[Grant], findings: &mut Findings) {
+    pub(super) fn report(&self, role: IamRole, needs: &[IamGrant], findings: &mut Findings) {
         let answers: Vec<_> = needs.iter().filter_map(|grant| Some((grant, self.answers.0.get(grant)?))).collect();
-        if !self.is_broken && !answers.is_empty() && answers.iter().all(|(_, answer)| **answer == Answer::Granted) {
+        if !self.is_broken && !answers.is_empty() && answers.iter().all(|(_, answer)| **answer == ProbeResult::Granted)
+        {
             return findings.ok("permissions", format!("{} is granted for {}", role.name(), self.name));
         }
-        let policy = format!("table policy {} --table {} --name {}", role.name(), self.store.table, quoted(self.name));
+        let policy =
+            format!("table policy {} --table {} --name {}", role.name(), self.store.table, shell_quote(self.name));
         for (grant, answer) in answers {
             match answer {
-                Answer::Granted | Answer::Throttled => {}
-                Answer::Denied => findings.problem(
+                ProbeResult::Granted | ProbeResult::Throttled => {}
+                ProbeResult::Denied => findings.problem(
                     "permissions",
                     self.describe(grant, "is denied for"),
                     consequence(role, grant),
                     format!("grant the policy of `dynamo-elector {policy}`"),
                 ),
-                Answer::Unknown(code) => {
+                ProbeResult::Unknown(code) => {
                     findings
                         .unknown("permissions", &anyhow::anyhow!("{} has failed ({code})", self.describe(grant, "on")));
                 }
@@ -208,16 +210,16 @@ impl Prober<'_> {
     }
 }
 
-fn consequence(role: Role, grant: &Grant) -> &'static str {
+fn consequence(role: IamRole, grant: &IamGrant) -> &'static str {
     match (role, grant.action, grant.suffix.as_str()) {
-        (_, Action::ConditionCheckItem, _) => "Fenced transactions fail.",
-        (_, Action::DeleteItem, _) => "A lock can't be deleted on release.",
+        (_, IamAction::ConditionCheckItem, _) => "Fenced transactions fail.",
+        (_, IamAction::DeleteItem, _) => "A lock can't be deleted on release.",
         (_, _, suffix) if suffix.contains(SCRATCH) => "The self-test needs this scratch key.",
         (_, _, "#terms") => "Elections go on, without a history of their terms.",
-        (Role::Candidate, ..) => "A process with this role can't lead.",
-        (Role::Scheduler, ..) => "A process with this role can't run jobs.",
-        (Role::ShardMember, ..) => "A process with this role can't run shards.",
-        (Role::LockUser, ..) => "A process with this role can't take the lock.",
+        (IamRole::Candidate, ..) => "A process with this role can't lead.",
+        (IamRole::Scheduler, ..) => "A process with this role can't run jobs.",
+        (IamRole::ShardMember, ..) => "A process with this role can't run shards.",
+        (IamRole::LockUser, ..) => "A process with this role can't take the lock.",
         _ => "Commands that need this policy fail.",
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::Findings;
 use crate::connect::StoreOptions;
 use crate::input::{MOST_SLOTS, slot_keys};
-use crate::output::{quoted, span};
+use crate::output::{format_duration, shell_quote};
 use crate::view::job::Job;
 use crate::view::record::{Leader, Record, State, read_is_retired, title_of, unlock_command};
 use crate::view::verdict::{Look, PATIENCE, Verdict, Watch};
@@ -46,8 +46,12 @@ pub(super) fn judge_latency(
     times.sort();
     let Some(&slowest) = times.last() else { return };
     let (number, median, limit) = (times.len(), times[times.len() / 2], timing.attempt_timeout());
-    let text =
-        format!("{number} {what}: median {}, slowest {}; the limit is {}", span(median), span(slowest), span(limit));
+    let text = format!(
+        "{number} {what}: median {}, slowest {}; the limit is {}",
+        format_duration(median),
+        format_duration(slowest),
+        format_duration(limit)
+    );
     if slowest < limit {
         return findings.ok(check, text);
     }
@@ -76,7 +80,7 @@ pub(super) async fn check_record(
         Ok((.., None)) => Record::absent(name),
         Ok((_, Verdict::Unknown, _)) => {
             let advice = "`status --verify` waits for its whole lease";
-            let error = anyhow::anyhow!("{name} has had no heartbeat for {}: {advice}", span(PATIENCE));
+            let error = anyhow::anyhow!("{name} has had no heartbeat for {}: {advice}", format_duration(PATIENCE));
             return findings.unknown("record", &error);
         }
         Ok((_, Verdict::Free, Some(record))) if is_lock(record) && record.pause().is_none() => {
@@ -97,7 +101,7 @@ pub(super) async fn check_record(
         }
         Ok((look, _, Some(record))) => {
             if let Some(what) = failure::read(locks, record).await {
-                let fix = findings.command(&format!("history {}", quoted(name)));
+                let fix = findings.command(&format!("history {}", shell_quote(name)));
                 return findings.problem("record", what, "The work does not get done.", fix);
             }
             Record::of_look(look, name)
@@ -131,7 +135,7 @@ pub(super) async fn check_jobs(locks: &LockClient, name: &str, findings: &mut Fi
     }
     for job in troubles {
         let what = format!("{} is {}; {}", job.status.name, job.condition().word(), job.report());
-        let fix = findings.command(&format!("jobs {} list", quoted(name)));
+        let fix = findings.command(&format!("jobs {} list", shell_quote(name)));
         findings.problem(
             "jobs",
             what.trim_end_matches("; ").to_owned(),
@@ -168,7 +172,7 @@ pub(super) async fn check_group(
         findings.ok("shards", group.summary());
     }
     for what in group.problems {
-        let fix = findings.command(&format!("shards {} status", quoted(name)));
+        let fix = findings.command(&format!("shards {} status", shell_quote(name)));
         findings.problem("shards", what.to_string(), "The work of these shards does not get done.", fix);
     }
 }
@@ -194,7 +198,7 @@ async fn has_slots(locks: &LockClient, name: &str) -> bool {
 }
 
 fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Findings) {
-    let word = quoted(name);
+    let word = shell_quote(name);
     let (what, why, fix) = match (&record.leader, record.pause_text()) {
         _ if record.state == State::Damaged => (
             record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default(),
@@ -237,13 +241,17 @@ fn judge_leader(record: &Record, leader: &Leader, name: &str, timing: &Timing, f
     };
     // With a longer lease, the other checks were only stricter than they had to be.
     if lease < timing.lease() {
-        let what = format!("{what}, with a lease of {}; here it is {}", span(lease), span(timing.lease()));
+        let what = format!(
+            "{what}, with a lease of {}; here it is {}",
+            format_duration(lease),
+            format_duration(timing.lease())
+        );
         let profiles = [("aggressive", Timing::aggressive()), ("fast", Timing::fast()), ("default", Timing::default())];
         let option = match profiles.iter().find(|(_, profile)| profile.lease() == lease) {
             Some((profile, _)) => format!("--timing {profile}"),
             None => format!("--lease {}ms", lease.as_millis()),
         };
-        let fix = findings.command(&format!("doctor {} {option}", quoted(name)));
+        let fix = findings.command(&format!("doctor {} {option}", shell_quote(name)));
         return findings.problem(
             "record",
             what,

@@ -4,11 +4,11 @@ use serde::Serialize;
 
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::output::{Colour, ErrorText, Output, quoted};
+use crate::output::{Colour, ErrorText, Output, shell_quote};
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Findings {
-    checks: Vec<Check>,
+    checks: Vec<CheckResult>,
     #[serde(skip)]
     printed: usize,
     /// What a command needs to reach the same table, with a blank before each word.
@@ -17,9 +17,9 @@ pub(crate) struct Findings {
 }
 
 #[derive(Debug, Serialize)]
-struct Check {
+struct CheckResult {
     check: &'static str,
-    result: Verdict,
+    result: CheckStatus,
     what: String,
     why: Option<&'static str>,
     fix: Option<String>,
@@ -28,7 +28,7 @@ struct Check {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+enum CheckStatus {
     Ok,
     Problem,
     /// The check could not be made.
@@ -48,7 +48,8 @@ impl Findings {
             ("sort-key", store.sort_key.clone()),
             ("sort-value", store.sort_value.clone()),
         ];
-        let words = options.into_iter().filter_map(|(option, value)| Some(format!(" --{option} {}", quoted(&value?))));
+        let words =
+            options.into_iter().filter_map(|(option, value)| Some(format!(" --{option} {}", shell_quote(&value?))));
         let table_options = words.chain(store.fence_record.then(|| " --fence-record".to_owned())).collect();
         Self { table_options, ..Self::default() }
     }
@@ -59,19 +60,19 @@ impl Findings {
     }
 
     pub(crate) fn ok(&mut self, check: &'static str, what: String) {
-        self.checks.push(Check { check, result: Verdict::Ok, what, why: None, fix: None, error: None });
+        self.checks.push(CheckResult { check, result: CheckStatus::Ok, what, why: None, fix: None, error: None });
     }
 
     /// `fix` is the command that helps, if there is one.
     pub(crate) fn problem(&mut self, check: &'static str, what: String, why: &'static str, fix: String) {
         let (why, fix) = (Some(why), Some(fix));
-        self.checks.push(Check { check, result: Verdict::Problem, what, why, fix, error: None });
+        self.checks.push(CheckResult { check, result: CheckStatus::Problem, what, why, fix, error: None });
     }
 
     pub(crate) fn unknown(&mut self, check: &'static str, error: impl Into<ErrorText>) {
         let error: ErrorText = error.into();
         let (what, error) = (error.message.clone(), Some(error));
-        self.checks.push(Check { check, result: Verdict::Unknown, what, why: None, fix: None, error });
+        self.checks.push(CheckResult { check, result: CheckStatus::Unknown, what, why: None, fix: None, error });
     }
 
     /// Prints what was found since the last call, unless one document is to have it all.
@@ -92,19 +93,19 @@ impl Findings {
     pub(super) fn code(&self) -> u8 {
         let has = |result| self.checks.iter().any(|check| check.result == result);
         match () {
-            () if has(Verdict::Unknown) => exit::UNKNOWN,
-            () if has(Verdict::Problem) => exit::FINDINGS,
+            () if has(CheckStatus::Unknown) => exit::UNKNOWN,
+            () if has(CheckStatus::Problem) => exit::FINDINGS,
             () => 0,
         }
     }
 }
 
-impl Check {
+impl CheckResult {
     fn print(&self, output: Output) -> anyhow::Result<()> {
         let (mark, colour) = match self.result {
-            Verdict::Ok => ("ok     ", Colour::Green),
-            Verdict::Problem => ("problem", Colour::Red),
-            Verdict::Unknown => ("unknown", Colour::Yellow),
+            CheckStatus::Ok => ("ok     ", Colour::Green),
+            CheckStatus::Problem => ("problem", Colour::Red),
+            CheckStatus::Unknown => ("unknown", Colour::Yellow),
         };
         output.marked_line(mark, colour, &format!("{:11} {}", self.check, self.what))?;
         let details = [("why", self.why), ("fix", self.fix.as_deref())];

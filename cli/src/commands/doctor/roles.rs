@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::commands::table::policy::Action::{GetItem, UpdateItem};
-use crate::commands::table::policy::{Grant, Role};
+use crate::commands::table::policy::IamAction::{GetItem, UpdateItem};
+use crate::commands::table::policy::{IamGrant, IamRole};
 use crate::view::scan::SCRATCH;
 
 /// The roles of processes that do work, which `doctor` recognises by itself.
-const WORKERS: [Role; 4] = [Role::Candidate, Role::Scheduler, Role::ShardMember, Role::LockUser];
+const WORKERS: [IamRole; 4] = [IamRole::Candidate, IamRole::Scheduler, IamRole::ShardMember, IamRole::LockUser];
 /// No policy names this key, so a role that may read it may read all.
 const UNRELATED: &str = "#unrelated";
 
 /// What DynamoDB has answered to a request that needs one grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum ProbeResult {
     Granted,
     Denied,
     /// That says nothing about the permission, and is a finding of its own.
@@ -23,61 +23,61 @@ pub(super) enum Answer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Answers(pub(super) BTreeMap<Grant, Answer>);
+pub(super) struct ProbeResults(pub(super) BTreeMap<IamGrant, ProbeResult>);
 
-impl Answers {
+impl ProbeResults {
     pub(super) fn are_certain(&self) -> bool {
-        self.0.values().all(|answer| matches!(answer, Answer::Granted | Answer::Denied))
+        self.0.values().all(|answer| matches!(answer, ProbeResult::Granted | ProbeResult::Denied))
     }
 
     pub(super) fn has_throttled(&self) -> bool {
-        self.0.values().any(|answer| *answer == Answer::Throttled)
+        self.0.values().any(|answer| *answer == ProbeResult::Throttled)
     }
 
-    pub(super) fn allow(&self, grant: &Grant) -> bool {
-        self.0.get(grant) == Some(&Answer::Granted)
+    pub(super) fn allow(&self, grant: &IamGrant) -> bool {
+        self.0.get(grant) == Some(&ProbeResult::Granted)
     }
 
     pub(super) fn may_read(&self, suffix: &str) -> bool {
-        self.allow(&Grant::new(GetItem, suffix))
+        self.allow(&IamGrant::new(GetItem, suffix))
     }
 
     fn may_write(&self, suffix: &str) -> bool {
-        self.allow(&Grant::new(UpdateItem, suffix))
+        self.allow(&IamGrant::new(UpdateItem, suffix))
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Question<'a> {
+pub(super) struct ProbePlan<'a> {
     /// Those of `--role`. Without any, the answers show the roles.
-    pub(super) named: &'a [Role],
+    pub(super) named: &'a [IamRole],
     pub(super) self_test: bool,
     pub(super) fence_record: bool,
     /// The name is that of a group of shards.
     pub(super) is_group: bool,
 }
 
-impl Question<'_> {
+impl ProbePlan<'_> {
     /// The named roles, and `candidate` beside those that only add to it.
-    fn required(&self) -> Vec<Role> {
-        let adds = self.named.iter().any(|role| matches!(role, Role::Scheduler | Role::FencedWriter));
-        let candidate = (adds && !self.named.contains(&Role::Candidate)).then_some(Role::Candidate);
+    fn required(&self) -> Vec<IamRole> {
+        let adds = self.named.iter().any(|role| matches!(role, IamRole::Scheduler | IamRole::FencedWriter));
+        let candidate = (adds && !self.named.contains(&IamRole::Candidate)).then_some(IamRole::Candidate);
         candidate.into_iter().chain(self.named.iter().copied()).collect()
     }
 
     /// The suffixes of the keys on which a self-test could run, each with what it needs there.
-    pub(super) fn scratches(&self) -> Vec<(String, BTreeSet<Grant>)> {
+    pub(super) fn scratches(&self) -> Vec<(String, BTreeSet<IamGrant>)> {
         let roles = if self.named.is_empty() { WORKERS.to_vec() } else { self.required() };
         let suffixes = roles.into_iter().filter_map(|role| match role {
-            Role::Candidate | Role::LockUser | Role::Admin => Some(SCRATCH.to_owned()),
+            IamRole::Candidate | IamRole::LockUser | IamRole::Admin => Some(SCRATCH.to_owned()),
             // It looks like a slot to the policy, and not to the members.
-            Role::ShardMember => Some(format!("#member{SCRATCH}")),
+            IamRole::ShardMember => Some(format!("#member{SCRATCH}")),
             _ => None,
         });
         let needs = |suffix: String| {
             let keys = [Some(suffix.clone()), self.fence_record.then(|| format!("{suffix}#fence"))];
             let grants =
-                keys.iter().flatten().flat_map(|key| [GetItem, UpdateItem].map(|action| Grant::new(action, key)));
+                keys.iter().flatten().flat_map(|key| [GetItem, UpdateItem].map(|action| IamGrant::new(action, key)));
             (suffix, grants.collect())
         };
         let mut suffixes: Vec<String> = suffixes.collect::<BTreeSet<_>>().into_iter().collect();
@@ -86,8 +86,8 @@ impl Question<'_> {
     }
 
     /// A role that was named needs its whole policy. Any other needs what the command line uses with these options.
-    pub(super) fn needs(&self, role: Role) -> Vec<Grant> {
-        let is_used = |grant: &Grant| {
+    pub(super) fn needs(&self, role: IamRole) -> Vec<IamGrant> {
+        let is_used = |grant: &IamGrant| {
             matches!(grant.action, GetItem | UpdateItem)
                 && (self.fence_record || !grant.suffix.ends_with("#fence"))
                 && (self.self_test || !grant.suffix.contains(SCRATCH))
@@ -95,16 +95,16 @@ impl Question<'_> {
         role.grants().into_iter().filter(|grant| !self.named.is_empty() || is_used(grant)).collect()
     }
 
-    pub(super) fn grants_to_try(&self) -> BTreeSet<Grant> {
+    pub(super) fn grants_to_try(&self) -> BTreeSet<IamGrant> {
         if self.named.is_empty() {
-            WORKERS.into_iter().flat_map(|role| self.needs(role)).chain([Grant::new(GetItem, UNRELATED)]).collect()
+            WORKERS.into_iter().flat_map(|role| self.needs(role)).chain([IamGrant::new(GetItem, UNRELATED)]).collect()
         } else {
             self.required().into_iter().flat_map(|role| self.needs(role)).collect()
         }
     }
 
     /// The roles whose needs are reported.
-    pub(super) fn roles(&self, answers: &Answers) -> Vec<Role> {
+    pub(super) fn roles(&self, answers: &ProbeResults) -> Vec<IamRole> {
         if !self.named.is_empty() {
             return self.required();
         }
@@ -123,8 +123,8 @@ impl Question<'_> {
     }
 
     /// What a process with these roles can't run, unless the user has named its roles.
-    pub(super) fn limits(&self, roles: &[Role]) -> Option<String> {
-        let verbs = [(Role::Scheduler, "`cron`"), (Role::ShardMember, "`run --shards`")];
+    pub(super) fn limits(&self, roles: &[IamRole]) -> Option<String> {
+        let verbs = [(IamRole::Scheduler, "`cron`"), (IamRole::ShardMember, "`run --shards`")];
         let missing = verbs.into_iter().filter(|(role, _)| self.named.is_empty() && !roles.contains(role));
         let missing: Vec<_> = missing.map(|(role, verb)| format!("{}, which {verb} needs", role.name())).collect();
         (!missing.is_empty()).then(|| format!("not granted: {}. --role requires a policy", missing.join(", and ")))
@@ -133,18 +133,19 @@ impl Question<'_> {
 
 #[cfg(test)]
 mod tests {
-    use Role::{Candidate, LockUser, ScheduleOperator, Scheduler, ShardMember, ShardOperator};
+    use IamRole::{Candidate, LockUser, ScheduleOperator, Scheduler, ShardMember, ShardOperator};
 
     use super::*;
 
-    fn roles(granted: &[Grant], self_test: bool, is_group: bool) -> Vec<Role> {
-        let question = Question { named: &[], self_test, fence_record: false, is_group };
-        let answer =
-            |grant: Grant| (grant.clone(), if granted.contains(&grant) { Answer::Granted } else { Answer::Denied });
-        question.roles(&Answers(question.grants_to_try().into_iter().map(answer).collect()))
+    fn roles(granted: &[IamGrant], self_test: bool, is_group: bool) -> Vec<IamRole> {
+        let question = ProbePlan { named: &[], self_test, fence_record: false, is_group };
+        let answer = |grant: IamGrant| {
+            (grant.clone(), if granted.contains(&grant) { ProbeResult::Granted } else { ProbeResult::Denied })
+        };
+        question.roles(&ProbeResults(question.grants_to_try().into_iter().map(answer).collect()))
     }
 
-    fn grants(roles: &[Role]) -> Vec<Grant> {
+    fn grants(roles: &[IamRole]) -> Vec<IamGrant> {
         roles.iter().flat_map(|role| role.grants()).collect()
     }
 

@@ -10,11 +10,11 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
 use super::election::judge_latency;
+use super::fault_injector::{FaultInjector, WriteMode};
 use super::findings::Findings;
-use super::responses::first_difference;
-use super::wire::{Mode, Wire};
+use super::store_conformance::first_difference;
 use crate::connect::{Backend, StoreOptions};
-use crate::output::{Output, span};
+use crate::output::{Output, format_duration};
 
 const CLAIMS: usize = 16;
 const HEARTBEATS: usize = 5;
@@ -26,26 +26,26 @@ const GATHER: Duration = Duration::from_secs(4);
 /// The store has done what the protocol rules out. After any other error, the result of a step is unknown.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Broken(String);
+struct ProtocolViolation(String);
 
 /// What a step has shown, and what it leaves for the next one.
-type Shown<T> = anyhow::Result<(String, T)>;
+type StepResult<T> = anyhow::Result<(String, T)>;
 
-struct Peer {
+struct SelfTestClient {
     locks: LockClient,
-    wire: Wire,
+    wire: FaultInjector,
 }
 
 struct SelfTest<'a> {
     store: &'a StoreOptions,
     key: &'a str,
     /// With the longest timeouts, so that a slow machine does not look like a broken store.
-    racers: Vec<Peer>,
+    racers: Vec<SelfTestClient>,
     /// With a short lease, which the takeover has to wait for.
-    candidates: Vec<Peer>,
+    candidates: Vec<SelfTestClient>,
 }
 
-struct Steps<'a> {
+struct StepRunner<'a> {
     findings: &'a mut Findings,
     output: Output,
     is_broken: bool,
@@ -58,17 +58,22 @@ pub(super) async fn finds_store_broken(
     output: Output,
     findings: &mut Findings,
 ) -> bool {
-    let mut steps = Steps { findings, output, is_broken: false };
+    let mut steps = StepRunner { findings, output, is_broken: false };
     if let Some(test) = steps.run("scratch", "connecting clients", SelfTest::start(store, key)).await {
         test.steps(&mut steps).await;
-        let peers = test.racers.iter().chain(&test.candidates).inspect(|peer| _ = peer.wire.set(Mode::Deliver));
+        let peers = test.racers.iter().chain(&test.candidates).inspect(|peer| _ = peer.wire.set(WriteMode::Deliver));
         _ = timeout(GATHER, join_all(peers.map(|peer| peer.locks.shutdown()))).await;
     }
     steps.is_broken
 }
 
-impl Steps<'_> {
-    async fn run<T>(&mut self, name: &'static str, doing: &str, step: impl Future<Output = Shown<T>>) -> Option<T> {
+impl StepRunner<'_> {
+    async fn run<T>(
+        &mut self,
+        name: &'static str,
+        doing: &str,
+        step: impl Future<Output = StepResult<T>>,
+    ) -> Option<T> {
         self.findings.print_new(self.output).ok()?;
         self.output.note(&format!("...     {name:11} {doing}"));
         match timeout(STEP, step).await.context("it did not end in time").flatten() {
@@ -76,7 +81,7 @@ impl Steps<'_> {
                 self.findings.ok(name, shown);
                 return Some(next);
             }
-            Err(error) if error.is::<Broken>() => {
+            Err(error) if error.is::<ProtocolViolation>() => {
                 self.is_broken = true;
                 let why = "Elections rely on this. The remaining steps were not run.";
                 let fix =
@@ -89,9 +94,9 @@ impl Steps<'_> {
     }
 }
 
-impl Peer {
+impl SelfTestClient {
     async fn start(store: &StoreOptions, key: &str, number: usize, timing: Timing) -> anyhow::Result<Self> {
-        let (backend, wire) = (store.backend().await?, Wire::default());
+        let (backend, wire) = (store.backend().await?, FaultInjector::default());
         let client = backend.client();
         let http = match backend {
             Backend::Aws(aws) => aws.trust.http_client(2)?,
@@ -105,10 +110,11 @@ impl Peer {
 }
 
 impl<'a> SelfTest<'a> {
-    async fn start(store: &'a StoreOptions, key: &'a str) -> Shown<Self> {
+    async fn start(store: &'a StoreOptions, key: &'a str) -> StepResult<Self> {
         let timing = |number| if number < CLAIMS { Timing::economy() } else { Timing::fast() };
         let mut racers =
-            try_join_all((0..CLAIMS + 3).map(|number| Peer::start(store, key, number, timing(number)))).await?;
+            try_join_all((0..CLAIMS + 3).map(|number| SelfTestClient::start(store, key, number, timing(number))))
+                .await?;
         let candidates = racers.split_off(CLAIMS);
         // An earlier self-test may have been killed at any step.
         let locks = &racers[0].locks;
@@ -119,7 +125,7 @@ impl<'a> SelfTest<'a> {
         Ok((format!("{key} is free; no election is changed"), Self { store, key, racers, candidates }))
     }
 
-    async fn steps(&self, steps: &mut Steps<'_>) -> Option<()> {
+    async fn steps(&self, steps: &mut StepRunner<'_>) -> Option<()> {
         steps.run("responses", "comparing what writes and reads return", self.responses()).await?;
         let (winner, lock) = steps.run("claims", "sending claims at the same time", self.claims()).await?;
         let times = steps.run("heartbeat", "sending each heartbeat twice", heartbeats(winner, lock)).await?;
@@ -131,38 +137,38 @@ impl<'a> SelfTest<'a> {
         steps.run("pause", "pausing while a claim is in flight", self.pause()).await
     }
 
-    async fn responses(&self) -> Shown<()> {
+    async fn responses(&self) -> StepResult<()> {
         match first_difference(self.store, self.key).await? {
-            Some(difference) => Err(Broken(difference.to_owned()).into()),
+            Some(difference) => Err(ProtocolViolation(difference.to_owned()).into()),
             None => Ok(("writes, refusals and strongly consistent reads show the item as it is".to_owned(), ())),
         }
     }
 
     /// All have read that the record is free before any claim is sent. So the store alone chooses the winner.
-    async fn claims(&self) -> Shown<(&Peer, Lock)> {
+    async fn claims(&self) -> StepResult<(&SelfTestClient, Lock)> {
         let claims = self.claims_after(&self.racers, async { Ok(()) }).await?;
         let mut winners: Vec<_> =
             self.racers.iter().zip(claims).filter_map(|(peer, lock)| Some((peer, lock?))).collect();
         let shown = format!("{} of {CLAIMS} simultaneous claims won", winners.len());
-        ensure!(winners.len() == 1, Broken(shown));
+        ensure!(winners.len() == 1, ProtocolViolation(shown));
         Ok((shown, winners.remove(0)))
     }
 
     /// Holds a claim of each peer back until `meanwhile` is done.
     async fn claims_after(
         &self,
-        peers: &[Peer],
+        peers: &[SelfTestClient],
         meanwhile: impl Future<Output = Result<(), Error>>,
     ) -> anyhow::Result<Vec<Option<Lock>>> {
         // A strongly consistent read, so that a stale one hides the release from none of them.
         try_join_all(peers.iter().map(|peer| peer.locks.get(self.key))).await?;
-        peers.iter().for_each(|peer| _ = peer.wire.set(Mode::Hold));
+        peers.iter().for_each(|peer| _ = peer.wire.set(WriteMode::Hold));
         let claims = async { Ok(try_join_all(peers.iter().map(|peer| peer.locks.try_acquire(self.key))).await?) };
         let send = async {
             let held = timeout(GATHER, join_all(peers.iter().map(|peer| peer.wire.holds_write()))).await;
             held.context("not all clients found the record free in time: does another self-test run?")?;
             meanwhile.await?;
-            peers.iter().for_each(|peer| _ = peer.wire.set(Mode::Deliver));
+            peers.iter().for_each(|peer| _ = peer.wire.set(WriteMode::Deliver));
             anyhow::Ok(())
         };
         Ok(tokio::try_join!(claims, send)?.0)
@@ -174,22 +180,23 @@ impl<'a> SelfTest<'a> {
         Ok((elector, leadership))
     }
 
-    async fn takeover(&self) -> Shown<(Fence, (Elector, Leadership))> {
+    async fn takeover(&self) -> StepResult<(Fence, (Elector, Leadership))> {
         let (_elector, old) = self.campaign(0).await?;
-        self.candidates[0].wire.set(Mode::Lose);
+        self.candidates[0].wire.set(WriteMode::Lose);
         let cut = Instant::now();
         let (elector, new) = self.campaign(1).await?;
         let (before, after) = (old.fencing_token(), new.fencing_token());
-        ensure!(!old.is_valid(), Broken("two candidates led at the same time".to_owned()));
-        ensure!(after > before, Broken(format!("the fencing token went from {before} to {after}")));
-        let (time, lease) = (span(cut.elapsed()), span(self.candidates[0].locks.timing().lease()));
+        ensure!(!old.is_valid(), ProtocolViolation("two candidates led at the same time".to_owned()));
+        ensure!(after > before, ProtocolViolation(format!("the fencing token went from {before} to {after}")));
+        let (time, lease) =
+            (format_duration(cut.elapsed()), format_duration(self.candidates[0].locks.timing().lease()));
         Ok((
             format!("after {time}, with a lease of {lease}; the old leader had stopped"),
             (old.fence(), (elector, new)),
         ))
     }
 
-    async fn fence(&self, stale: Fence, current: Fence) -> Shown<()> {
+    async fn fence(&self, stale: Fence, current: Fence) -> StepResult<()> {
         let write = async |fence: &Fence| {
             let update = self.store.update(self.key).await?.update_expression("SET selfTest = :token");
             let update = update.expression_attribute_values(":token", AttributeValue::N(fence.number().to_string()));
@@ -197,14 +204,14 @@ impl<'a> SelfTest<'a> {
         };
         ensure!(
             matches!(write(&current).await?, Fenced::Applied(_)),
-            Broken("the leader's write was refused".to_owned())
+            ProtocolViolation("the leader's write was refused".to_owned())
         );
         let late = format!("a write with token {} after one with {}", stale.number(), current.number());
-        ensure!(!matches!(write(&stale).await?, Fenced::Applied(_)), Broken(format!("{late} was applied")));
+        ensure!(!matches!(write(&stale).await?, Fenced::Applied(_)), ProtocolViolation(format!("{late} was applied")));
         Ok((format!("{late} was refused"), ()))
     }
 
-    async fn handoff(&self, old: Leadership) -> Shown<()> {
+    async fn handoff(&self, old: Leadership) -> StepResult<()> {
         let (operator, asked) = (self.racers[0].locks.operator("self-test"), Instant::now());
         let stop = async {
             old.cancelled().await;
@@ -213,18 +220,18 @@ impl<'a> SelfTest<'a> {
             Ok(reason)
         };
         let (done, reason, (_elector, new)) = tokio::try_join!(operator.hand_off(self.key), stop, self.campaign(2))?;
-        let time = span(asked.elapsed());
+        let time = format_duration(asked.elapsed());
         new.resign().await;
         ensure!(reason.is_some_and(|reason| !reason.is_forced()), "the leader lost its lease before it could hand off");
-        ensure!(matches!(done, Handoff::Done(_)), Broken("reads do not show the next leader".to_owned()));
+        ensure!(matches!(done, Handoff::Done(_)), ProtocolViolation("reads do not show the next leader".to_owned()));
         Ok((format!("another candidate led {time} after the request"), ()))
     }
 
-    async fn pause(&self) -> Shown<()> {
+    async fn pause(&self) -> StepResult<()> {
         let operator = self.racers[0].locks.operator("self-test");
         let claims = self.claims_after(&self.racers[1..2], async { operator.pause(self.key).await.map(drop) }).await?;
         operator.resume(self.key).await?;
-        ensure!(claims.iter().all(Option::is_none), Broken("a claim won during a pause".to_owned()));
+        ensure!(claims.iter().all(Option::is_none), ProtocolViolation("a claim won during a pause".to_owned()));
         self.racers[1].locks.acquire(self.key).await?.release().await?;
         Ok(("a claim was refused during a pause, and won after it".to_owned(), ()))
     }
@@ -232,14 +239,17 @@ impl<'a> SelfTest<'a> {
 
 /// R3: a write that arrives twice succeeds twice. R5: the second response shows the version too, although that write has
 /// not changed it. Returns the round trips.
-async fn heartbeats(holder: &Peer, lock: Lock) -> Shown<Vec<Duration>> {
-    holder.wire.set(Mode::Repeat);
+async fn heartbeats(holder: &SelfTestClient, lock: Lock) -> StepResult<Vec<Duration>> {
+    holder.wire.set(WriteMode::Repeat);
     for _ in 0..HEARTBEATS {
         lock.heartbeat().await?;
     }
-    let writes = holder.wire.set(Mode::Deliver);
-    ensure!(writes.refused_repeats == 0, Broken("a repeated heartbeat was refused".to_owned()));
-    ensure!(writes.unproven_repeats == 0, Broken("the response to a repeated heartbeat lacks its version".to_owned()));
+    let writes = holder.wire.set(WriteMode::Deliver);
+    ensure!(writes.refused_repeats == 0, ProtocolViolation("a repeated heartbeat was refused".to_owned()));
+    ensure!(
+        writes.unproven_repeats == 0,
+        ProtocolViolation("the response to a repeated heartbeat lacks its version".to_owned())
+    );
     lock.release().await?;
     Ok((format!("{} heartbeats were each accepted and confirmed twice", writes.applied.len()), writes.applied))
 }

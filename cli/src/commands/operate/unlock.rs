@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::change::{ChangeOptions, Operator};
 use super::confirm::{can_ask, is_confirmed};
 use crate::exit;
-use crate::output::{ErrorText, InvalidInput, span};
+use crate::output::{ErrorText, InvalidInput, format_duration};
 use crate::view::record::{Record, unlock_command};
 
 /// How long the question waits for a heartbeat at most. A lease may last for hours.
@@ -70,7 +70,7 @@ impl Operator<'_> {
     }
 
     async fn confirm_release(&self, options: &UnlockOptions, seen: &LockRecord) -> anyhow::Result<bool> {
-        let (owner, lease) = (seen.owner(), span(seen.lease()));
+        let (owner, lease) = (seen.owner(), format_duration(seen.lease()));
         self.output.note(&format!(
             "If {owner} is alive, it may act concurrently with the next holder, for up to its lease of {lease}. If \
              it is dead, the next holder takes over after that lease anyway."
@@ -98,10 +98,13 @@ impl Operator<'_> {
                 Some(_) => return Ok(format!("{owner} is alive: it has just sent a heartbeat. Stop it instead.")),
             }
         }
-        let due = seen.heartbeat().map(|time| format!(", and one is due every {}", span(time))).unwrap_or_default();
+        let due = seen
+            .heartbeat()
+            .map(|time| format!(", and one is due every {}", format_duration(time)))
+            .unwrap_or_default();
         Ok(format!(
             "{owner} has sent no heartbeat for {}{due}. It may still act, unless its process is gone.",
-            span(watch)
+            format_duration(watch)
         ))
     }
 

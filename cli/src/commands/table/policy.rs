@@ -23,7 +23,7 @@ const PARTITIONS: [(&str, &str); 7] = [
 #[derive(Debug, Args)]
 pub(crate) struct PolicyOptions {
     #[arg(value_enum)]
-    role: Role,
+    role: IamRole,
     /// The AWS account of the table.
     #[arg(long)]
     account: Option<String>,
@@ -33,7 +33,7 @@ pub(crate) struct PolicyOptions {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Role {
+pub(crate) enum IamRole {
     /// Takes part in one election.
     Candidate,
     /// Takes locks.
@@ -58,7 +58,7 @@ pub(crate) enum Role {
 
 /// What a policy can allow, except actions on the table itself. Deletions come after updates: see `doctor`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub(crate) enum Action {
+pub(crate) enum IamAction {
     GetItem,
     UpdateItem,
     ConditionCheckItem,
@@ -69,25 +69,25 @@ pub(crate) enum Action {
 
 /// An action that a policy allows on one key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Grant {
-    pub(crate) action: Action,
+pub(crate) struct IamGrant {
+    pub(crate) action: IamAction,
     /// What follows the name in the key. A `0` stands for each wildcard.
     pub(crate) suffix: String,
 }
 
-impl Grant {
-    pub(crate) fn new(action: Action, suffix: &str) -> Self {
+impl IamGrant {
+    pub(crate) fn new(action: IamAction, suffix: &str) -> Self {
         Self { action, suffix: suffix.to_owned() }
     }
 }
 
-impl Role {
+impl IamRole {
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
     /// Read from the policy, so that `doctor` checks what `table policy` prints.
-    pub(crate) fn grants(self) -> Vec<Grant> {
+    pub(crate) fn grants(self) -> Vec<IamGrant> {
         let texts = |list: &Value| -> Vec<String> { Vec::deserialize(list).unwrap_or_default() };
         let policy: Value = serde_json::from_str(self.policy()).unwrap_or_default();
         let mut grants = Vec::new();
@@ -98,11 +98,11 @@ impl Role {
                 keys.push(self.example().to_owned());
             }
             for action in texts(&statement["Action"]) {
-                let Ok(action) = Action::deserialize(Value::from(action.trim_start_matches("dynamodb:"))) else {
+                let Ok(action) = IamAction::deserialize(Value::from(action.trim_start_matches("dynamodb:"))) else {
                     continue;
                 };
                 let suffix = |key: &String| key.trim_start_matches(self.example()).replace(['*', '?'], "0");
-                grants.extend(keys.iter().map(|key| Grant { action, suffix: suffix(key) }));
+                grants.extend(keys.iter().map(|key| IamGrant { action, suffix: suffix(key) }));
             }
         }
         grants
@@ -167,7 +167,7 @@ fn fill_in(options: &PolicyOptions, table: &str, region: Option<&str>) -> anyhow
     let example = options.role.example();
     let name = options.name.as_deref().unwrap_or(example);
     // IAM would read these characters as wildcards or variables. The keys of locks are meant as a pattern.
-    let is_special = |c| options.role != Role::LockUser && matches!(c, '*' | '?' | '$');
+    let is_special = |c| options.role != IamRole::LockUser && matches!(c, '*' | '?' | '$');
     let name: String = name.chars().map(|c| if is_special(c) { format!("${{{c}}}") } else { c.into() }).collect();
     let name = in_json(&name)?;
     // No text is searched after it was inserted: it may contain the example.
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn policy_has_no_placeholder_if_all_is_given() {
-        for role in Role::value_variants() {
+        for role in IamRole::value_variants() {
             let options = PolicyOptions { role: *role, account: Some("123456789012".into()), name: Some("a".into()) };
             let policy = fill_in(&options, "elections", Some("cn-north-1")).unwrap();
             serde_json::from_str::<serde_json::Value>(&policy).unwrap();

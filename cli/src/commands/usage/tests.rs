@@ -6,7 +6,7 @@ use super::*;
 fn pages() -> Vec<(Vec<String>, String)> {
     fn add(command: &Command, path: &[String], pages: &mut Vec<(Vec<String>, String)>) {
         let words = ["dynamo-elector", "help"].map(str::to_owned).into_iter().chain(path.iter().cloned());
-        let help = pages::for_help(Options::command()).try_get_matches_from(words).unwrap_err();
+        let help = help_pages::for_help(Options::command()).try_get_matches_from(words).unwrap_err();
         pages.push((path.to_vec(), help.to_string()));
         for below in command.get_subcommands() {
             add(below, &[path, &[below.get_name().to_owned()]].concat(), pages);
@@ -77,7 +77,7 @@ fn each_verb_is_in_one_group() {
     let mut program = Options::command();
     program.build();
     let mut verbs: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
-    let mut grouped: Vec<_> = texts::GROUPS.iter().flat_map(|(_, verbs)| verbs.iter().copied()).collect();
+    let mut grouped: Vec<_> = help_texts::GROUPS.iter().flat_map(|(_, verbs)| verbs.iter().copied()).collect();
     verbs.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(grouped, verbs);

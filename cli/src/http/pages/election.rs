@@ -15,7 +15,7 @@ use super::overview::announced;
 use super::shared::{Problem, Shared, respond};
 use super::{jobs, operate};
 use crate::http::request::Query;
-use crate::output::span;
+use crate::output::format_duration;
 use crate::view::{End, Renewal, Snapshot, Term};
 
 /// How many terms the table has.
@@ -98,7 +98,7 @@ fn history(terms: &[Term]) -> Markup {
             } @else if without.is_zero() {
                 "No gaps since " (clock(oldest.began)) "."
             } @else {
-                "Total gaps: " @if terms.iter().any(Term::has_fallen_silent) { "at most " } (span(without)) "."
+                "Total gaps: " @if terms.iter().any(Term::has_fallen_silent) { "at most " } (format_duration(without)) "."
             }
         }
         (timeline(terms, &colours(terms)))

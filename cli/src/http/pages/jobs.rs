@@ -9,7 +9,7 @@ use super::job_actions::{self, link, no_such_job};
 use super::layout::{Sign, clock, encoded, message, page as layout, sign, time_ago, time_left, time_so_far};
 use super::shared::{Pages, Problem, Shared, respond};
 use crate::http::request::Query;
-use crate::output::span;
+use crate::output::format_duration;
 use crate::view::Snapshot;
 use crate::view::failure::restart_or_retire;
 use crate::view::job::{Condition, Job, Run, since, until};
@@ -157,7 +157,7 @@ fn row(election: &str, job: Job<'_>) -> Markup {
             td.bad[last.is_some_and(Run::has_failed)] role="cell" data-title="Last run" {
                 @if let Some(run) = last {
                     (run.state.as_str())
-                    @if let Some(took) = run.took() { " after " (span(took)) }
+                    @if let Some(took) = run.took() { " after " (format_duration(took)) }
                     @if run.state != RunState::Retrying {
                         span.address.muted { @if run.status.ended.is_none() { "started " } (time_ago(run.age())) }
                     }
@@ -199,7 +199,7 @@ fn run_row(run: Run<'_>, host: Option<&str>) -> Markup {
                 @else { (clock(since(status.started))) }
             }
             td role="cell" data-title="Took" {
-                @if let Some(took) = run.took() { (span(took)) }
+                @if let Some(took) = run.took() { (format_duration(took)) }
                 @else if run.state == RunState::Running { (time_so_far(run.age())) " so far" }
                 @else { "–" }
             }

@@ -6,7 +6,7 @@ use axum::http::Uri;
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 
-use crate::output::{millis, steady, store_time};
+use crate::output::{format_live_duration, millis, store_time};
 use crate::view::problem::Problem;
 use crate::view::{Lease, Snapshot, State};
 
@@ -52,17 +52,17 @@ fn iso(age: Duration) -> String {
 /// An age, which the script counts on.
 pub(super) fn time_ago(age: Duration) -> Markup {
     let time = iso(age);
-    html! { time datetime=(time) title=(time) data-ago=(millis(age)) data-end=" ago" { (steady(age)) " ago" } }
+    html! { time datetime=(time) title=(time) data-ago=(millis(age)) data-end=" ago" { (format_live_duration(age)) " ago" } }
 }
 
 /// How long something lasts that still goes on. The script counts on, too.
 pub(super) fn time_so_far(age: Duration) -> Markup {
-    html! { time datetime=(iso(age)) data-ago=(millis(age)) data-end="" { (steady(age)) } }
+    html! { time datetime=(iso(age)) data-ago=(millis(age)) data-end="" { (format_live_duration(age)) } }
 }
 
 /// The time until something is due. The script counts down.
 pub(super) fn time_left(left: Duration) -> Markup {
-    html! { span data-in=(millis(left)) { @if left.is_zero() { "now" } @else { "in " (steady(left)) } } }
+    html! { span data-in=(millis(left)) { @if left.is_zero() { "now" } @else { "in " (format_live_duration(left)) } } }
 }
 
 /// The time of the day, with the date if it was another one.
@@ -132,7 +132,7 @@ pub(super) fn lease(lease: Lease) -> Markup {
                 rect width="100%" height="100%" {}
                 rect width=(percent(lease.share())) height="100%" {}
             }
-            span { (steady(lease.left)) " left" }
+            span { (format_live_duration(lease.left)) " left" }
         }
     }
 }

@@ -36,7 +36,7 @@ use super::send::Target;
 use super::shim::{Setup, Shim};
 use super::terminal::{Job, Keys, ask_leader_to_end, start_leader};
 use crate::exit;
-use crate::output::{report, report_within};
+use crate::output::{report, report_with_timeout};
 use crate::supervisor::files::remover;
 use crate::supervisor::signals::hold_signals;
 
@@ -98,7 +98,7 @@ impl Role for Guard {
         if let Ok(Ok(Some(killed_at))) = result
             && self.logs_kill
         {
-            report_within(
+            report_with_timeout(
                 format!("the guard killed the command at {killed_at:.3}, at the end of its lease"),
                 LAST_LINE,
             );

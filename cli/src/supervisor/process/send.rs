@@ -5,7 +5,7 @@ use std::fmt;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use crate::output::report_aside;
+use crate::output::report_in_background;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Target {
@@ -39,7 +39,7 @@ impl fmt::Display for Refusal {
 impl Refusal {
     /// Never waits for the reader of the log.
     pub(super) fn report(self) {
-        report_aside(self);
+        report_in_background(self);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::send::Refusal;
 use crate::exit;
-use crate::output::{report_aside, report_within};
+use crate::output::{report_in_background, report_with_timeout};
 use crate::supervisor::decide::Verdict;
 
 /// How long the reader of the log may delay the end of the container.
@@ -59,12 +59,12 @@ impl Alarm {
         // When the first process of a PID namespace ends, the kernel kills all others, whoever their user is. No destructor
         // runs, so nothing is released.
         if verdict == Verdict::Escaped && std::process::id() == 1 {
-            report_within(format!("ending the container, to stop {problem}"), LAST_LINE);
+            report_with_timeout(format!("ending the container, to stop {problem}"), LAST_LINE);
             std::process::exit(exit::FAILED.into());
         }
         let is_new = problems().insert(self.id, problem.clone()).is_none();
         if is_new {
-            report_aside(format!("waiting for {problem}"));
+            report_in_background(format!("waiting for {problem}"));
         }
     }
 }

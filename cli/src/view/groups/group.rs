@@ -3,7 +3,7 @@
 use dynamo_elector::shards::{GroupStatus, MemberStatus, ShardState, ShardStatus, shard_of};
 use serde::Serialize;
 
-use crate::output::quoted;
+use crate::output::shell_quote;
 use crate::view::problem::Problem;
 
 /// How many shards a sentence names.
@@ -110,9 +110,9 @@ impl Group {
         let shards = match self.count {
             Some(count) => format!("$(seq 0 {})", count.saturating_sub(1)),
             None if self.shards.len() > NAMED => "SHARD...".to_owned(),
-            None => self.shards.iter().map(|shard| quoted(&shard.name)).collect::<Vec<_>>().join(" "),
+            None => self.shards.iter().map(|shard| shell_quote(&shard.name)).collect::<Vec<_>>().join(" "),
         };
-        format!("shards {} pause {shards}", quoted(&self.name))
+        format!("shards {} pause {shards}", shell_quote(&self.name))
     }
 
     pub(crate) fn member(&self, slot: Option<u32>) -> Option<&Member> {

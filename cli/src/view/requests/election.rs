@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::asked_term::{AskedTerm, Reaction, why_ignored};
 use super::outcome::{Outcome, Status};
 use super::wait::Wait;
-use crate::output::quoted;
+use crate::output::shell_quote;
 use crate::supervisor::Ancestors;
 use crate::view::other_kinds::hint_at_other_kind;
 use crate::view::record::title_of;
@@ -331,7 +331,7 @@ fn leads_text(leader: &str, record: &LockRecord) -> String {
 fn handoff_progress(record: &LockRecord) -> String {
     let leader = title_of(record);
     if record.is_released() && record.pause().is_some() {
-        let name = quoted(record.key().partition());
+        let name = shell_quote(record.key().partition());
         format!("{leader} has stepped down, and nobody leads until somebody runs `resume {name}`")
     } else if record.is_released() {
         format!("{leader} has stepped down, and nobody leads yet")

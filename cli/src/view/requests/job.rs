@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::outcome::{Outcome, Status};
 use super::wait::Wait;
-use crate::output::span;
+use crate::output::format_duration;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -118,6 +118,6 @@ async fn confirm(
     wait.report(&format!("{unconfirmed} yet: {risk}"));
     match timeout(wait.limit, confirmation).await {
         Ok(result) => Ok(Outcome::done(result.with_context(|| format!("{request} was stored, but {risk}"))?)),
-        Err(_) => Ok(Outcome::in_progress(format!("{unconfirmed} within {}: {risk}", span(wait.limit)))),
+        Err(_) => Ok(Outcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(wait.limit)))),
     }
 }

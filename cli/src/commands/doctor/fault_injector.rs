@@ -17,7 +17,7 @@ const VERSION: &str = "recordVersionNumber";
 
 /// What happens to writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum WriteMode {
     #[default]
     Deliver,
     /// They wait for another mode.
@@ -29,8 +29,8 @@ pub(super) enum Mode {
 
 /// The writes since the mode was set.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Writes {
-    mode: Mode,
+pub(super) struct InterceptedWrites {
+    mode: WriteMode,
     is_waiting: bool,
     /// The round trips of those that were applied.
     pub(super) applied: Vec<Duration>,
@@ -41,21 +41,21 @@ pub(super) struct Writes {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wire(watch::Sender<Writes>);
+pub(super) struct FaultInjector(watch::Sender<InterceptedWrites>);
 
-impl Wire {
+impl FaultInjector {
     /// Sends through `inner`, and refuses all items but the one whose `attribute` is `key`, and its fence record.
     pub(super) fn around(&self, inner: SharedHttpClient, attribute: &str, key: &str) -> SharedHttpClient {
         let (wire, item) = (self.clone(), Arc::new((attribute.to_owned(), key.to_owned())));
         http_client_fn(move |settings, components| {
             let inner = inner.http_connector(settings, components);
-            SharedHttpConnector::new(Connector { inner, writes: wire.0.clone(), item: Arc::clone(&item) })
+            SharedHttpConnector::new(FaultInjectingConnector { inner, writes: wire.0.clone(), item: Arc::clone(&item) })
         })
     }
 
     /// Returns what has happened in the mode before.
-    pub(super) fn set(&self, mode: Mode) -> Writes {
-        self.0.send_replace(Writes { mode, ..Writes::default() })
+    pub(super) fn set(&self, mode: WriteMode) -> InterceptedWrites {
+        self.0.send_replace(InterceptedWrites { mode, ..InterceptedWrites::default() })
     }
 
     /// Waits until a write is held.
@@ -65,19 +65,19 @@ impl Wire {
 }
 
 #[derive(Debug, Clone)]
-struct Connector {
+struct FaultInjectingConnector {
     inner: SharedHttpConnector,
-    writes: watch::Sender<Writes>,
+    writes: watch::Sender<InterceptedWrites>,
     item: Arc<(String, String)>,
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for FaultInjectingConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         HttpConnectorFuture::new(self.clone().send(request))
     }
 }
 
-impl Connector {
+impl FaultInjectingConnector {
     async fn send(self, request: HttpRequest) -> Result<HttpResponse, ConnectorError> {
         let body: Value = serde_json::from_slice(request.body().bytes().unwrap_or_default()).unwrap_or_default();
         let (attribute, scratch) = &*self.item;
@@ -89,10 +89,10 @@ impl Connector {
         if body.get("UpdateExpression").is_none() {
             return self.inner.call(request).await;
         }
-        self.writes.send_modify(|writes| writes.is_waiting = writes.mode == Mode::Hold);
-        _ = self.writes.subscribe().wait_for(|writes| writes.mode != Mode::Hold).await;
+        self.writes.send_modify(|writes| writes.is_waiting = writes.mode == WriteMode::Hold);
+        _ = self.writes.subscribe().wait_for(|writes| writes.mode != WriteMode::Hold).await;
         let mode = self.writes.borrow().mode;
-        if mode == Mode::Lose {
+        if mode == WriteMode::Lose {
             return Err(ConnectorError::io("the self-test has cut this client off".into()));
         }
         let (copy, sent) = (request.try_clone(), Instant::now());
@@ -100,7 +100,7 @@ impl Connector {
         if response.status().is_success() {
             let time = sent.elapsed();
             let (mut is_refused, mut is_unproven) = (false, false);
-            if let Some(copy) = copy.filter(|_| mode == Mode::Repeat) {
+            if let Some(copy) = copy.filter(|_| mode == WriteMode::Repeat) {
                 let mut repeated = self.inner.call(copy).await?;
                 let text = ByteStream::new(repeated.take_body()).collect().await;
                 let text = text.map_err(|error| ConnectorError::io(error.into()))?.to_vec();

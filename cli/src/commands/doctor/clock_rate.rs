@@ -15,14 +15,14 @@ const CHRONY_SETTINGS: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf
 
 /// Both clocks at the same moment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sample {
+pub(super) struct ClockSample {
     /// The clock that leases follow. Time services change its rate.
     used: f64,
     /// The same without these changes.
     raw: f64,
 }
 
-impl Sample {
+impl ClockSample {
     pub(super) fn take() -> Self {
         // Another process may run between two readings: the shortest attempt is the best.
         let attempts = (0..10).map(|_| {
@@ -45,10 +45,10 @@ fn seconds(clock: ClockId) -> f64 {
     Duration::new(tv_sec.unsigned_abs(), u32::try_from(tv_nsec).unwrap_or(0)).as_secs_f64()
 }
 
-pub(super) async fn check(start: &Sample, timing: &Timing, findings: &mut Findings) {
-    let passed = Duration::try_from_secs_f64(Sample::take().raw - start.raw).unwrap_or_default();
+pub(super) async fn check(start: &ClockSample, timing: &Timing, findings: &mut Findings) {
+    let passed = Duration::try_from_secs_f64(ClockSample::take().raw - start.raw).unwrap_or_default();
     tokio::time::sleep(MEASURE.saturating_sub(passed)).await;
-    judge(start.error_until(&Sample::take()), timing, findings);
+    judge(start.error_until(&ClockSample::take()), timing, findings);
     let settings = CHRONY_SETTINGS.iter().find_map(|path| Some((path, std::fs::read_to_string(path).ok()?)));
     if let Some((path, text)) = settings {
         judge_chrony(path, &text, timing, findings);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn rate_is_that_between_two_samples() {
-        let (start, end) = (Sample { used: 5.0, raw: 1.0 }, Sample { used: 7.02, raw: 3.0 });
+        let (start, end) = (ClockSample { used: 5.0, raw: 1.0 }, ClockSample { used: 7.02, raw: 3.0 });
         assert!((start.error_until(&end) - 0.01).abs() < 1e-9);
     }
 }

@@ -9,7 +9,7 @@ use dynamo_elector::aws_sdk_dynamodb::types::{AttributeValue, ReturnValue, Retur
 
 use crate::connect::StoreOptions;
 
-type Item = HashMap<String, AttributeValue>;
+type DynamoDbItem = HashMap<String, AttributeValue>;
 
 /// A store whose reads lag behind its writes may be lucky once.
 const ROUNDS: usize = 5;
@@ -29,8 +29,9 @@ async fn round(store: &StoreOptions, key: &str) -> anyhow::Result<Option<&'stati
     let read = client.get_item().table_name(&store.table).set_key(update.get_key().clone()).consistent_read(true);
     let [first, second] = [(); 2].map(|()| AttributeValue::S(uuid::Uuid::new_v4().to_string()));
     let number = |digits: &str| AttributeValue::N(digits.to_owned());
-    let has = |item: Option<&Item>, name: &str| item.is_some_and(|item| item.contains_key(name));
-    let shows = |item: Option<&Item>, version| item.and_then(|item| item.get("selfTestVersion")) == Some(version);
+    let has = |item: Option<&DynamoDbItem>, name: &str| item.is_some_and(|item| item.contains_key(name));
+    let shows =
+        |item: Option<&DynamoDbItem>, version| item.and_then(|item| item.get("selfTestVersion")) == Some(version);
 
     // Claims and checkpoints read the rest of the record from the response.
     let set =

@@ -13,25 +13,25 @@ const SECONDS: &[f64] = &[
     300.0, 900.0, 3_600.0, 21_600.0, 86_400.0,
 ];
 
-type IsWanted = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+type ElectionFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 #[derive(Clone, Default)]
-pub(crate) struct ByElection(Arc<Mutex<Recorders>>);
+pub(crate) struct PerElectionRecorder(Arc<Mutex<RecorderRegistry>>);
 
 #[derive(Default)]
-struct Recorders {
+struct RecorderRegistry {
     /// By the label `name`, if the series have one.
     by_name: BTreeMap<Option<String>, PrometheusRecorder>,
     /// For the recorders to come.
     descriptions: BTreeMap<KeyName, (Option<Unit>, SharedString)>,
-    is_wanted: Option<IsWanted>,
+    is_wanted: Option<ElectionFilter>,
 }
 
 fn new_recorder() -> Result<PrometheusRecorder, BuildError> {
     Ok(PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".into()), SECONDS)?.build_recorder())
 }
 
-impl ByElection {
+impl PerElectionRecorder {
     pub(super) fn install() -> anyhow::Result<Self> {
         let recorder = Self::default();
         recorder.recorders().by_name.insert(None, new_recorder()?);
@@ -59,7 +59,7 @@ impl ByElection {
         metrics.iter().flat_map(|(comments, series)| [comments.as_str(), "\n", series.as_str(), "\n"]).collect()
     }
 
-    fn recorders(&self) -> MutexGuard<'_, Recorders> {
+    fn recorders(&self) -> MutexGuard<'_, RecorderRegistry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,7 +103,7 @@ impl ByElection {
     }
 }
 
-impl Recorder for ByElection {
+impl Recorder for PerElectionRecorder {
     fn describe_counter(&self, key: KeyName, unit: Option<Unit>, text: SharedString) {
         self.describe(key, unit, text);
     }

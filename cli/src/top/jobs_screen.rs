@@ -10,8 +10,8 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Table, TableState, Wrap};
 use tokio::sync::watch;
 
-use super::keys::moved;
-use crate::output::{ago, escape, span};
+use super::navigation_keys::moved;
+use crate::output::{ago, escape, format_duration};
 use crate::view::job::{Condition, Job, Run};
 use crate::view::requests::job::Action;
 use crate::view::requests::{Outcome, Wait};
@@ -24,7 +24,7 @@ const MIN_TABLE: u16 = 8;
 /// Narrower terminals have no column of details.
 const WIDE: u16 = 100;
 
-pub(super) struct Jobs {
+pub(super) struct JobsScreen {
     pub(super) election: Snapshot,
     schedule: Arc<Schedule>,
     /// By name, so that it stays selected when the order changes.
@@ -35,7 +35,7 @@ pub(super) struct Jobs {
     outcome: watch::Sender<Option<Outcome>>,
 }
 
-impl Jobs {
+impl JobsScreen {
     pub(super) fn new(election: Snapshot, schedule: Arc<Schedule>) -> Self {
         Self { election, schedule, selected: None, question: None, outcome: watch::Sender::default() }
     }
@@ -164,7 +164,7 @@ fn draw_details(frame: &mut Frame<'_>, job: Job<'_>, area: Rect) {
 }
 
 fn run(run: Run<'_>) -> Line<'static> {
-    let took = run.took().map(|took| format!(" after {}", span(took))).unwrap_or_default();
+    let took = run.took().map(|took| format!(" after {}", format_duration(took))).unwrap_or_default();
     let reason = run.reason.map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
     let line = Line::from(format!(" {} {}{took}, {}{reason}", run.status.run, run.state, ago(run.age())));
     if run.has_failed() { line.red() } else { line.dim() }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 /// Displayed as the words that follow a table's name, such as "in eu-west-1".
 #[derive(Debug, Clone)]
-pub(crate) enum Location {
+pub(crate) enum TableLocation {
     Region(String),
     /// Emulators also keep their tables by Region.
     Endpoint {
@@ -16,9 +16,9 @@ pub(crate) enum Location {
     File(PathBuf),
 }
 
-static IN_USE: OnceLock<Location> = OnceLock::new();
+static IN_USE: OnceLock<TableLocation> = OnceLock::new();
 
-impl Location {
+impl TableLocation {
     /// Lets all error messages of this process name this location. A process uses only one table.
     pub(crate) fn set_in_use(self) {
         _ = IN_USE.set(self);
@@ -39,7 +39,7 @@ impl Location {
     }
 }
 
-impl fmt::Display for Location {
+impl fmt::Display for TableLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Region(region) => write!(f, "in {region}"),
@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn endpoint_is_shown_without_its_password() {
-        let location = Location::Endpoint { url: "https://me:secret@host:8000".into(), region: "eu-west-1".into() };
+        let location =
+            TableLocation::Endpoint { url: "https://me:secret@host:8000".into(), region: "eu-west-1".into() };
         assert_eq!(location.to_string(), "at https://host:8000 (eu-west-1)");
     }
 }

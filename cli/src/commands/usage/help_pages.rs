@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use clap::Command;
 
-use super::texts::{EXAMPLES, Entry, GROUPS, USAGES, exit_codes, variables};
+use super::help_texts::{EXAMPLES, GROUPS, HelpEntry, USAGES, exit_codes, variables};
 
 pub(crate) const PROGRAM: &str = "dynamo-elector";
 
@@ -94,7 +94,7 @@ fn with_template(command: Command, path: &str, body: &str) -> Command {
 }
 
 /// With an empty line behind it. Without entries it is empty.
-fn section(heading: &str, entries: &[Entry]) -> String {
+fn section(heading: &str, entries: &[HelpEntry]) -> String {
     let Some(width) = entries.iter().map(|(name, _)| name.len()).max() else { return String::new() };
     let mut text = format!("{heading}:\n");
     for (name, meaning) in entries {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::Findings;
 use crate::connect::KILL_MARGIN;
-use crate::output::span;
+use crate::output::format_duration;
 
 /// Both versions of cgroups have this folder.
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The CPU time that the processes of a cgroup have together in each period.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Quota {
+struct CpuQuota {
     time: Duration,
     period: Duration,
 }
@@ -22,12 +22,12 @@ pub(super) fn check(findings: &mut Findings) {
     judge(quota(Path::new(ROOT), &groups), findings);
 }
 
-fn judge(quota: Option<Quota>, findings: &mut Findings) {
-    let Some(Quota { time, period }) = quota else {
+fn judge(quota: Option<CpuQuota>, findings: &mut Findings) {
+    let Some(CpuQuota { time, period }) = quota else {
         return findings.ok("cpu", "there is no quota".to_owned());
     };
     let pause = period.saturating_sub(time);
-    let text = format!("the quota is {} in each {}", span(time), span(period));
+    let text = format!("the quota is {} in each {}", format_duration(time), format_duration(period));
     if pause <= KILL_MARGIN {
         return findings.ok("cpu", text);
     }
@@ -37,7 +37,7 @@ fn judge(quota: Option<Quota>, findings: &mut Findings) {
 }
 
 /// The strictest quota of the cgroup and those around it.
-fn quota(root: &Path, groups: &str) -> Option<Quota> {
+fn quota(root: &Path, groups: &str) -> Option<CpuQuota> {
     let folders = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
@@ -53,17 +53,17 @@ fn quota(root: &Path, groups: &str) -> Option<Quota> {
     quotas.min_by(|one, other| share(*one).total_cmp(&share(*other)))
 }
 
-fn share(quota: Quota) -> f64 {
+fn share(quota: CpuQuota) -> f64 {
     quota.time.as_secs_f64() / quota.period.as_secs_f64()
 }
 
 /// `None` without a quota.
-fn read(folder: &Path) -> Option<Quota> {
+fn read(folder: &Path) -> Option<CpuQuota> {
     let text = |name| std::fs::read_to_string(folder.join(name)).ok();
     let both = text("cpu.max").or_else(|| Some(text("cpu.cfs_quota_us")? + &text("cpu.cfs_period_us")?))?;
     let mut micros = both.split_whitespace().map(|number| number.parse().map(Duration::from_micros).ok());
     let (time, period) = (micros.next()??, micros.next()??);
-    (!period.is_zero()).then_some(Quota { time, period })
+    (!period.is_zero()).then_some(CpuQuota { time, period })
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn long_pauses_are_a_problem() {
         let of =
-            |time, period| Some(Quota { time: Duration::from_millis(time), period: Duration::from_millis(period) });
+            |time, period| Some(CpuQuota { time: Duration::from_millis(time), period: Duration::from_millis(period) });
         for (quota, code) in [(None, 0), (of(200, 100), 0), (of(50, 100), 0), (of(20, 100), 1)] {
             let mut findings = Findings::default();
             judge(quota, &mut findings);

@@ -11,7 +11,7 @@ const HOUR: f64 = 60.0 * MINUTE;
 const DAY: f64 = 24.0 * HOUR;
 
 /// Such as `3.2 s` or `5 h`.
-pub(crate) fn span(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     match seconds {
         _ if seconds < 1.0 => format!("{:.0} ms", seconds * 1_000.0),
@@ -23,12 +23,12 @@ pub(crate) fn span(duration: Duration) -> String {
 }
 
 /// For figures that change while somebody looks: never in milliseconds.
-pub(crate) fn steady(duration: Duration) -> String {
-    if duration.as_secs_f64() < 1.0 { format!("{:.1} s", duration.as_secs_f64()) } else { span(duration) }
+pub(crate) fn format_live_duration(duration: Duration) -> String {
+    if duration.as_secs_f64() < 1.0 { format!("{:.1} s", duration.as_secs_f64()) } else { format_duration(duration) }
 }
 
 pub(crate) fn ago(duration: Duration) -> String {
-    format!("{} ago", span(duration))
+    format!("{} ago", format_duration(duration))
 }
 
 pub(crate) fn millis(duration: Duration) -> u64 {
@@ -56,8 +56,12 @@ mod tests {
 
     #[test]
     fn span_has_two_or_three_digits() {
-        let texts = [0, 20, 3_240, 119_000, 600_000, 36_000_000, 864_000_000].map(|ms| span(Duration::from_millis(ms)));
+        let texts = [0, 20, 3_240, 119_000, 600_000, 36_000_000, 864_000_000]
+            .map(|ms| format_duration(Duration::from_millis(ms)));
         assert_eq!(texts, ["0 ms", "20 ms", "3.2 s", "119.0 s", "10 min", "10 h", "10 d"]);
-        assert_eq!([20, 960, 3_240].map(|ms| steady(Duration::from_millis(ms))), ["0.0 s", "1.0 s", "3.2 s"]);
+        assert_eq!(
+            [20, 960, 3_240].map(|ms| format_live_duration(Duration::from_millis(ms))),
+            ["0.0 s", "1.0 s", "3.2 s"]
+        );
     }
 }

@@ -72,10 +72,10 @@ pub(super) const USAGES: &[(&str, &[&str])] = &[
 ];
 
 /// A name or number, and what it means.
-pub(crate) type Entry = (&'static str, &'static str);
+pub(crate) type HelpEntry = (&'static str, &'static str);
 
 /// The variables that commands and hooks get, each with the verbs that set it.
-const VARIABLES: &[(&[&str], Entry)] = &[
+const VARIABLES: &[(&[&str], HelpEntry)] = &[
     (&["run", "lock", "cron", "serve"], ("ELECTION_NAME", "The name of the election, lock or group")),
     (&["run", "lock", "cron", "serve"], ("ELECTION_OWNER", "The name of this process in the table")),
     (&["run", "lock", "cron", "serve"], ("ELECTION_FENCING_TOKEN", "The fencing token, which rises with each term")),
@@ -96,16 +96,16 @@ const VARIABLES: &[(&[&str], Entry)] = &[
     (&["cron"], ("JOB_MISSED", "For --on-failure: how many runs were missed")),
 ];
 
-pub(crate) fn variables(verb: &str) -> Vec<Entry> {
+pub(crate) fn variables(verb: &str) -> Vec<HelpEntry> {
     VARIABLES.iter().filter(|(verbs, _)| verbs.contains(&verb)).map(|(_, variable)| *variable).collect()
 }
 
-pub(crate) fn exit_codes(path: &str) -> Vec<Entry> {
-    const OWN: Entry = ("0 to 121", "The command's own exit status");
-    const FAILED: Entry = ("125", "A wrong setting, a missing table or permission, or an internal failure");
-    const NO_COMMAND: Entry = ("126, 127", "The command is not executable, or does not exist");
-    const SIGNAL: Entry = ("128 + N", "Signal N killed the command, or stopped dynamo-elector while it waited");
-    const STOPPED: Entry = ("0", "Stopped by a signal");
+pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
+    const OWN: HelpEntry = ("0 to 121", "The command's own exit status");
+    const FAILED: HelpEntry = ("125", "A wrong setting, a missing table or permission, or an internal failure");
+    const NO_COMMAND: HelpEntry = ("126, 127", "The command is not executable, or does not exist");
+    const SIGNAL: HelpEntry = ("128 + N", "Signal N killed the command, or stopped dynamo-elector while it waited");
+    const STOPPED: HelpEntry = ("0", "Stopped by a signal");
     match path {
         "run" => vec![
             OWN,

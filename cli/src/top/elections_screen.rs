@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-use super::jobs::Jobs;
-use super::keys::moved;
+use super::jobs_screen::JobsScreen;
+use super::navigation_keys::moved;
 use crate::view::groups::Reading;
 use crate::view::{Change, Order, Renewal, Request, Snapshot, Term, Unacceptable, View, default_name};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sort {
+pub(super) enum SortOrder {
     /// Those that need somebody first.
     State,
     Name,
@@ -19,7 +19,7 @@ pub(super) enum Sort {
     Lease,
 }
 
-impl Sort {
+impl SortOrder {
     fn next(self) -> Self {
         match self {
             Self::State => Self::Name,
@@ -48,15 +48,15 @@ impl Sort {
     }
 }
 
-pub(super) struct Screen {
+pub(super) struct ElectionsScreen {
     view: Arc<View>,
     pub(super) title: String,
     pub(super) error: Option<String>,
-    pub(super) sort: Sort,
+    pub(super) sort: SortOrder,
     pub(super) elections: Vec<Snapshot>,
     pub(super) groups: Vec<(String, Reading)>,
     /// Shown in place of all else.
-    pub(super) jobs: Option<Jobs>,
+    pub(super) jobs: Option<JobsScreen>,
     /// Of the selected election.
     pub(super) job_summary: Option<(String, bool)>,
     pub(super) terms: Vec<Term>,
@@ -70,13 +70,13 @@ pub(super) struct Screen {
     selected: Option<String>,
 }
 
-impl Screen {
+impl ElectionsScreen {
     pub(super) fn new(view: Arc<View>) -> Self {
         Self {
             title: view.title.clone(),
             view,
             error: None,
-            sort: Sort::State,
+            sort: SortOrder::State,
             elections: Vec::new(),
             groups: Vec::new(),
             jobs: None,
@@ -151,7 +151,7 @@ impl Screen {
             KeyCode::Char('q') | KeyCode::Esc => return true,
             KeyCode::Char('s') => self.sort = self.sort.next(),
             KeyCode::Enter | KeyCode::Right => {
-                let open = |it: &Snapshot| Some(Jobs::new(it.clone(), self.view.schedules.get(&it.name)?));
+                let open = |it: &Snapshot| Some(JobsScreen::new(it.clone(), self.view.schedules.get(&it.name)?));
                 self.jobs = self.elections.get(index).and_then(open);
             }
             code => self.select(moved(index, code).unwrap_or(index)),
