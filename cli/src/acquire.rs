@@ -9,7 +9,7 @@ const REQUESTS_OF_A_TRY: u32 = 4;
 
 /// The library's limit also ends a request in flight, so a wait below two round trips fails even on a free lock. Such a
 /// wait is followed by a try. The try comes last, because it would otherwise pass the callers that wait already.
-pub(crate) async fn within(
+pub(crate) async fn wait_up_to(
     wait: Duration,
     locks: &LockClient,
     acquire: impl Fn() -> Acquire + Send + Sync,

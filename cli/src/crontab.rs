@@ -2,10 +2,10 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Which jobs does a text have, and what is wrong with it? | [`parse`], with [`times`] and [`options`] |
+//! | Which jobs does a text have, and what is wrong with it? | [`parse`], with [`time_fields`] and [`options`] |
 //! | What is the result? | [`content`] |
 //! | Can this machine read the file, and run its jobs? | [`file`](mod@file) |
-//! | Which time zone might the author have expected? | [`zones`] |
+//! | Which time zone might the author have expected? | [`time_zones`] |
 //!
 //! A step after a single value counts from that value: the minutes `5/20` are 5, 25 and 45. Commands run as `SHELL -c`,
 //! by default in `/bin/sh`, or in busybox if that is missing. If this machine lacks a shell or user that the file
@@ -25,9 +25,9 @@ mod options;
 mod parse;
 #[cfg(test)]
 mod tests;
-mod times;
-mod zones;
+mod time_fields;
+mod time_zones;
 
-pub(crate) use content::{Crontab, Entry, Finding};
-pub(crate) use file::{CrontabFile, Purpose};
-pub(crate) use options::Leftovers;
+pub(crate) use content::{Crontab, CrontabEntry, Diagnostic};
+pub(crate) use file::{CrontabFile, LoadMode};
+pub(crate) use options::BackgroundPolicy;

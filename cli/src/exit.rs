@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 /// A query: nobody leads, or there is no such record.
 pub(crate) const NO_LEADER: u8 = 1;
 /// A query: nothing has this name. A typo must not pass for good news.
-pub(crate) const NOTHING: u8 = 1;
+pub(crate) const NO_SUCH_NAME: u8 = 1;
 /// A check: it has findings.
 pub(crate) const FINDINGS: u8 = 1;
 /// A change: it was not confirmed, or there is nothing to change.
@@ -34,7 +34,7 @@ pub(crate) fn of_signal(signal: i32) -> u8 {
 
 /// The code of a command that this program has not stopped, for people. A shell reports a signal by its code too, so the
 /// two can't be told apart.
-pub(crate) fn described(code: u8) -> String {
+pub(crate) fn describe(code: u8) -> String {
     match code.checked_sub(SIGNAL).and_then(|number| Signal::try_from(i32::from(number)).ok()) {
         Some(Signal::SIGKILL) => format!("exit code {code} (SIGKILL, perhaps for lack of memory)"),
         Some(signal) => format!("exit code {code} ({signal})"),

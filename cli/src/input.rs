@@ -12,7 +12,7 @@ use crate::output::{format_duration, warn};
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
 
 /// The library has the same limit.
-pub(crate) const MOST_SLOTS: u8 = 64;
+pub(crate) const MAX_SLOTS: u8 = 64;
 
 /// For all options of all verbs: an empty variable is unset, choices have any case, and `1` or `yes` sets a flag.
 pub(crate) fn lenient(command: Command) -> Command {
@@ -50,7 +50,7 @@ impl Name {
 
 /// Such as `30s`, `1h 30m` or `0.5`: a number alone counts seconds, as for `sleep` and `flock`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let duration = duration_of_program(text)?;
+    let duration = duration_without_unit_hint(text)?;
     if let Ok(number) = text.trim().parse()
         && looks_like_milliseconds(number)
     {
@@ -68,7 +68,7 @@ fn looks_like_milliseconds(number: u64) -> bool {
 }
 
 /// The same without a warning about the unit, for programs that send a duration with each request.
-pub(crate) fn duration_of_program(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration_without_unit_hint(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let exact = humantime::parse_duration(text);
     if exact.is_ok() && text.contains('M') {
@@ -93,8 +93,8 @@ pub(crate) fn slots(text: &str) -> Result<u8, String> {
     text.trim()
         .parse()
         .ok()
-        .filter(|slots| (1..=MOST_SLOTS).contains(slots))
-        .ok_or_else(|| format!("use a number from 1 to {MOST_SLOTS}"))
+        .filter(|slots| (1..=MAX_SLOTS).contains(slots))
+        .ok_or_else(|| format!("use a number from 1 to {MAX_SLOTS}"))
 }
 
 /// The keys of the slots of a lock, in their order. Without slots, the name is the key.

@@ -80,10 +80,12 @@ fn run_verb() -> ExitCode {
     let output = Output::new(output);
     let done = match command {
         // Who leads since when is of interest in the log of a service.
-        Command::Run(options) => on_runtime(log, 1, Tasks::Drop, run::run(&store, options)),
-        Command::Lock(options) => on_runtime(log, options.usual_log(), Tasks::Drop, lock::run(&store, options)),
+        Command::Run(options) => on_runtime(log, 1, RemainingTasks::Drop, run::run(&store, options)),
+        Command::Lock(options) => {
+            on_runtime(log, options.usual_log(), RemainingTasks::Drop, lock::run(&store, options))
+        }
         Command::Cron(options) if options.dry_run => return answer(output, async { cron::check(output, options) }),
-        Command::Cron(options) => on_runtime(log, 1, Tasks::Drop, cron::run(&store, log.log_format, options)),
+        Command::Cron(options) => on_runtime(log, 1, RemainingTasks::Drop, cron::run(&store, log.log_format, options)),
         Command::Status(options) => return answer(output, status::run(&store, output, &options)),
         Command::History(options) => return answer(output, history::run(&store, output, &options)),
         Command::List(options) => return answer(output, list::run(&store, output, &options)),
@@ -97,7 +99,7 @@ fn run_verb() -> ExitCode {
         Command::Table(command) => return answer(output, table::run(&store, output, command)),
         Command::Doctor(options) => return answer(output, doctor::run(&store, output, &options)),
         Command::Manual(manual) => return answer(output, async { manual::run(manual, Options::command()) }),
-        Command::Serve(options) => on_runtime(log, 1, Tasks::Keep, serve::run(&store, options)),
+        Command::Serve(options) => on_runtime(log, 1, RemainingTasks::Keep, serve::run(&store, options)),
     };
     let cannot_run = done.as_ref().err().and_then(|error| error.downcast_ref());
     let failed = cannot_run.map_or(exit::FAILED, supervisor::CannotRun::exit_code);
@@ -128,7 +130,7 @@ async fn until_signal(work: impl Future<Output = anyhow::Result<u8>>) -> anyhow:
 }
 
 /// What becomes of the tasks that are left when a verb ends.
-enum Tasks {
+enum RemainingTasks {
     /// That kills the processes which they supervise.
     Drop,
     /// They hold leases on which other programs may still act. Dropping them would release those.
@@ -139,7 +141,7 @@ enum Tasks {
 fn on_runtime<T>(
     log: LogOptions,
     usual: u8,
-    tasks: Tasks,
+    tasks: RemainingTasks,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let written = LogWriter::start()?;
@@ -168,8 +170,8 @@ fn on_runtime<T>(
     });
     match tasks {
         // A thread may still wait for a process that can't be killed.
-        Tasks::Drop => runtime.shutdown_timeout(LAST_THREADS),
-        Tasks::Keep => std::mem::forget(runtime),
+        RemainingTasks::Drop => runtime.shutdown_timeout(LAST_THREADS),
+        RemainingTasks::Keep => std::mem::forget(runtime),
     }
     written.finish();
     done

@@ -5,51 +5,51 @@
 //! | What is signalled and killed when? What follows a term, with which exit code? | [`decide`] |
 //! | Who performs that? | [`driver`] |
 //! | What kills a command if this program can't? | [`process`] |
-//! | What does a command depend on, and can it start? | [`lease`], [`ancestors`], [`command_line`], [`user`] |
+//! | What does a command depend on, and can it start? | [`lease`], [`ancestor_leases`], [`command_line`], [`user`] |
 //! | What else happens in a term? | [`hooks`], [`files`], [`health`] |
-//! | Does the command of a new release work? | [`trial`] |
-//! | Where does the output of many commands go? | [`lines`] |
+//! | Does the command of a new release work? | [`readiness_gate`] |
+//! | Where does the output of many commands go? | [`labeled_output`] |
 //! | What is started before many jobs are due? | [`spare`] |
 //! | Which signals stop this program? | [`signals`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only the guard for Linux uses some of it"))]
 
-mod ancestors;
+mod ancestor_leases;
 mod command_line;
 mod decide;
 mod driver;
 mod files;
 mod health;
 mod hooks;
+mod labeled_output;
 mod lease;
-mod lines;
 mod options;
 mod process;
+mod readiness_gate;
 mod signals;
 mod spare;
-mod trial;
 mod user;
 mod waiting;
 
-pub(crate) use ancestors::Ancestors;
+pub(crate) use ancestor_leases::AncestorLeases;
 pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{
-    BurstStep, Bursts, Campaign, LeftoverPolicy, Next, OnSuccess, Outcome, Restart, RestartLimit, RunningCommand,
-    exit_of_lock,
+    AfterTerm, CommandOutcome, LeftoverPolicy, OnSuccess, PrespawnPlanner, PrespawnStep, Restart, RestartLimit,
+    RestartPolicy, RunningCommand, exit_of_lock,
 };
-pub(crate) use driver::{Background, Living, Supervisor};
-pub(crate) use files::Files;
+pub(crate) use driver::{BackgroundProcesses, LiveCommands, Supervisor};
+pub(crate) use files::LeaderFiles;
 pub(crate) use health::CheckOptions;
-pub(crate) use hooks::{Hook, HookOptions, Terms};
-pub(crate) use lease::{Lease, Until, either};
-pub(crate) use lines::{Label, Tail};
+pub(crate) use hooks::{Hook, HookOptions, TermRunner};
+pub(crate) use labeled_output::{OutputLabel, OutputTail};
+pub(crate) use lease::{InterruptibleLease, Lease, either};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{
     GuardKind, GuardOptions, GuardedLease, boot_time, check_right_to_kill, check_system, raise_file_limit,
     reap_orphans, run_role, survivors,
 };
+pub(crate) use readiness_gate::ReadinessGate;
 pub(crate) use signals::{StopSignals, die_if_interrupted, hold_signals, release_signals};
-pub(crate) use spare::{Spare, room_for_spares};
-pub(crate) use trial::Trial;
+pub(crate) use spare::{SpareProcesses, room_for_spares};
 pub(crate) use user::User;
 pub(crate) use waiting::log_waiting;

@@ -24,7 +24,8 @@ impl Broker {
         let keys = slot_keys(&wish.name, wish.slots);
         let place = self.admit(&wish.name, &keys)?;
         let request = || self.locks.acquire_any(keys.iter().map(String::as_str)).take_over_if_stale();
-        let acquire = tokio::time::timeout(wish.wait + LONGEST_WATCH, acquire::within(wish.wait, &self.locks, request));
+        let acquire =
+            tokio::time::timeout(wish.wait + LONGEST_WATCH, acquire::wait_up_to(wish.wait, &self.locks, request));
         let lock = match self.unless_closing(acquire).await? {
             Ok(acquired) => acquired.map_err(|error| self.refusal(&error))?,
             Err(_) => return Err(Refused::HolderMayBeDead),

@@ -10,7 +10,7 @@ use super::crash_file::CrashFileOptions;
 use crate::connect::StoreOptions;
 use crate::http::{HttpOptions, Sidecar};
 use crate::metrics::{Metrics, MetricsOptions};
-use crate::supervisor::{Files, GuardedLease, HookOptions, StopOptions};
+use crate::supervisor::{GuardedLease, HookOptions, LeaderFiles, StopOptions};
 
 #[derive(Debug, Args)]
 pub(super) struct CandidateOptions {
@@ -43,7 +43,7 @@ pub(super) struct CandidateOptions {
 pub(super) struct Started {
     pub(super) sidecar: Option<Sidecar>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) files: Files,
+    pub(super) files: LeaderFiles,
     pub(super) locks: LockClient,
 }
 
@@ -51,7 +51,7 @@ impl CandidateOptions {
     pub(super) async fn start(&self, store: &StoreOptions) -> anyhow::Result<Started> {
         let sidecar = self.http.bind().await?;
         let metrics = Arc::new(self.metrics.record(sidecar.is_some())?);
-        let files = Files::prepare(&self.hooks.files).await?;
+        let files = LeaderFiles::prepare(&self.hooks.files).await?;
         Ok(Started { sidecar, metrics, files, locks: store.connect(self.stop.grace).await? })
     }
 

@@ -25,8 +25,8 @@ use crate::crontab::CrontabFile;
 use crate::http::Election;
 use crate::output::{InvalidInput, LogFormat, Output};
 use crate::supervisor::{
-    GuardedLease, Hook, Spare, StopSignals, Supervisor, Terms, check_right_to_kill, check_system, either, log_waiting,
-    raise_file_limit,
+    GuardedLease, Hook, SpareProcesses, StopSignals, Supervisor, TermRunner, check_right_to_kill, check_system, either,
+    log_waiting, raise_file_limit,
 };
 use failures::Failures;
 use reload::{Reloader, Source};
@@ -106,7 +106,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
     let supervisor = Supervisor::new(Vec::new(), &candidate.stop, &name, locks.owner(), &stop)
         .with_files(&candidate.hooks.files)
         .with_lease(lease);
-    let terms = Terms::new(files, &candidate.hooks, &supervisor)?;
+    let terms = TermRunner::new(files, &candidate.hooks, &supervisor)?;
     let hook = on_failure.map(|line| Hook::new("--on-failure", &line, candidate.hooks.hook_timeout, &supervisor));
     let failures = Arc::new(Failures::new(hook.transpose()?, &name, candidate.id.clone()));
     let runner = Arc::new(Runner::new(supervisor, (!raw_output).then_some(format), drain, Arc::clone(&failures)));
@@ -138,8 +138,12 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
         elector.shutdown().await;
     };
     let (result, ()) = tokio::join!(biased; lead, reload);
-    let last_hooks = tokio::time::timeout(candidate.hooks.hook_timeout, stop.insisted());
-    tokio::join!(terms.close(stop.insisted()), failures.close(last_hooks), either(Spare::all_ended(), stop.insisted()));
+    let last_hooks = tokio::time::timeout(candidate.hooks.hook_timeout, stop.second_signal());
+    tokio::join!(
+        terms.close(stop.second_signal()),
+        failures.close(last_hooks),
+        either(SpareProcesses::all_ended(), stop.second_signal())
+    );
     if let Some(server) = server {
         server.close().await;
     }

@@ -45,7 +45,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOp
         }
     }
     Ok(match verdict {
-        _ if record.is_none() && terms.is_empty() => exit::NOTHING,
+        _ if record.is_none() && terms.is_empty() => exit::NO_SUCH_NAME,
         Verdict::Unknown => {
             output.note(STILL_UNKNOWN);
             exit::UNKNOWN

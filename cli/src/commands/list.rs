@@ -75,7 +75,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOpti
         output.table(HEADER, records.iter().map(row).chain(groups.iter().map(|name| group_row(name))).collect())?;
     }
     Ok(match records.iter().any(|record| record.state == State::Damaged) {
-        _ if is_empty && options.glob.is_some() => exit::NOTHING,
+        _ if is_empty && options.glob.is_some() => exit::NO_SUCH_NAME,
         true => exit::FINDINGS,
         false => 0,
     })

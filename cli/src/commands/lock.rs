@@ -15,7 +15,8 @@ use dynamo_elector::{ErrorKind, Lock, LockClient, LockRecord};
 use crate::connect::StoreOptions;
 use crate::output::{InvalidInput, escape, format_duration, ms_since, shell_quote};
 use crate::supervisor::{
-    Ancestors, LeftoverPolicy, Outcome, StopOptions, StopSignals, Supervisor, Until, exit_of_lock,
+    AncestorLeases, CommandOutcome, InterruptibleLease, LeftoverPolicy, StopOptions, StopSignals, Supervisor,
+    exit_of_lock,
 };
 use crate::view::verdict::Verdict;
 use crate::{exit, input};
@@ -113,16 +114,17 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     }
     let key = lock.key().partition();
     let slot = options.slots.and(keys.iter().position(|slot| slot == key));
-    let supervisor =
-        supervisor.holding(key, locks.owner()).with_variables(slot.map(|slot| ("ELECTION_SLOT", slot.to_string())));
+    let supervisor = supervisor
+        .with_ancestor_lease(key, locks.owner())
+        .with_variables(slot.map(|slot| ("ELECTION_SLOT", slot.to_string())));
 
     let signals = stop.clone();
-    let done = supervisor.run(&Until::new(&lock, async move { _ = signals.received().await })).await;
+    let done = supervisor.run(&InterruptibleLease::new(&lock, async move { _ = signals.received().await })).await;
     supervisor.settle(&lock).await;
     let end = supervisor.term_end(&lock, done.map_err(|error| format!("{error:#}")));
 
     // All processes are dead.
-    match options.once.as_deref().filter(|_| end.outcome == Ok(Outcome::Exited(0))) {
+    match options.once.as_deref().filter(|_| end.outcome == Ok(CommandOutcome::Exited(0))) {
         // Many programs exit with 0 after Ctrl-C. With the key stored, nobody would ever finish their work.
         Some(key) if stop.has_left_key_to_command() => {
             tracing::error!("the command was interrupted at the terminal, so it will run again for {}", escape(key));
@@ -155,7 +157,7 @@ async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> 
     }
     let request = || locks.acquire_any(keys.iter().map(String::as_str)).take_over_if_dead();
     let acquired = tokio::select! { biased;
-        acquired = crate::acquire::within(options.wait().unwrap_or(Duration::MAX), locks, request) => acquired,
+        acquired = crate::acquire::wait_up_to(options.wait().unwrap_or(Duration::MAX), locks, request) => acquired,
         never = report_wait(locks, name, keys), if !options.try_now => match never {},
     };
     let error = match acquired {
@@ -180,7 +182,7 @@ async fn read(locks: &LockClient, key: &str) -> Option<LockRecord> {
 }
 
 async fn is_held_by_ancestors(locks: &LockClient, keys: &[String]) -> bool {
-    let ancestors = Ancestors::inherited();
+    let ancestors = AncestorLeases::inherited();
     if !keys.iter().all(|key| ancestors.owners(key).next().is_some()) {
         return false;
     }

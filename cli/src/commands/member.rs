@@ -14,7 +14,9 @@ use rustix::process::{Resource, getrlimit};
 use super::candidate::{CandidateOptions, Started};
 use crate::http::Checkpoints;
 use crate::input;
-use crate::supervisor::{CheckOptions, Living, Outcome, StopSignals, Supervisor, Trial, raise_file_limit};
+use crate::supervisor::{
+    CheckOptions, CommandOutcome, LiveCommands, ReadinessGate, StopSignals, Supervisor, raise_file_limit,
+};
 
 /// The options of `run` that concern the terms of an election.
 const OF_TERMS: [&str; 10] = [
@@ -116,7 +118,7 @@ pub(super) struct Member {
     pub(super) member: MemberOptions,
     pub(super) candidate: CandidateOptions,
     pub(super) check: CheckOptions,
-    pub(super) trial: Trial,
+    pub(super) trial: ReadinessGate,
 }
 
 impl Member {
@@ -152,15 +154,15 @@ impl Member {
 struct Work {
     command: Supervisor,
     check: CheckOptions,
-    trial: Trial,
+    trial: ReadinessGate,
     checkpoints: Option<Checkpoints>,
     stop: StopSignals,
     /// The shards that may have a process. One whose work was dropped with its lease stays here.
-    living: Mutex<BTreeMap<String, Living>>,
+    living: Mutex<BTreeMap<String, LiveCommands>>,
 }
 
 impl Work {
-    fn living(&self) -> MutexGuard<'_, BTreeMap<String, Living>> {
+    fn living(&self) -> MutexGuard<'_, BTreeMap<String, LiveCommands>> {
         self.living.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -168,15 +170,15 @@ impl Work {
     async fn run(&self, shard: &Shard) -> anyhow::Result<()> {
         let must_stop = || self.stop.signal().is_some() || shard.end_reason().is_some() || !shard.is_valid();
         let living = self.living().entry(shard.name().to_owned()).or_default().clone();
-        living.outwait().await;
+        living.wait_for_survivors().await;
         let done = if must_stop() { None } else { Some(self.execute(shard, living).await) };
         self.living().remove(shard.name());
         if let Some(done) = done {
             match done {
                 _ if must_stop() => {}
-                Ok(Outcome::Exited(0)) => return Ok(()),
-                Ok(Outcome::Exited(code)) => bail!("the command has ended with {}", crate::exit::described(code)),
-                Ok(Outcome::Stopped(_)) => bail!("the command was stopped, because --check has failed"),
+                Ok(CommandOutcome::Exited(0)) => return Ok(()),
+                Ok(CommandOutcome::Exited(code)) => bail!("the command has ended with {}", crate::exit::describe(code)),
+                Ok(CommandOutcome::Stopped(_)) => bail!("the command was stopped, because --check has failed"),
                 Err(error) => bail!("{error:#}"),
             }
         }
@@ -185,10 +187,10 @@ impl Work {
         Ok(())
     }
 
-    async fn execute(&self, shard: &Shard, living: Living) -> anyhow::Result<Outcome> {
+    async fn execute(&self, shard: &Shard, living: LiveCommands) -> anyhow::Result<CommandOutcome> {
         let grant = self.checkpoints.as_ref().map(|checkpoints| checkpoints.grant(shard));
         let url = grant.as_ref().map(|grant| ("ELECTION_CHECKPOINT_URL", grant.url()));
-        let command = self.command.sibling().named(format!("shard {}", shard.name())).counted_in(living);
+        let command = self.command.for_shard().named(format!("shard {}", shard.name())).tracked_in(living);
         let count = shard.count().map(|count| ("ELECTION_SHARD_COUNT", count.to_string()));
         let command =
             command.with_variables([("ELECTION_SHARD", shard.name())]).with_variables(count).with_variables(url);

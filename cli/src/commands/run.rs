@@ -22,8 +22,8 @@ use crate::connect::StoreOptions;
 use crate::exit;
 use crate::http::Election;
 use crate::supervisor::{
-    Campaign, CheckOptions, GuardedLease, Next, OnSuccess, Outcome, Restart, RestartLimit, StopSignals, Supervisor,
-    Terms, Trial, Until, log_waiting,
+    AfterTerm, CheckOptions, CommandOutcome, GuardedLease, InterruptibleLease, OnSuccess, ReadinessGate, Restart,
+    RestartLimit, RestartPolicy, StopSignals, Supervisor, TermRunner, log_waiting,
 };
 use crate::view::failure;
 
@@ -97,8 +97,8 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
         Ok(started) => started?,
         Err(signal) => return Ok(options.code_of_standby(signal)),
     };
-    let trial = Trial::new(options.trial, &options.check);
-    started.sidecar = started.sidecar.map(|sidecar| sidecar.starting_while(trial.unproven()));
+    let trial = ReadinessGate::new(options.trial, &options.check);
+    started.sidecar = started.sidecar.map(|sidecar| sidecar.starting_while(trial.not_ready_reason()));
     if options.member.is_sharded() {
         let RunOptions { name, command, member, candidate, check, .. } = options;
         let member = Member { name: name.as_str().to_owned(), command, member, candidate, check, trial };
@@ -111,7 +111,7 @@ async fn campaign(
     store: &StoreOptions,
     options: &RunOptions,
     started: Started,
-    trial: &Trial,
+    trial: &ReadinessGate,
     stop: StopSignals,
 ) -> anyhow::Result<u8> {
     let Started { sidecar, metrics, files, locks } = started;
@@ -121,13 +121,13 @@ async fn campaign(
     let supervisor = Supervisor::new(command, &options.candidate.stop, name, locks.owner(), &stop);
     let supervisor = supervisor.with_files(&options.candidate.hooks.files).with_lease(lease);
     options.candidate.hooks.check_command(&supervisor)?;
-    let terms = Terms::new(files, &options.candidate.hooks, &supervisor)?;
+    let terms = TermRunner::new(files, &options.candidate.hooks, &supervisor)?;
     let check = options.check.hook(&supervisor)?;
     let election = Election::of_command(&elector, &locks, supervisor.running.subscribe());
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
     log_waiting(&elector, locks.owner());
 
-    let mut campaign = Campaign::new(options.restart, options.on_success, options.restart_limit);
+    let mut campaign = RestartPolicy::new(options.restart, options.on_success, options.restart_limit);
     let (epoch, over) = (Instant::now(), CancellationToken::new());
     let (failures, recorder) = failure::recorder(store, name);
     let lead = async {
@@ -145,16 +145,16 @@ async fn campaign(
                 if let Some(why) = failed_trial {
                     campaign.give_up(why);
                 }
-                if *campaign.next() != Next::Campaign {
+                if *campaign.next() != AfterTerm::Campaign {
                     over.cancel();
                 }
                 result
             }));
-            let lease = Until::new(&view, stopped_at_once(stop.clone(), options.on_success));
+            let lease = InterruptibleLease::new(&view, stopped_at_once(stop.clone(), options.on_success));
             let run = trial.watch(&supervisor, options.check.run(check.as_ref(), &supervisor, &lease));
             let done = terms.run(&view, run).await;
             // After the deadline only the guard knows when the command has stopped.
-            if matches!(done, Ok(Outcome::Stopped(_))) && !view.is_valid() && !view.hard_limit_in().is_zero() {
+            if matches!(done, Ok(CommandOutcome::Stopped(_))) && !view.is_valid() && !view.hard_limit_in().is_zero() {
                 tracing::info!(%name, "the command has stopped");
             }
             let failure = done.as_ref().ok().map(|outcome| (view.fencing_token(), outcome.code()));
@@ -164,12 +164,12 @@ async fn campaign(
         elector.run(work).await
     };
     let shut_down = async {
-        let seek_term = trial.seek_term(&elector, &locks);
-        _ = stop.unless_received(over.run_until_cancelled(seek_term.then(|()| over.cancelled()))).await;
+        let request_handoffs = trial.request_handoffs(&elector, &locks);
+        _ = stop.unless_received(over.run_until_cancelled(request_handoffs.then(|()| over.cancelled()))).await;
         elector.shutdown().await;
     };
     let (result, (), ()) = tokio::join!(biased; lead, shut_down, recorder);
-    terms.close(stop.insisted()).await;
+    terms.close(stop.second_signal()).await;
     if let Some(server) = server {
         server.close().await;
     }
@@ -177,15 +177,15 @@ async fn campaign(
 }
 
 /// `stopped` is the code after a signal. `result` is that of the election.
-fn exit_code(next: &Next, stopped: Option<u8>, result: Result<(), dynamo_elector::Error>) -> anyhow::Result<u8> {
+fn exit_code(next: &AfterTerm, stopped: Option<u8>, result: Result<(), dynamo_elector::Error>) -> anyhow::Result<u8> {
     match (next, stopped) {
-        (Next::Exit(exit), _) => {
+        (AfterTerm::Exit(exit), _) => {
             exit.why.iter().for_each(|why| tracing::error!("{why}"));
             Ok(exit.code)
         }
         // It was waiting for its turn.
-        (Next::Campaign, Some(code)) => Ok(code),
-        (Next::Campaign | Next::Fail, _) => {
+        (AfterTerm::Campaign, Some(code)) => Ok(code),
+        (AfterTerm::Campaign | AfterTerm::Fail, _) => {
             Err(result.map_or_else(Into::into, |()| anyhow!("the election has stopped")))
         }
     }
@@ -200,15 +200,15 @@ async fn stopped_at_once(stop: StopSignals, on_success: OnSuccess) {
 }
 
 /// Reports the end of a term once, also if the elector drops the work of a lost lease.
-struct Report<F: FnOnce(Result<Outcome, String>) -> Result<(), String>>(Option<F>);
+struct Report<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>>(Option<F>);
 
-impl<F: FnOnce(Result<Outcome, String>) -> Result<(), String>> Report<F> {
-    fn send(&mut self, outcome: Result<Outcome, String>) -> Result<(), String> {
+impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> Report<F> {
+    fn send(&mut self, outcome: Result<CommandOutcome, String>) -> Result<(), String> {
         self.0.take().map_or(Ok(()), |report| report(outcome))
     }
 }
 
-impl<F: FnOnce(Result<Outcome, String>) -> Result<(), String>> Drop for Report<F> {
+impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> Drop for Report<F> {
     fn drop(&mut self) {
         _ = self.send(Err("the command was killed".to_owned()));
     }

@@ -31,8 +31,8 @@ use crate::exit;
 use crate::http::{Address, Election, Pause, Sidecar};
 use crate::metrics::MetricsOptions;
 use crate::supervisor::{
-    CheckOptions, Files, GuardOptions, HookOptions, StopOptions, StopSignals, Supervisor, Terms, log_waiting,
-    raise_file_limit,
+    CheckOptions, GuardOptions, HookOptions, LeaderFiles, StopOptions, StopSignals, Supervisor, TermRunner,
+    log_waiting, raise_file_limit,
 };
 
 /// How much longer than the clients this process may take before it releases the lease.
@@ -172,7 +172,7 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
     let start = async {
         let sidecar = Sidecar::bind(&options.listen, options.api_token_file.clone()).await?;
         let metrics = Arc::new(options.metrics.record(true)?);
-        let files = Files::prepare(&options.hooks.files).await?;
+        let files = LeaderFiles::prepare(&options.hooks.files).await?;
         let locks = store.connect(None).await?;
         let sidecar =
             if options.names.is_empty() { contact::await_table(sidecar, store, &locks).await? } else { sidecar };
@@ -195,7 +195,7 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
     let supervisor = |name: &str| Supervisor::new(Vec::new(), &StopOptions::for_hooks(), name, locks.owner(), &stop);
     let check = options.check.hook(&supervisor(options.names.first().map_or("", String::as_str)))?;
     let terms = |elector: &Elector| {
-        Terms::new(files.clone(), &options.hooks, &supervisor(elector.name()).with_files(&options.hooks.files))
+        TermRunner::new(files.clone(), &options.hooks, &supervisor(elector.name()).with_files(&options.hooks.files))
     };
     let terms: Vec<_> = electors.iter().map(|elector| terms(elector).map(Arc::new)).collect::<anyhow::Result<_>>()?;
     let broker = (!options.for_clients.is_empty()).then(|| options.broker(&locks));
@@ -229,12 +229,12 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
             server.close().await;
             0
         }
-        () = stop.insisted() => {
+        () = stop.second_signal() => {
             tracing::error!("stopped by a second signal: any lease that was not released is left to expire");
             exit::of_signal(stop.received().await)
         }
     };
-    join_all(terms.iter().map(|terms| terms.close(stop.insisted()))).await;
+    join_all(terms.iter().map(|terms| terms.close(stop.second_signal()))).await;
     Ok(code)
 }
 
@@ -255,7 +255,7 @@ async fn until_stopped(electors: &[Elector], stop: impl Future<Output = i32>, pr
 async fn lead(
     leadership: Leadership,
     drain: Duration,
-    terms: Arc<Terms>,
+    terms: Arc<TermRunner>,
     mut is_healthy: watch::Receiver<bool>,
 ) -> WorkResult {
     let view = leadership.view();

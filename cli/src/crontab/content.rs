@@ -7,12 +7,12 @@ use dynamo_elector::schedule::Job;
 use serde::Serialize;
 
 use super::options::JobOptions;
-use super::zones;
+use super::time_zones;
 use crate::supervisor::User;
 
 #[derive(Debug, Default)]
 pub(crate) struct Crontab {
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<CrontabEntry>,
     /// In the order of the file. A name may recur.
     pub(super) variables: Vec<(String, String)>,
     /// Those of the user column, as this machine knows them.
@@ -22,13 +22,13 @@ pub(crate) struct Crontab {
     /// Of jobs and variables. Comments and layout do not count.
     pub(crate) digest: String,
     /// Any of them refuses the whole file.
-    pub(crate) errors: Vec<Finding>,
-    pub(crate) warnings: Vec<Finding>,
+    pub(crate) errors: Vec<Diagnostic>,
+    pub(crate) warnings: Vec<Diagnostic>,
 }
 
 /// The line of one job.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct CrontabEntry {
     pub(crate) line: usize,
     pub(crate) name: String,
     /// If the file gives it a name: the one that it would have without.
@@ -47,7 +47,7 @@ pub(crate) struct Entry {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
+pub(crate) struct Diagnostic {
     /// `None` for the whole file.
     pub(super) line: Option<usize>,
     /// The cause, and the remedy.
@@ -56,34 +56,34 @@ pub(crate) struct Finding {
 
 impl Crontab {
     pub(super) fn refused(message: String) -> Self {
-        Self { errors: vec![Finding { line: None, message }], ..Self::default() }
+        Self { errors: vec![Diagnostic { line: None, message }], ..Self::default() }
     }
 
     /// Other crons follow the zone of their machine, which `source` sets to `zone`.
     pub(super) fn warn_of_zone(&mut self, source: &str, zone: &str) {
-        if let Some(line) = self.without_zone.filter(|_| !zones::is_utc(zone)) {
-            let zone = zones::without_path(zone);
-            let known = zones::iana_name(zone).unwrap_or_else(|| "Area/City".to_owned());
+        if let Some(line) = self.without_zone.filter(|_| !time_zones::is_utc(zone)) {
+            let zone = time_zones::without_path(zone);
+            let known = time_zones::iana_name(zone).unwrap_or_else(|| "Area/City".to_owned());
             let why = format!(
                 "the times are UTC, although {source} is {zone:.80}: write CRON_TZ={known} above this line for a local \
                  time, or CRON_TZ=UTC"
             );
-            self.warnings.push(Finding::at(line, why));
+            self.warnings.push(Diagnostic::at(line, why));
         }
     }
 
-    pub(crate) fn variables(&self, entry: &Entry) -> &[(String, String)] {
+    pub(crate) fn variables(&self, entry: &CrontabEntry) -> &[(String, String)] {
         &self.variables[..entry.variables]
     }
 
     /// `None` if it is empty.
-    pub(crate) fn variable(&self, entry: &Entry, name: &str) -> Option<&str> {
+    pub(crate) fn variable(&self, entry: &CrontabEntry, name: &str) -> Option<&str> {
         let (_, value) = self.variables(entry).iter().rfind(|(other, _)| other == name)?;
         Some(value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
-impl Entry {
+impl CrontabEntry {
     /// Without the timeout: the library would drop the run, and not wait until its processes are dead.
     pub(crate) fn job(&self) -> Job {
         let JobOptions { delivery, overlap, catch_up, retry: (retries, pause), .. } = self.options;
@@ -99,7 +99,7 @@ impl Entry {
     }
 }
 
-impl Finding {
+impl Diagnostic {
     pub(super) fn at(line: usize, message: impl Into<String>) -> Self {
         Self { line: Some(line), message: message.into() }
     }

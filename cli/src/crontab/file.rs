@@ -7,11 +7,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::content::{Crontab, Entry, Finding};
+use super::content::{Crontab, CrontabEntry, Diagnostic};
 use super::options::JobOptions;
 use super::parse::parse;
-use super::times::first_word;
-use super::zones;
+use super::time_fields::first_word;
+use super::time_zones;
 use crate::supervisor::{Shell, User, is_program};
 
 const MAX_SIZE: usize = 1 << 20;
@@ -30,10 +30,10 @@ pub(crate) struct CrontabFile {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum LoadMode {
     Run,
     /// The file may be meant for another machine. A missing shell or user is only a warning.
-    Check,
+    DryRun,
 }
 
 impl CrontabFile {
@@ -47,16 +47,16 @@ impl CrontabFile {
     }
 
     /// As [`load`](Self::load), and warns if the time zone of this process is not that of the file.
-    pub(crate) fn load_here(&self, content: &Result<Vec<u8>, String>, purpose: Purpose) -> Crontab {
+    pub(crate) fn load_with_zone_warning(&self, content: &Result<Vec<u8>, String>, purpose: LoadMode) -> Crontab {
         let mut crontab = self.load(content, purpose);
-        if let Some((source, zone)) = zones::of_process() {
+        if let Some((source, zone)) = time_zones::of_process() {
             crontab.warn_of_zone(source, &zone);
         }
         crontab
     }
 
     /// `content` is a result of [`read`](Self::read).
-    pub(super) fn load(&self, content: &Result<Vec<u8>, String>, purpose: Purpose) -> Crontab {
+    pub(super) fn load(&self, content: &Result<Vec<u8>, String>, purpose: LoadMode) -> Crontab {
         let mut crontab = match content {
             Ok(bytes) => parse(bytes, self.user_column, self.defaults),
             Err(why) => return Crontab::refused(why.clone()),
@@ -65,7 +65,7 @@ impl CrontabFile {
         let (mut users, mut missing) = (BTreeMap::new(), Vec::new());
         for entry in &crontab.entries {
             missing.extend(
-                crontab.shell(entry).err().map(|error| Finding::at(entry.line, format!("{error:#}; check SHELL"))),
+                crontab.shell(entry).err().map(|error| Diagnostic::at(entry.line, format!("{error:#}; check SHELL"))),
             );
             let name = entry.user.as_deref().unwrap_or(first_word(&entry.command).0);
             if entry.user.is_none() && (name.contains(['/', '=']) || is_program(name, crontab.variable(entry, "PATH")))
@@ -74,20 +74,20 @@ impl CrontabFile {
             }
             match (users.entry(name).or_insert_with(|| User::find(name)), self.user_column) {
                 (Ok(user), true) => {
-                    missing.extend(user.check().err().map(|why| Finding::at(entry.line, why)));
+                    missing.extend(user.check().err().map(|why| Diagnostic::at(entry.line, why)));
                     crontab.users.insert(name.to_owned(), user.clone());
                 }
-                (Err(why), true) => missing.push(Finding::at(entry.line, why.clone())),
+                (Err(why), true) => missing.push(Diagnostic::at(entry.line, why.clone())),
                 (Ok(_), false) => {
                     let why = format!("{name} is a user, not a program: add --user-column, or remove the word");
-                    crontab.errors.push(Finding::at(entry.line, why));
+                    crontab.errors.push(Diagnostic::at(entry.line, why));
                 }
                 (Err(_), false) => {}
             }
         }
         match purpose {
-            Purpose::Run => crontab.errors.extend(missing),
-            Purpose::Check => crontab.warnings.extend(missing),
+            LoadMode::Run => crontab.errors.extend(missing),
+            LoadMode::DryRun => crontab.warnings.extend(missing),
         }
         crontab.errors.sort_by_key(|finding| finding.line);
         crontab.warnings.sort_by_key(|finding| finding.line);
@@ -96,7 +96,7 @@ impl CrontabFile {
 }
 
 impl Crontab {
-    pub(crate) fn shell(&self, entry: &Entry) -> anyhow::Result<Shell> {
+    pub(crate) fn shell(&self, entry: &CrontabEntry) -> anyhow::Result<Shell> {
         Shell::find(self.variable(entry, "SHELL"), self.variable(entry, "PATH"))
     }
 }

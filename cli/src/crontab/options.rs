@@ -36,12 +36,12 @@ pub(crate) struct JobOptions {
     /// each deploy take the whole drain. Their exit statuses are ignored, and `jobs cancel` does not stop them. Beyond 32
     /// such runs of a job, or 128 in all, the processes of the oldest are killed.
     #[arg(long, value_name = "CHOICE", default_value = "keep", value_parser = background)]
-    pub(crate) background: Leftovers,
+    pub(crate) background: BackgroundPolicy,
 }
 
 /// What becomes of the processes that a command leaves in the background.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leftovers {
+pub(crate) enum BackgroundPolicy {
     Keep,
     Kill,
 }
@@ -87,7 +87,7 @@ impl JobOptions {
             ("catch-up", catch_up),
             ("timeout", timeout),
             ("retry", retry),
-            ("background", if self.background == Leftovers::Keep { "keep" } else { "kill" }.to_owned()),
+            ("background", if self.background == BackgroundPolicy::Keep { "keep" } else { "kill" }.to_owned()),
         ]
     }
 }
@@ -114,10 +114,10 @@ fn delivery(text: &str) -> Result<Delivery, String> {
     }
 }
 
-fn background(text: &str) -> Result<Leftovers, String> {
+fn background(text: &str) -> Result<BackgroundPolicy, String> {
     match plain(text).as_str() {
-        "keep" => Ok(Leftovers::Keep),
-        "kill" => Ok(Leftovers::Kill),
+        "keep" => Ok(BackgroundPolicy::Keep),
+        "kill" => Ok(BackgroundPolicy::Kill),
         _ => Err("use keep or kill".to_owned()),
     }
 }

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
-use super::content::{Crontab, Entry, Finding};
-use super::options::{JobOptions, Leftovers, plain};
-use super::times::{self, first_word};
-use super::zones;
+use super::content::{Crontab, CrontabEntry, Diagnostic};
+use super::options::{BackgroundPolicy, JobOptions, plain};
+use super::time_fields::{self, first_word};
+use super::time_zones;
 
 /// For jobs, variables and errors alike.
 const MAX_ITEMS: usize = 1_000;
 /// Linux passes no argument or variable of twice this length.
 const MAX_LINE: usize = 64 * 1_024;
 
-struct Parser {
+struct CrontabParser {
     crontab: Crontab,
     has_user_column: bool,
     defaults: JobOptions,
@@ -24,14 +24,14 @@ struct Parser {
     tz_line: Option<usize>,
     /// The line of a zone other than UTC, in `TZ` or `CRON_TZ`, that no job has followed yet.
     unused_zone: Option<usize>,
-    pending: Option<Pending>,
+    pending: Option<PendingOptions>,
     /// With the line of each.
     names: BTreeMap<String, usize>,
     digest: Sha256,
 }
 
 /// What `#:` has set for the next job.
-struct Pending {
+struct PendingOptions {
     line: usize,
     keys: BTreeSet<String>,
     name: Option<String>,
@@ -41,7 +41,7 @@ struct Pending {
 pub(super) fn parse(bytes: &[u8], has_user_column: bool, defaults: JobOptions) -> Crontab {
     // Comments may have any encoding.
     let text = crate::input::text(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
-    let mut parser = Parser {
+    let mut parser = CrontabParser {
         crontab: Crontab::default(),
         has_user_column,
         defaults,
@@ -70,18 +70,18 @@ pub(super) fn parse(bytes: &[u8], has_user_column: bool, defaults: JobOptions) -
     parser.finish(text.trim().is_empty())
 }
 
-impl Parser {
+impl CrontabParser {
     fn refuse(&mut self, why: String) {
-        self.crontab.errors.push(Finding::at(self.line, why));
+        self.crontab.errors.push(Diagnostic::at(self.line, why));
     }
 
     fn warn(&mut self, why: &str) {
-        self.crontab.warnings.push(Finding::at(self.line, why));
+        self.crontab.warnings.push(Diagnostic::at(self.line, why));
     }
 
     fn read(&mut self, line: &str) -> Result<(), String> {
         if line.is_empty() || line.starts_with('#') && !line.starts_with("#:") {
-            if self.pending.is_some() && times::split(line.trim_start_matches('#').trim(), false).is_ok() {
+            if self.pending.is_some() && time_fields::split(line.trim_start_matches('#').trim(), false).is_ok() {
                 self.warn(
                     "the options above apply to the next job, because this job is commented out: write ##: to \
                      disable them",
@@ -107,7 +107,7 @@ impl Parser {
         let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
         let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
         for word in words.take_while(|word| !word.starts_with('#')) {
-            let new = Pending { line: self.line, keys: BTreeSet::new(), name: None, options: self.defaults };
+            let new = PendingOptions { line: self.line, keys: BTreeSet::new(), name: None, options: self.defaults };
             if let Err(why) = self.pending.get_or_insert(new).set(word) {
                 self.refuse(format!("check the option `{word:.80}`: {why}"));
             }
@@ -121,11 +121,11 @@ impl Parser {
             self.warn("$ is not expanded in a variable, as in cron: write the whole value, or set it in the command");
         }
         let has_rest = value.split_whitespace().skip(1).any(|word| word.starts_with('#'))
-            || times::split(first_word(value).1, false).is_ok();
+            || time_fields::split(first_word(value).1, false).is_ok();
         if value == written && has_rest {
             self.warn("the value is the whole rest of the line, as in cron: give a comment or job its own line");
         }
-        if ["CRON_TZ", "TZ"].iter().any(|zone| zone.eq_ignore_ascii_case(name)) && !zones::is_utc(value) {
+        if ["CRON_TZ", "TZ"].iter().any(|zone| zone.eq_ignore_ascii_case(name)) && !time_zones::is_utc(value) {
             self.unused_zone = Some(self.line);
         }
         match name.to_ascii_uppercase().as_str() {
@@ -142,7 +142,7 @@ impl Parser {
 
     fn job(&mut self, line: &str) -> Result<(), String> {
         let (name, options) = self.pending.take().map_or((None, self.defaults), |set| (set.name, set.options));
-        let (expression, rest) = times::split(line, self.has_user_column)?;
+        let (expression, rest) = time_fields::split(line, self.has_user_column)?;
         let (user, written) = if self.has_user_column { first_word(rest) } else { ("", rest) };
         if written.is_empty() || written.starts_with('#') || user.contains(['/', '=', '[', '(']) {
             let user = if self.has_user_column { ", a user" } else { "" };
@@ -155,11 +155,11 @@ impl Parser {
         self.unused_zone = None;
         let time_zone = self.time_zone.clone().unwrap_or_else(|| "UTC".to_owned());
         let derived = self.free_name(&command, &format!("{} {time_zone} {user}", expression.to_ascii_lowercase()));
-        let is_manual = times::is_manual(&expression);
+        let is_manual = time_fields::is_manual(&expression);
         if self.time_zone.is_none() && !is_manual && !expression.starts_with("@every") {
             self.crontab.without_zone.get_or_insert(self.line);
         }
-        let entry = Entry {
+        let entry = CrontabEntry {
             line: self.line,
             default_name: name.is_some().then(|| derived.clone()),
             name: name.unwrap_or(derived),
@@ -174,9 +174,9 @@ impl Parser {
         if let Some(line) = self.tz_line.take().filter(|_| self.time_zone.is_none()) {
             self.crontab
                 .warnings
-                .push(Finding::at(line, "TZ is only a variable, and the times are UTC: set CRON_TZ too"));
+                .push(Diagnostic::at(line, "TZ is only a variable, and the times are UTC: set CRON_TZ too"));
         }
-        let Entry { name, expression, command, .. } = &entry;
+        let CrontabEntry { name, expression, command, .. } = &entry;
         if let Some(other) = self.names.insert(name.clone(), self.line) {
             self.refuse(format!(
                 "the job of line {other} is called {name:.100} too: write `#: name=OTHER` above one of them"
@@ -187,7 +187,7 @@ impl Parser {
         }
         // Earlier releases have no `background`, and their followers compare digests.
         let pairs = options.pairs().into_iter();
-        let values = pairs.filter(|(key, _)| *key != "background" || options.background == Leftovers::Kill);
+        let values = pairs.filter(|(key, _)| *key != "background" || options.background == BackgroundPolicy::Kill);
         let (times, options) =
             (expression.to_ascii_lowercase(), values.map(|(_, value)| value).collect::<Vec<_>>().join(" "));
         self.digest.update(format!("{name}\0{times}\0{options}\0{user}\0{command}\n"));
@@ -243,12 +243,12 @@ impl Parser {
     fn finish(self, is_blank: bool) -> Crontab {
         let mut crontab = Crontab { digest: hex(&self.digest.finalize()[..8]), ..self.crontab };
         crontab.errors.extend(
-            self.pending.map(|set| Finding::at(set.line, "no job follows these options: move them above their job")),
+            self.pending.map(|set| Diagnostic::at(set.line, "no job follows these options: move them above their job")),
         );
         // Supercronic applies it to the whole file.
         if let Some(line) = self.unused_zone.filter(|_| crontab.without_zone.is_some()) {
             let why = "a zone applies only to the lines below it, so the times above are UTC: write CRON_TZ above them";
-            crontab.warnings.push(Finding::at(line, why));
+            crontab.warnings.push(Diagnostic::at(line, why));
         }
         if crontab.entries.is_empty() && crontab.errors.is_empty() {
             // A blank file is more often an accident, such as a copy that has failed.
@@ -256,13 +256,13 @@ impl Parser {
                 true => (&mut crontab.errors, "the file is empty: add a job, or a comment if no job is to run"),
                 false => (&mut crontab.warnings, "there are no jobs, so nothing runs"),
             };
-            findings.push(Finding { line: None, message: message.to_owned() });
+            findings.push(Diagnostic { line: None, message: message.to_owned() });
         }
         crontab
     }
 }
 
-impl Pending {
+impl PendingOptions {
     fn set(&mut self, word: &str) -> Result<(), String> {
         let (key, value) = word.split_once('=').ok_or("write key=value, or `# ` before a comment")?;
         let (key, value) = (plain(key), unquoted(value)?);
@@ -293,7 +293,7 @@ fn unquoted(value: &str) -> Result<&str, &'static str> {
 }
 
 fn time_zone(name: &str) -> Result<String, String> {
-    let found = if name.is_empty() { Some("UTC".to_owned()) } else { zones::iana_name(name) };
+    let found = if name.is_empty() { Some("UTC".to_owned()) } else { time_zones::iana_name(name) };
     found.ok_or_else(|| format!("the zone data has no `{name:.80}`: use a name such as Europe/Berlin"))
 }
 

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, FromArgMatches};
 use jiff::Timestamp;
 
-use super::content::{Crontab, Entry, Finding};
-use super::file::{CrontabFile, Purpose};
+use super::content::{Crontab, CrontabEntry, Diagnostic};
+use super::file::{CrontabFile, LoadMode};
 
 fn file(flags: &[&str]) -> CrontabFile {
     let command = CrontabFile::augment_args(clap::Command::new("cron"));
@@ -15,7 +15,7 @@ fn file(flags: &[&str]) -> CrontabFile {
 }
 
 fn load(flags: &[&str], text: impl AsRef<[u8]>) -> Crontab {
-    file(flags).load(&Ok(text.as_ref().to_vec()), Purpose::Run)
+    file(flags).load(&Ok(text.as_ref().to_vec()), LoadMode::Run)
 }
 
 #[track_caller]
@@ -26,18 +26,18 @@ fn valid(text: &str) -> Crontab {
 }
 
 /// In UTC, after the start of Friday, 1 January 2027.
-fn next(entry: &Entry) -> String {
+fn next(entry: &CrontabEntry) -> String {
     let times = entry.job().times_after(SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_761_600)).unwrap();
     let times: Vec<_> = times.take(3).map(|time| Timestamp::try_from(time).unwrap().to_string()).collect();
     times.join(" ").replace("2027-01-", "").replace(":00Z", "")
 }
 
-fn options(entry: &Entry) -> String {
+fn options(entry: &CrontabEntry) -> String {
     entry.options.pairs().map(|(key, value)| format!("{key}={value}")).join(" ")
 }
 
 #[track_caller]
-fn assert_one(findings: &[Finding], line: usize, text: &str) {
+fn assert_one(findings: &[Diagnostic], line: usize, text: &str) {
     assert!(
         matches!(findings, [one] if one.line.unwrap_or(0) == line && one.message.contains(text)),
         "{text}: {findings:?}"
@@ -140,8 +140,8 @@ fn errors_have_line_and_remedy() {
     }
     assert_one(&load(&["--user-column"], "@daily /opt/x y").errors, 1, "a user");
     let stranger = Ok(b"@daily no-such-user x".to_vec());
-    assert_one(&file(&["--user-column"]).load(&stranger, Purpose::Run).errors, 1, "create it");
-    assert_one(&file(&["--user-column"]).load(&stranger, Purpose::Check).warnings, 1, "create it");
+    assert_one(&file(&["--user-column"]).load(&stranger, LoadMode::Run).errors, 1, "create it");
+    assert_one(&file(&["--user-column"]).load(&stranger, LoadMode::DryRun).warnings, 1, "create it");
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn crontabs() {
                 "{crontab:?}"
             );
             for entry in &crontab.entries {
-                let Entry { name, time_zone, expression, .. } = entry;
+                let CrontabEntry { name, time_zone, expression, .. } = entry;
                 let shown = format!("CRON_TZ={time_zone}\n#: name={name} {}\n{expression} {user} /x", options(entry));
                 let again = &load(flags, shown).entries[0];
                 assert_eq!((&again.name, options(again), next(again)), (name, options(entry), next(entry)));

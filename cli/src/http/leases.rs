@@ -135,7 +135,7 @@ fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<Wish, Wrong> {
     check_names(query, known)?;
     let duration = |name, limits: RangeInclusive<Duration>, default| {
         let Some(text) = query.get(name) else { return Ok(default) };
-        let time = input::duration_of_program(text).map_err(|why| Wrong(format!("{name}: {why}")))?;
+        let time = input::duration_without_unit_hint(text).map_err(|why| Wrong(format!("{name}: {why}")))?;
         let outside = || Wrong(format!("{name} must be from {} to 1 h", format_duration(*limits.start())));
         Some(time).filter(|time| limits.contains(time)).ok_or_else(outside)
     };

@@ -29,28 +29,28 @@ pub(crate) struct CommandLine {
     pub(crate) allow_new_privileges: bool,
     /// The signal mask with which the command starts.
     pub(crate) blocked_signals: Vec<i32>,
-    pub(crate) kind: Kind,
+    pub(crate) kind: CommandKind,
     /// The processes start now, but the command only when it is let go. It has no input.
     pub(crate) is_parked: bool,
     pub(crate) user: Option<User>,
-    /// The guard of the main command, or that of [`Kind::Files`], removes them when no process is left.
+    /// The guard of the main command, or that of [`CommandKind::FileGuard`], removes them when no process is left.
     pub(crate) files: FileOptions,
 }
 
 /// What a command shares with this program.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CommandKind {
     /// The terminal, stdin, stdout and the signals.
     #[default]
     Main,
     /// Only stderr.
     Hook,
     /// Stdout and the signals, with others of its kind.
-    Sibling,
+    Shard,
     /// Stdout. It may finish although this program was asked to stop.
     Job,
     /// Nothing: it stays parked, so that the files of a term without a main command have a guard.
-    Files,
+    FileGuard,
 }
 
 /// Why a program can't be executed.

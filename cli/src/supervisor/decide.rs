@@ -1,19 +1,22 @@
 //! The decisions of the supervisor. Time is an argument here, and nothing touches a process, a clock or the table.
 
-mod bursts;
-mod campaign;
-mod checks;
 mod execution;
-mod hunt;
+mod handoff_timer;
+mod health_state;
+mod kill_rounds;
+mod prespawn;
+mod restart_policy;
 mod stop_requests;
 #[cfg(test)]
 mod tests;
-mod trial;
 
-pub(crate) use bursts::{BurstStep, Bursts};
-pub(crate) use campaign::{Campaign, Next, OnSuccess, Restart, RestartLimit, TermEnd, exit_of_lock};
-pub(crate) use checks::Checks;
-pub(crate) use execution::{Action, Event, Execution, Facts, LeftoverPolicy, Outcome, RunningCommand, StopPolicy};
-pub(crate) use hunt::{Hunt, Source, Verdict};
-pub(crate) use stop_requests::{KeysFor, Sender, StopRequests};
-pub(crate) use trial::Turns;
+pub(crate) use execution::{
+    CommandAction, CommandEvent, CommandExecution, CommandOutcome, LeaseSnapshot, LeftoverPolicy, RunningCommand,
+    StopPolicy,
+};
+pub(crate) use handoff_timer::HandoffTimer;
+pub(crate) use health_state::HealthState;
+pub(crate) use kill_rounds::{KillRounds, ProcessSource, SurvivorState};
+pub(crate) use prespawn::{PrespawnPlanner, PrespawnStep};
+pub(crate) use restart_policy::{AfterTerm, OnSuccess, Restart, RestartLimit, RestartPolicy, TermEnd, exit_of_lock};
+pub(crate) use stop_requests::{CtrlCTarget, SignalSender, StopRequests};

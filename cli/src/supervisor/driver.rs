@@ -1,4 +1,4 @@
-//! Connects an [`Execution`] to its processes, its lease, the clock and the signals of this program.
+//! Connects an [`CommandExecution`] to its processes, its lease, the clock and the signals of this program.
 
 use std::ffi::OsString;
 use std::io::PipeReader;
@@ -14,16 +14,19 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::ancestors::Ancestors;
-use super::command_line::{CommandLine, Kind, find_program};
-use super::decide::{Action, Event, Execution, Facts, LeftoverPolicy, Outcome, RunningCommand, StopPolicy, TermEnd};
+use super::ancestor_leases::AncestorLeases;
+use super::command_line::{CommandKind, CommandLine, find_program};
+use super::decide::{
+    CommandAction, CommandEvent, CommandExecution, CommandOutcome, LeaseSnapshot, LeftoverPolicy, RunningCommand,
+    StopPolicy, TermEnd,
+};
 use super::files::FileOptions;
+use super::labeled_output::{OutputLabel, OutputTail, pipes, print_lines};
 use super::lease::{Lease, either};
-use super::lines::{Label, Tail, pipes, print_lines};
 use super::options::StopOptions;
 use super::process::{GuardedLease, ProcessTree, boot_time, check_right_to_kill, check_system};
 use super::signals::StopSignals;
-use super::spare::Spare;
+use super::spare::SpareProcesses;
 use super::user::User;
 use crate::connect::KILL_MARGIN;
 
@@ -33,7 +36,7 @@ static STARTING: Semaphore = Semaphore::const_new(8);
 /// A guard needs a deadline. A parked command does nothing and ends with this program, so its deadline never comes.
 const PARKED: Duration = Duration::from_secs(u32::MAX as u64);
 
-type Start<'a> = BoxFuture<'a, anyhow::Result<ProcessTree>>;
+type StartFuture<'a> = BoxFuture<'a, anyhow::Result<ProcessTree>>;
 
 /// The command and how it is stopped.
 #[derive(Debug, Clone)]
@@ -43,8 +46,8 @@ pub(crate) struct Supervisor {
     name: Option<String>,
     policy: StopPolicy,
     leftovers: LeftoverPolicy,
-    label: Option<(Label, Tail)>,
-    background: Option<Background>,
+    label: Option<(OutputLabel, OutputTail)>,
+    background: Option<BackgroundProcesses>,
     guarded: Option<GuardedLease>,
     /// How long the lease is kept after the last process is dead.
     settle: Duration,
@@ -53,14 +56,14 @@ pub(crate) struct Supervisor {
     pub(super) passes_check: watch::Sender<bool>,
     stop: StopSignals,
     /// Shared with all commands that are made from this one.
-    pub(crate) living: Living,
+    pub(crate) live_commands: LiveCommands,
 }
 
 /// The commands of one lease that still have a process, also those whose future was dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct Living(TaskTracker);
+pub(crate) struct LiveCommands(TaskTracker);
 
-impl Default for Living {
+impl Default for LiveCommands {
     fn default() -> Self {
         let commands = TaskTracker::new();
         // Then a wait ends whenever none is left. Further ones can still be added.
@@ -69,10 +72,10 @@ impl Default for Living {
     }
 }
 
-impl Living {
+impl LiveCommands {
     /// Call it before the first command of a term or shard. A process that has outlived an earlier lease still acts, so
     /// this lease is held for it, and nothing starts beside it. Returns whether there was one.
-    pub(crate) async fn outwait(&self) -> bool {
+    pub(crate) async fn wait_for_survivors(&self) -> bool {
         let is_any_left = !self.0.is_empty();
         if is_any_left {
             tracing::warn!("nothing starts until the processes of an earlier lease have ended");
@@ -96,7 +99,7 @@ impl Living {
 
 /// The processes that a command leaves when it ends by itself, if they may go on.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Background {
+pub(crate) struct BackgroundProcesses {
     /// Gets the exit code of the command when only they are left.
     pub(crate) detached: watch::Sender<Option<u8>>,
     /// Kills them at once.
@@ -130,14 +133,14 @@ impl Supervisor {
             running: watch::Sender::new(None),
             passes_check: watch::Sender::new(false),
             stop: stop.clone(),
-            living: Living::default(),
+            live_commands: LiveCommands::default(),
         }
-        .holding(name, owner)
+        .with_ancestor_lease(name, owner)
     }
 
     /// The key of the record under which the command runs, where that differs from the name.
-    pub(crate) fn holding(self, key: &str, owner: &str) -> Self {
-        self.with_variables([Ancestors::inherited().variable_with(key, owner)])
+    pub(crate) fn with_ancestor_lease(self, key: &str, owner: &str) -> Self {
+        self.with_variables([AncestorLeases::inherited().variable_with(key, owner)])
     }
 
     /// Files that the command finds. They are removed with its last process, even if this program is gone.
@@ -153,15 +156,15 @@ impl Supervisor {
         self
     }
 
-    /// Counts its processes there. No lease waits for those of a new [`Living`].
-    pub(crate) fn counted_in(self, living: Living) -> Self {
-        Self { living, ..self }
+    /// Counts its processes there. No lease waits for those of a new [`LiveCommands`].
+    pub(crate) fn tracked_in(self, living: LiveCommands) -> Self {
+        Self { live_commands: living, ..self }
     }
 
     /// Another command under the same lease. Each has its own guard, and is stopped without the others.
     fn beside(&self, words: Vec<OsString>, policy: StopPolicy) -> Self {
         Self {
-            command: CommandLine { words, kind: Kind::Hook, ..self.command.clone() },
+            command: CommandLine { words, kind: CommandKind::Hook, ..self.command.clone() },
             policy,
             running: watch::Sender::new(None),
             passes_check: watch::Sender::new(false),
@@ -188,16 +191,16 @@ impl Supervisor {
     }
 
     /// One of many equal commands. Each has its own guard, and none has stdin or the terminal.
-    pub(crate) fn sibling(&self) -> Self {
+    pub(crate) fn for_shard(&self) -> Self {
         let mut sibling = self.beside(self.command.words.clone(), self.policy);
-        sibling.command.kind = Kind::Sibling;
+        sibling.command.kind = CommandKind::Shard;
         sibling
     }
 
     /// One run of a scheduled job. It gets no signals of this program.
     pub(crate) fn job(&self, words: Vec<OsString>, user: Option<&User>) -> Self {
         let mut job = self.beside(words, self.policy).with_leftovers(LeftoverPolicy::Kill);
-        (job.command.kind, job.command.user) = (Kind::Job, user.cloned());
+        (job.command.kind, job.command.user) = (CommandKind::Job, user.cloned());
         let Some(User { name, home, .. }) = user else { return job };
         job.with_variables([("USER", name), ("LOGNAME", name)]).with_variables([("HOME", home)])
     }
@@ -212,17 +215,17 @@ impl Supervisor {
     }
 
     /// Marks each line that the command prints.
-    pub(crate) fn with_label(self, label: Label) -> Self {
-        self.with_tail(label, Tail::default())
+    pub(crate) fn with_label(self, label: OutputLabel) -> Self {
+        self.with_tail(label, OutputTail::default())
     }
 
     /// The same, and keeps the last lines.
-    pub(crate) fn with_tail(self, label: Label, tail: Tail) -> Self {
+    pub(crate) fn with_tail(self, label: OutputLabel, tail: OutputTail) -> Self {
         Self { label: Some((label, tail)), ..self }
     }
 
     /// Without it, the processes that a job leaves are killed.
-    pub(crate) fn with_background(self, background: Background) -> Self {
+    pub(crate) fn with_background(self, background: BackgroundProcesses) -> Self {
         Self { background: Some(background), leftovers: LeftoverPolicy::Keep, ..self }
     }
 
@@ -249,16 +252,16 @@ impl Supervisor {
         self.name.clone().unwrap_or_else(|| self.program())
     }
 
-    /// Starts the processes of one later [`run_in`](Self::run_in). Nothing of the command runs until then, so they need no
+    /// Starts the processes of one later [`run_with_spare`](Self::run_with_spare). Nothing of the command runs until then, so they need no
     /// lease.
-    pub(crate) async fn prepare(self) -> anyhow::Result<Spare> {
+    pub(crate) async fn prepare(self) -> anyhow::Result<SpareProcesses> {
         let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
         let command = CommandLine { is_parked: true, ..self.command };
         let start = async move {
             let tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || boot_time() + PARKED).await?;
-            Ok(Spare { tree, output, variables: command.variables.len() })
+            Ok(SpareProcesses { tree, output, variables: command.variables.len() })
         };
-        Spare::started_by(start).await
+        SpareProcesses::started_by(start).await
     }
 
     /// If there are files and no command, gives them a guard until the lease ends. It removes them if this program is
@@ -268,10 +271,10 @@ impl Supervisor {
             return;
         }
         let mut guard = self.beside(vec!["files".into()], StopPolicy::default());
-        (guard.command.kind, guard.command.is_parked) = (Kind::Files, true);
+        (guard.command.kind, guard.command.is_parked) = (CommandKind::FileGuard, true);
         match guard.run(lease).await {
-            Ok(Outcome::Stopped(_)) => {}
-            Ok(Outcome::Exited(_)) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
+            Ok(CommandOutcome::Stopped(_)) => {}
+            Ok(CommandOutcome::Exited(_)) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
             // A term that is over needs no guard.
             Err(_) if !lease.is_valid() => {}
             Err(error) => tracing::warn!("if this process is killed, --leader-file and --token-file stay: {error:#}"),
@@ -281,32 +284,36 @@ impl Supervisor {
     /// Runs the command once, and returns when no process of it is left.
     ///
     /// Dropping the future kills all of them.
-    pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<Outcome> {
-        self.run_in(None, lease).await
+    pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<CommandOutcome> {
+        self.run_with_spare(None, lease).await
     }
 
     /// The same with a spare, if it is still of use. Since it was prepared, the command may only have gained variables and
     /// changed its label.
-    pub(crate) async fn run_in(&self, spare: Option<Spare>, lease: &impl Lease) -> anyhow::Result<Outcome> {
+    pub(crate) async fn run_with_spare(
+        &self,
+        spare: Option<SpareProcesses>,
+        lease: &impl Lease,
+    ) -> anyhow::Result<CommandOutcome> {
         let mut command = self.command.clone();
         command
             .variables
             .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
         let deadline = || self.facts(lease).first_deadline();
         if let Some(mut spare) = spare {
-            spare.tree.keep_until_dead(self.living.0.token());
+            spare.tree.keep_until_dead(self.live_commands.0.token());
             if spare.tree.let_go(&command.variables[spare.variables..], deadline()).await {
                 return self.printing(spare.output, lease, async { Ok(spare.tree) }.boxed()).await;
             }
             spare.discard();
         }
-        let is_one_of_many = matches!(command.kind, Kind::Job | Kind::Sibling);
+        let is_one_of_many = matches!(command.kind, CommandKind::Job | CommandKind::Shard);
         let starting = if is_one_of_many { STARTING.acquire().await.ok() } else { None };
         let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
         let start = async {
             let _starting = starting;
             let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), deadline).await?;
-            tree.keep_until_dead(self.living.0.token());
+            tree.keep_until_dead(self.live_commands.0.token());
             anyhow::Ok(tree)
         };
         self.printing(output, lease, start.boxed()).await
@@ -316,48 +323,48 @@ impl Supervisor {
         &self,
         output: Option<[PipeReader; 2]>,
         lease: &impl Lease,
-        start: Start<'_>,
-    ) -> anyhow::Result<Outcome> {
+        start: StartFuture<'_>,
+    ) -> anyhow::Result<CommandOutcome> {
         // Each future that is passed on would have several copies of it on the stack.
         let run = Box::pin(self.execute(lease, start));
         let Some((output, (label, tail))) = output.zip(self.label.as_ref()) else { return run.await };
-        print_lines(output, label, tail, either(lease.ended(), self.stop.insisted()), run).await?
+        print_lines(output, label, tail, either(lease.ended(), self.stop.second_signal()), run).await?
     }
 
-    fn facts(&self, lease: &impl Lease) -> Facts {
+    fn facts(&self, lease: &impl Lease) -> LeaseSnapshot {
         match self.command.kind {
-            Kind::Main | Kind::Sibling | Kind::Files => facts(lease, self.stop.signal()),
+            CommandKind::Main | CommandKind::Shard | CommandKind::FileGuard => facts(lease, self.stop.signal()),
             // Jobs and hooks may finish during a shutdown.
-            Kind::Job | Kind::Hook => facts(lease, None),
+            CommandKind::Job | CommandKind::Hook => facts(lease, None),
         }
     }
 
-    async fn execute(&self, lease: &impl Lease, start: Start<'_>) -> anyhow::Result<Outcome> {
+    async fn execute(&self, lease: &impl Lease, start: StartFuture<'_>) -> anyhow::Result<CommandOutcome> {
         let mut forwarded = match self.command.kind {
-            Kind::Main | Kind::Sibling => self.stop.forwarded(),
-            Kind::Hook | Kind::Job | Kind::Files => futures::stream::pending().boxed(),
+            CommandKind::Main | CommandKind::Shard => self.stop.forwarded(),
+            CommandKind::Hook | CommandKind::Job | CommandKind::FileGuard => futures::stream::pending().boxed(),
         };
         let mut tree = start.await?;
-        let Background { detached, kill } = self.background.clone().unwrap_or_default();
+        let BackgroundProcesses { detached, kill } = self.background.clone().unwrap_or_default();
         let (mut ended, mut insisted) =
-            (lease.ended().fuse(), pin!(either(self.stop.insisted(), kill.cancelled()).fuse()));
-        let mut execution = Execution::new(self.policy, self.leftovers);
-        let shown = Shown(&self.running);
+            (lease.ended().fuse(), pin!(either(self.stop.second_signal(), kill.cancelled()).fuse()));
+        let mut execution = CommandExecution::new(self.policy, self.leftovers);
+        let shown = ClearOnDrop(&self.running);
 
         loop {
             let now = boot_time();
             let event = tokio::select! { biased;
-                () = &mut ended => Event::MustStop,
-                () = &mut insisted => Event::Insisted,
+                () = &mut ended => CommandEvent::MustStop,
+                () = &mut insisted => CommandEvent::ForceKill,
                 event = tree.next() => event?,
-                signal = self.stop.key_to_forward() => Event::KeyToForward(signal),
-                Some(signal) = forwarded.next() => Event::Signal(signal),
-                () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => Event::Timer,
+                signal = self.stop.key_to_forward() => CommandEvent::KeyToForward(signal),
+                Some(signal) = forwarded.next() => CommandEvent::Signal(signal),
+                () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => CommandEvent::Timer,
             };
-            if self.command.kind == Kind::Main {
+            if self.command.kind == CommandKind::Main {
                 self.stop.follow_command(event);
             }
-            if event == Event::Insisted && self.is_insisted_on() {
+            if event == CommandEvent::ForceKill && self.has_second_signal() {
                 log_second_signal();
             }
 
@@ -365,24 +372,24 @@ impl Supervisor {
             shown.0.send_if_modified(|shown| std::mem::replace(shown, execution.running()) != *shown);
             for action in actions {
                 match action {
-                    Action::KillAt(time) => tree.kill_at(time).await,
-                    Action::Signal(signal) => tree.signal(signal).await,
-                    Action::SignalRest(signal) => tree.signal_rest(signal).await,
-                    Action::ForwardKey(signal) => tree.forward_key(signal).await,
-                    Action::Kill => tree.kill().await,
-                    Action::KillLeftovers => self.kill_leftovers(&mut tree).await,
-                    Action::TakeTerminal => tree.take_terminal(),
-                    Action::KillGuard => tree.kill_guard(),
-                    Action::WarnOfBackground => tracing::warn!(
+                    CommandAction::KillAt(time) => tree.kill_at(time).await,
+                    CommandAction::Signal(signal) => tree.signal(signal).await,
+                    CommandAction::SignalLeftovers(signal) => tree.signal_rest(signal).await,
+                    CommandAction::ForwardKey(signal) => tree.forward_key(signal).await,
+                    CommandAction::Kill => tree.kill().await,
+                    CommandAction::KillLeftovers => self.kill_leftovers(&mut tree).await,
+                    CommandAction::TakeTerminal => tree.take_terminal(),
+                    CommandAction::KillGuard => tree.kill_guard(),
+                    CommandAction::WarnOfBackground => tracing::warn!(
                         "{} has ended, so its background processes were killed: keep a daemon in the foreground",
                         self.name()
                     ),
-                    Action::Detach(code) => _ = detached.send_replace(Some(code)),
-                    Action::WarnOfTimeout => {
+                    CommandAction::Detach(code) => _ = detached.send_replace(Some(code)),
+                    CommandAction::WarnOfTimeout => {
                         tracing::warn!("{} has not stopped in time, and was killed", self.name())
                     }
                     // The guard prints why.
-                    Action::Finish(outcome) => return outcome.context("the command could not be started"),
+                    CommandAction::Finish(outcome) => return outcome.context("the command could not be started"),
                 }
             }
         }
@@ -406,12 +413,12 @@ impl Supervisor {
     }
 
     /// Whether a second signal has come, which kills all commands.
-    pub(crate) fn is_insisted_on(&self) -> bool {
-        tokio::task::coop::unconstrained(self.stop.insisted()).now_or_never().is_some()
+    pub(crate) fn has_second_signal(&self) -> bool {
+        tokio::task::coop::unconstrained(self.stop.second_signal()).now_or_never().is_some()
     }
 
     /// Adds the state of the lease and of this program to an outcome.
-    pub(crate) fn term_end(&self, lease: &impl Lease, outcome: Result<Outcome, String>) -> TermEnd {
+    pub(crate) fn term_end(&self, lease: &impl Lease, outcome: Result<CommandOutcome, String>) -> TermEnd {
         // After this program has stood still, the keeper may not have recorded the reason yet.
         let ran_out = (!lease.is_valid()).then_some(EndReason::Deadline);
         TermEnd { outcome, reason: lease.end_reason().or(ran_out), signal: self.stop.signal() }
@@ -419,9 +426,9 @@ impl Supervisor {
 
     /// Call it before the lease is released. A run that has failed or was dropped may not have killed everything yet.
     pub(crate) async fn settle(&self, lease: &impl Lease) {
-        self.living.0.wait().await;
+        self.live_commands.0.wait().await;
         if lease.is_valid() {
-            either(tokio::time::sleep(self.settle), self.stop.insisted()).await;
+            either(tokio::time::sleep(self.settle), self.stop.second_signal()).await;
         }
     }
 }
@@ -432,17 +439,17 @@ fn log_second_signal() {
     LOGGED.call_once(|| tracing::error!("received a second signal: killing all commands without waiting for them"));
 }
 
-fn facts(lease: &impl Lease, signal: Option<i32>) -> Facts {
+fn facts(lease: &impl Lease, signal: Option<i32>) -> LeaseSnapshot {
     // Read first: if this program stands still meanwhile, the deadline must not move with it.
     let now = boot_time();
     let deadline = now.saturating_add(lease.hard_limit_in().saturating_sub(KILL_MARGIN));
-    Facts { now, deadline, is_valid: lease.is_valid(), end_reason: lease.end_reason(), signal }
+    LeaseSnapshot { now, deadline, is_valid: lease.is_valid(), end_reason: lease.end_reason(), signal }
 }
 
 /// Shows the command while it runs.
-struct Shown<'a>(&'a watch::Sender<Option<RunningCommand>>);
+struct ClearOnDrop<'a>(&'a watch::Sender<Option<RunningCommand>>);
 
-impl Drop for Shown<'_> {
+impl Drop for ClearOnDrop<'_> {
     fn drop(&mut self) {
         self.0.send_replace(None);
     }

@@ -41,7 +41,7 @@ impl FileOptions {
     }
 }
 
-enum Request {
+enum FileRequest {
     Check,
     Write { token: u64 },
     Remove,
@@ -50,26 +50,26 @@ enum Request {
 /// The thread that writes the files, if there are any. It can be blocked, and does one request after the other. So a
 /// late one never undoes a later one.
 #[derive(Debug, Clone)]
-pub(crate) struct Files(Option<mpsc::Sender<(Request, oneshot::Sender<anyhow::Result<()>>)>>);
+pub(crate) struct LeaderFiles(Option<mpsc::Sender<(FileRequest, oneshot::Sender<anyhow::Result<()>>)>>);
 
-impl Files {
+impl LeaderFiles {
     /// Checks that the files can be written, and removes what a killed process has left.
     pub(crate) async fn prepare(options: &FileOptions) -> anyhow::Result<Self> {
         if options.paths().next().is_none() {
             return Ok(Self(None));
         }
         ensure!(options.token_file != options.leader_file, "--token-file and --leader-file are the same file");
-        let (sender, requests) = mpsc::channel::<(Request, oneshot::Sender<_>)>();
+        let (sender, requests) = mpsc::channel::<(FileRequest, oneshot::Sender<_>)>();
         let options = options.clone();
         thread::Builder::new().name("files".to_owned()).spawn(move || {
             let mut written = Vec::new();
             for (request, done) in requests {
                 let result = match request {
-                    Request::Check => {
+                    FileRequest::Check => {
                         options.paths().try_for_each(|path| check(path, &options).with_context(|| problem(path)))
                     }
-                    Request::Write { token } => options.write(token, &mut written),
-                    Request::Remove => remove_all(&written),
+                    FileRequest::Write { token } => options.write(token, &mut written),
+                    FileRequest::Remove => remove_all(&written),
                 };
                 // Nobody may wait for it.
                 if let Err(Err(error)) = done.send(result) {
@@ -78,28 +78,28 @@ impl Files {
             }
         })?;
         let files = Self(Some(sender));
-        files.request(Request::Check).await?;
+        files.request(FileRequest::Check).await?;
         Ok(files)
     }
 
     pub(crate) async fn write(&self, token: u64) -> anyhow::Result<()> {
-        self.request(Request::Write { token }).await
+        self.request(FileRequest::Write { token }).await
     }
 
     pub(crate) async fn remove(&self) {
-        if let Err(error) = self.request(Request::Remove).await {
+        if let Err(error) = self.request(FileRequest::Remove).await {
             tracing::error!("{error:#}");
         }
     }
 
     /// If the thread has failed, the result reports it.
-    fn send(&self, request: Request) -> Option<oneshot::Receiver<anyhow::Result<()>>> {
+    fn send(&self, request: FileRequest) -> Option<oneshot::Receiver<anyhow::Result<()>>> {
         let (sender, done) = oneshot::channel();
         _ = self.0.as_ref()?.send((request, sender));
         Some(done)
     }
 
-    async fn request(&self, request: Request) -> anyhow::Result<()> {
+    async fn request(&self, request: FileRequest) -> anyhow::Result<()> {
         let Some(done) = self.send(request) else { return Ok(()) };
         let Ok(done) = tokio::time::timeout(PATIENCE, done).await else { bail!(SILENT) };
         done.context("the thread that writes files has failed")?
@@ -107,34 +107,34 @@ impl Files {
 }
 
 /// Removes the files when it is dropped, and does not wait for that.
-pub(crate) struct RemoveOnDrop<'a>(pub(crate) &'a Files);
+pub(crate) struct RemoveOnDrop<'a>(pub(crate) &'a LeaderFiles);
 
 impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.send(Request::Remove);
+        self.0.send(FileRequest::Remove);
     }
 }
 
 impl FileOptions {
     /// Whoever finds the leader file also finds the token.
-    fn write(&self, token: u64, written: &mut Vec<Written>) -> anyhow::Result<()> {
+    fn write(&self, token: u64, written: &mut Vec<WrittenFile>) -> anyhow::Result<()> {
         written.clear();
         for (path, text) in [(&self.token_file, format!("{token}\n")), (&self.leader_file, String::new())] {
             let Some(path) = path.clone() else { continue };
             let file = replace(&path, &text).with_context(|| problem(&path))?;
-            written.insert(0, Written { path, file });
+            written.insert(0, WrittenFile { path, file });
         }
         Ok(())
     }
 }
 
 /// A file of this term. It stays open, so that no other one gets its inode number.
-struct Written {
+struct WrittenFile {
     path: PathBuf,
     file: File,
 }
 
-impl Written {
+impl WrittenFile {
     /// The next leader may run on this machine, and have replaced the file.
     fn remove(&self) -> io::Result<()> {
         let found = match fs::symlink_metadata(&self.path) {
@@ -146,7 +146,7 @@ impl Written {
     }
 }
 
-fn remove_all(files: &[Written]) -> anyhow::Result<()> {
+fn remove_all(files: &[WrittenFile]) -> anyhow::Result<()> {
     // One that can't be removed does not save the other one.
     let done: Vec<_> = files.iter().map(|file| file.remove().with_context(|| still_there(&file.path))).collect();
     done.into_iter().collect()
@@ -204,17 +204,17 @@ fn check(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
 }
 
 /// Opens the files of a term. The result removes them, for a process that must end soon.
-pub(crate) fn remover(paths: Vec<OsString>) -> anyhow::Result<impl FnOnce()> {
+pub(crate) fn prepare_file_removal(paths: Vec<OsString>) -> anyhow::Result<impl FnOnce()> {
     let is_empty = paths.is_empty();
     let (remove, is_wanted) = mpsc::channel::<()>();
     let (removed, is_done) = mpsc::channel::<()>();
     let work = move || {
         let open = |path: PathBuf| {
-            File::open(&path).map(|file| Written { path: path.clone(), file }).map_err(|error| (path, error))
+            File::open(&path).map(|file| WrittenFile { path: path.clone(), file }).map_err(|error| (path, error))
         };
         let files: Vec<_> = paths.into_iter().map(PathBuf::from).map(open).collect();
         _ = is_wanted.recv();
-        let remove = |file: Result<Written, (PathBuf, io::Error)>| match file {
+        let remove = |file: Result<WrittenFile, (PathBuf, io::Error)>| match file {
             Ok(file) => file.remove().with_context(|| still_there(&file.path)),
             Err((_, error)) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err((path, error)) => Err(error).with_context(|| still_there(&path)),
@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn blocked_file_system_delays_no_one_for_long() {
         let (sender, _requests) = mpsc::channel();
-        let error = Files(Some(sender)).write(1).await.unwrap_err();
+        let error = LeaderFiles(Some(sender)).write(1).await.unwrap_err();
         assert!(error.to_string().contains("does not respond"), "{error}");
     }
 }

@@ -8,10 +8,10 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::decide::{Checks, LeftoverPolicy, Outcome};
+use super::decide::{CommandOutcome, HealthState, LeftoverPolicy};
 use super::driver::Supervisor;
 use super::hooks::Hook;
-use super::lease::{Lease, Until};
+use super::lease::{InterruptibleLease, Lease};
 
 /// How long a check may take to die after its time.
 const DEATH: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ impl CheckOptions {
 
     /// Checks a program that this one does not run, for ever. `changed` gets each change of its health, which is bad at first.
     pub(crate) async fn watch(&self, check: &Hook, changed: impl Fn(bool) + Send + Sync) -> std::convert::Infallible {
-        let (mut checks, mut is_first) = (Checks::unproven(self.check_failures), true);
+        let (mut checks, mut is_first) = (HealthState::unproven(self.check_failures), true);
         loop {
             let handle = |done: anyhow::Result<()>| {
                 let was_unhealthy = checks.must_stop();
@@ -73,7 +73,7 @@ impl CheckOptions {
                 }
                 is_first = false;
             };
-            self.check_once(check.tell(Vec::new(), String::new()), handle).await;
+            self.check_once(check.run_with_input(Vec::new(), String::new()), handle).await;
             tokio::time::sleep(checks.pause(self.check_every)).await;
         }
     }
@@ -94,7 +94,7 @@ impl CheckOptions {
         }
     }
 
-    fn log_failure(&self, error: &anyhow::Error, checks: &Checks) {
+    fn log_failure(&self, error: &anyhow::Error, checks: &HealthState) {
         tracing::warn!("{error:#} ({} of {} failures in a row)", checks.failures, self.check_failures);
     }
 
@@ -104,15 +104,15 @@ impl CheckOptions {
         check: Option<&Hook>,
         command: &Supervisor,
         lease: &impl Lease,
-    ) -> anyhow::Result<Outcome> {
+    ) -> anyhow::Result<CommandOutcome> {
         let Some(check) = check else { return command.run(lease).await };
         let (unhealthy, ended) = (CancellationToken::new(), CancellationToken::new());
         let run = async {
-            let outcome = command.run(&Until::new(lease, unhealthy.clone().cancelled_owned())).await;
+            let outcome = command.run(&InterruptibleLease::new(lease, unhealthy.clone().cancelled_owned())).await;
             ended.cancel();
             outcome
         };
-        let lease = Until::new(lease, ended.clone().cancelled_owned());
+        let lease = InterruptibleLease::new(lease, ended.clone().cancelled_owned());
         tokio::join!(run, self.watch_command(command, check, &lease, &unhealthy)).0
     }
 
@@ -124,7 +124,7 @@ impl CheckOptions {
         lease: &impl Lease,
         unhealthy: &CancellationToken,
     ) {
-        let mut checks = Checks::new(self.check_failures);
+        let mut checks = HealthState::new(self.check_failures);
         command.passes_check.send_replace(false);
         while !checks.must_stop() && timeout(self.check_every, lease.ended()).await.is_err() {
             let handle = |done: anyhow::Result<()>| {

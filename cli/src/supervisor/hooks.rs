@@ -12,9 +12,9 @@ use tokio::sync::{Mutex, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::command_line::{CannotRun, Shell};
-use super::driver::{Living, Supervisor};
-use super::files::{FileOptions, Files, RemoveOnDrop};
-use super::lease::{Lease, Until, either};
+use super::driver::{LiveCommands, Supervisor};
+use super::files::{FileOptions, LeaderFiles, RemoveOnDrop};
+use super::lease::{InterruptibleLease, Lease, either};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Files and hooks")]
@@ -74,44 +74,45 @@ impl Hook {
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<()> {
         let name = self.supervisor.name();
         let limit = tokio::time::sleep(self.timeout).shared();
-        let outcome = self.supervisor.run(&Until::new(lease, limit.clone())).await.context(name.clone())?;
+        let outcome =
+            self.supervisor.run(&InterruptibleLease::new(lease, limit.clone())).await.context(name.clone())?;
 
         // The time limit sends SIGKILL. So after status 0, it can only have hit background processes.
         if outcome.code() != 0 {
             ensure!(limit.now_or_never().is_none(), "{name} has not ended within {:?}", self.timeout);
-            bail!("{name} has ended with {}", crate::exit::described(outcome.code()));
+            bail!("{name} has ended with {}", crate::exit::describe(outcome.code()));
         }
         Ok(())
     }
 
     /// Runs it whether or not this process leads, with these variables and up to 4,096 bytes on stdin.
-    pub(crate) async fn tell(&self, variables: Vec<(&str, String)>, input: String) -> anyhow::Result<()> {
+    pub(crate) async fn run_with_input(&self, variables: Vec<(&str, String)>, input: String) -> anyhow::Result<()> {
         let supervisor = self.supervisor.clone().with_variables(variables).with_input(input.into_bytes());
         Self { supervisor, ..*self }.run_without_lease(None).await
     }
 
     /// No term waits for its processes.
     async fn run_without_lease(self, fencing_token: Option<u64>) -> anyhow::Result<()> {
-        let hook = Self { supervisor: self.supervisor.counted_in(Living::default()), ..self };
-        hook.run(&Over { fencing_token, time: hook.timeout }).await
+        let hook = Self { supervisor: self.supervisor.tracked_in(LiveCommands::default()), ..self };
+        hook.run(&NoLease { fencing_token, time: hook.timeout }).await
     }
 }
 
 /// The terms of one election.
 #[derive(Debug)]
-pub(crate) struct Terms {
+pub(crate) struct TermRunner {
     /// Without a command, it never runs.
     command: Supervisor,
-    files: Files,
+    files: LeaderFiles,
     on_elected: Option<Hook>,
     on_lost: Option<Hook>,
     /// Locked from the begin of a term until `on_lost` has ended. So hooks of two terms never run at the same time.
     current: Arc<Mutex<()>>,
 }
 
-impl Terms {
+impl TermRunner {
     /// `supervisor` is that of the command, if there is one.
-    pub(crate) fn new(files: Files, options: &HookOptions, supervisor: &Supervisor) -> anyhow::Result<Self> {
+    pub(crate) fn new(files: LeaderFiles, options: &HookOptions, supervisor: &Supervisor) -> anyhow::Result<Self> {
         let hook = |option, line: &Option<String>| {
             line.as_ref().map(|line| Hook::new(option, line, options.hook_timeout, supervisor)).transpose()
         };
@@ -132,7 +133,7 @@ impl Terms {
     ) -> anyhow::Result<T> {
         let term = view.guard(Arc::clone(&self.current).lock_owned()).await?;
         // If the lease is lost, this future may be dropped before it ends. That is the end of the term too.
-        let _held = self.command.living.hold(view.clone());
+        let _held = self.command.live_commands.hold(view.clone());
         let (_ends, ended) = oneshot::channel::<()>();
         if let Some(hook) = self.on_lost.clone() {
             let fencing_token = Some(view.fencing_token());
@@ -157,7 +158,7 @@ impl Terms {
         view: &LeadershipView,
         work: impl Future<Output = anyhow::Result<T>> + Send,
     ) -> anyhow::Result<T> {
-        if self.command.living.outwait().await {
+        if self.command.live_commands.wait_for_survivors().await {
             view.ensure(Duration::ZERO)?;
         }
         if let Some(hook) = &self.on_elected {
@@ -172,7 +173,7 @@ impl Terms {
         let mut work = std::pin::pin!(async {
             self.files.write(view.fencing_token()).await?;
             let done = CancellationToken::new();
-            let lease = Until::new(view, done.clone().cancelled_owned());
+            let lease = InterruptibleLease::new(view, done.clone().cancelled_owned());
             tokio::join!(biased; work.inspect(|_| done.cancel()), Box::pin(self.command.guard_files(&lease))).0
         });
         let mut command = self.command.running.subscribe();
@@ -200,13 +201,13 @@ impl Terms {
 }
 
 /// For a hook that depends on no lease, such as that of a term that is over.
-struct Over {
+struct NoLease {
     fencing_token: Option<u64>,
     /// How long the guard lets the hook run if this program stands still.
     time: Duration,
 }
 
-impl Lease for Over {
+impl Lease for NoLease {
     fn fencing_token(&self) -> Option<u64> {
         self.fencing_token
     }

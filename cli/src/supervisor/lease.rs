@@ -85,18 +85,18 @@ impl Lease for Lock {
 }
 
 /// A lease for work that must also stop when something else happens.
-pub(crate) struct Until<'a, L> {
+pub(crate) struct InterruptibleLease<'a, L> {
     lease: &'a L,
     end: Shared<BoxFuture<'static, ()>>,
 }
 
-impl<'a, L: Lease> Until<'a, L> {
+impl<'a, L: Lease> InterruptibleLease<'a, L> {
     pub(crate) fn new(lease: &'a L, end: impl Future<Output = ()> + Send + 'static) -> Self {
         Self { lease, end: end.boxed().shared() }
     }
 }
 
-impl<L: Lease> Lease for Until<'_, L> {
+impl<L: Lease> Lease for InterruptibleLease<'_, L> {
     fn fencing_token(&self) -> Option<u64> {
         self.lease.fencing_token()
     }

@@ -14,7 +14,7 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use super::decide::{Event, KeysFor, Sender, StopRequests};
+use super::decide::{CommandEvent, CtrlCTarget, SignalSender, StopRequests};
 use super::process::boot_time;
 use crate::output::report_in_background;
 
@@ -97,7 +97,7 @@ pub(crate) struct StopSignals {
 impl StopSignals {
     /// Call it before anything that takes time. `chosen` is `--stop-signal`.
     pub(crate) fn listen(chosen: Option<i32>) -> std::io::Result<Self> {
-        Self::start(chosen, KeysFor::Program, &[])
+        Self::start(chosen, CtrlCTarget::Program, &[])
     }
 
     /// The same for `lock`. Its command handles Ctrl-C itself, and inherits which signals are ignored or blocked. The stop
@@ -106,7 +106,7 @@ impl StopSignals {
         let stop_signal = chosen.unwrap_or(SIGTERM);
         let mut inheritable = vec![SIGINT, SIGQUIT, SIGTERM];
         inheritable.retain(|signal| *signal != stop_signal);
-        let mut listener = Self::start(chosen, KeysFor::Command, &inheritable)?;
+        let mut listener = Self::start(chosen, CtrlCTarget::Command, &inheritable)?;
 
         let blocked = INHERITED_MASK.get().into_iter().flatten().map(|signal| signal as i32);
         listener.blocked_for_command = blocked.filter(|signal| *signal != stop_signal).collect();
@@ -115,7 +115,7 @@ impl StopSignals {
 
     /// A handler would keep commands from inheriting that a signal is ignored. So an ignored signal gets no handler, unless
     /// it stops this program and is not `inheritable`.
-    fn start(chosen: Option<i32>, keys_for: KeysFor, inheritable: &[i32]) -> std::io::Result<Self> {
+    fn start(chosen: Option<i32>, keys_for: CtrlCTarget, inheritable: &[i32]) -> std::io::Result<Self> {
         let ignored = ignored();
         let is_ignored = |signal: &i32| ignored >> (signal - 1) & 1 == 1;
         // The image's STOPSIGNAL arrives here. If it were only forwarded, the command would end and start again.
@@ -161,7 +161,7 @@ impl StopSignals {
             self.read_pending();
             // The kernel and a shell may both send SIGHUP, so it is never a second request.
             if signal == SIGHUP && had_terminal && !has_terminal() && self.signal().is_none() {
-                self.receive(signal, Sender::Process);
+                self.receive(signal, SignalSender::Process);
             } else if signal == SIGTSTP {
                 refuse_to_stop();
             }
@@ -184,7 +184,7 @@ impl StopSignals {
             loop {
                 match queue.read_signal() {
                     Ok(Some(info)) if info.ssi_code != libc::SI_KERNEL => {
-                        listener.receive(info.ssi_signo.cast_signed(), Sender::Process);
+                        listener.receive(info.ssi_signo.cast_signed(), SignalSender::Process);
                     }
                     // The caller has asked for Ctrl-C to be ignored.
                     Ok(_) | Err(nix::Error::EINTR) => {}
@@ -195,7 +195,7 @@ impl StopSignals {
         Ok(())
     }
 
-    fn receive(&self, signal: i32, sender: Sender) {
+    fn receive(&self, signal: i32, sender: SignalSender) {
         self.requests.send_modify(|requests| requests.receive(signal, sender, boot_time()));
     }
 
@@ -211,21 +211,25 @@ impl StopSignals {
     }
 
     /// Takes each event of the main command, because the meaning of Ctrl-C depends on whether that command runs.
-    pub(super) fn follow_command(&self, event: Event) {
+    pub(super) fn follow_command(&self, event: CommandEvent) {
         self.read_pending();
         match event {
-            Event::Started { .. } => self.requests.send_modify(StopRequests::command_started),
-            Event::Key(signal) => {
-                self.receive(signal, Sender::Keyboard);
+            CommandEvent::Started { .. } => self.requests.send_modify(StopRequests::command_started),
+            CommandEvent::Key(signal) => {
+                self.receive(signal, SignalSender::Keyboard);
                 // A calling script must get the key too. The copy for this program counts as an echo.
                 signal_own_group(if signal == SIGINT { Signal::INT } else { Signal::QUIT });
                 self.read_pending();
             }
-            Event::KeyToForward(_) => self.requests.send_modify(StopRequests::key_forwarded),
-            Event::Exited { code, is_by_signal, .. } => {
+            CommandEvent::KeyToForward(_) => self.requests.send_modify(StopRequests::key_forwarded),
+            CommandEvent::Exited { code, is_by_signal, .. } => {
                 self.requests.send_modify(|requests| requests.command_ended(code, is_by_signal));
             }
-            Event::Timer | Event::MustStop | Event::Insisted | Event::Signal(_) | Event::AllDead => {}
+            CommandEvent::Timer
+            | CommandEvent::MustStop
+            | CommandEvent::ForceKill
+            | CommandEvent::Signal(_)
+            | CommandEvent::AllDead => {}
         }
     }
 
@@ -258,7 +262,7 @@ impl StopSignals {
     }
 
     /// Waits for the second one.
-    pub(crate) async fn insisted(&self) {
+    pub(crate) async fn second_signal(&self) {
         _ = self.requests.subscribe().wait_for(StopRequests::has_second).await;
     }
 
@@ -285,9 +289,9 @@ impl StopSignals {
     }
 }
 
-pub(super) fn sender_of(info: &libc::siginfo_t) -> Sender {
+pub(super) fn sender_of(info: &libc::siginfo_t) -> SignalSender {
     let has_key = matches!(info.si_signo, SIGINT | SIGQUIT);
-    if has_key && is_from_terminal(info) { Sender::Keyboard } else { Sender::Process }
+    if has_key && is_from_terminal(info) { SignalSender::Keyboard } else { SignalSender::Process }
 }
 
 #[cfg(target_os = "linux")]

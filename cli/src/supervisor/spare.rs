@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 use tokio_util::task::TaskTracker;
 
-use super::decide::Event;
+use super::decide::CommandEvent;
 use super::process::{GuardKind, ProcessTree};
 
 /// What a spare takes: processes, open files of this program, and bytes. The static program needs far fewer bytes.
@@ -32,7 +32,7 @@ static UNOWNED: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 
 /// A guard, and a process that waits to become the command.
 #[derive(Debug)]
-pub(crate) struct Spare {
+pub(crate) struct SpareProcesses {
     pub(super) tree: ProcessTree,
     /// The other ends of its stdout and stderr.
     pub(super) output: Option<[PipeReader; 2]>,
@@ -40,7 +40,7 @@ pub(crate) struct Spare {
     pub(super) variables: usize,
 }
 
-impl Spare {
+impl SpareProcesses {
     /// Finishes `start` even if the caller stops waiting, and then discards the result.
     pub(super) async fn started_by(
         start: impl Future<Output = anyhow::Result<Self>> + Send + 'static,
@@ -64,7 +64,7 @@ impl Spare {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let end = async move {
             self.tree.kill().await;
-            let dead = async { while self.tree.next().await.is_ok_and(|event| event != Event::AllDead) {} };
+            let dead = async { while self.tree.next().await.is_ok_and(|event| event != CommandEvent::AllDead) {} };
             _ = tokio::time::timeout(END, dead).await;
         };
         UNOWNED.spawn_on(end, &runtime);

@@ -9,7 +9,7 @@ use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use serde::Serialize;
 
-use crate::crontab::{CrontabFile, Entry, Finding, Purpose};
+use crate::crontab::{CrontabEntry, CrontabFile, Diagnostic, LoadMode};
 use crate::exit;
 use crate::output::{Colour, Output};
 
@@ -20,8 +20,8 @@ struct Report<'a> {
     /// `None` if there are errors.
     digest: Option<&'a str>,
     jobs: Vec<Job<'a>>,
-    warnings: &'a [Finding],
-    errors: &'a [Finding],
+    warnings: &'a [Diagnostic],
+    errors: &'a [Diagnostic],
 }
 
 #[derive(Serialize)]
@@ -50,7 +50,7 @@ pub(super) fn time(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow::Result<u8> {
-    let crontab = file.load_here(&file.read(), Purpose::Check);
+    let crontab = file.load_with_zone_warning(&file.read(), LoadMode::DryRun);
     let jobs = crontab.entries.iter().map(|entry| Job::new(entry, from)).collect::<anyhow::Result<Vec<_>>>()?;
     let (warnings, errors) = (&crontab.warnings, &crontab.errors);
     if output.json {
@@ -65,7 +65,7 @@ pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow
 }
 
 impl<'a> Job<'a> {
-    fn new(entry: &'a Entry, from: Timestamp) -> anyhow::Result<Self> {
+    fn new(entry: &'a CrontabEntry, from: Timestamp) -> anyhow::Result<Self> {
         let times = entry.job().times_after(SystemTime::try_from(from)?)?.take(TIMES);
         let time = |at: SystemTime| {
             let (offset, at) = (Offset::from_seconds(utc_offset(&entry.time_zone, at)?)?, Timestamp::try_from(at)?);

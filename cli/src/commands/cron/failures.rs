@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::crontab::Crontab;
 use crate::output::{LogFormat, escape};
-use crate::supervisor::{Hook, Tail};
+use crate::supervisor::{Hook, OutputTail};
 
 /// How many hooks run at a time.
 const HOOKS: usize = 4;
@@ -25,7 +25,7 @@ pub(super) struct CommandError {
     pub(super) why: String,
     pub(super) code: Option<u8>,
     pub(super) has_timed_out: bool,
-    pub(super) tail: Tail,
+    pub(super) tail: OutputTail,
 }
 
 impl fmt::Display for CommandError {
@@ -48,7 +48,7 @@ struct Notice {
     host: Option<String>,
     reason: String,
     code: Option<u8>,
-    tail: Tail,
+    tail: OutputTail,
 }
 
 impl Notice {
@@ -232,7 +232,7 @@ impl Failures {
             ];
             // No variable can have a NUL, and the host comes from the table.
             let variables = variables.into_iter().map(|(name, value)| (name, value.replace('\0', ""))).collect();
-            if let Err(error) = hook.tell(variables, notice.tail.lines()).await {
+            if let Err(error) = hook.run_with_input(variables, notice.tail.lines()).await {
                 self.not_told(&notice, &format!("{error:#}"));
             }
         }
@@ -285,7 +285,7 @@ mod tests {
             host: None,
             reason: String::new(),
             code: None,
-            tail: Tail::default(),
+            tail: OutputTail::default(),
         }
     }
 

@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::runner::Runner;
-use crate::crontab::{Crontab, CrontabFile, Entry, Purpose};
+use crate::crontab::{Crontab, CrontabEntry, CrontabFile, LoadMode};
 use crate::output::InvalidInput;
 use crate::output::escape;
 
@@ -73,7 +73,7 @@ impl Source {
             return Err(InvalidInput(format!("can't read the crontab {}: {why}", self.file.path.display())).into());
         }
         let file = self.file.clone();
-        let crontab = spawn_blocking(move || file.load_here(&content, Purpose::Run)).await?;
+        let crontab = spawn_blocking(move || file.load_with_zone_warning(&content, LoadMode::Run)).await?;
         crontab.errors.iter().for_each(|error| tracing::error!("{}", error.in_file(&self.file.path)));
         crontab.warnings.iter().for_each(|warning| tracing::warn!("{}", warning.in_file(&self.file.path)));
         Ok(crontab.errors.is_empty().then(|| Arc::new(crontab)))
@@ -81,7 +81,7 @@ impl Source {
 }
 
 /// The table has no commands, so only the log tells what a name stands for.
-fn log_jobs(crontab: &Crontab, known: &[Entry]) {
+fn log_jobs(crontab: &Crontab, known: &[CrontabEntry]) {
     let known: BTreeSet<_> = known.iter().map(|entry| (&entry.name, &entry.command)).collect();
     for entry in crontab.entries.iter().filter(|entry| !known.contains(&(&entry.name, &entry.command))) {
         tracing::info!(job = %entry.name, line = entry.line, command = %escape(&entry.command), "job defined");

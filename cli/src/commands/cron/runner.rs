@@ -15,10 +15,10 @@ use tokio::time::sleep;
 use super::background::Crowd;
 use super::failures::{CommandError, Failures};
 use super::spares::{self, Slot, Slots};
-use crate::crontab::{Crontab, Leftovers};
+use crate::crontab::{BackgroundPolicy, Crontab};
 use crate::exit;
 use crate::output::{LogFormat, millis};
-use crate::supervisor::{Background, Label, Lease, Outcome, Supervisor, Tail, either};
+use crate::supervisor::{BackgroundProcesses, CommandOutcome, Lease, OutputLabel, OutputTail, Supervisor, either};
 
 /// How often the lease is read during the drain. Its token has fired already, and can't report a loss.
 const RECHECK: Duration = Duration::from_millis(20);
@@ -87,18 +87,19 @@ impl Runner {
     async fn execute(
         self: Arc<Self>,
         job: String,
-        leftovers: Leftovers,
+        leftovers: BackgroundPolicy,
         slot: Arc<Slot>,
         lease: RunLease,
     ) -> WorkResult {
-        let ((command, spare, _running), tail) = (slot.take(), Tail::default());
+        let ((command, spare, _running), tail) = (slot.take(), OutputTail::default());
         let command = self.for_run(command, &job, &lease.run, tail.clone());
         let (run_id, attempt, start) = (lease.run.id(), lease.run.attempt(), Instant::now());
         tracing::info!(%run_id, attempt, "command started");
-        let (background, own_lease) = (Background::default(), lease.clone());
+        let (background, own_lease) = (BackgroundProcesses::default(), lease.clone());
         let mut detached = background.detached.subscribe();
-        let command = if leftovers == Leftovers::Keep { command.with_background(background.clone()) } else { command };
-        let mut all = async move { command.run_in(spare, &own_lease).await }.boxed();
+        let command =
+            if leftovers == BackgroundPolicy::Keep { command.with_background(background.clone()) } else { command };
+        let mut all = async move { command.run_with_spare(spare, &own_lease).await }.boxed();
         let outcome = tokio::select! { biased;
             outcome = &mut all => outcome.map_err(|error| lease.run.own_failure(error))?,
             Ok(()) = detached.changed() => {
@@ -115,23 +116,23 @@ impl Runner {
                         Some(error) => this.failures.of_background(job, &lease.run, error),
                     }
                 });
-                Outcome::Exited(code)
+                CommandOutcome::Exited(code)
             }
         };
         tracing::info!(%run_id, attempt, code = outcome.code(), duration_ms = millis(start.elapsed()), "command ended");
         let (stop, code) = match outcome {
-            Outcome::Exited(0) => return Ok(()),
+            CommandOutcome::Exited(0) => return Ok(()),
             // A service manager may signal all processes at once.
-            Outcome::Exited(code) if self.supervisor.stop_signal().map(exit::of_signal) == Some(code) => {
+            CommandOutcome::Exited(code) if self.supervisor.stop_signal().map(exit::of_signal) == Some(code) => {
                 (Some(Stop::EndOfTerm), code)
             }
-            Outcome::Exited(code) => (None, code),
+            CommandOutcome::Exited(code) => (None, code),
             // Even with code 0, its work may be incomplete.
-            Outcome::Stopped(code) => (Some(lease.stop.peek().copied().unwrap_or(Stop::EndOfTerm)), code),
+            CommandOutcome::Stopped(code) => (Some(lease.stop.peek().copied().unwrap_or(Stop::EndOfTerm)), code),
         };
         let stopped = |stop: Stop| format!("stopped {}, with exit code {code}", stop.text());
         let error = CommandError {
-            why: stop.map_or_else(|| exit::described(code), stopped),
+            why: stop.map_or_else(|| exit::describe(code), stopped),
             code: Some(code),
             has_timed_out: stop == Some(Stop::Timeout),
             tail,
@@ -145,9 +146,9 @@ impl Runner {
         lease: &RunLease,
         error: Option<anyhow::Error>,
         was_crowded_out: bool,
-        tail: Tail,
+        tail: OutputTail,
     ) -> Option<CommandError> {
-        let is_over = !lease.is_valid() || self.supervisor.is_insisted_on();
+        let is_over = !lease.is_valid() || self.supervisor.has_second_signal();
         let stop = lease.stop.peek().copied().or(is_over.then_some(Stop::EndOfTerm));
         let why = match (stop, error) {
             (Some(stop), _) => stop.text().to_owned(),
@@ -171,12 +172,12 @@ impl Runner {
                 .named(format!("job {}", entry.name))
                 .with_variables(crontab.variables(entry).iter().cloned())
                 .with_variables([("JOB_NAME", &entry.name)]);
-            if is_read { command.with_label(Label::Raw) } else { command }
+            if is_read { command.with_label(OutputLabel::Raw) } else { command }
         })
     }
 
     /// Adds what only a run knows.
-    fn for_run(&self, command: Supervisor, job: &str, run: &Run, tail: Tail) -> Supervisor {
+    fn for_run(&self, command: Supervisor, job: &str, run: &Run, tail: OutputTail) -> Supervisor {
         let scheduled_at = Timestamp::try_from(run.scheduled_at()).unwrap_or_default();
         let command = command.with_variables([
             ("JOB_RUN_ID", run.id().to_owned()),
@@ -185,13 +186,13 @@ impl Runner {
         ]);
         let label = match self.format {
             None if !self.failures.has_hook() => return command,
-            None => Label::Raw,
-            Some(LogFormat::Text) => Label::Prefix(job.to_owned()),
+            None => OutputLabel::Raw,
+            Some(LogFormat::Text) => OutputLabel::Prefix(job.to_owned()),
             Some(LogFormat::Json) => {
                 let fields =
                     [("job", Value::from(job)), ("run_id", run.id().into()), ("attempt", run.attempt().into())];
                 let fields = fields.into_iter().map(|(key, value)| (key.to_owned(), value));
-                Label::Json(fields.collect())
+                OutputLabel::Json(fields.collect())
             }
         };
         if self.failures.has_hook() { command.with_tail(label, tail) } else { command.with_label(label) }

@@ -7,14 +7,14 @@ use dynamo_elector::schedule::Job;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use crate::supervisor::{BurstStep, Bursts, Spare, Supervisor, room_for_spares};
+use crate::supervisor::{PrespawnPlanner, PrespawnStep, SpareProcesses, Supervisor, room_for_spares};
 
 /// A job, and the processes that wait for its next run.
 pub(super) struct Slot {
     job: Job,
     /// The command, without what only a run knows.
     command: Box<dyn Fn() -> Supervisor + Send + Sync>,
-    spare: Mutex<Option<Spare>>,
+    spare: Mutex<Option<SpareProcesses>>,
     /// Each run has a copy.
     runs: Arc<()>,
 }
@@ -25,11 +25,11 @@ impl Slot {
     }
 
     /// What a run needs. It keeps the last part until its command has ended.
-    pub(super) fn take(&self) -> (Supervisor, Option<Spare>, Arc<()>) {
+    pub(super) fn take(&self) -> (Supervisor, Option<SpareProcesses>, Arc<()>) {
         ((self.command)(), self.spare().take(), Arc::clone(&self.runs))
     }
 
-    fn spare(&self) -> MutexGuard<'_, Option<Spare>> {
+    fn spare(&self) -> MutexGuard<'_, Option<SpareProcesses>> {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -39,7 +39,7 @@ impl Slot {
     }
 
     fn discard(&self) {
-        self.spare().take().into_iter().for_each(Spare::discard);
+        self.spare().take().into_iter().for_each(SpareProcesses::discard);
     }
 }
 
@@ -62,25 +62,25 @@ struct Kept(Slots);
 impl Kept {
     async fn keep(&self) {
         let next_after = |job: usize, time| self.0[job].job.times_after(time).ok()?.next();
-        let mut bursts = Bursts::new(self.0.len(), next_after, now());
+        let mut bursts = PrespawnPlanner::new(self.0.len(), next_after, now());
         loop {
             match bursts.next(now()) {
-                BurstStep::Prepare(jobs, due) => {
+                PrespawnStep::Prepare(jobs, due) => {
                     if let Err(error) = self.prepare(&jobs, due).await {
                         tracing::debug!("jobs start their processes when they are due: {error:#}");
                         // Something has run out, and the runs need it more.
                         self.0.iter().for_each(|slot| slot.discard());
                     }
                 }
-                BurstStep::Discard(jobs) => jobs.into_iter().for_each(|job| self.0[job].discard()),
-                BurstStep::Wait(time) => tokio::time::sleep(time).await,
+                PrespawnStep::Discard(jobs) => jobs.into_iter().for_each(|job| self.0[job].discard()),
+                PrespawnStep::Wait(time) => tokio::time::sleep(time).await,
             }
         }
     }
 
     async fn prepare(&self, jobs: &[usize], due: SystemTime) -> anyhow::Result<()> {
         let slots: Vec<&Slot> = jobs.iter().map(|job| &*self.0[*job]).collect();
-        slots.iter().filter_map(|slot| slot.spare().take_if(Spare::is_dead)).for_each(Spare::discard);
+        slots.iter().filter_map(|slot| slot.spare().take_if(SpareProcesses::is_dead)).for_each(SpareProcesses::discard);
         let held = self.0.iter().filter(|slot| slot.spare().is_some()).count();
         let mut wanted = slots.into_iter().filter(|slot| slot.wants_spare()).take(room_for_spares(held));
         while now() < due

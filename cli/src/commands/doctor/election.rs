@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Findings;
 use crate::connect::StoreOptions;
-use crate::input::{MOST_SLOTS, slot_keys};
+use crate::input::{MAX_SLOTS, slot_keys};
 use crate::output::{format_duration, shell_quote};
 use crate::view::job::Job;
 use crate::view::record::{Leader, Record, State, read_is_retired, title_of, unlock_command};
@@ -186,7 +186,7 @@ fn is_lock(record: &LockRecord) -> bool {
 
 /// `lock --slots` takes any of its keys, and writes none under the name itself.
 async fn has_slots(locks: &LockClient, name: &str) -> bool {
-    let reads = slot_keys(name, Some(MOST_SLOTS)).into_iter().map(|key| async move { locks.get(key).await });
+    let reads = slot_keys(name, Some(MAX_SLOTS)).into_iter().map(|key| async move { locks.get(key).await });
     let mut reads = futures::stream::iter(reads).buffered(8);
     // After an error the other keys would fail too.
     while let Some(Ok(record)) = reads.next().await {

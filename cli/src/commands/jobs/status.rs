@@ -131,7 +131,7 @@ pub(super) async fn list(output: Output, locks: &LockClient, admin: &ScheduleAdm
         }
     }
     if jobs.is_empty() {
-        return Ok(exit::NOTHING);
+        return Ok(exit::NO_SUCH_NAME);
     }
     Ok(if is_trouble { exit::FINDINGS } else { 0 })
 }

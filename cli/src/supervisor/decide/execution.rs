@@ -51,7 +51,7 @@ pub(crate) enum LeftoverPolicy {
 
 /// What the driver reads before each step. Times are those of the clock that counts suspends.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Facts {
+pub(crate) struct LeaseSnapshot {
     pub(crate) now: Duration,
     /// When all processes must be dead.
     pub(crate) deadline: Duration,
@@ -62,13 +62,13 @@ pub(crate) struct Facts {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Event {
-    /// The time of [`Execution::wake_at`] has come.
+pub(crate) enum CommandEvent {
+    /// The time of [`CommandExecution::wake_at`] has come.
     Timer,
     /// The lease, or the purpose of the command, has ended.
     MustStop,
     /// This program has got a second signal to stop.
-    Insisted,
+    ForceKill,
     /// This program has got a signal that is meant for the command.
     Signal(i32),
     /// The first process runs. With the terminal, Ctrl-C reaches it directly.
@@ -77,20 +77,20 @@ pub(crate) enum Event {
     Key(i32),
     /// The terminal has sent this signal, and it is meant for the command.
     KeyToForward(i32),
-    /// The first process has ended. `has_rest`: other processes live on.
-    Exited { code: u8, is_by_signal: bool, has_rest: bool },
+    /// The first process has ended. `has_leftovers`: other processes live on.
+    Exited { code: u8, is_by_signal: bool, has_leftovers: bool },
     /// No process is left.
     AllDead,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum CommandAction {
     /// Moves the time at which the guard kills everything.
     KillAt(Duration),
     /// Signals the first process.
     Signal(i32),
     /// Signals all processes that have outlived the first one.
-    SignalRest(i32),
+    SignalLeftovers(i32),
     /// Signals the group of the first process, unless the terminal has done so.
     ForwardKey(i32),
     /// Has the guard kill everything.
@@ -108,19 +108,19 @@ pub(crate) enum Action {
     /// Reports that the time to stop is over.
     WarnOfTimeout,
     /// `None`: the command could not be started.
-    Finish(Option<Outcome>),
+    Finish(Option<CommandOutcome>),
 }
 
 /// How a command has ended, with the exit code of its first process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum CommandOutcome {
     /// By itself, while the lease was valid.
     Exited(u8),
     /// After a request to stop. Even with code 0, its work may be incomplete.
     Stopped(u8),
 }
 
-impl Outcome {
+impl CommandOutcome {
     pub(crate) fn code(self) -> u8 {
         let (Self::Exited(code) | Self::Stopped(code)) = self;
         code
@@ -136,7 +136,7 @@ pub(crate) struct RunningCommand {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum ExecutionPhase {
     Working,
     /// The first process has ended by itself, and the others may finish.
     AwaitingLeftovers {
@@ -156,22 +156,22 @@ enum Phase {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FirstProcess {
+enum FirstProcessState {
     Starting,
     Running(i32),
-    Ended(Outcome),
+    Ended(CommandOutcome),
 }
 
 #[derive(Debug)]
-pub(crate) struct Execution {
+pub(crate) struct CommandExecution {
     policy: StopPolicy,
-    phase: Phase,
-    first: FirstProcess,
+    phase: ExecutionPhase,
+    first: FirstProcessState,
     has_terminal: bool,
     leftovers: LeftoverPolicy,
 }
 
-impl Facts {
+impl LeaseSnapshot {
     /// The deadline of a command that has not started yet. It must not start if the lease was lost meanwhile.
     pub(crate) fn first_deadline(&self) -> Duration {
         if self.is_valid { self.deadline } else { Duration::ZERO }
@@ -187,33 +187,43 @@ impl Facts {
     }
 }
 
-impl Execution {
+impl CommandExecution {
     pub(crate) fn new(policy: StopPolicy, leftovers: LeftoverPolicy) -> Self {
-        Self { policy, phase: Phase::Working, first: FirstProcess::Starting, has_terminal: false, leftovers }
+        Self {
+            policy,
+            phase: ExecutionPhase::Working,
+            first: FirstProcessState::Starting,
+            has_terminal: false,
+            leftovers,
+        }
     }
 
     /// One step. The driver performs the actions in order.
-    pub(crate) fn handle(&mut self, event: Event, facts: &Facts) -> Vec<Action> {
-        let mut actions = vec![Action::KillAt(facts.deadline)];
-        if let Phase::AwaitingLeftovers { until } = self.phase {
-            let must_stop = matches!(event, Event::MustStop | Event::Insisted);
+    pub(crate) fn handle(&mut self, event: CommandEvent, facts: &LeaseSnapshot) -> Vec<CommandAction> {
+        let mut actions = vec![CommandAction::KillAt(facts.deadline)];
+        if let ExecutionPhase::AwaitingLeftovers { until } = self.phase {
+            let must_stop = matches!(event, CommandEvent::MustStop | CommandEvent::ForceKill);
             if must_stop || !facts.is_valid || facts.signal.is_some() {
                 actions.extend(self.stop_leftovers(until, facts));
             }
         }
 
         match event {
-            Event::Timer | Event::Key(_) => {}
-            Event::MustStop | Event::Insisted if matches!(self.phase, Phase::Killing { .. }) => self.hurry(facts),
-            Event::MustStop => self.begin_stop(facts),
-            Event::Insisted => actions.extend(self.kill(facts)),
-            Event::Signal(signal) => actions.push(self.signal(signal)),
-            Event::KeyToForward(signal) => actions.push(Action::ForwardKey(signal)),
-            Event::Started { pid, has_terminal } => {
-                (self.first, self.has_terminal) = (FirstProcess::Running(pid), has_terminal);
+            CommandEvent::Timer | CommandEvent::Key(_) => {}
+            CommandEvent::MustStop | CommandEvent::ForceKill
+                if matches!(self.phase, ExecutionPhase::Killing { .. }) =>
+            {
+                self.hurry(facts)
             }
-            Event::Exited { code, has_rest, .. } => actions.extend(self.exited(code, has_rest, facts)),
-            Event::AllDead => return vec![Action::Finish(self.outcome(facts))],
+            CommandEvent::MustStop => self.begin_stop(facts),
+            CommandEvent::ForceKill => actions.extend(self.kill(facts)),
+            CommandEvent::Signal(signal) => actions.push(self.signal(signal)),
+            CommandEvent::KeyToForward(signal) => actions.push(CommandAction::ForwardKey(signal)),
+            CommandEvent::Started { pid, has_terminal } => {
+                (self.first, self.has_terminal) = (FirstProcessState::Running(pid), has_terminal);
+            }
+            CommandEvent::Exited { code, has_leftovers, .. } => actions.extend(self.exited(code, has_leftovers, facts)),
+            CommandEvent::AllDead => return vec![CommandAction::Finish(self.outcome(facts))],
         }
         actions.extend(self.due(facts));
         actions
@@ -222,73 +232,75 @@ impl Execution {
     /// When the next step is needed without any event.
     pub(crate) fn wake_at(&self, now: Duration) -> Duration {
         let timer = match self.phase {
-            Phase::Working => None,
-            Phase::AwaitingLeftovers { until } => Some(until),
-            Phase::Stopping { ask_at, kill_at, .. } => ask_at.or(Some(kill_at)),
-            Phase::Killing { guard_until } => guard_until,
+            ExecutionPhase::Working => None,
+            ExecutionPhase::AwaitingLeftovers { until } => Some(until),
+            ExecutionPhase::Stopping { ask_at, kill_at, .. } => ask_at.or(Some(kill_at)),
+            ExecutionPhase::Killing { guard_until } => guard_until,
         };
         timer.unwrap_or(Duration::MAX).min(now + PERIOD)
     }
 
     pub(crate) fn running(&self) -> Option<RunningCommand> {
         match self.first {
-            FirstProcess::Running(pid) => Some(RunningCommand { pid, is_stopping: self.phase != Phase::Working }),
-            FirstProcess::Starting | FirstProcess::Ended(_) => None,
+            FirstProcessState::Running(pid) => {
+                Some(RunningCommand { pid, is_stopping: self.phase != ExecutionPhase::Working })
+            }
+            FirstProcessState::Starting | FirstProcessState::Ended(_) => None,
         }
     }
 
-    fn begin_stop(&mut self, facts: &Facts) {
-        if self.phase != Phase::Working {
+    fn begin_stop(&mut self, facts: &LeaseSnapshot) {
+        if self.phase != ExecutionPhase::Working {
             return;
         }
         let time = self.time_to_stop(facts);
         // Ctrl-C has asked already. After a second signal, many programs give up their work at once.
         let delay = if self.has_terminal && facts.signal == Some(SIGINT) { time / 2 } else { Duration::ZERO };
-        self.phase = Phase::Stopping {
+        self.phase = ExecutionPhase::Stopping {
             ask_at: Some(facts.now.saturating_add(delay)),
             kill_at: facts.now.saturating_add(time),
             was_valid: facts.is_valid,
         };
     }
 
-    fn time_to_stop(&self, facts: &Facts) -> Duration {
+    fn time_to_stop(&self, facts: &LeaseSnapshot) -> Duration {
         // Unless the lease is lost, it is renewed until all processes are dead.
         let is_lost = facts.end_reason.is_some_and(EndReason::is_forced);
         if is_lost { facts.deadline.saturating_sub(facts.now) } else { self.policy.timeout }
     }
 
     /// Cuts the wait for leftovers short. Their work may be incomplete, so the command counts as stopped.
-    fn stop_leftovers(&mut self, until: Duration, facts: &Facts) -> Option<Action> {
-        debug_assert!(matches!(self.first, FirstProcess::Ended(Outcome::Exited(_))));
-        if let FirstProcess::Ended(outcome) = &mut self.first {
-            *outcome = Outcome::Stopped(outcome.code());
+    fn stop_leftovers(&mut self, until: Duration, facts: &LeaseSnapshot) -> Option<CommandAction> {
+        debug_assert!(matches!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(_))));
+        if let FirstProcessState::Ended(outcome) = &mut self.first {
+            *outcome = CommandOutcome::Stopped(outcome.code());
         }
 
         let kill_at = until.min(facts.now.saturating_add(self.time_to_stop(facts)));
         if kill_at <= facts.now && facts.is_valid {
-            self.phase = Phase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
-            return Some(Action::KillLeftovers);
+            self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
+            return Some(CommandAction::KillLeftovers);
         }
-        self.phase = Phase::Stopping { ask_at: Some(facts.now), kill_at, was_valid: facts.is_valid };
+        self.phase = ExecutionPhase::Stopping { ask_at: Some(facts.now), kill_at, was_valid: facts.is_valid };
         None
     }
 
-    fn hurry(&mut self, facts: &Facts) {
-        if let Phase::Killing { guard_until: Some(at) } = &mut self.phase {
+    fn hurry(&mut self, facts: &LeaseSnapshot) {
+        if let ExecutionPhase::Killing { guard_until: Some(at) } = &mut self.phase {
             *at = (*at).min(facts.now + GUARD_TIME);
         }
     }
 
-    fn exited(&mut self, code: u8, has_rest: bool, facts: &Facts) -> Vec<Action> {
+    fn exited(&mut self, code: u8, has_leftovers: bool, facts: &LeaseSnapshot) -> Vec<CommandAction> {
         let outcome = self.ended_with(code, facts);
-        self.first = FirstProcess::Ended(outcome);
+        self.first = FirstProcessState::Ended(outcome);
         match outcome {
-            _ if !has_rest => Vec::new(),
-            Outcome::Exited(code) => self.handle_leftovers(code, facts),
+            _ if !has_leftovers => Vec::new(),
+            CommandOutcome::Exited(code) => self.handle_leftovers(code, facts),
             // A wrapper such as `sh -c` or `npm start` dies of the signal, and does not pass it on.
-            Outcome::Stopped(_) => {
+            CommandOutcome::Stopped(_) => {
                 self.begin_stop(facts);
-                if let Phase::Stopping { ask_at, .. } = &mut self.phase {
+                if let ExecutionPhase::Stopping { ask_at, .. } = &mut self.phase {
                     ask_at.get_or_insert(facts.now);
                 }
                 Vec::new()
@@ -296,82 +308,85 @@ impl Execution {
         }
     }
 
-    fn handle_leftovers(&mut self, code: u8, facts: &Facts) -> Vec<Action> {
+    fn handle_leftovers(&mut self, code: u8, facts: &LeaseSnapshot) -> Vec<CommandAction> {
         let time = match self.leftovers {
-            LeftoverPolicy::Keep => return vec![Action::Detach(code)],
+            LeftoverPolicy::Keep => return vec![CommandAction::Detach(code)],
             LeftoverPolicy::Await(time) => time,
             LeftoverPolicy::AwaitAfterSuccess(time) if code == 0 => time,
             LeftoverPolicy::AwaitAfterSuccess(_) | LeftoverPolicy::Kill => {
                 // If the guard does not get it done, this program takes over, as after any other stop.
-                self.phase = Phase::Killing { guard_until: Some(facts.now + REST_TIME) };
-                return vec![Action::Kill, Action::WarnOfBackground];
+                self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + REST_TIME) };
+                return vec![CommandAction::Kill, CommandAction::WarnOfBackground];
             }
         };
 
-        self.phase = Phase::AwaitingLeftovers { until: facts.now.saturating_add(time) };
-        if self.has_terminal { vec![Action::TakeTerminal] } else { Vec::new() }
+        self.phase = ExecutionPhase::AwaitingLeftovers { until: facts.now.saturating_add(time) };
+        if self.has_terminal { vec![CommandAction::TakeTerminal] } else { Vec::new() }
     }
 
-    fn ended_with(&self, code: u8, facts: &Facts) -> Outcome {
+    fn ended_with(&self, code: u8, facts: &LeaseSnapshot) -> CommandOutcome {
         // A terminal or a service manager signals the command too, before the term ends.
-        let is_by_itself = self.phase == Phase::Working && facts.is_valid && facts.signal.is_none();
-        if is_by_itself { Outcome::Exited(code) } else { Outcome::Stopped(code) }
+        let is_by_itself = self.phase == ExecutionPhase::Working && facts.is_valid && facts.signal.is_none();
+        if is_by_itself { CommandOutcome::Exited(code) } else { CommandOutcome::Stopped(code) }
     }
 
-    fn outcome(&self, facts: &Facts) -> Option<Outcome> {
+    fn outcome(&self, facts: &LeaseSnapshot) -> Option<CommandOutcome> {
         match self.first {
-            FirstProcess::Ended(outcome) => Some(outcome),
-            FirstProcess::Starting if self.phase == Phase::Working => None,
+            FirstProcessState::Ended(outcome) => Some(outcome),
+            FirstProcessState::Starting if self.phase == ExecutionPhase::Working => None,
             // The kernel has killed it with its guard.
-            FirstProcess::Starting | FirstProcess::Running(_) => Some(self.ended_with(exit::of_signal(SIGKILL), facts)),
+            FirstProcessState::Starting | FirstProcessState::Running(_) => {
+                Some(self.ended_with(exit::of_signal(SIGKILL), facts))
+            }
         }
     }
 
-    fn due(&mut self, facts: &Facts) -> Vec<Action> {
+    fn due(&mut self, facts: &LeaseSnapshot) -> Vec<CommandAction> {
         match self.phase {
-            Phase::AwaitingLeftovers { until } if facts.now >= until => {
-                self.phase = Phase::Killing { guard_until: Some(facts.now + REST_TIME) };
-                vec![Action::KillLeftovers]
+            ExecutionPhase::AwaitingLeftovers { until } if facts.now >= until => {
+                self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + REST_TIME) };
+                vec![CommandAction::KillLeftovers]
             }
             // After a voluntary end, the reason does not show how the lease was lost.
-            Phase::Stopping { was_valid, .. } if facts.another_may_act() || was_valid && !facts.is_valid => {
+            ExecutionPhase::Stopping { was_valid, .. } if facts.another_may_act() || was_valid && !facts.is_valid => {
                 self.kill(facts).into_iter().collect()
             }
-            Phase::Stopping { kill_at, ask_at, .. } if facts.now >= kill_at => {
-                self.kill(facts).into_iter().chain(ask_at.is_none().then_some(Action::WarnOfTimeout)).collect()
+            ExecutionPhase::Stopping { kill_at, ask_at, .. } if facts.now >= kill_at => {
+                self.kill(facts).into_iter().chain(ask_at.is_none().then_some(CommandAction::WarnOfTimeout)).collect()
             }
-            Phase::Stopping { ask_at: Some(at), kill_at, was_valid } if facts.now >= at => {
-                self.phase = Phase::Stopping { ask_at: None, kill_at, was_valid };
+            ExecutionPhase::Stopping { ask_at: Some(at), kill_at, was_valid } if facts.now >= at => {
+                self.phase = ExecutionPhase::Stopping { ask_at: None, kill_at, was_valid };
                 // Images of nginx and PHP-FPM stop with SIGQUIT, since SIGTERM would cut their requests off.
                 let usual = if facts.signal == Some(SIGQUIT) { SIGQUIT } else { SIGTERM };
                 // A suspended process handles no signal.
                 vec![self.signal(self.policy.signal.unwrap_or(usual)), self.signal(SIGCONT)]
             }
             // The guard may be suspended.
-            Phase::Killing { guard_until: Some(at) } if facts.now >= at => {
-                self.phase = Phase::Killing { guard_until: None };
-                vec![Action::KillGuard]
+            ExecutionPhase::Killing { guard_until: Some(at) } if facts.now >= at => {
+                self.phase = ExecutionPhase::Killing { guard_until: None };
+                vec![CommandAction::KillGuard]
             }
-            Phase::Working | Phase::AwaitingLeftovers { .. } | Phase::Stopping { .. } | Phase::Killing { .. } => {
-                Vec::new()
-            }
+            ExecutionPhase::Working
+            | ExecutionPhase::AwaitingLeftovers { .. }
+            | ExecutionPhase::Stopping { .. }
+            | ExecutionPhase::Killing { .. } => Vec::new(),
         }
     }
 
-    fn kill(&mut self, facts: &Facts) -> Option<Action> {
+    fn kill(&mut self, facts: &LeaseSnapshot) -> Option<CommandAction> {
         match self.phase {
-            Phase::Working | Phase::AwaitingLeftovers { .. } | Phase::Stopping { .. } => {
-                self.phase = Phase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
-                Some(Action::Kill)
+            ExecutionPhase::Working | ExecutionPhase::AwaitingLeftovers { .. } | ExecutionPhase::Stopping { .. } => {
+                self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
+                Some(CommandAction::Kill)
             }
-            Phase::Killing { .. } => None,
+            ExecutionPhase::Killing { .. } => None,
         }
     }
 
-    fn signal(&self, signal: i32) -> Action {
+    fn signal(&self, signal: i32) -> CommandAction {
         match self.first {
-            FirstProcess::Starting | FirstProcess::Running(_) => Action::Signal(signal),
-            FirstProcess::Ended(_) => Action::SignalRest(signal),
+            FirstProcessState::Starting | FirstProcessState::Running(_) => CommandAction::Signal(signal),
+            FirstProcessState::Ended(_) => CommandAction::SignalLeftovers(signal),
         }
     }
 }

@@ -12,7 +12,7 @@ const ECHO_TIME: Duration = Duration::from_millis(400);
 
 /// Who has sent a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sender {
+pub(crate) enum SignalSender {
     /// Somebody has typed Ctrl-C or `Ctrl-\`.
     Keyboard,
     Process,
@@ -20,7 +20,7 @@ pub(crate) enum Sender {
 
 /// Whom Ctrl-C and `Ctrl-\` address while a command runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum KeysFor {
+pub(crate) enum CtrlCTarget {
     /// They stop this program, which would otherwise restart the command.
     #[default]
     Program,
@@ -29,7 +29,7 @@ pub(crate) enum KeysFor {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Received {
+struct ReceivedSignal {
     signal: i32,
     at: Duration,
 }
@@ -37,12 +37,12 @@ struct Received {
 /// The signals that this program has received.
 #[derive(Debug, Default)]
 pub(crate) struct StopRequests {
-    keys_for: KeysFor,
+    keys_for: CtrlCTarget,
     is_command_running: bool,
-    first: Option<Received>,
+    first: Option<ReceivedSignal>,
     has_second: bool,
     /// The latest key that was left to the command.
-    key_for_command: Option<Received>,
+    key_for_command: Option<ReceivedSignal>,
     /// A key that the command may not have received, because it may be outside the terminal's foreground group.
     key_to_forward: Option<i32>,
     /// Ctrl-C was typed, and no command has answered it with an exit status of its own.
@@ -50,12 +50,12 @@ pub(crate) struct StopRequests {
 }
 
 impl StopRequests {
-    pub(crate) fn new(keys_for: KeysFor) -> Self {
+    pub(crate) fn new(keys_for: CtrlCTarget) -> Self {
         Self { keys_for, ..Self::default() }
     }
 
-    pub(crate) fn receive(&mut self, signal: i32, sender: Sender, now: Duration) {
-        let is_key = sender == Sender::Keyboard;
+    pub(crate) fn receive(&mut self, signal: i32, sender: SignalSender, now: Duration) {
+        let is_key = sender == SignalSender::Keyboard;
         if !is_key && self.is_echo(signal, now) {
             return;
         }
@@ -63,10 +63,10 @@ impl StopRequests {
             self.is_interrupted = true;
         }
 
-        let received = Received { signal, at: now };
+        let received = ReceivedSignal { signal, at: now };
         if self.first.is_some() {
             self.has_second = true;
-        } else if is_key && self.is_command_running && self.keys_for == KeysFor::Command {
+        } else if is_key && self.is_command_running && self.keys_for == CtrlCTarget::Command {
             self.key_for_command = Some(received);
             self.key_to_forward = Some(signal);
         } else {
@@ -128,9 +128,9 @@ impl StopRequests {
     /// unless its child has died of the signal.
     pub(crate) fn must_die_of_sigint(&self, code: u8) -> bool {
         match self.keys_for {
-            KeysFor::Command => self.is_interrupted,
+            CtrlCTarget::Command => self.is_interrupted,
             // A service that has shut down gracefully keeps its status 0.
-            KeysFor::Program => self.is_interrupted && code > exit::SIGNAL,
+            CtrlCTarget::Program => self.is_interrupted && code > exit::SIGNAL,
         }
     }
 }
@@ -139,10 +139,10 @@ impl StopRequests {
 mod tests {
     use signal_hook::consts::{SIGQUIT, SIGTERM};
 
-    use super::Sender::{Keyboard, Process};
+    use super::SignalSender::{Keyboard, Process};
     use super::*;
 
-    fn at_terminal(keys_for: KeysFor, signals: &[(i32, Sender, u64)]) -> StopRequests {
+    fn at_terminal(keys_for: CtrlCTarget, signals: &[(i32, SignalSender, u64)]) -> StopRequests {
         let mut requests = StopRequests::new(keys_for);
         requests.command_started();
         for &(signal, sender, ms) in signals {
@@ -157,7 +157,7 @@ mod tests {
             for (signal, sender) in [(SIGTERM, Process), (SIGINT, Process), (SIGINT, Keyboard)] {
                 // The echo in between must not extend the time.
                 let signals = [(SIGINT, Keyboard, 0), (SIGINT, Process, gap / 3), (signal, sender, gap)];
-                let requests = at_terminal(KeysFor::Program, &signals);
+                let requests = at_terminal(CtrlCTarget::Program, &signals);
                 assert_eq!(requests.first(), Some(SIGINT));
                 assert_eq!(requests.has_second(), gap >= 400 || sender == Keyboard, "{signals:?}");
             }
@@ -173,7 +173,7 @@ mod tests {
             ((SIGINT, Process, 400), Some(SIGINT)),
             ((SIGTERM, Process, 30), Some(SIGTERM)),
         ] {
-            let requests = at_terminal(KeysFor::Command, &[(SIGINT, Keyboard, 0), next]);
+            let requests = at_terminal(CtrlCTarget::Command, &[(SIGINT, Keyboard, 0), next]);
             assert_eq!(requests.first(), request, "{next:?}");
             assert!(!requests.has_second(), "{next:?}");
         }
@@ -183,15 +183,15 @@ mod tests {
     fn program_dies_of_ctrl_c_unless_the_command_has_handled_it() {
         // The command's code, whether a signal caused it, this program's code, and whether it dies.
         for row @ (keys_for, sender, code, is_by_signal, own_code, dies) in [
-            (KeysFor::Command, Keyboard, 130, true, 130, true),
-            (KeysFor::Command, Keyboard, 130, false, 130, false),
-            (KeysFor::Command, Keyboard, 0, false, 0, false),
-            (KeysFor::Command, Keyboard, 143, true, 143, false),
-            (KeysFor::Command, Process, 130, true, 130, false),
-            (KeysFor::Program, Keyboard, 143, true, 143, true),
-            (KeysFor::Program, Keyboard, 0, false, 130, true),
-            (KeysFor::Program, Keyboard, 0, false, 0, false),
-            (KeysFor::Program, Keyboard, 130, false, 130, false),
+            (CtrlCTarget::Command, Keyboard, 130, true, 130, true),
+            (CtrlCTarget::Command, Keyboard, 130, false, 130, false),
+            (CtrlCTarget::Command, Keyboard, 0, false, 0, false),
+            (CtrlCTarget::Command, Keyboard, 143, true, 143, false),
+            (CtrlCTarget::Command, Process, 130, true, 130, false),
+            (CtrlCTarget::Program, Keyboard, 143, true, 143, true),
+            (CtrlCTarget::Program, Keyboard, 0, false, 130, true),
+            (CtrlCTarget::Program, Keyboard, 0, false, 0, false),
+            (CtrlCTarget::Program, Keyboard, 130, false, 130, false),
         ] {
             let mut requests = at_terminal(keys_for, &[(SIGINT, sender, 0)]);
             requests.command_ended(code, is_by_signal);

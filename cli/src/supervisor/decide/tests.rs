@@ -6,11 +6,11 @@ use dynamo_elector::EndReason::{self, Deadline, Resigned, TakenOver};
 use fastrand::Rng;
 use signal_hook::consts::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
-use super::Action::{
-    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalRest, TakeTerminal, WarnOfBackground, WarnOfTimeout,
+use super::CommandAction::{
+    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalLeftovers, TakeTerminal, WarnOfBackground, WarnOfTimeout,
 };
-use super::Event::{AllDead, Insisted, MustStop, Timer};
-use super::Outcome::{Exited, Stopped};
+use super::CommandEvent::{AllDead, ForceKill, MustStop, Timer};
+use super::CommandOutcome::{Exited, Stopped};
 use super::*;
 
 const fn ms(number: u64) -> Duration {
@@ -18,31 +18,32 @@ const fn ms(number: u64) -> Duration {
 }
 
 const POLICY: StopPolicy = StopPolicy { signal: None, timeout: ms(1_000) };
-const HELD: Facts = Facts { now: ms(0), deadline: ms(3_000), is_valid: true, end_reason: None, signal: None };
-const ASK: &[Action] = &[Signal(SIGTERM), Signal(SIGCONT)];
-const ASK_REST: &[Action] = &[SignalRest(SIGTERM), SignalRest(SIGCONT)];
-const LEAVES_REST: Event = Event::Exited { code: 0, is_by_signal: false, has_rest: true };
+const HELD: LeaseSnapshot =
+    LeaseSnapshot { now: ms(0), deadline: ms(3_000), is_valid: true, end_reason: None, signal: None };
+const ASK: &[CommandAction] = &[Signal(SIGTERM), Signal(SIGCONT)];
+const ASK_REST: &[CommandAction] = &[SignalLeftovers(SIGTERM), SignalLeftovers(SIGCONT)];
+const LEAVES_REST: CommandEvent = CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers: true };
 
-fn lost(reason: EndReason) -> Facts {
-    Facts { is_valid: false, end_reason: Some(reason), ..HELD }
+fn lost(reason: EndReason) -> LeaseSnapshot {
+    LeaseSnapshot { is_valid: false, end_reason: Some(reason), ..HELD }
 }
 
-fn got(signal: i32) -> Facts {
-    Facts { signal: Some(signal), ..HELD }
+fn got(signal: i32) -> LeaseSnapshot {
+    LeaseSnapshot { signal: Some(signal), ..HELD }
 }
 
 /// Each row: the time, what is read, what happens, and what must be done. The command has started in a terminal.
 #[track_caller]
-fn assert_steps(policy: StopPolicy, rows: &[(u64, Facts, Event, &[Action])]) {
-    assert_steps_of(Execution::new(policy, LeftoverPolicy::Kill), rows);
+fn assert_steps(policy: StopPolicy, rows: &[(u64, LeaseSnapshot, CommandEvent, &[CommandAction])]) {
+    assert_steps_of(CommandExecution::new(policy, LeftoverPolicy::Kill), rows);
 }
 
 #[track_caller]
-fn assert_steps_of(mut execution: Execution, rows: &[(u64, Facts, Event, &[Action])]) {
-    execution.handle(Event::Started { pid: 7, has_terminal: true }, &HELD);
+fn assert_steps_of(mut execution: CommandExecution, rows: &[(u64, LeaseSnapshot, CommandEvent, &[CommandAction])]) {
+    execution.handle(CommandEvent::Started { pid: 7, has_terminal: true }, &HELD);
     for &(at, facts, event, expected) in rows {
-        let mut actions = execution.handle(event, &Facts { now: ms(at), ..facts });
-        actions.retain(|action| *action != Action::KillAt(facts.deadline));
+        let mut actions = execution.handle(event, &LeaseSnapshot { now: ms(at), ..facts });
+        actions.retain(|action| *action != CommandAction::KillAt(facts.deadline));
         assert_eq!(actions, expected, "{event:?} at {at}");
     }
 }
@@ -52,11 +53,11 @@ fn stop_escalates_from_signal_to_kill_of_guard() {
     assert_steps(
         POLICY,
         &[
-            (0, HELD, Event::Signal(SIGHUP), &[Signal(SIGHUP)]),
+            (0, HELD, CommandEvent::Signal(SIGHUP), &[Signal(SIGHUP)]),
             (0, HELD, MustStop, ASK),
             (999, HELD, Timer, &[]),
             (1_000, HELD, Timer, &[Kill, WarnOfTimeout]),
-            (1_024, HELD, Insisted, &[]),
+            (1_024, HELD, ForceKill, &[]),
             (1_025, HELD, Timer, &[KillGuard]),
             (1_030, HELD, AllDead, &[Finish(Some(Stopped(137)))]),
         ],
@@ -84,8 +85,8 @@ fn rest_gets_signal_and_remaining_time_only_during_stop() {
 
 #[test]
 fn leftovers_get_their_time_unless_a_failure_must_fail_over() {
-    let fails = Event::Exited { code: 1, is_by_signal: false, has_rest: true };
-    let of_lock = Execution::new(POLICY, LeftoverPolicy::Await(ms(1_000)));
+    let fails = CommandEvent::Exited { code: 1, is_by_signal: false, has_leftovers: true };
+    let of_lock = CommandExecution::new(POLICY, LeftoverPolicy::Await(ms(1_000)));
     assert_steps_of(
         of_lock,
         &[
@@ -97,11 +98,11 @@ fn leftovers_get_their_time_unless_a_failure_must_fail_over() {
         ],
     );
 
-    let of_run = || Execution::new(POLICY, LeftoverPolicy::AwaitAfterSuccess(ms(1_000)));
+    let of_run = || CommandExecution::new(POLICY, LeftoverPolicy::AwaitAfterSuccess(ms(1_000)));
     assert_steps_of(of_run(), &[(0, HELD, fails, &[Kill, WarnOfBackground])]);
     for next in [
         (9, HELD, MustStop, ASK_REST),
-        (9, HELD, Insisted, &[Kill]),
+        (9, HELD, ForceKill, &[Kill]),
         (9, lost(TakenOver), MustStop, &[Kill]),
         (9, HELD, AllDead, &[Finish(Some(Exited(0)))]),
         (9, lost(Deadline), AllDead, &[Finish(Some(Stopped(0)))]),
@@ -146,10 +147,10 @@ fn lease_decides_time_to_stop() {
     );
     let endless = StopPolicy { timeout: Duration::MAX, ..POLICY };
     assert_steps(endless, &[(1, HELD, MustStop, ASK), (2, lost(Resigned), Timer, &[Kill])]);
-    assert_steps(endless, &[(1, HELD, MustStop, ASK), (2, HELD, Insisted, &[Kill])]);
+    assert_steps(endless, &[(1, HELD, MustStop, ASK), (2, HELD, ForceKill, &[Kill])]);
     assert_steps(StopPolicy::default(), &[(0, HELD, MustStop, &[Kill])]);
     assert_eq!([HELD, cut_off].map(|facts| facts.first_deadline()), [HELD.deadline, ms(0)]);
-    assert_eq!(Execution::new(POLICY, LeftoverPolicy::Kill).handle(AllDead, &HELD), [Finish(None)]);
+    assert_eq!(CommandExecution::new(POLICY, LeftoverPolicy::Kill).handle(AllDead, &HELD), [Finish(None)]);
 }
 
 /// What happens to one lease.
@@ -160,29 +161,35 @@ struct History {
 }
 
 impl History {
-    fn facts(&self, now: Duration) -> Facts {
+    fn facts(&self, now: Duration) -> LeaseSnapshot {
         let end_reason = (now >= self.ends_at).then_some(self.reason);
-        Facts { now, deadline: now.min(self.lost_at) + ms(700), is_valid: now < self.lost_at, end_reason, signal: None }
+        LeaseSnapshot {
+            now,
+            deadline: now.min(self.lost_at) + ms(700),
+            is_valid: now < self.lost_at,
+            end_reason,
+            signal: None,
+        }
     }
 }
 
 /// Runs a random command whose guard enforces no deadline. Steps happen only at events and at `wake_at`.
-fn simulate(rng: &mut Rng, lease: &History) -> Outcome {
+fn simulate(rng: &mut Rng, lease: &History) -> CommandOutcome {
     let timeout = ms(rng.u64(1..2_000));
     // It may have a time limit of its own.
     let stop_at = lease.ends_at.min(ms(rng.u64(1..6_000)));
-    let (exit_at, has_rest, is_guard_stuck) = (ms(rng.u64(1..6_000)), rng.bool(), rng.bool());
-    let dead_at = exit_at + ms(if has_rest { rng.u64(..6_000) } else { 0 });
+    let (exit_at, has_leftovers, is_guard_stuck) = (ms(rng.u64(1..6_000)), rng.bool(), rng.bool());
+    let dead_at = exit_at + ms(if has_leftovers { rng.u64(..6_000) } else { 0 });
     let mut events = vec![
-        (ms(0), Event::Started { pid: 7, has_terminal: rng.bool() }),
+        (ms(0), CommandEvent::Started { pid: 7, has_terminal: rng.bool() }),
         (stop_at, MustStop),
-        (exit_at, Event::Exited { code: 0, is_by_signal: false, has_rest }),
+        (exit_at, CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers }),
         (dead_at, AllDead),
     ];
     events.sort_by_key(|(at, _)| *at);
     let leftovers = rng.choice([LeftoverPolicy::Kill, LeftoverPolicy::Await(timeout)]).unwrap();
     let work_ends_at = if leftovers == LeftoverPolicy::Kill { exit_at } else { dead_at.min(exit_at + timeout) };
-    let mut execution = Execution::new(StopPolicy { signal: None, timeout }, leftovers);
+    let mut execution = CommandExecution::new(StopPolicy { signal: None, timeout }, leftovers);
     let (mut now, mut done) = (ms(0), Vec::new());
     loop {
         let wake_at = execution.wake_at(now);
@@ -194,7 +201,7 @@ fn simulate(rng: &mut Rng, lease: &History) -> Outcome {
         assert!(lease.reason != TakenOver || now <= lease.lost_at + ms(125), "a process runs beside the next leader");
         assert!(stop_at >= lease.lost_at || now <= stop_at + timeout + ms(25), "the stop takes too long");
         let actions = execution.handle(event, &facts);
-        assert!(event == AllDead || actions[0] == Action::KillAt(facts.deadline));
+        assert!(event == AllDead || actions[0] == CommandAction::KillAt(facts.deadline));
         for action in actions {
             match action {
                 Finish(outcome) => {
@@ -202,10 +209,10 @@ fn simulate(rng: &mut Rng, lease: &History) -> Outcome {
                     assert_eq!(outcome == Some(Exited(0)), work_ends_at < stop_at, "{outcome:?}");
                     return outcome.unwrap();
                 }
-                Signal(_) | SignalRest(_) => assert!(now >= stop_at && !done.contains(&action), "{action:?}"),
+                Signal(_) | SignalLeftovers(_) => assert!(now >= stop_at && !done.contains(&action), "{action:?}"),
                 Kill if facts.is_valid && exit_at >= stop_at => {
                     assert_eq!(now, stop_at + timeout, "the time to stop was cut");
-                    assert!(done.contains(&if exit_at < now { SignalRest(SIGTERM) } else { Signal(SIGTERM) }));
+                    assert!(done.contains(&if exit_at < now { SignalLeftovers(SIGTERM) } else { Signal(SIGTERM) }));
                 }
                 KillLeftovers => assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut"),
                 _ => {}
@@ -232,16 +239,16 @@ fn commands_of_one_lease_get_their_time_and_never_outlive_it() {
     assert!([Exited(0), Stopped(0), Stopped(137)].iter().all(|outcome| outcomes.contains(outcome)));
 }
 
-fn end(outcome: Option<Outcome>, reason: Option<EndReason>, signal: Option<i32>) -> TermEnd {
+fn end(outcome: Option<CommandOutcome>, reason: Option<EndReason>, signal: Option<i32>) -> TermEnd {
     TermEnd { outcome: outcome.ok_or_else(|| "a hook has failed".to_owned()), reason, signal }
 }
 
 /// `None`: it campaigns again.
-fn code(campaign: &Campaign) -> Option<u8> {
+fn code(campaign: &RestartPolicy) -> Option<u8> {
     match campaign.next() {
-        Next::Campaign => None,
-        Next::Exit(exit) => Some(exit.code),
-        Next::Fail => Some(125),
+        AfterTerm::Campaign => None,
+        AfterTerm::Exit(exit) => Some(exit.code),
+        AfterTerm::Fail => Some(125),
     }
 }
 
@@ -269,7 +276,7 @@ fn exit_code_follows_end_of_term() {
     ];
     for (end, has_failed, of_run, of_lock) in rows {
         let codes = modes.map(|(restart, on_success)| {
-            let mut campaign = Campaign::new(restart, on_success, "5/60s".parse().unwrap());
+            let mut campaign = RestartPolicy::new(restart, on_success, "5/60s".parse().unwrap());
             assert_eq!(campaign.handle(end.clone(), ms(0)).is_err(), has_failed, "{end:?}");
             code(&campaign)
         });
@@ -282,7 +289,7 @@ fn job_ends_with_zero_only_after_success_and_for_good() {
     for seed in 0..2_000 {
         let mut rng = Rng::with_seed(seed);
         let restart = rng.choice([Restart::Resign, Restart::InPlace, Restart::Never]).unwrap();
-        let mut campaign = Campaign::new(restart, OnSuccess::Exit, "3/60s".parse().unwrap());
+        let mut campaign = RestartPolicy::new(restart, OnSuccess::Exit, "3/60s".parse().unwrap());
         for term in 1..=5 {
             let outcome = rng.choice([None, Some(Exited(0)), Some(Exited(1)), Some(Stopped(0))]).unwrap();
             let reason = rng.choice([None, None, Some(Resigned), Some(Deadline)]).unwrap();
@@ -299,7 +306,7 @@ fn job_ends_with_zero_only_after_success_and_for_good() {
 
 #[test]
 fn restart_limit_counts_failures_of_its_window() {
-    let mut campaign = Campaign::new(Restart::Resign, OnSuccess::Campaign, "3/10s".parse().unwrap());
+    let mut campaign = RestartPolicy::new(Restart::Resign, OnSuccess::Campaign, "3/10s".parse().unwrap());
     let codes = [0, 4, 10, 13].map(|second| {
         campaign.handle(end(Some(Exited(1)), None, None), Duration::from_secs(second)).unwrap_err();
         code(&campaign)
@@ -312,7 +319,7 @@ fn restart_limit_counts_failures_of_its_window() {
 
 #[test]
 fn only_failed_checks_in_a_row_stop_a_running_command() {
-    let mut checks = Checks::new(2);
+    let mut checks = HealthState::new(2);
     for (passed, runs) in [(false, false), (false, true), (true, true), (false, true), (true, false)] {
         checks.handle(passed, runs);
         assert!(!checks.must_stop(), "{checks:?}");
@@ -322,18 +329,18 @@ fn only_failed_checks_in_a_row_stop_a_running_command() {
 
 #[test]
 fn kept_background_goes_on_and_is_stopped_like_a_command() {
-    let mut execution = Execution::new(POLICY, LeftoverPolicy::Keep);
-    execution.handle(Event::Started { pid: 7, has_terminal: false }, &HELD);
-    let rows: [(u64, Event, &[Action]); 5] = [
-        (0, LEAVES_REST, &[Action::Detach(0)]),
+    let mut execution = CommandExecution::new(POLICY, LeftoverPolicy::Keep);
+    execution.handle(CommandEvent::Started { pid: 7, has_terminal: false }, &HELD);
+    let rows: [(u64, CommandEvent, &[CommandAction]); 5] = [
+        (0, LEAVES_REST, &[CommandAction::Detach(0)]),
         (500, Timer, &[]),
         (1_000, MustStop, ASK_REST),
         (2_000, Timer, &[Kill, WarnOfTimeout]),
         (2_010, AllDead, &[Finish(Some(Exited(0)))]),
     ];
     for (at, event, expected) in rows {
-        let mut actions = execution.handle(event, &Facts { now: ms(at), ..HELD });
-        actions.retain(|action| *action != Action::KillAt(HELD.deadline));
+        let mut actions = execution.handle(event, &LeaseSnapshot { now: ms(at), ..HELD });
+        actions.retain(|action| *action != CommandAction::KillAt(HELD.deadline));
         assert_eq!(actions, expected, "{event:?} at {at}");
     }
 }

@@ -12,7 +12,7 @@ use super::guard_handle::GuardHandle;
 use super::kind::GuardKind;
 use super::message::boot_time;
 use super::survivors::Alarm;
-use crate::supervisor::decide::Verdict;
+use crate::supervisor::decide::SurvivorState;
 
 /// How long a guard that has lost its supervisor may take to kill everything.
 const LAST_WORK: Duration = Duration::from_millis(100);
@@ -90,7 +90,7 @@ impl Cleanup {
                 return;
             }
             if let Some(group) = self.group {
-                alarm.found(&as_survivors(group), Verdict::of(start.elapsed(), false, self.is_overdue()));
+                alarm.found(&as_survivors(group), SurvivorState::of(start.elapsed(), false, self.is_overdue()));
             }
         }
     }

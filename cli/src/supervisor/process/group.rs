@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, test_kill_process_group};
 
 use super::send::Target;
 use super::survivors::Alarm;
-use crate::supervisor::decide::Verdict;
+use crate::supervisor::decide::SurvivorState;
 
 /// The longest pause between two probes of a group whose first process has ended. Once the group is empty, an unrelated
 /// process may get its id.
@@ -79,9 +79,9 @@ impl ProcessGroup {
             }
 
             // An early refusal may only mean that zombies are left.
-            let verdict = Verdict::of(start.elapsed(), sent.is_err(), false);
+            let verdict = SurvivorState::of(start.elapsed(), sent.is_err(), false);
             if let Err(refusal) = sent
-                && verdict != Verdict::Dying
+                && verdict != SurvivorState::Dying
             {
                 alarm.refused(refusal);
             }

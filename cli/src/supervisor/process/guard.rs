@@ -37,7 +37,7 @@ use super::shim::{Setup, Shim};
 use super::terminal::{Job, Keys, ask_leader_to_end, start_leader};
 use crate::exit;
 use crate::output::{report, report_with_timeout};
-use crate::supervisor::files::remover;
+use crate::supervisor::files::prepare_file_removal;
 use crate::supervisor::signals::hold_signals;
 
 /// How many children are reaped before the deadline is read again.
@@ -69,7 +69,7 @@ impl Role for Guard {
     fn run(mut self) -> ExitCode {
         // A service manager may signal all processes at once. The command still gets its time to stop.
         hold_signals();
-        let remove_files = match remover(std::mem::take(&mut self.remove)) {
+        let remove_files = match prepare_file_removal(std::mem::take(&mut self.remove)) {
             Ok(remove_files) => remove_files,
             Err(error) => {
                 report(format_args!("the guard has failed: {error:#}"));

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatu
 
 use super::send::{Refusal, Target, send_to_all};
 use super::survivors::Alarm;
-use crate::supervisor::decide::{Hunt, Source, Verdict};
+use crate::supervisor::decide::{KillRounds, ProcessSource, SurvivorState};
 
 /// In place of the id of processes that could not be read. They count as children. No process has this id, so no signal
 /// reaches anybody. It must not be 0, which is the parent of the first process of the machine.
@@ -65,15 +65,15 @@ fn kill_until(
     is_overdue: impl Fn() -> bool,
     mut is_done: impl FnMut(&BTreeSet<i32>) -> bool,
 ) {
-    let (start, this, mut hunt) = (Instant::now(), getpid().as_raw_nonzero().get(), Hunt::new(has_lists()));
+    let (start, this, mut hunt) = (Instant::now(), getpid().as_raw_nonzero().get(), KillRounds::new(has_lists()));
     let mut alarm = Alarm::new();
     loop {
         // A child is asked for after it was read, so that a guard which has just started is known.
         let spares = |process: &Process| process.parent == this && process.pid != UNKNOWN && is_spared(process.pid);
         let processes = match hunt.source(start.elapsed()) {
-            Source::Lists => listed_descendants(spares),
+            ProcessSource::ChildLists => listed_descendants(spares),
             // It stays in the table, so that its group is not killed as a whole.
-            Source::Table => {
+            ProcessSource::ProcessTable => {
                 processes().iter().map(|it| if spares(it) { Process { parent: 0, ..*it } } else { *it }).collect()
             }
         };
@@ -82,7 +82,7 @@ fn kill_until(
         if is_done(&left) {
             return;
         }
-        alarm.found(&left, Verdict::of(start.elapsed(), sent.is_err(), is_overdue()));
+        alarm.found(&left, SurvivorState::of(start.elapsed(), sent.is_err(), is_overdue()));
         std::thread::sleep(hunt.pause_after(left, start.elapsed()));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::send::Refusal;
 use crate::exit;
 use crate::output::{report_in_background, report_with_timeout};
-use crate::supervisor::decide::Verdict;
+use crate::supervisor::decide::SurvivorState;
 
 /// How long the reader of the log may delay the end of the container.
 const LAST_LINE: Duration = Duration::from_millis(100);
@@ -49,8 +49,8 @@ impl Alarm {
     }
 
     /// These processes are left after a round.
-    pub(super) fn found(&self, left: &BTreeSet<i32>, verdict: Verdict) {
-        if left.is_empty() || verdict == Verdict::Dying {
+    pub(super) fn found(&self, left: &BTreeSet<i32>, verdict: SurvivorState) {
+        if left.is_empty() || verdict == SurvivorState::Dying {
             return;
         }
         let left: Vec<&i32> = left.iter().take(NAMED).collect();
@@ -58,7 +58,7 @@ impl Alarm {
         let problem = format!("processes that can't be killed: {left:?}{why}");
         // When the first process of a PID namespace ends, the kernel kills all others, whoever their user is. No destructor
         // runs, so nothing is released.
-        if verdict == Verdict::Escaped && std::process::id() == 1 {
+        if verdict == SurvivorState::Escaped && std::process::id() == 1 {
             report_with_timeout(format!("ending the container, to stop {problem}"), LAST_LINE);
             std::process::exit(exit::FAILED.into());
         }

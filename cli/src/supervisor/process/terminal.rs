@@ -26,7 +26,7 @@ use super::role::Role;
 use super::send::Target;
 use crate::exit;
 use crate::output::report;
-use crate::supervisor::decide::Sender;
+use crate::supervisor::decide::SignalSender;
 use crate::supervisor::signals::sender_of;
 
 /// Signals that a terminal sends to its foreground group.
@@ -181,7 +181,7 @@ fn forward_signals(job: i32) -> std::io::Result<()> {
     let signals = signals.forever().take_while(|info| info.si_signo != END.as_raw());
     for info in signals.filter(|info| OF_TERMINAL.contains(&info.si_signo)) {
         let signal = info.si_signo;
-        if sender_of(&info) == Sender::Keyboard {
+        if sender_of(&info) == SignalSender::Keyboard {
             let byte = u8::try_from(signal).map_err(std::io::Error::other)?;
             rustix::io::write(std::io::stdout(), &[byte])?;
             continue;

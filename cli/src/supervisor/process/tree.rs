@@ -32,8 +32,8 @@ use super::requirements::check_system;
 use super::role::Role;
 use super::shim::{Setup, word_variable, wrapped};
 use super::terminal::{Job, take_terminal_back, take_terminal_from};
-use crate::supervisor::command_line::{CommandLine, Kind};
-use crate::supervisor::decide::Event;
+use crate::supervisor::command_line::{CommandKind, CommandLine};
+use crate::supervisor::decide::CommandEvent;
 
 /// How long the guard may take to start.
 const START: Duration = Duration::from_secs(10);
@@ -82,8 +82,9 @@ impl ProcessTree {
         let others = other_children();
 
         // The command has the terminal for itself.
-        let job = if command.kind == Kind::Main { Job::current() } else { None };
-        let files = command.files.paths().filter(|_| matches!(command.kind, Kind::Main | Kind::Files));
+        let job = if command.kind == CommandKind::Main { Job::current() } else { None };
+        let files =
+            command.files.paths().filter(|_| matches!(command.kind, CommandKind::Main | CommandKind::FileGuard));
         // Before the guard starts, so that no other one overlooks this tree.
         let tree = lease.map(GuardedLease::register).transpose()?.map(Arc::new);
         let guard = Guard {
@@ -91,7 +92,8 @@ impl ProcessTree {
             job,
             setup: Setup::of(command),
             lease: tree.as_deref().map(Tree::options),
-            logs_kill: matches!(command.kind, Kind::Main | Kind::Sibling | Kind::Job) && !command.is_parked,
+            logs_kill: matches!(command.kind, CommandKind::Main | CommandKind::Shard | CommandKind::Job)
+                && !command.is_parked,
         };
         let (guard, mut stream) = spawn(&guard, command, pipes).context("can't start the guard")?;
 
@@ -228,10 +230,10 @@ impl ProcessTree {
         matches!(sent, Ok(Ok(())))
     }
 
-    /// The next event. After [`Event::AllDead`] there is none.
+    /// The next event. After [`CommandEvent::AllDead`] there is none.
     ///
     /// Cancel safe.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Event> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<CommandEvent> {
         let end = loop {
             if let Some(end) = self.end {
                 break end;
@@ -239,23 +241,23 @@ impl ProcessTree {
             // A guard that is gone closes the socket.
             let Some(message) = self.messages.next_line().await.unwrap_or_default() else {
                 self.kill_rest().await?;
-                return Ok(Event::AllDead);
+                return Ok(CommandEvent::AllDead);
             };
             match serde_json::from_str(&message)? {
                 FromGuard::Started { pid, group } => {
                     self.group = Pid::from_raw(group);
-                    return Ok(Event::Started { pid, has_terminal: self.job.is_some() });
+                    return Ok(CommandEvent::Started { pid, has_terminal: self.job.is_some() });
                 }
-                FromGuard::Key(signal) => return Ok(Event::Key(signal)),
+                FromGuard::Key(signal) => return Ok(CommandEvent::Key(signal)),
                 FromGuard::Exited { code, is_by_signal, has_rest } => {
-                    return Ok(Event::Exited { code, is_by_signal, has_rest });
+                    return Ok(CommandEvent::Exited { code, is_by_signal, has_leftovers: has_rest });
                 }
                 FromGuard::AllDead => self.end = Some(Instant::now() + END),
             }
         };
         // It removes files now. A dead network mount must not delay the release.
         _ = timeout_at(end, self.guard.ended()).await;
-        Ok(Event::AllDead)
+        Ok(CommandEvent::AllDead)
     }
 
     /// Waits for the end of the guard in a thread, and kills what it has left.
@@ -306,7 +308,7 @@ fn other_children() -> BTreeSet<i32> {
 
 /// The command's stdin, and its other end unless the command shares the stdin of this program.
 fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWriter>)> {
-    if command.kind == Kind::Main {
+    if command.kind == CommandKind::Main {
         return Ok((std::io::stdin().as_fd().try_clone_to_owned()?, None));
     }
 
@@ -334,7 +336,7 @@ fn spawn(
     guard.stdin(OwnedFd::from(theirs));
     if let Some([stdout, stderr]) = pipes {
         guard.stdout(stdout).stderr(stderr);
-    } else if command.kind == Kind::Hook {
+    } else if command.kind == CommandKind::Hook {
         guard.stdout(std::io::stderr());
     }
     // Ctrl-C and Ctrl-Z at the terminal are for the command.

@@ -13,7 +13,7 @@ use super::asked_term::{AskedTerm, Reaction, why_ignored};
 use super::outcome::{Outcome, Status};
 use super::wait::Wait;
 use crate::output::shell_quote;
-use crate::supervisor::Ancestors;
+use crate::supervisor::AncestorLeases;
 use crate::view::other_kinds::hint_at_other_kind;
 use crate::view::record::title_of;
 use crate::view::verdict::{Look, Verdict, Watch};
@@ -165,7 +165,7 @@ impl ElectionRequest {
     async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<Answer> {
         let paused = paused_text(&record);
         let leader = title_of(&record);
-        let is_own_work = Ancestors::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
+        let is_own_work = AncestorLeases::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
         let mut term = AskedTerm::new(&record);
 
         let outcome = loop {

@@ -6,7 +6,7 @@ use dynamo_elector::shards::{GroupStatus, MemberState, MemberStatus, ShardAdmin,
 
 use super::outcome::{Outcome, Status};
 use super::wait::Wait;
-use crate::supervisor::Ancestors;
+use crate::supervisor::AncestorLeases;
 
 #[derive(Debug)]
 pub(crate) enum GroupChange {
@@ -113,7 +113,7 @@ impl GroupRequest {
     /// Whether this process belongs to the command of that shard, and so would wait for itself.
     fn is_own_work(&self, shard: &ShardStatus, member: &MemberStatus) -> bool {
         std::env::var("ELECTION_SHARD").is_ok_and(|own| own == shard.name)
-            && Ancestors::inherited().owners(&self.group).any(|owner| member.owner.as_deref() == Some(owner))
+            && AncestorLeases::inherited().owners(&self.group).any(|owner| member.owner.as_deref() == Some(owner))
     }
 }
 

@@ -9,37 +9,39 @@ use dynamo_elector::{Elector, LockClient, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::decide::{RunningCommand, TermEnd, Turns};
+use super::decide::{HandoffTimer, RunningCommand, TermEnd};
 use super::driver::Supervisor;
 use super::health::CheckOptions;
 use crate::output::ms_since;
 
+/// The target of this file's log lines. Users see it in the JSON log, so it does not follow the module path.
+const LOG_TARGET: &str = "dynamo_elector::supervisor::trial";
 /// How often a process on trial looks at what it knows of the election. That sends no request.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Whether a command of this process has worked yet.
 #[derive(Debug)]
-pub(crate) struct Trial {
+pub(crate) struct ReadinessGate {
     time: Duration,
     needs_check: bool,
     /// Why this process is not ready. `None` is final.
     unproven: watch::Sender<Option<String>>,
-    turns: Mutex<Turns>,
+    turns: Mutex<HandoffTimer>,
 }
 
-impl Trial {
+impl ReadinessGate {
     /// Without a `time`, it is passed from the start.
     pub(crate) fn new(time: Option<Duration>, check: &CheckOptions) -> Self {
         let needs_check = check.is_wanted();
         let and_check = if needs_check { " and passed --check" } else { "" };
         let unproven = time.map(|time| format!("--trial: the command has not yet run for {time:?}{and_check}"));
         let time = time.unwrap_or_default();
-        let turns = Mutex::new(Turns::new(time.max(check.time_to_fail())));
+        let turns = Mutex::new(HandoffTimer::new(time.max(check.time_to_fail())));
         Self { time, needs_check, unproven: watch::Sender::new(unproven), turns }
     }
 
     /// Why this process is not ready yet.
-    pub(crate) fn unproven(&self) -> watch::Receiver<Option<String>> {
+    pub(crate) fn not_ready_reason(&self) -> watch::Receiver<Option<String>> {
         self.unproven.subscribe()
     }
 
@@ -47,7 +49,7 @@ impl Trial {
         self.unproven.borrow().is_none()
     }
 
-    fn turns(&self) -> MutexGuard<'_, Turns> {
+    fn turns(&self) -> MutexGuard<'_, HandoffTimer> {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -55,7 +57,7 @@ impl Trial {
     pub(crate) async fn watch<T>(&self, command: &Supervisor, run: impl Future<Output = T> + Send) -> T {
         let judge = async {
             if !self.is_passed() && self.works(command).await && self.unproven.send_replace(None).is_some() {
-                tracing::info!("the trial is passed, so this process is ready");
+                tracing::info!(target: LOG_TARGET, "the trial is passed, so this process is ready");
             }
             std::future::pending().await
         };
@@ -79,7 +81,7 @@ impl Trial {
     }
 
     /// Asks other leaders to hand off to this process, until the trial is passed.
-    pub(crate) async fn seek_term(&self, elector: &Elector, locks: &LockClient) {
+    pub(crate) async fn request_handoffs(&self, elector: &Elector, locks: &LockClient) {
         let epoch = Instant::now();
         while !self.is_passed() {
             let status = elector.status().latest();
@@ -100,13 +102,13 @@ impl Trial {
 /// Nominates this process to follow the term with this fencing token. Its elector accepts if it is able to lead.
 async fn ask(elector: &Elector, locks: &LockClient, token: Option<u64>) {
     let name = elector.name();
-    tracing::info!(%name, "asking the leader to hand off, for the trial");
+    tracing::info!(target: LOG_TARGET, %name, "asking the leader to hand off, for the trial");
     let mut operator = locks.operator(locks.owner()).reason("the trial of a new process").wait(Duration::ZERO);
     // A later leader may be on trial itself.
     if let Some(token) = token {
         operator = operator.only_term(token);
     }
     if let Err(error) = Box::pin(operator.transfer(name, locks.owner())).await {
-        tracing::info!(%name, "the trial waits: {error}");
+        tracing::info!(target: LOG_TARGET, %name, "the trial waits: {error}");
     }
 }

@@ -21,14 +21,14 @@ const STUCK: Duration = Duration::from_millis(100);
 const FORKING: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
-    Lists,
-    Table,
+pub(crate) enum ProcessSource {
+    ChildLists,
+    ProcessTable,
 }
 
 /// What to think of the processes that a round has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum SurvivorState {
     /// They may only need time.
     Dying,
     /// They have got the signal, and hang in the kernel, as on a dead disk. The lease is held for them.
@@ -37,7 +37,7 @@ pub(crate) enum Verdict {
     Escaped,
 }
 
-impl Verdict {
+impl SurvivorState {
     /// `is_refused`: the kernel has refused a signal of this round. `is_overdue`: the deadline of their lease has passed.
     pub(crate) fn of(now: Duration, is_refused: bool, is_overdue: bool) -> Self {
         let takes_long = now > PATIENCE;
@@ -54,7 +54,7 @@ impl Verdict {
 
 /// The rounds in which one process kills its descendants. Times count from the first round.
 #[derive(Debug)]
-pub(crate) struct Hunt {
+pub(crate) struct KillRounds {
     has_lists: bool,
     /// What the last round has found.
     known: BTreeSet<i32>,
@@ -63,18 +63,18 @@ pub(crate) struct Hunt {
     table: (Duration, bool),
 }
 
-impl Hunt {
+impl KillRounds {
     pub(crate) fn new(has_lists: bool) -> Self {
         Self { has_lists, known: BTreeSet::new(), rounds_with_new: 0, table: (Duration::ZERO, false) }
     }
 
     /// For the next round. Where both exist, the table is never read twice in a row, because it may hide processes.
-    pub(crate) fn source(&mut self, now: Duration) -> Source {
+    pub(crate) fn source(&mut self, now: Duration) -> ProcessSource {
         let (read_at, was_last) = self.table;
         let is_needed = self.rounds_with_new >= FORKING || now >= read_at + STUCK;
         let is_table = !was_last && (is_needed || !self.has_lists);
         self.table = (if is_table { now } else { read_at }, is_table);
-        if is_table { Source::Table } else { Source::Lists }
+        if is_table { ProcessSource::ProcessTable } else { ProcessSource::ChildLists }
     }
 
     /// A round has signalled these processes. Those that were signalled before only need time to die.
@@ -95,9 +95,9 @@ mod tests {
 
     /// The milliseconds at which the table is read in the first 250, if each round finds these processes.
     fn table_reads(has_lists: bool, found: impl Fn(i32) -> Vec<i32>) -> Vec<u128> {
-        let (mut hunt, mut now, mut reads) = (Hunt::new(has_lists), Duration::ZERO, Vec::new());
+        let (mut hunt, mut now, mut reads) = (KillRounds::new(has_lists), Duration::ZERO, Vec::new());
         for round in 0.. {
-            reads.extend((hunt.source(now) == Source::Table).then_some(now.as_millis()));
+            reads.extend((hunt.source(now) == ProcessSource::ProcessTable).then_some(now.as_millis()));
             now += hunt.pause_after(found(round).into_iter().collect(), now);
             if now.as_millis() >= 250 {
                 break;
@@ -108,9 +108,9 @@ mod tests {
 
     #[test]
     fn only_a_refusal_after_the_deadline_gets_no_patience() {
-        use Verdict::{Dying, Escaped, Stuck};
+        use SurvivorState::{Dying, Escaped, Stuck};
         let cases = [(false, false), (true, false), (false, true), (true, true)];
-        let verdicts = |now| cases.map(|(is_refused, is_overdue)| Verdict::of(now, is_refused, is_overdue));
+        let verdicts = |now| cases.map(|(is_refused, is_overdue)| SurvivorState::of(now, is_refused, is_overdue));
         assert_eq!(verdicts(Duration::ZERO), [Dying, Dying, Dying, Escaped]);
         assert_eq!(verdicts(PATIENCE + PAUSE), [Stuck, Escaped, Escaped, Escaped]);
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 const WHILE_UNHEALTHY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct Checks {
+pub(crate) struct HealthState {
     limit: u32,
     /// In a row.
     pub(crate) failures: u32,
 }
 
-impl Checks {
+impl HealthState {
     pub(crate) fn new(limit: u32) -> Self {
         Self { limit, failures: 0 }
     }

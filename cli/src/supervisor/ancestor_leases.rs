@@ -7,9 +7,9 @@
 const VARIABLE: &str = "DYNAMO_ELECTOR_ANCESTORS";
 
 #[derive(Debug)]
-pub(crate) struct Ancestors(Vec<(String, String)>);
+pub(crate) struct AncestorLeases(Vec<(String, String)>);
 
-impl Ancestors {
+impl AncestorLeases {
     pub(crate) fn inherited() -> Self {
         Self(std::env::var(VARIABLE).ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
     }

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use dynamo_elector::EndReason;
 use signal_hook::consts::SIGTERM;
 
-use super::execution::Outcome;
+use super::execution::CommandOutcome;
 use crate::exit;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -41,7 +41,7 @@ pub(crate) struct RestartLimit {
 #[derive(Debug, Clone)]
 pub(crate) struct TermEnd {
     /// `Err` with the reason if the command has no outcome, as after a failed hook.
-    pub(crate) outcome: Result<Outcome, String>,
+    pub(crate) outcome: Result<CommandOutcome, String>,
     /// `None` if the term has lasted until now.
     pub(crate) reason: Option<EndReason>,
     /// The signal that has asked this program to stop.
@@ -52,9 +52,9 @@ impl TermEnd {
     /// Why the work has ended, if the term has not.
     pub(crate) fn cause(&self) -> String {
         match &self.outcome {
-            Ok(Outcome::Exited(code)) => format!("the command has ended with {}", exit::described(*code)),
+            Ok(CommandOutcome::Exited(code)) => format!("the command has ended with {}", exit::describe(*code)),
             // Nothing else stops a command within its term.
-            Ok(Outcome::Stopped(_)) => "the command was stopped, because --check has failed".to_owned(),
+            Ok(CommandOutcome::Stopped(_)) => "the command was stopped, because --check has failed".to_owned(),
             Err(why) => why.clone(),
         }
     }
@@ -62,62 +62,62 @@ impl TermEnd {
 
 /// How this program ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Exit {
+pub(crate) struct ProgramExit {
     pub(crate) code: u8,
     /// The reason, if the code is not that of the command.
     pub(crate) why: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum AfterTerm {
     Campaign,
-    Exit(Exit),
+    Exit(ProgramExit),
     /// This program ends with the failure of the term as its own error.
     Fail,
 }
 
 /// The terms of `run`.
 #[derive(Debug)]
-pub(crate) struct Campaign {
+pub(crate) struct RestartPolicy {
     restart: Restart,
     on_success: OnSuccess,
     limit: RestartLimit,
     /// The times of those that count for the limit.
     failures: Vec<Duration>,
-    next: Next,
+    next: AfterTerm,
 }
 
-impl Campaign {
+impl RestartPolicy {
     pub(crate) fn new(restart: Restart, on_success: OnSuccess, limit: RestartLimit) -> Self {
-        Self { restart, on_success, limit, failures: Vec::new(), next: Next::Campaign }
+        Self { restart, on_success, limit, failures: Vec::new(), next: AfterTerm::Campaign }
     }
 
-    /// Anything but [`Next::Campaign`] is final.
-    pub(crate) fn next(&self) -> &Next {
+    /// Anything but [`AfterTerm::Campaign`] is final.
+    pub(crate) fn next(&self) -> &AfterTerm {
         &self.next
     }
 
     /// `Err` with the reason if the term counts as failed.
     pub(crate) fn handle(&mut self, end: TermEnd, now: Duration) -> Result<(), String> {
-        if self.next != Next::Campaign {
+        if self.next != AfterTerm::Campaign {
             return Ok(());
         }
         let runs_once = self.on_success == OnSuccess::Exit;
         let why = end.cause();
         self.next = match (end.outcome, end.signal, end.reason) {
-            (Ok(outcome), Some(_), _) if runs_once => Next::Exit(exit_of_job(outcome, end.signal)),
+            (Ok(outcome), Some(_), _) if runs_once => AfterTerm::Exit(exit_of_job(outcome, end.signal)),
             // A service that stops well on request has not failed.
-            (Ok(outcome), Some(_), _) => Next::Exit(outcome.code().into()),
-            (Err(_), Some(signal), _) => Next::Exit(exit::of_signal(signal).into()),
-            (Ok(Outcome::Exited(0)), None, _) if runs_once => Next::Exit(0.into()),
-            (Ok(Outcome::Exited(0)), None, _) => Next::Campaign,
-            (Ok(Outcome::Exited(code)), None, _) => return self.fail(Some(code), why, now),
-            (Ok(Outcome::Stopped(_)) | Err(_), None, Some(reason)) if runs_once => {
+            (Ok(outcome), Some(_), _) => AfterTerm::Exit(outcome.code().into()),
+            (Err(_), Some(signal), _) => AfterTerm::Exit(exit::of_signal(signal).into()),
+            (Ok(CommandOutcome::Exited(0)), None, _) if runs_once => AfterTerm::Exit(0.into()),
+            (Ok(CommandOutcome::Exited(0)), None, _) => AfterTerm::Campaign,
+            (Ok(CommandOutcome::Exited(code)), None, _) => return self.fail(Some(code), why, now),
+            (Ok(CommandOutcome::Stopped(_)) | Err(_), None, Some(reason)) if runs_once => {
                 let why = format!("the term has ended ({reason}), so the command was stopped before it had finished");
-                Next::Exit(Exit { code: exit::LOST, why: Some(why) })
+                AfterTerm::Exit(ProgramExit { code: exit::LOST, why: Some(why) })
             }
-            (Ok(Outcome::Stopped(_)) | Err(_), None, Some(_)) => Next::Campaign,
-            (Ok(outcome @ Outcome::Stopped(_)), None, None) => {
+            (Ok(CommandOutcome::Stopped(_)) | Err(_), None, Some(_)) => AfterTerm::Campaign,
+            (Ok(outcome @ CommandOutcome::Stopped(_)), None, None) => {
                 return self.fail(Some(exit_of_job(outcome, None).code), why, now);
             }
             (Err(_), None, None) => return self.fail(None, why, now),
@@ -130,7 +130,7 @@ impl Campaign {
         self.failures.push(now);
         self.failures.retain(|at| now.saturating_sub(*at) < within);
         if self.restart == Restart::Never {
-            self.next = code.map_or(Next::Fail, |code| Next::Exit(code.into()));
+            self.next = code.map_or(AfterTerm::Fail, |code| AfterTerm::Exit(code.into()));
         } else if self.failures.len() >= number {
             self.give_up(format!("giving up, since --restart-limit {number}/{within:?} is reached: {why}"));
         }
@@ -139,20 +139,20 @@ impl Campaign {
 
     /// Ends the campaign with a failure, unless it already has an exit code.
     pub(crate) fn give_up(&mut self, why: String) {
-        if self.next == Next::Campaign {
-            self.next = Next::Exit(Exit { code: exit::TOO_MANY_RESTARTS, why: Some(why) });
+        if self.next == AfterTerm::Campaign {
+            self.next = AfterTerm::Exit(ProgramExit { code: exit::TOO_MANY_RESTARTS, why: Some(why) });
         }
     }
 }
 
 /// How `lock` ends. `Err` if the command could not be started.
-pub(crate) fn exit_of_lock(end: TermEnd) -> Result<Exit, String> {
+pub(crate) fn exit_of_lock(end: TermEnd) -> Result<ProgramExit, String> {
     if let Some(reason) = end.reason.filter(|reason| reason.is_forced()) {
         let command = match end.outcome {
-            Ok(Outcome::Exited(code)) => format!("had ended with {}", exit::described(code)),
-            Ok(Outcome::Stopped(_)) | Err(_) => "was stopped".to_owned(),
+            Ok(CommandOutcome::Exited(code)) => format!("had ended with {}", exit::describe(code)),
+            Ok(CommandOutcome::Stopped(_)) | Err(_) => "was stopped".to_owned(),
         };
-        return Ok(Exit {
+        return Ok(ProgramExit {
             code: exit::LOST,
             why: Some(format!("the lock was lost ({reason}); the command {command}")),
         });
@@ -160,17 +160,17 @@ pub(crate) fn exit_of_lock(end: TermEnd) -> Result<Exit, String> {
     Ok(exit_of_job(end.outcome?, end.signal))
 }
 
-fn exit_of_job(outcome: Outcome, signal: Option<i32>) -> Exit {
+fn exit_of_job(outcome: CommandOutcome, signal: Option<i32>) -> ProgramExit {
     match outcome {
-        Outcome::Stopped(0) => Exit {
+        CommandOutcome::Stopped(0) => ProgramExit {
             code: exit::of_signal(signal.unwrap_or(SIGTERM)),
             why: Some("the command was stopped, and may not have finished".to_owned()),
         },
-        Outcome::Exited(code) | Outcome::Stopped(code) => code.into(),
+        CommandOutcome::Exited(code) | CommandOutcome::Stopped(code) => code.into(),
     }
 }
 
-impl From<u8> for Exit {
+impl From<u8> for ProgramExit {
     fn from(code: u8) -> Self {
         Self { code, why: None }
     }

@@ -21,7 +21,7 @@ const LONGEST: usize = 16 * 1_024;
 const ATOMIC: usize = 4_096;
 /// How long the last lines of a command may delay the end of its lease.
 const LAST_LINES: Duration = Duration::from_secs(1);
-/// How many lines a [`Tail`] has at most.
+/// How many lines a [`OutputTail`] has at most.
 const TAIL_LINES: usize = 20;
 
 static STDOUT: LazyLock<Mutex<Stdout>> = LazyLock::new(|| Mutex::new(tokio::io::stdout()));
@@ -29,7 +29,7 @@ static STDERR: LazyLock<Mutex<Stderr>> = LazyLock::new(|| Mutex::new(tokio::io::
 
 /// How a line shows its origin.
 #[derive(Debug, Clone)]
-pub(crate) enum Label {
+pub(crate) enum OutputLabel {
     /// `prefix: line`, with the bytes of the command.
     Prefix(String),
     /// An object with these fields, `timestamp`, `stream` and `message`.
@@ -40,9 +40,9 @@ pub(crate) enum Label {
 
 /// The end of what a command has printed, on both streams. It fits into a pipe.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Tail(Arc<std::sync::Mutex<Vec<u8>>>);
+pub(crate) struct OutputTail(Arc<std::sync::Mutex<Vec<u8>>>);
 
-impl Tail {
+impl OutputTail {
     fn add(&self, parts: &[&[u8]]) {
         let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         text.extend(parts.iter().flat_map(|part| &part[part.len().saturating_sub(ATOMIC)..]));
@@ -61,7 +61,7 @@ impl Tail {
     }
 }
 
-impl Label {
+impl OutputLabel {
     fn mark(&self, stream: &str, line: &[u8]) -> Vec<u8> {
         match self {
             Self::Prefix(prefix) => [prefix.as_bytes(), b": ", line, b"\n"].concat(),
@@ -87,8 +87,8 @@ pub(super) fn pipes() -> io::Result<([PipeReader; 2], [PipeWriter; 2])> {
 /// if they can't be.
 pub(super) async fn print_lines<F: Future<Output: Send> + Send>(
     [out, err]: [PipeReader; 2],
-    label: &Label,
-    tail: &Tail,
+    label: &OutputLabel,
+    tail: &OutputTail,
     ended: impl Future<Output = ()> + Send,
     run: F,
 ) -> io::Result<F::Output> {
@@ -112,8 +112,8 @@ async fn copy(
     mut pipe: Receiver,
     target: &Mutex<impl AsyncWrite + Unpin + Send>,
     stream: &str,
-    label: &Label,
-    tail: &Tail,
+    label: &OutputLabel,
+    tail: &OutputTail,
     dead: &CancellationToken,
 ) {
     let (mut text, mut is_last) = (Vec::new(), false);
@@ -128,7 +128,7 @@ async fn copy(
             }
             read = pipe.read_buf(&mut text) => !matches!(read, Ok(1..)),
         };
-        if matches!(label, Label::Raw) {
+        if matches!(label, OutputLabel::Raw) {
             tail.add(&[&text]);
             print(target, &std::mem::take(&mut text)).await;
         }
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn tail_has_the_last_lines_and_fits_into_a_pipe() {
-        let tail = Tail::default();
+        let tail = OutputTail::default();
         (1..=5_000).for_each(|number| tail.add(&[number.to_string().as_bytes(), b"\n"]));
         assert_eq!(tail.lines(), (4_981..=5_000).map(|number| format!("{number}\n")).collect::<String>());
         tail.add(&[&[0xff; 3 * ATOMIC], b"end\n"]);

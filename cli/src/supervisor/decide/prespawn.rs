@@ -16,7 +16,7 @@ const EACH: Duration = Duration::from_millis(10);
 const LONGEST: Duration = Duration::from_secs(10);
 
 /// The times at which many jobs are due. A job is its number.
-pub(crate) struct Bursts<F> {
+pub(crate) struct PrespawnPlanner<F> {
     /// The first time of a job after a given one.
     next_after: F,
     due: BTreeMap<SystemTime, Vec<usize>>,
@@ -25,7 +25,7 @@ pub(crate) struct Bursts<F> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum BurstStep {
+pub(crate) enum PrespawnStep {
     /// Start the processes of these jobs, but none after their time.
     Prepare(Vec<usize>, SystemTime),
     /// End the processes of these jobs, if no run has used them. A job may be paused.
@@ -33,19 +33,19 @@ pub(crate) enum BurstStep {
     Wait(Duration),
 }
 
-impl<F: Fn(usize, SystemTime) -> Option<SystemTime>> Bursts<F> {
+impl<F: Fn(usize, SystemTime) -> Option<SystemTime>> PrespawnPlanner<F> {
     pub(crate) fn new(jobs: usize, next_after: F, now: SystemTime) -> Self {
         let mut bursts = Self { next_after, due: BTreeMap::new(), kept: BTreeMap::new() };
         bursts.plan(0..jobs, now);
         bursts
     }
 
-    pub(crate) fn next(&mut self, now: SystemTime) -> BurstStep {
+    pub(crate) fn next(&mut self, now: SystemTime) -> PrespawnStep {
         // If the end is further away, the clock was set back.
         let is_kept = |end: SystemTime| now < end && end <= now + 2 * LONGEST;
         let expired: Vec<usize> = self.kept.extract_if(.., |_, end| !is_kept(*end)).map(|(job, _)| job).collect();
         if !expired.is_empty() {
-            return BurstStep::Discard(expired);
+            return PrespawnStep::Discard(expired);
         }
         let until = |time: SystemTime| time.duration_since(now).unwrap_or_default();
         // The wall clock may be set meanwhile.
@@ -55,16 +55,16 @@ impl<F: Fn(usize, SystemTime) -> Option<SystemTime>> Bursts<F> {
             // Few jobs are passed over early, so that they don't hide a crowd behind them.
             let lead = if is_crowd { lead(first.get().len()) } else { LONGEST };
             if until(time) > lead {
-                return BurstStep::Wait((until(time) - lead).min(longest_wait));
+                return PrespawnStep::Wait((until(time) - lead).min(longest_wait));
             }
             let jobs = first.remove();
             self.plan(jobs.iter().copied(), time.max(now));
             if is_crowd && now < time {
                 self.kept.extend(jobs.iter().map(|job| (*job, time + LONGEST)));
-                return BurstStep::Prepare(jobs, time);
+                return PrespawnStep::Prepare(jobs, time);
             }
         }
-        BurstStep::Wait(longest_wait)
+        PrespawnStep::Wait(longest_wait)
     }
 
     fn plan(&mut self, jobs: impl Iterator<Item = usize>, after: SystemTime) {
@@ -89,13 +89,13 @@ mod tests {
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         let since = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap();
         let next = |job: usize, after| Some(at((since(after).as_secs() / periods[job] + 1) * periods[job]));
-        let (mut bursts, mut now, mut steps) = (Bursts::new(periods.len(), next, at(0)), at(from), Vec::new());
+        let (mut bursts, mut now, mut steps) = (PrespawnPlanner::new(periods.len(), next, at(0)), at(from), Vec::new());
         while now < at(from + seconds) {
             let millis = (since(now) - since(at(from))).as_millis();
             match bursts.next(now) {
-                BurstStep::Prepare(jobs, _) => steps.push((millis, "prepare", jobs.len())),
-                BurstStep::Discard(jobs) => steps.push((millis, "discard", jobs.len())),
-                BurstStep::Wait(time) => now += time,
+                PrespawnStep::Prepare(jobs, _) => steps.push((millis, "prepare", jobs.len())),
+                PrespawnStep::Discard(jobs) => steps.push((millis, "discard", jobs.len())),
+                PrespawnStep::Wait(time) => now += time,
             }
         }
         steps
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn processes_are_discarded_if_the_clock_is_set_back() {
         let due = UNIX_EPOCH + Duration::from_secs(3_600);
-        let mut bursts = Bursts::new(CROWD, |_, after| (after < due).then_some(due), UNIX_EPOCH);
-        assert_eq!(bursts.next(due - MARGIN), BurstStep::Prepare((0..CROWD).collect(), due));
-        assert_eq!(bursts.next(UNIX_EPOCH), BurstStep::Discard((0..CROWD).collect()));
+        let mut bursts = PrespawnPlanner::new(CROWD, |_, after| (after < due).then_some(due), UNIX_EPOCH);
+        assert_eq!(bursts.next(due - MARGIN), PrespawnStep::Prepare((0..CROWD).collect(), due));
+        assert_eq!(bursts.next(UNIX_EPOCH), PrespawnStep::Discard((0..CROWD).collect()));
     }
 
     #[test]

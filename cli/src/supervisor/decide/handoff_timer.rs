@@ -4,22 +4,22 @@
 
 use std::time::Duration;
 
-use super::campaign::TermEnd;
-use super::execution::Outcome;
+use super::execution::CommandOutcome;
+use super::restart_policy::TermEnd;
 
 /// How long the command of a term may take to start.
 const START: Duration = Duration::from_secs(1);
 
 /// Decides when a process on trial asks the leader for a term.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct HandoffTimer {
     /// How long another leader is left alone, because it may be on trial too.
     turn: Duration,
     /// The fencing token of the latest term of another process, and when this process may ask for its end.
     other: Option<(Option<u64>, Duration)>,
 }
 
-impl Turns {
+impl HandoffTimer {
     /// `verdict`: how long a command runs until it has passed or failed.
     pub(crate) fn new(verdict: Duration) -> Self {
         Self { turn: verdict.saturating_add(START), other: None }
@@ -30,7 +30,7 @@ impl Turns {
         // If a trial needs longer than a turn, as after a slow hook, new processes would interrupt each other for ever.
         self.turn = self.turn.saturating_mul(2);
         // A command that exits with 0 immediately does no work either.
-        let ended_by_itself = matches!(end.outcome, Ok(Outcome::Exited(_)));
+        let ended_by_itself = matches!(end.outcome, Ok(CommandOutcome::Exited(_)));
         end.signal.is_none() && (ended_by_itself || end.reason.is_none())
     }
 
@@ -59,13 +59,13 @@ mod tests {
     }
 
     /// A turn has 10 s.
-    fn turns() -> Turns {
-        Turns::new(s(9))
+    fn turns() -> HandoffTimer {
+        HandoffTimer::new(s(9))
     }
 
     /// Each row has the time, the leader's fencing token and age, and whether that leader is asked.
     #[track_caller]
-    fn assert_asks(mut turns: Turns, rows: &[(u64, u64, u64, bool)]) {
+    fn assert_asks(mut turns: HandoffTimer, rows: &[(u64, u64, u64, bool)]) {
         for &(at, token, age, expected) in rows {
             assert_eq!(turns.should_ask(Some(token), s(age), s(at)), expected, "at {at}");
         }
@@ -82,13 +82,13 @@ mod tests {
     #[test]
     fn only_an_end_of_its_own_fails_the_trial() {
         for (outcome, reason, signal, has_failed) in [
-            (Ok(Outcome::Exited(1)), None, None, true),
-            (Ok(Outcome::Exited(0)), None, None, true),
-            (Ok(Outcome::Exited(1)), Some(EndReason::Deadline), None, true),
-            (Ok(Outcome::Stopped(0)), None, None, true),
+            (Ok(CommandOutcome::Exited(1)), None, None, true),
+            (Ok(CommandOutcome::Exited(0)), None, None, true),
+            (Ok(CommandOutcome::Exited(1)), Some(EndReason::Deadline), None, true),
+            (Ok(CommandOutcome::Stopped(0)), None, None, true),
             (Err("the hook has failed".to_owned()), None, None, true),
-            (Ok(Outcome::Stopped(143)), Some(EndReason::Deadline), None, false),
-            (Ok(Outcome::Exited(143)), None, Some(15), false),
+            (Ok(CommandOutcome::Stopped(143)), Some(EndReason::Deadline), None, false),
+            (Ok(CommandOutcome::Exited(143)), None, Some(15), false),
         ] {
             let end = TermEnd { outcome, reason, signal };
             assert_eq!(turns().term_ended(&end), has_failed, "{end:?}");
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn turns_grow_after_an_interruption() {
         let mut turns = turns();
-        let end = TermEnd { outcome: Ok(Outcome::Stopped(0)), reason: Some(EndReason::Resigned), signal: None };
+        let end = TermEnd { outcome: Ok(CommandOutcome::Stopped(0)), reason: Some(EndReason::Resigned), signal: None };
         turns.term_ended(&end);
         assert_asks(turns, &[(0, 2, 0, false), (19, 2, 19, false), (20, 2, 20, true)]);
     }
