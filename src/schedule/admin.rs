@@ -230,7 +230,8 @@ impl ScheduleAdmin {
         let is_it = |other: Occurrence| run_id(job, other) == run_id(job, run);
         for looks in 0.. {
             let (control, state) = self.look(job, looks).await?;
-            let (asked, state) = (control.of(job), state.unwrap_or_else(|| JobState::new(String::new(), self.now())));
+            let (asked, state) =
+                (control.for_job(job), state.unwrap_or_else(|| JobState::new(String::new(), self.now())));
             if state.open.iter().any(|open| is_it(open.occurrence)) {
                 continue;
             }
@@ -290,7 +291,7 @@ impl ScheduleAdmin {
         {
             return Err(invalid(&format!("can't be counted: {error}")));
         }
-        let number = Backfill::new(from, until, None).left(&state.timetable);
+        let number = Backfill::new(from, until, None).remaining(&state.timetable);
         let number = number.ok_or_else(|| invalid("needs a newer version of this crate"))?;
         if number > Backfill::MAX {
             return Err(invalid("has more than 10,000 occurrences: choose a shorter range"));
@@ -361,7 +362,7 @@ impl ScheduleAdmin {
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             }
             let result = change(&mut control);
-            control.mark(&mark);
+            control.record_change_id(&mark);
             let error = match record.replace(Some(version), control).await {
                 Ok(Ok(_)) => return Ok(result),
                 Ok(Err(_)) => record.lost_race(),

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::failure::OnFailure;
 use super::job_clock::JobClock;
-use super::plan::{Herald, JobState, JobTerm, Mishap, Occurrence, Timetable};
+use super::plan::{FailureReport, FailureTracker, JobState, JobTerm, Occurrence, Timetable};
 use super::reporter::Reporter;
 use crate::error::Error;
 use crate::lock::Document;
@@ -23,7 +23,7 @@ pub(super) struct Books {
     /// The version of the record that `job` knows.
     pub(super) version: Option<Version>,
     pub(super) job: JobTerm,
-    pub(super) herald: Herald,
+    pub(super) failure_tracker: FailureTracker,
     /// How attempts and background work have ended, until the record shows it.
     pub(super) outcomes: BTreeMap<Occurrence, Outcome>,
     pub(super) clock: JobClock,
@@ -41,7 +41,7 @@ impl Books {
             record: self.record.clone(),
             version: self.version.clone(),
             job: self.job.clone(),
-            herald: self.herald.clone(),
+            failure_tracker: self.failure_tracker.clone(),
             outcomes: std::mem::take(&mut self.outcomes),
             clock: self.clock.clone(),
             reporter: self.reporter.clone(),
@@ -56,7 +56,7 @@ impl Books {
     }
 
     pub(super) async fn write(&mut self, state: JobState) -> Result<(), Error> {
-        self.herald.on_write(&state);
+        self.failure_tracker.on_write(&state);
         let written = self.record.replace(self.version.clone(), state).await?;
         self.known(written.map_or_else(|other| other, Some));
         Ok(())
@@ -70,8 +70,8 @@ impl Books {
             if state.token <= self.token {
                 self.report(state);
             }
-            let mishaps = self.herald.on_record(state);
-            self.tell(mishaps);
+            let failures = self.failure_tracker.on_record(state);
+            self.tell(failures);
             let is_running = |run| state.open.iter().any(|open| open.occurrence == run && open.is_in_progress());
             self.outcomes.retain(|run, _| is_running(*run) || state.background.iter().any(|work| work.0 == *run));
         }
@@ -82,20 +82,20 @@ impl Books {
     pub(super) fn report(&self, state: &JobState) {
         let next = match &state.gaps[..] {
             [] => self.timetable.next_after(state.decided),
-            gaps => self.timetable.without(gaps).next_after(state.decided),
+            gaps => self.timetable.without_gaps(gaps).next_after(state.decided),
         };
-        self.reporter.changed(self.herald.known(), state, next, self.ahead_until(state));
+        self.reporter.changed(self.failure_tracker.last_record(), state, next, self.ahead_until(state));
     }
 
     pub(super) fn ahead_until(&self, state: &JobState) -> Option<Timestamp> {
         state.ahead_until(&self.timetable, self.clock.now())
     }
 
-    pub(super) fn tell(&mut self, mishaps: Vec<Mishap>) {
-        for mishap in mishaps {
+    pub(super) fn tell(&mut self, failures: Vec<FailureReport>) {
+        for report in failures {
             // Missed occurrences have had no attempt.
-            let attempt = if mishap.attempts > 0 { self.outcomes.remove(&mishap.occurrence) } else { None };
-            self.on_failure.tell(&self.name, mishap, attempt);
+            let attempt = if report.attempts > 0 { self.outcomes.remove(&report.occurrence) } else { None };
+            self.on_failure.tell(&self.name, report, attempt);
         }
     }
 }

@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use super::definitions::Definition;
 use super::driver::JobDriver;
 use super::plan::{
-    Control, EditedGroup, Evidence, GroupStart, Identity, JobState, Mishap, Succession, start_afresh, successions,
+    Control, EditedGroup, FailureReport, GroupStart, JobIdentity, JobRename, JobState, RenameSource, find_renames,
+    reset_restored_job,
 };
 use super::reporter::Reporter;
 use crate::error::{Error, ErrorKind};
@@ -27,13 +28,13 @@ pub(super) async fn follow(
     control: &mut Control,
     jobs: &BTreeMap<String, Arc<Definition>>,
 ) -> Result<(), Error> {
-    let all: Vec<Identity<'_>> = jobs.values().map(|definition| definition.job.identity()).collect();
-    for name in control.pauses_to_pin(&all) {
+    let all: Vec<JobIdentity<'_>> = jobs.values().map(|definition| definition.job.identity()).collect();
+    for name in control.pauses_needing_timetable(&all) {
         let timetable = record_of(driver, &name, control).await?.map(|state| state.timetable);
         control.paused.entry(name).and_modify(|pause| pause.timetable = timetable);
     }
-    let mut added: Vec<Identity<'_>> = all.into_iter().filter(|job| !control.jobs.contains(job.name)).collect();
-    let mut returns = control.take_returns(&added, driver.clock.now());
+    let mut added: Vec<JobIdentity<'_>> = all.into_iter().filter(|job| !control.jobs.contains(job.name)).collect();
+    let mut returns = control.take_restored_jobs(&added, driver.clock.now());
 
     let (before, gone) = (&*control, control.jobs.iter().filter(|name| !jobs.contains_key(*name)));
     let reads = stream::iter(Vec::from_iter(gone.cloned())).map(|name: String| async move {
@@ -43,13 +44,13 @@ pub(super) async fn follow(
     let mut gone: BTreeMap<String, Option<JobState>> = reads.buffered(READS).try_collect().await?;
     let timetable = |state: &Option<JobState>| state.as_ref().map(|state| state.timetable.clone()).unwrap_or_default();
     let mut timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(state))).collect();
-    for succession in successions(&added, &timetables) {
-        let state = gone.remove(&succession.old).flatten();
-        if let Some(state) = state.filter(|_| succession.evidence == Evidence::Guessed) {
-            reporter.guessed(&succession.old, &succession.new, effects(&succession, &state, control));
+    for rename in find_renames(&added, &timetables) {
+        let state = gone.remove(&rename.old).flatten();
+        if let Some(state) = state.filter(|_| rename.source == RenameSource::Guessed) {
+            reporter.guessed(&rename.old, &rename.new, effects(&rename, &state, control));
         }
-        control.rename(&succession);
-        added.retain(|job| job.name != succession.new);
+        control.rename(&rename);
+        added.retain(|job| job.name != rename.new);
     }
 
     timetables.retain(|(name, _)| gone.contains_key(name));
@@ -67,8 +68,8 @@ pub(super) async fn follow(
     for (name, state) in gone {
         // A job that this term has led tells for itself, when it retires.
         if driver.followed.lock().insert(name.clone()) {
-            let mishaps = state.iter().flat_map(Mishap::of_removed);
-            mishaps.for_each(|mishap| driver.on_failure.tell(&name, mishap, None));
+            let failures = state.iter().flat_map(FailureReport::of_removed);
+            failures.for_each(|report| driver.on_failure.tell(&name, report, None));
         }
     }
     Ok(())
@@ -89,8 +90,8 @@ async fn start_group(
     writes.buffered(READS).try_collect::<()>().await?;
 
     reporter.grouped(group, start.after);
-    for (name, mishap) in start.missed {
-        driver.on_failure.tell(&name, mishap, None);
+    for (name, report) in start.missed {
+        driver.on_failure.tell(&name, report, None);
     }
     Ok(())
 }
@@ -116,7 +117,8 @@ async fn start_line(driver: &JobDriver, name: String, start: &GroupStart) -> Res
     let mut own: Option<Versioned<JobState>> = None;
     loop {
         let (version, state) = own.map(|own| (own.version, own.content)).unzip();
-        let Some(first) = start.record(state.as_ref(), driver.leadership.fencing_token(), driver.clock.now()) else {
+        let Some(first) = start.initial_record(state.as_ref(), driver.leadership.fencing_token(), driver.clock.now())
+        else {
             return Ok(());
         };
         match driver.record(&name).replace(version, first).await {
@@ -128,18 +130,18 @@ async fn start_line(driver: &JobDriver, name: String, start: &GroupStart) -> Res
 }
 
 /// Tells what retired jobs have left undone, as soon as `control` shows that no job replaces them.
-pub(super) fn tell_undone(driver: &JobDriver, control: &Control, undone: &mut BTreeMap<String, Vec<Mishap>>) {
-    for (name, mishaps) in undone.extract_if(.., |name, _| !control.jobs.contains(name)) {
+pub(super) fn tell_undone(driver: &JobDriver, control: &Control, undone: &mut BTreeMap<String, Vec<FailureReport>>) {
+    for (name, failures) in undone.extract_if(.., |name, _| !control.jobs.contains(name)) {
         if !control.replaced.values().any(|former| former.contains(&name)) {
-            mishaps.into_iter().for_each(|mishap| driver.on_failure.tell(&name, mishap, None));
+            failures.into_iter().for_each(|report| driver.on_failure.tell(&name, report, None));
         }
     }
 }
 
-/// Lets the record of an added job [start afresh](start_afresh), if it has one from an earlier time.
+/// Lets the record of an added job [start afresh](reset_restored_job), if it has one from an earlier time.
 async fn restore(driver: &JobDriver, name: String, at: Timestamp) -> Result<(), Error> {
     while let Some(stored) = driver.read_intact(&name).await?
-        && let Some(fresh) = start_afresh(&stored.content, driver.leadership.fencing_token(), at)
+        && let Some(fresh) = reset_restored_job(&stored.content, driver.leadership.fencing_token(), at)
     {
         if driver.record(&name).replace(Some(stored.version), fresh).await?.is_ok() {
             break;
@@ -159,7 +161,7 @@ async fn find_record(
     name: &str,
     control: &Control,
 ) -> Result<Option<(String, Versioned<JobState>)>, Error> {
-    for name in control.former(name).iter().map(String::as_str).chain([name]) {
+    for name in control.former_names(name).iter().map(String::as_str).chain([name]) {
         if let Some(stored) = driver.read_intact(name).await?.filter(|stored| !stored.content.has_moved) {
             return Ok(Some((name.to_owned(), stored)));
         }
@@ -168,10 +170,10 @@ async fn find_record(
 }
 
 /// What a guess does, for people.
-fn effects(Succession { old, .. }: &Succession, state: &JobState, control: &Control) -> String {
+fn effects(JobRename { old, .. }: &JobRename, state: &JobState, control: &Control) -> String {
     let running = state.open.iter().filter(|run| run.is_in_progress()).count();
     let waiting = state.open.len() - running;
-    let requests = control.of(old).requests.iter().filter(|request| request.id > state.served).count();
+    let requests = control.for_job(old).requests.iter().filter(|request| request.id > state.served).count();
     let requests = requests + state.backfills.len();
     let effects = [
         Some(format!("it gets the history, and the occurrences after {:.0}", state.decided)),

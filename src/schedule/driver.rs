@@ -19,8 +19,8 @@ use super::failure::{OnFailure, TIMED_OUT};
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
 use super::plan::{
-    EditedGroup, Evidence, Herald, JobControl, JobState, JobTerm, Mishap, Occurrence, OpenRun, Planner, RunEnd, Step,
-    Transfer, transfer,
+    EditedGroup, FailureReport, FailureTracker, JobControl, JobState, JobStep, JobTerm, Occurrence, OpenRun, Planner,
+    RecordMove, RenameSource, RunEnd, plan_record_move,
 };
 use super::reporter::Reporter;
 use super::run::{Link, Run};
@@ -44,7 +44,7 @@ pub(super) struct Orders {
     /// It changes when another job takes the place of this one, and goes on with its runs.
     pub(super) name: String,
     /// The former names whose records move to this one.
-    pub(super) replaces: Vec<(String, Evidence)>,
+    pub(super) replaces: Vec<(String, RenameSource)>,
     /// `None`: it was removed.
     pub(super) definition: Option<Arc<Definition>>,
     pub(super) control: JobControl,
@@ -103,7 +103,7 @@ struct Leading<'a> {
     leadership: &'a LeadershipView,
     books: Books,
     /// The former names whose records have not moved yet. The job does nothing else until they have.
-    former: Vec<(String, Evidence)>,
+    former: Vec<(String, RenameSource)>,
     orders: watch::Receiver<Orders>,
     /// The latest one, also after the job was removed.
     definition: Arc<Definition>,
@@ -126,13 +126,13 @@ struct Leading<'a> {
 }
 
 impl JobDriver {
-    /// Runs a job until it is removed or the term ends, and waits for the end of its runs. If it has [retired](Step::Retire),
+    /// Runs a job until it is removed or the term ends, and waits for the end of its runs. If it has [retired](JobStep::Retire),
     /// returns its name and what it leaves undone.
     pub(super) async fn lead(
         &self,
         definition: Arc<Definition>,
         orders: watch::Receiver<Orders>,
-    ) -> Option<(String, Vec<Mishap>)> {
+    ) -> Option<(String, Vec<FailureReport>)> {
         let (timetable, token) = (definition.job.timetable.clone(), self.leadership.fencing_token());
         let planner = Planner { timetable: timetable.clone(), policy: definition.job.policy, token };
         let Orders { name, replaces: former, .. } = orders.borrow().clone();
@@ -144,7 +144,7 @@ impl JobDriver {
             timetable,
             version: None,
             job: JobTerm::new(planner).added_at(self.clock.now()).on_host(host),
-            herald: Herald::new(token),
+            failure_tracker: FailureTracker::new(token),
             outcomes: BTreeMap::new(),
             clock: self.clock.clone(),
             reporter: definition.reporter.clone(),
@@ -170,7 +170,7 @@ impl JobDriver {
         };
         leading.books.reporter.led();
         while leading.step().await {}
-        leading.has_retired.then(|| (leading.books.name.clone(), leading.books.herald.on_retirement()))
+        leading.has_retired.then(|| (leading.books.name.clone(), leading.books.failure_tracker.on_retirement()))
     }
 
     pub(super) fn record(&self, job: &str) -> Document<JobState> {
@@ -194,12 +194,12 @@ impl JobDriver {
     }
 
     /// Moves the record of a job to its new name. `false` if another write came first.
-    async fn move_record(&self, from: &str, to: &str, evidence: Evidence) -> Result<bool, Error> {
+    async fn move_record(&self, from: &str, to: &str, source: RenameSource) -> Result<bool, Error> {
         let Some(old) = self.read_intact(from).await? else { return Ok(true) };
         let (from, to) = (self.record(from), self.record(to));
         let (version, new) = to.read(Consistency::Strong).await?.map(|new| (new.version, new.content)).unzip();
-        let Some(Transfer { copy, rest }) =
-            transfer(&old.content, new.as_ref(), self.leadership.fencing_token(), evidence)
+        let Some(RecordMove { copy, tombstone }) =
+            plan_record_move(&old.content, new.as_ref(), self.leadership.fencing_token(), source)
         else {
             return Ok(true);
         };
@@ -208,7 +208,7 @@ impl JobDriver {
         {
             return Ok(false);
         }
-        Ok(from.replace(Some(old.version), rest).await?.is_ok())
+        Ok(from.replace(Some(old.version), tombstone).await?.is_ok())
     }
 }
 
@@ -225,10 +225,10 @@ impl Leading<'_> {
             self.books.record = self.driver.record(&name);
             self.books.name = name;
             self.former = replaces;
-            self.books.job.on_failure();
+            self.books.job.forget_record();
         }
-        if let Some((former, evidence)) = self.former.first() {
-            match self.driver.move_record(former, &self.books.name, *evidence).await {
+        if let Some((former, source)) = self.former.first() {
+            match self.driver.move_record(former, &self.books.name, *source).await {
                 Ok(true) => self.books.reporter.replaced(&self.former.remove(0).0, &self.books.name),
                 Ok(false) => {}
                 Err(error) => return self.failed(&error).await,
@@ -239,28 +239,28 @@ impl Leading<'_> {
         self.await_others(&stay, now);
         self.notice_future();
         match self.books.job.next(&control, now) {
-            Step::Read => {
+            JobStep::Read => {
                 let read = self.books.read().await;
                 return self.answered(read).await;
             }
-            Step::Write(state) => {
+            JobStep::Write(state) => {
                 let written = self.books.write(*state).await;
                 return self.answered(written).await;
             }
-            Step::Start(run) => self.start(&run),
-            Step::Cancel(occurrence) => self.link(occurrence).for_each(|link| link.dismiss()),
-            Step::Abort(occurrence) => {
+            JobStep::Start(run) => self.start(&run),
+            JobStep::Cancel(occurrence) => self.link(occurrence).for_each(|link| link.dismiss()),
+            JobStep::Abort(occurrence) => {
                 for link in self.link(occurrence) {
                     link.dismiss();
                     link.aborted.cancel();
                 }
             }
-            Step::Wait(until) => self.wait(until).await,
-            Step::Done if !self.is_leading() && !self.overtime.over.is_cancelled() => self.wait(None).await,
-            Step::Done if !self.is_leading() => return false,
-            Step::Done if self.driver.elector.is_leaving() => self.leadership.cancelled().await,
-            Step::Done => return self.superseded().await,
-            Step::Retire => self.has_retired = true,
+            JobStep::Wait(until) => self.wait(until).await,
+            JobStep::Done if !self.is_leading() && !self.overtime.over.is_cancelled() => self.wait(None).await,
+            JobStep::Done if !self.is_leading() => return false,
+            JobStep::Done if self.driver.elector.is_leaving() => self.leadership.cancelled().await,
+            JobStep::Done => return self.superseded().await,
+            JobStep::Retire => self.has_retired = true,
         }
         !self.has_retired
     }
@@ -272,9 +272,9 @@ impl Leading<'_> {
     /// No run starts after the end of the term was announced, except in overtime: it might not finish.
     fn notice_end(&mut self) {
         if let Some(left) = self.overtime.left() {
-            self.books.job.go_on(left);
+            self.books.job.allow_runs_within(left);
         } else if !self.is_leading() || self.driver.elector.is_leaving() {
-            self.books.job.end();
+            self.books.job.on_term_ending();
         }
     }
 
@@ -291,7 +291,7 @@ impl Leading<'_> {
         if !Arc::ptr_eq(&definition, &self.definition) {
             self.books.timetable = definition.job.timetable.clone();
         }
-        self.books.job.set(definition.job.timetable.clone(), definition.job.policy, definition.job.timeout);
+        self.books.job.set_definition(definition.job.timetable.clone(), definition.job.policy, definition.job.timeout);
         self.definition = definition;
     }
 
@@ -304,12 +304,12 @@ impl Leading<'_> {
             self.books.reporter.stands_by(until);
         }
         self.awaited = awaited;
-        self.books.job.stand_by(until, now);
+        self.books.job.wait_for_removed_jobs(until, now);
     }
 
     /// A record from the future gets no writes, so nothing else would report that it is one, or is one no more.
     fn notice_future(&mut self) {
-        let Some(state) = self.books.herald.known() else { return };
+        let Some(state) = self.books.failure_tracker.last_record() else { return };
         let is_ahead = self.books.ahead_until(state).is_some();
         if std::mem::replace(&mut self.is_ahead, is_ahead) != is_ahead {
             self.books.report(state);
@@ -322,7 +322,7 @@ impl Leading<'_> {
             return self.failed(&error).await;
         }
         self.failures = 0;
-        if let Some(state) = self.books.herald.known() {
+        if let Some(state) = self.books.failure_tracker.last_record() {
             let progress = Progress { served: state.served, resumed: state.resumed };
             self.driver.progress.lock().insert(self.books.name.clone(), progress);
             self.driver.followed.lock().insert(self.books.name.clone());
@@ -332,7 +332,7 @@ impl Leading<'_> {
 
     /// The store has failed, or the record can't be used. `false` if there is no time to try again.
     async fn failed(&mut self, error: &Error) -> bool {
-        self.books.job.on_failure();
+        self.books.job.forget_record();
         self.driver.failed(&self.books.reporter, error);
         let poll = self.books.record.locks.timing().poll();
         let jitter = self.books.record.locks.context().background_random.jitter();
@@ -370,7 +370,7 @@ impl Leading<'_> {
         } else if self.overtime.left().is_some() {
             (self.overtime.leadership.clone(), vec![all_runs.clone()])
         } else {
-            self.books.job.end();
+            self.books.job.on_term_ending();
             return self.books.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
         };
         let (occurrence, link) = (run.occurrence, Link::new(leadership.token(), drains));
@@ -429,14 +429,14 @@ impl Leading<'_> {
             truncated(why, MAX_STORED)
         };
         let end = match &outcome {
-            Some(Outcome::Ended) if link.has_background() => RunEnd::Lingers,
+            Some(Outcome::Ended) if link.has_background() => RunEnd::LeftBackgroundWork,
             Some(Outcome::Ended) => RunEnd::Succeeded,
             Some(Outcome::Stopped) => RunEnd::Stopped(None),
             Some(Outcome::Failed(failure)) => link.failure(stored(failure.why())),
             Some(Outcome::TimedOut) => RunEnd::Failed(stored(TIMED_OUT)),
             None => RunEnd::Failed(stored("it panicked")),
         };
-        if end == RunEnd::Lingers {
+        if end == RunEnd::LeftBackgroundWork {
             self.background.push((occurrence, link));
         }
         self.books.job.on_run_end(occurrence, end);
@@ -470,13 +470,14 @@ impl Drop for Leading<'_> {
             return;
         }
         self.collect();
-        self.books.job.close();
+        self.books.job.on_term_over();
         let control = self.orders.borrow().control.clone();
         let is_leaving = !self.leadership.end_reason().is_some_and(EndReason::is_forced);
-        let farewell = self.books.herald.on_term_end(&self.books.job, &control, is_leaving, self.driver.clock.now());
-        self.books.tell(farewell.mishaps);
-        farewell.successes.into_iter().for_each(|run| self.books.reporter.unrecorded(run));
-        if farewell.is_unfinished {
+        let summary =
+            self.books.failure_tracker.on_term_end(&self.books.job, &control, is_leaving, self.driver.clock.now());
+        self.books.tell(summary.failures);
+        summary.successes.into_iter().for_each(|run| self.books.reporter.unrecorded(run));
+        if summary.has_unrecorded_results {
             self.driver.epilogues.begin(self.books.take(), control);
         }
     }

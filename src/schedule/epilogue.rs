@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::books::Books;
-use super::plan::{JobControl, Step};
+use super::plan::{JobControl, JobStep};
 use crate::error::{Error, ErrorKind};
 
 /// The jobs of earlier terms that have something left to record. Dropping it ends them after one more try.
@@ -45,18 +45,20 @@ async fn keep_trying(mut books: Books, control: JobControl, last_try: Cancellati
         }
         last_try.run_until_cancelled(tokio::time::sleep(pause)).await;
     }
-    let mishaps = books.herald.give_up();
-    books.tell(mishaps);
+    let failures = books.failure_tracker.give_up();
+    books.tell(failures);
 }
 
 async fn record(books: &mut Books, control: &JobControl) -> Result<(), Error> {
-    books.job.on_failure();
+    books.job.forget_record();
     loop {
         match books.job.next(control, books.clock.now()) {
-            Step::Read => books.read().await?,
-            Step::Write(state) => books.write(*state).await?,
-            Step::Abort(_) => {}
-            Step::Start(_) | Step::Cancel(_) | Step::Wait(_) | Step::Done | Step::Retire => return Ok(()),
+            JobStep::Read => books.read().await?,
+            JobStep::Write(state) => books.write(*state).await?,
+            JobStep::Abort(_) => {}
+            JobStep::Start(_) | JobStep::Cancel(_) | JobStep::Wait(_) | JobStep::Done | JobStep::Retire => {
+                return Ok(());
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::plan::{BACKGROUND_STOPPED, Cause, Mishap};
+use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport};
 use super::time::system_time;
 use crate::error::BoxError;
 use crate::panics::catch_panic;
@@ -68,20 +68,26 @@ impl fmt::Debug for OnFailure {
 
 impl OnFailure {
     /// `attempt` is how the last attempt, or its background work, has ended in this process.
-    pub(super) fn tell(&self, job: &str, mishap: Mishap, attempt: Option<Outcome>) {
+    pub(super) fn tell(&self, job: &str, report: FailureReport, attempt: Option<Outcome>) {
         let Some(callback) = &self.0 else { return };
-        let Mishap { occurrence, cause, attempts, host, reason: recorded } = mishap;
+        let FailureReport { occurrence, cause, attempts, host, reason: recorded } = report;
         let recorded = recorded.as_deref().unwrap_or("it has failed");
         let (kind, reason) = match (cause, &attempt) {
-            (Cause::Failed, Some(Outcome::TimedOut)) => (FailureKind::TimedOut, TIMED_OUT.to_owned()),
-            (Cause::Failed, Some(Outcome::Failed(failure))) => (FailureKind::Failed, failure.why().to_owned()),
-            (Cause::Failed, _) => (FailureKind::Failed, recorded.to_owned()),
-            (Cause::Interrupted(_), _) => (FailureKind::Interrupted, "its leader stopped first".to_owned()),
-            (Cause::Background, Some(Outcome::Failed(failure))) => (FailureKind::Interrupted, failure.why().to_owned()),
-            (Cause::Background, _) => (FailureKind::Interrupted, format!("{BACKGROUND_STOPPED} with its leader")),
-            (Cause::Removed { has_failed: true }, _) => (FailureKind::Failed, format!("{recorded}, and {REMOVED}")),
-            (Cause::Removed { has_failed: false }, _) => (FailureKind::Interrupted, REMOVED.to_owned()),
-            (Cause::Missed { why, .. }, _) => (FailureKind::Missed, why.as_str().to_owned()),
+            (FailureCause::Failed, Some(Outcome::TimedOut)) => (FailureKind::TimedOut, TIMED_OUT.to_owned()),
+            (FailureCause::Failed, Some(Outcome::Failed(failure))) => (FailureKind::Failed, failure.why().to_owned()),
+            (FailureCause::Failed, _) => (FailureKind::Failed, recorded.to_owned()),
+            (FailureCause::Interrupted(_), _) => (FailureKind::Interrupted, "its leader stopped first".to_owned()),
+            (FailureCause::Background, Some(Outcome::Failed(failure))) => {
+                (FailureKind::Interrupted, failure.why().to_owned())
+            }
+            (FailureCause::Background, _) => {
+                (FailureKind::Interrupted, format!("{BACKGROUND_STOPPED} with its leader"))
+            }
+            (FailureCause::Removed { has_failed: true }, _) => {
+                (FailureKind::Failed, format!("{recorded}, and {REMOVED}"))
+            }
+            (FailureCause::Removed { has_failed: false }, _) => (FailureKind::Interrupted, REMOVED.to_owned()),
+            (FailureCause::Missed { why, .. }, _) => (FailureKind::Missed, why.as_str().to_owned()),
         };
         let failure = JobFailure {
             job: job.to_owned(),
@@ -89,7 +95,7 @@ impl OnFailure {
             run_id: super::run::run_id(job, occurrence),
             scheduled_at: system_time(occurrence.time()),
             attempts,
-            missed: if let Cause::Missed { number, .. } = cause { number } else { 0 },
+            missed: if let FailureCause::Missed { number, .. } = cause { number } else { 0 },
             host,
             reason,
             error: if let Some(Outcome::Failed(mut failure)) = attempt { Some(failure.take_source()) } else { None },

@@ -4,7 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 
-use super::plan::{CatchUp, Delivery, Identity, Overlap, Policy, Retries, Timetable, TimetableError, translate};
+use super::plan::{
+    CatchUp, Delivery, JobIdentity, Overlap, Policy, Retries, Timetable, TimetableError, parse_expression,
+};
 use super::time::system_time;
 use crate::error::{Error, ErrorKind};
 use crate::store::truncated;
@@ -55,9 +57,9 @@ pub(super) struct CheckedJob {
 }
 
 impl CheckedJob {
-    pub(super) fn identity(&self) -> Identity<'_> {
+    pub(super) fn identity(&self) -> JobIdentity<'_> {
         let (timetable, replaces) = (self.timetable.as_str(), self.replaces.as_deref());
-        Identity { name: &self.name, timetable, replaces, is_derived: self.has_derived_name }
+        JobIdentity { name: &self.name, timetable, replaces, is_derived: self.has_derived_name }
     }
 }
 
@@ -264,7 +266,7 @@ impl Job {
         }
         let certain = |timetable| (timetable, None);
         let timetable = match &self.times {
-            Times::Cron { expression, time_zone } => translate(expression, time_zone.as_deref()),
+            Times::Cron { expression, time_zone } => parse_expression(expression, time_zone.as_deref()),
             Times::Every { period, offset } => Timetable::every(*period, *offset).map(certain),
             Times::Once(at) => Timestamp::try_from(*at).map_or(Err(TimetableError::Time), Timetable::once).map(certain),
             Times::OnTrigger => Ok(certain(Timetable::on_trigger())),

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 
 use super::plan::{
-    Backfill, Control, Gap, JobState, LastFailure, Missed, Occurrence, OpenRun, PastRun, Pause, RequestKind,
+    Backfill, Control, Gap, JobState, LastFailure, MissReason, Occurrence, OpenRun, PastRun, Pause, RequestKind,
     RunOutcome, Timetable,
 };
 use super::time::system_time;
@@ -197,7 +197,8 @@ impl From<RunOutcome> for RunState {
 
 impl JobStatus {
     pub(super) fn new(name: &str, state: &JobState, control: &Control, now: Timestamp) -> Self {
-        let (pause, is_removed, asked) = (control.paused.get(name), !control.jobs.contains(name), control.of(name));
+        let (pause, is_removed, asked) =
+            (control.paused.get(name), !control.jobs.contains(name), control.for_job(name));
         let mut ranges = if asked.cancelled > state.served { Vec::new() } else { state.backfills.clone() };
         let mut triggers_left = 0;
         for request in asked.requests.into_iter().filter(|request| request.id > state.served) {
@@ -215,7 +216,9 @@ impl JobStatus {
         Self {
             name: name.to_owned(),
             timetable: state.timetable.clone(),
-            next: timetable.and_then(|timetable| timetable.without(&gaps).next_after(state.decided)).map(system_time),
+            next: timetable
+                .and_then(|timetable| timetable.without_gaps(&gaps).next_after(state.decided))
+                .map(system_time),
             paused: pause.map(|pause| PauseStatus {
                 is_outdated: pause.timetable.as_ref().is_some_and(|then| is_removed || *then != state.timetable),
                 ..PauseStatus::new(pause, is_removed || has_seen_pause(name, state, control))
@@ -223,17 +226,17 @@ impl JobStatus {
             open: state.open.iter().map(RunStatus::open).collect(),
             past: state.past_with_reasons().map(RunStatus::past).collect(),
             failures: state.failures,
-            runs: state.runs(),
-            missed: Missed::ALL.into_iter().map(|why| totals.missed(why)).sum(),
+            runs: state.ended_runs(),
+            missed: MissReason::ALL.into_iter().map(|why| totals.missed(why)).sum(),
             last_failure: state.failure.clone(),
             last_success: state.last_success().map(system_time),
             last_failed_run: FailureStatus::last(state),
-            missed_by_reason: Missed::ALL.into_iter().filter_map(|why| MissedStatus::new(state, why)).collect(),
+            missed_by_reason: MissReason::ALL.into_iter().filter_map(|why| MissedStatus::new(state, why)).collect(),
             is_behind: state.is_behind(),
             waits_for_drain: state.drain.map(|(_, until)| system_time(until)),
             ahead_until: ahead_until.map(system_time),
             host: state.host.clone(),
-            backfill_left: ranges.iter().filter_map(|range| range.left(&state.timetable)).sum(),
+            backfill_left: ranges.iter().filter_map(|range| range.remaining(&state.timetable)).sum(),
             backfill_started: ranges.iter().map(|range| range.started).sum(),
             triggers_left,
             is_removed,
@@ -275,7 +278,7 @@ impl FailureStatus {
 }
 
 impl MissedStatus {
-    fn new(state: &JobState, why: Missed) -> Option<Self> {
+    fn new(state: &JobState, why: MissReason) -> Option<Self> {
         let (number, latest) = (state.totals.missed(why), state.last_missed(why).map(system_time));
         (number > 0).then_some(Self { reason: why.as_str(), number, latest })
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::plan::{EditedGroup, JobState, Missed, News, Occurrence, OpenRun, PastRun, RunOutcome};
+use super::plan::{EditedGroup, JobState, MissReason, Occurrence, OpenRun, PastRun, RunOutcome, StateDiff};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lock::LockClient;
@@ -133,7 +133,7 @@ impl Reporter {
             self.send(JobEvent::Ahead { until: format!("{until:.0}") });
         }
         let Some(before) = before else { return };
-        let News { ended, stopped, retried, missed } = News::between(before, after);
+        let StateDiff { ended, stopped, retried, missed } = StateDiff::between(before, after);
         for work in stopped {
             let (outcome, first) = (RunOutcome::Interrupted.as_str(), log.failed.allows(now));
             self.send(JobEvent::Ended {
@@ -165,7 +165,7 @@ impl Reporter {
         }
         for (reason, number) in missed {
             // Operators and deployments cause the others on purpose.
-            let first = matches!(reason, Missed::Late | Missed::Overlap) && log.missed.allows(now);
+            let first = matches!(reason, MissReason::Late | MissReason::Overlap) && log.missed.allows(now);
             self.send(JobEvent::Missed { reason: reason.as_str(), number, first });
         }
     }

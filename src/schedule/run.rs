@@ -100,7 +100,7 @@ impl Link {
         match (self.has_own_failure.load(Relaxed), self.may_know.load(Relaxed)) {
             (true, _) => RunEnd::Failed(why),
             (false, true) => RunEnd::Stopped(Some(why)),
-            (false, false) => RunEnd::Erred(why),
+            (false, false) => RunEnd::AmbiguousError(why),
         }
     }
 }

@@ -18,7 +18,7 @@ use super::epilogue::Epilogues;
 use super::failure::OnFailure;
 use super::job_clock::JobClock;
 use super::overtime::Overtime;
-use super::plan::{Control, Departures, EditedGroup, Evidence, JobState};
+use super::plan::{Control, EditedGroup, JobState, RemovedJobs, RenameSource};
 use super::reporter::Reporter;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
@@ -154,7 +154,7 @@ impl Jobs {
         let mut current = self.definitions.watch();
         // S2: a name leaves only when its job has retired, so no second driver finds the runs of the first.
         let mut led = BTreeMap::<String, watch::Sender<Orders>>::new();
-        let mut departures = Departures::new();
+        let mut removed_jobs = RemovedJobs::new();
         let mut undone = BTreeMap::new();
         let mut jobs = FuturesUnordered::new();
         loop {
@@ -166,26 +166,28 @@ impl Jobs {
                 for (_, orders) in led.iter().filter(|(name, _)| !wanted.contains_key(*name)) {
                     let orders = orders.borrow();
                     if let Some(definition) = &orders.definition {
-                        departures.add(definition.job.identity(), orders.stay.runs.clone(), self.clock.now());
+                        removed_jobs.add(definition.job.identity(), orders.stay.runs.clone(), self.clock.now());
                     }
                 }
-                departures.forget(|name| wanted.contains_key(name));
+                removed_jobs.forget(|name| wanted.contains_key(name));
                 let is_listed = |group: &mut EditedGroup| group.new.iter().any(|name| control.jobs.contains(name));
-                departures.set_groups(driver.edited_groups.lock().extract_if(.., is_listed).collect());
-                let mut former = hand_over(&control, &wanted, &mut led, &mut departures);
+                removed_jobs.set_groups(driver.edited_groups.lock().extract_if(.., is_listed).collect());
+                let mut former = hand_over(&control, &wanted, &mut led, &mut removed_jobs);
                 let mut orders_of = |name: &String, definition: Option<Arc<Definition>>, last: Option<&Orders>| {
                     let is_new =
                         |last: &&Orders| last.name != *name || (last.definition.is_none() && definition.is_some());
                     let stay = last.filter(|last| !is_new(last)).map(|last| Arc::clone(&last.stay));
                     let stay = stay.unwrap_or_else(|| {
                         let awaited = match &definition {
-                            Some(definition) => departures.awaited_by(definition.job.identity(), control.former(name)),
+                            Some(definition) => {
+                                removed_jobs.runs_awaited_by(definition.job.identity(), control.former_names(name))
+                            }
                             None => Vec::new(),
                         };
                         Arc::new(Stay { runs: watch::Sender::new(()), awaited })
                     });
                     let replaces = former.remove(name).unwrap_or_default();
-                    Orders { name: name.clone(), replaces, definition, control: control.of(name), stay }
+                    Orders { name: name.clone(), replaces, definition, control: control.for_job(name), stay }
                 };
                 for (name, orders) in &led {
                     let latest = orders_of(name, wanted.remove(name), Some(&orders.borrow()));
@@ -205,9 +207,9 @@ impl Jobs {
                     () = driver.overtime.over.cancelled(), if is_idle => return,
                     Ok(()) = current.changed() => break,
                     Ok(()) = control.changed() => break,
-                    Some(retired) = jobs.next() => if let Some((name, mishaps)) = retired {
+                    Some(retired) = jobs.next() => if let Some((name, failures)) = retired {
                         led.remove(&name);
-                        undone.insert(name, mishaps);
+                        undone.insert(name, failures);
                     },
                 }
             }
@@ -234,7 +236,7 @@ impl Jobs {
     fn poll_period(&self, current: &Current, control: &Control) -> Duration {
         let paused = control.paused.keys().filter_map(|name| current.jobs.get(name));
         let retry = current.jobs.keys().ne(&control.jobs).then(|| self.control.locks.timing().poll());
-        paused.map(|paused| paused.job.policy.most_late() / 2).chain(retry).fold(self.control_poll, Duration::min)
+        paused.map(|paused| paused.job.policy.max_lateness() / 2).chain(retry).fold(self.control_poll, Duration::min)
     }
 
     async fn refresh(&self, driver: &JobDriver, current: &mut watch::Receiver<Current>) -> Option<Control> {
@@ -269,7 +271,7 @@ impl Jobs {
             let progress = driver.progress.lock().clone();
             // A job reports only after its record has moved.
             control.replaced.retain(|job, _| !progress.contains_key(job));
-            progress.iter().for_each(|(job, progress)| control.remove_followed(job, progress.resumed));
+            progress.iter().for_each(|(job, progress)| control.remove_applied_pauses(job, progress.resumed));
             control.remove_served(&progress.iter().map(|(job, progress)| (job.clone(), progress.served)).collect());
             let (jobs, digest) = {
                 let current = current.borrow_and_update();
@@ -298,19 +300,19 @@ fn hand_over(
     control: &Control,
     wanted: &BTreeMap<String, Arc<Definition>>,
     led: &mut BTreeMap<String, watch::Sender<Orders>>,
-    departures: &mut Departures<watch::Sender<()>>,
-) -> BTreeMap<String, Vec<(String, Evidence)>> {
+    removed_jobs: &mut RemovedJobs<watch::Sender<()>>,
+) -> BTreeMap<String, Vec<(String, RenameSource)>> {
     let mut former = BTreeMap::new();
     for (name, names) in control.replaced.iter().filter(|(name, _)| wanted.contains_key(*name)) {
         let mut names: Vec<&String> = names.iter().filter(|old| !control.jobs.contains(*old)).collect();
         if !led.contains_key(name)
             && let Some((old, orders)) = names.iter().rev().find_map(|old| led.remove_entry(*old))
         {
-            departures.forget(|gone| gone == old);
+            removed_jobs.forget(|gone| gone == old);
             led.insert(name.clone(), orders);
         }
         names.retain(|old| !led.contains_key(*old));
-        former.insert(name.clone(), names.into_iter().map(|old| (old.clone(), control.evidence(old))).collect());
+        former.insert(name.clone(), names.into_iter().map(|old| (old.clone(), control.rename_source(old))).collect());
     }
     former
 }

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::scenario::{MINUTE, SECOND};
-use crate::plan::{CatchUp, JobControl, JobState, Missed, OpenRun, Overlap, Policy, Timetable};
+use crate::plan::{CatchUp, JobControl, JobState, MissReason, OpenRun, Overlap, Policy, Timetable};
 
 /// Clocks differ by up to five seconds, and so long may a response take.
 pub(super) const SLACK: i64 = 20 * SECOND;
@@ -45,10 +45,10 @@ pub(super) fn most_runs(policy: Policy) -> usize {
 /// The timetable of a record, without what it has dropped.
 pub(super) fn owed(state: &JobState) -> Option<Timetable> {
     let timetable: Timetable = state.timetable.parse().ok()?;
-    Some(if state.gaps.is_empty() { timetable } else { timetable.without(&state.gaps) })
+    Some(if state.gaps.is_empty() { timetable } else { timetable.without_gaps(&state.gaps) })
 }
 
-fn most_late(policy: Policy) -> SignedDuration {
+fn max_lateness(policy: Policy) -> SignedDuration {
     match policy.catch_up {
         CatchUp::Skip => SignedDuration::from_secs(5),
         CatchUp::Latest { within } | CatchUp::All { within, .. } => within.try_into().unwrap_or(SignedDuration::MAX),
@@ -103,19 +103,19 @@ impl Busy {
         let mut decided: Vec<Timestamp> = timetable.between(before.decided, until).collect();
         if until > after.decided {
             let kept: Vec<Timestamp> = owed(after)?.between(after.decided, until).collect();
-            let once = owed(after)?.only_time();
+            let once = owed(after)?.one_time();
             if let Some(at) = kept.iter().find(|at| decided.binary_search(at).is_err() && Some(**at) != once) {
                 return Some(format!("S3: {at} was not due before"));
             }
             decided.retain(|at| kept.binary_search(at).is_err());
         }
         let has_fallen = |why| after.totals.missed(why) < before.totals.missed(why);
-        if after.totals.scheduled < before.totals.scheduled || Missed::ALL.into_iter().any(has_fallen) {
+        if after.totals.scheduled < before.totals.scheduled || MissReason::ALL.into_iter().any(has_fallen) {
             return Some("S3: the record forgets what it has counted".to_owned());
         }
         let started = after.totals.scheduled - before.totals.scheduled;
         let missed = |why| after.totals.missed(why) - before.totals.missed(why);
-        let all = Missed::ALL.map(missed).iter().sum::<u64>();
+        let all = MissReason::ALL.map(missed).iter().sum::<u64>();
         if started + all != decided.len() as u64 {
             return Some(format!("S3: {started} started and {all} left out of {decided:?}"));
         }
@@ -128,7 +128,7 @@ impl Busy {
         // What a removed job has left undecided is judged by the policy with which it returns.
         let most = |time: &BusyTime| time.most.min(most_runs(decision.policy));
         let was_full = |from, until| self.around(from, until).any(|time| time.open >= most(time));
-        if missed(Missed::Overlap) > 0 {
+        if missed(MissReason::Overlap) > 0 {
             // An earlier leader has left runs that wait for their next attempt.
             let open = before.open.iter().filter(|run| !run.occurrence.is_backfilled()).count();
             let is_full = open >= most_runs(decision.policy);
@@ -140,14 +140,14 @@ impl Busy {
             let is_wrong = |at: &&Timestamp| decision.is_steady(time(at)) && !is_busy(time(at));
             return left_out.iter().find(is_wrong).map(|at| format!("S3: no run was in the way of {at}"));
         }
-        if missed(Missed::Late) > 0 {
+        if missed(MissReason::Late) > 0 {
             let was_led = |at: &&Timestamp| time(at) > calm_since.saturating_add(MINUTE) && !was_full(time(at), now);
             if let Some(at) = left_out.iter().find(was_led) {
                 return Some(format!("S3: {at} is late, but a leader was there"));
             }
             let is_newest = started == 0 && timetable.next_after(after.decided).is_none_or(|at| at > decision.clock());
             let age = decision.clock().duration_since(after.decided);
-            if is_newest && age <= most_late(decision.policy) && !was_full(time(&after.decided), now) {
+            if is_newest && age <= max_lateness(decision.policy) && !was_full(time(&after.decided), now) {
                 return Some(format!("catch-up: {} could run, and is left out", after.decided));
             }
         }

@@ -9,7 +9,7 @@ use super::audit::{Busy, Decision, SLACK, most_runs, overdue, owed};
 use super::crontab::Tally;
 use super::scenario::{DAYS, Release};
 use super::store::StoredJob;
-use crate::plan::{Delivery, JobControl, JobState, Missed, Occurrence, Policy, RunOutcome};
+use crate::plan::{Delivery, JobControl, JobState, MissReason, Occurrence, Policy, RunOutcome};
 use crate::simulator::grouped;
 
 /// What has happened, to show that the simulation is not empty.
@@ -323,7 +323,7 @@ impl Truth {
 
     fn finish_job(&mut self, job: usize, state: &JobState, end: Timestamp) {
         let totals = state.totals;
-        self.counts.left_out += Missed::ALL.map(|why| totals.missed(why)).iter().sum::<u64>();
+        self.counts.left_out += MissReason::ALL.map(|why| totals.missed(why)).iter().sum::<u64>();
         self.counts.interrupted += totals.interrupted;
         self.counts.requested += totals.requested;
         let is_waiting = !state.open.is_empty() || state.backfills.iter().any(|range| range.after < range.until);

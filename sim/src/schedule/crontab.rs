@@ -21,8 +21,8 @@ use self::account::Account;
 pub(super) use self::account::Tally;
 use self::line::{END, Line, PERIODS, QUIET, Work, time};
 use crate::plan::{
-    CatchUp, Control, Delivery, Departures, Evidence, Herald, JobState, JobTerm, Mishap, Overlap, Policy, RequestKind,
-    Retries, RunEnd, Timetable,
+    CatchUp, Control, Delivery, FailureReport, FailureTracker, JobState, JobTerm, Overlap, Policy, RemovedJobs,
+    RenameSource, RequestKind, Retries, RunEnd, Timetable,
 };
 use crate::protocol::{ClockReading, TableTime};
 
@@ -44,11 +44,11 @@ struct Leader {
     next_poll: i64,
     drivers: Vec<Driver>,
     /// The runs of each are known by its name.
-    departures: Departures<String>,
+    removed_jobs: RemovedJobs<String>,
     /// The jobs whose records it has read.
     followed: BTreeSet<String>,
     /// What retired jobs have left, until the control record shows whether others replace them.
-    undone: BTreeMap<String, Vec<Mishap>>,
+    undone: BTreeMap<String, Vec<FailureReport>>,
     /// When its drain is over.
     leaves_at: Option<i64>,
 }
@@ -62,9 +62,9 @@ struct Driver {
     line: Line,
     is_removed: bool,
     job: JobTerm,
-    herald: Herald,
+    failure_tracker: FailureTracker,
     version: u64,
-    former: Vec<(String, Evidence)>,
+    former: Vec<(String, RenameSource)>,
     awaited: Vec<(String, Timestamp)>,
     blocked_until: i64,
     has_retired: bool,
@@ -287,7 +287,7 @@ impl World {
             if self.rng.bool() || self.drive(&mut driver) {
                 self.epilogues.push(driver);
             } else {
-                self.account.told(&driver.name, driver.herald.give_up());
+                self.account.told(&driver.name, driver.failure_tracker.give_up());
             }
         }
         self.lead();

@@ -313,7 +313,7 @@ impl World {
                             leading.version = record.version;
                             leading.job.on_record(record.state, local);
                         }
-                        None => leading.job.on_failure(),
+                        None => leading.job.forget_record(),
                     }
                     self.drive(token, job);
                 }
@@ -350,7 +350,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Missed;
+    use crate::plan::MissReason;
     use crate::schedule::scenario::plain_release;
 
     #[test]
@@ -369,8 +369,8 @@ mod tests {
                 }
             }
             let totals = world.records.iter().filter_map(|record| Some(record.state.as_ref()?.totals));
-            let recorded =
-                totals.map(|totals| totals.scheduled + Missed::ALL.map(|why| totals.missed(why)).iter().sum::<u64>());
+            let recorded = totals
+                .map(|totals| totals.scheduled + MissReason::ALL.map(|why| totals.missed(why)).iter().sum::<u64>());
             assert_eq!(recorded.sum::<u64>(), due, "seed {seed}");
         }
     }

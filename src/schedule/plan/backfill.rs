@@ -30,7 +30,7 @@ impl Backfill {
 
     /// How many occurrences have not started, up to one more than [`MAX`](Self::MAX). `None` if a newer release has
     /// written the timetable.
-    pub(crate) fn left(&self, of_record: &str) -> Option<usize> {
+    pub(crate) fn remaining(&self, of_record: &str) -> Option<usize> {
         let timetable: Timetable = self.timetable.as_deref().unwrap_or(of_record).parse().ok()?;
         Some(timetable.between(self.after, self.until).take(Self::MAX + 1).count())
     }

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::control::Control;
-use super::herald::Mishap;
-use super::job_state::{JobState, Missed};
+use super::control_record::Control;
+use super::failure_tracker::FailureReport;
+use super::job_rename::{JobIdentity, reset_restored_job, stem};
+use super::job_state::{JobState, MissReason};
 use super::planner::MAX_MISSED;
-use super::succession::{Identity, start_afresh, stem};
 use super::timetable::Timetable;
 
 /// The lines of one timetable that one change has removed and added, and that no guess has paired.
@@ -25,7 +25,7 @@ pub(crate) struct EditedGroup {
 
 impl EditedGroup {
     /// The groups among unpaired jobs. Each job that is `gone` comes with the timetable of its record.
-    pub(crate) fn find(added: &[Identity<'_>], gone: &[(String, String)]) -> Vec<Self> {
+    pub(crate) fn find(added: &[JobIdentity<'_>], gone: &[(String, String)]) -> Vec<Self> {
         let mut groups = BTreeMap::new();
         for (name, timetable) in gone.iter().filter(|(name, _)| stem(name).is_some()) {
             let empty = || Self { timetable: timetable.clone(), old: Vec::new(), new: Vec::new() };
@@ -52,7 +52,7 @@ impl EditedGroup {
     /// Where the new lines begin, given the records of the `old` ones. No write of those may still be on its way.
     pub(crate) fn start(&self, old: &BTreeMap<String, JobState>, control: &Control, now: Timestamp) -> GroupStart {
         let has_pause = old.iter().any(|(name, state)| {
-            let asked = control.of(name);
+            let asked = control.for_job(name);
             asked.is_paused || asked.resumed > state.resumed
         });
         let has_gaps = old.values().any(|state| !state.gaps.is_empty());
@@ -66,8 +66,8 @@ impl EditedGroup {
         let mut missed = Vec::new();
         for (name, state) in old {
             let active_until = control.paused.get(name).map_or(now, |pause| pause.since.min(now));
-            if let Some(mishap) = missed_until(state, after.min(active_until)) {
-                missed.push((name.clone(), mishap));
+            if let Some(report) = missed_until(state, after.min(active_until)) {
+                missed.push((name.clone(), report));
             }
         }
         let drain = old.values().filter_map(|state| state.drain).max();
@@ -76,14 +76,14 @@ impl EditedGroup {
 }
 
 /// The occurrences until this time about which the job has not decided.
-fn missed_until(state: &JobState, until: Timestamp) -> Option<Mishap> {
-    let timetable = state.timetable.parse::<Timetable>().ok()?.without(&state.gaps);
+fn missed_until(state: &JobState, until: Timestamp) -> Option<FailureReport> {
+    let timetable = state.timetable.parse::<Timetable>().ok()?.without_gaps(&state.gaps);
     let last = timetable.latest(state.decided, until, 1).pop()?;
     let number = timetable.between(state.decided, until).take(MAX_MISSED).count();
 
     let mut counted = state.clone();
-    counted.miss(Missed::Late, number as u64, last);
-    Mishap::between(state, &counted).pop()
+    counted.miss(MissReason::Late, number as u64, last);
+    FailureReport::between(state, &counted).pop()
 }
 
 /// What the new lines of a group get from the old ones.
@@ -95,7 +95,7 @@ pub(crate) struct GroupStart {
     /// S6: the wait for the last leader's drain makes no occurrence late.
     drain: Option<(Timestamp, Timestamp)>,
     /// What old lines have not started, and new lines do not get. Users must hear of it (S10).
-    pub(crate) missed: Vec<(String, Mishap)>,
+    pub(crate) missed: Vec<(String, FailureReport)>,
 }
 
 impl GroupStart {
@@ -103,23 +103,23 @@ impl GroupStart {
     /// name. `None` if a later leader is there.
     ///
     /// The leader stores it before it lists the line, so after a crash the next leader finds the same group.
-    pub(crate) fn record(&self, own: Option<&JobState>, token: u64, now: Timestamp) -> Option<JobState> {
+    pub(crate) fn initial_record(&self, own: Option<&JobState>, token: u64, now: Timestamp) -> Option<JobState> {
         let mut state = match own {
             Some(own) if own.token > token => return None,
             Some(own) => {
                 let own = JobState { has_moved: false, ..own.clone() };
                 let decided = own.decided.max(self.after);
-                JobState { decided, ..start_afresh(&own, token, now).unwrap_or(own) }
+                JobState { decided, ..reset_restored_job(&own, token, now).unwrap_or(own) }
             }
             None => JobState::new(self.timetable.clone(), self.after),
         };
         state.drain = self.drain;
 
         // Any new line may be the one that has missed a run, so each counts as behind until it succeeds.
-        if let Some(last) = self.missed.iter().map(|(_, mishap)| mishap.occurrence.time()).max()
-            && state.last_missed(Missed::Late) < Some(last)
+        if let Some(last) = self.missed.iter().map(|(_, report)| report.occurrence.time()).max()
+            && state.last_missed(MissReason::Late) < Some(last)
         {
-            state.miss(Missed::Late, 1, last);
+            state.miss(MissReason::Late, 1, last);
         }
         Some(state)
     }

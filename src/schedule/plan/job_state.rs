@@ -122,7 +122,7 @@ pub(crate) struct LastFailure(pub(crate) i64, pub(crate) Option<String>, pub(cra
 
 /// Why occurrences never run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Missed {
+pub(crate) enum MissReason {
     /// An earlier run of the job was in progress.
     Overlap,
     /// They could not start in time: nobody led, or a backfilled run was in progress.
@@ -133,7 +133,7 @@ pub(crate) enum Missed {
     Rescheduled,
 }
 
-impl Missed {
+impl MissReason {
     pub(crate) const ALL: [Self; 4] = [Self::Overlap, Self::Late, Self::Paused, Self::Rescheduled];
 
     /// The label in metrics, and the name in records.
@@ -183,7 +183,7 @@ impl Totals {
     }
 
     /// Occurrences that never run for this reason.
-    pub(crate) fn missed(mut self, why: Missed) -> u64 {
+    pub(crate) fn missed(mut self, why: MissReason) -> u64 {
         *self.of_reason(why)
     }
 
@@ -196,12 +196,12 @@ impl Totals {
         }
     }
 
-    fn of_reason(&mut self, why: Missed) -> &mut u64 {
+    fn of_reason(&mut self, why: MissReason) -> &mut u64 {
         match why {
-            Missed::Overlap => &mut self.overlap,
-            Missed::Late => &mut self.late,
-            Missed::Paused => &mut self.paused,
-            Missed::Rescheduled => &mut self.rescheduled,
+            MissReason::Overlap => &mut self.overlap,
+            MissReason::Late => &mut self.late,
+            MissReason::Paused => &mut self.paused,
+            MissReason::Rescheduled => &mut self.rescheduled,
         }
     }
 }
@@ -317,13 +317,13 @@ impl JobState {
     }
 
     /// The latest occurrence that was missed for this reason.
-    pub(crate) fn last_missed(&self, why: Missed) -> Option<Timestamp> {
+    pub(crate) fn last_missed(&self, why: MissReason) -> Option<Timestamp> {
         Timestamp::from_second(*self.missed.get(why.as_str())?).ok()
     }
 
     /// Whether an occurrence was missed against the will of operators, and no run has succeeded since.
     pub(crate) fn is_behind(&self) -> bool {
-        self.last_missed(Missed::Late).max(self.last_missed(Missed::Overlap)) > self.last_success()
+        self.last_missed(MissReason::Late).max(self.last_missed(MissReason::Overlap)) > self.last_success()
     }
 
     /// Until when the job stands still, if a leader whose clock was ahead has decided about occurrences that are still
@@ -373,13 +373,13 @@ impl JobState {
     }
 
     /// All runs that have ended.
-    pub(crate) fn runs(&self) -> u64 {
+    pub(crate) fn ended_runs(&self) -> u64 {
         RunOutcome::ALL.into_iter().map(|outcome| self.totals.ended(outcome)).sum()
     }
 
     /// The latest runs, each with its number among all that have ended, from 1.
     fn numbered(&self) -> impl Iterator<Item = (u64, &PastRun)> {
-        (self.runs().saturating_sub(self.past.len() as u64) + 1..).zip(&self.past)
+        (self.ended_runs().saturating_sub(self.past.len() as u64) + 1..).zip(&self.past)
     }
 
     /// The latest runs, each with the reason if it has failed, an operator has cancelled it, or its background work was
@@ -400,12 +400,12 @@ impl JobState {
             self.numbered().filter(|(_, run)| run.outcome == RunOutcome::Failed).map(|(number, _)| number).last();
         if earlier != self.failure && failed > self.reasons.last().map(|(last, _)| *last) {
             self.reasons.pop_if(|(_, why)| *why == earlier);
-            self.reasons.push((self.runs(), earlier));
+            self.reasons.push((self.ended_runs(), earlier));
         }
     }
 
     /// Counts occurrences that never run. `last` is the time of the latest one.
-    pub(super) fn miss(&mut self, why: Missed, number: u64, last: Timestamp) {
+    pub(super) fn miss(&mut self, why: MissReason, number: u64, last: Timestamp) {
         if number > 0 {
             self.missed.insert(why.as_str().to_owned(), last.as_second());
         }
@@ -458,7 +458,7 @@ impl JobState {
     pub(super) fn abort(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
         self.stop_waiting(occurrence, now);
         self.end(occurrence, RunOutcome::Cancelled, retries, now);
-        self.aborted.push(self.runs());
+        self.aborted.push(self.ended_runs());
     }
 
     /// Ends a run that is not in progress here, and that gets no further attempt.
@@ -544,7 +544,7 @@ impl JobState {
         // A success whose background work goes on may still turn out to be none.
         let is_needed = !self.background.is_empty() || !self.past.iter().any(is_success);
         self.succeeded = dropped.map(|run| run.ended.as_second()).or(self.succeeded).filter(|_| is_needed);
-        let forgotten = self.runs().saturating_sub(HISTORY as u64);
+        let forgotten = self.ended_runs().saturating_sub(HISTORY as u64);
         self.reasons.retain(|(last, _)| *last > forgotten);
         self.aborted.retain(|number| *number > forgotten);
         self.stopped.retain(|number| *number > forgotten);

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::control::JobControl;
+use super::control_record::JobControl;
 use super::job_state::{JobState, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
-use super::planner::{Plan, Planner};
+use super::planner::{JobPlan, Planner};
 use super::policy::{Overlap, Policy};
 use super::timetable::Timetable;
 use crate::protocol::invariant;
 
 /// What the leader has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum JobStep {
     /// Read the record, and report it to [`JobTerm::on_record`].
     Read,
     /// Replace the record that was reported last. Report the new one, or the one that another write has left.
@@ -38,11 +38,11 @@ pub(crate) enum Step {
 pub(crate) enum RunEnd {
     Succeeded,
     /// It has succeeded, and work of it goes on until [`JobTerm::on_background_end`].
-    Lingers,
+    LeftBackgroundWork,
     /// Without success, and perhaps only because it was told to stop.
     Stopped(Option<String>),
     /// With an error, and without having heard of any end of the term. The shutdown of its process may still be the cause.
-    Erred(String),
+    AmbiguousError(String),
     /// For a reason of its own, whatever becomes of the term.
     Failed(String),
 }
@@ -139,7 +139,7 @@ impl JobTerm {
 
     /// No run starts before `until`, because a removed job still runs that may be this one before an edit. `None`: there
     /// is no such run any more. The wait makes no occurrence late (S6).
-    pub(crate) fn stand_by(&mut self, until: Option<Timestamp>, now: Timestamp) {
+    pub(crate) fn wait_for_removed_jobs(&mut self, until: Option<Timestamp>, now: Timestamp) {
         let since = self.standing_by.map(|(since, _)| since);
         self.standing_by = until.filter(|until| *until > now).map(|until| (since.unwrap_or(now), until));
         if let (Some(since), None) = (since, self.standing_by) {
@@ -150,7 +150,7 @@ impl JobTerm {
     }
 
     /// The job has these settings from now on, and runs in progress go on. If it was removed, it reads its record again.
-    pub(crate) fn set(&mut self, timetable: Timetable, policy: Policy, timeout: Option<Duration>) {
+    pub(crate) fn set_definition(&mut self, timetable: Timetable, policy: Policy, timeout: Option<Duration>) {
         (self.planner.timetable, self.planner.policy, self.timeout) = (timetable, policy, timeout);
         if std::mem::take(&mut self.is_removed) {
             self.record = None;
@@ -188,18 +188,18 @@ impl JobTerm {
         run.is_repeatable != self.planner.repeats() || in_progress >= self.planner.policy.most_runs()
     }
 
-    /// The next step. Call it again after each step, until it returns [`Step::Done`] or [`Step::Retire`].
-    pub(crate) fn next(&mut self, control: &JobControl, now: Timestamp) -> Step {
+    /// The next step. Call it again after each step, until it returns [`JobStep::Done`] or [`JobStep::Retire`].
+    pub(crate) fn next(&mut self, control: &JobControl, now: Timestamp) -> JobStep {
         let step = self.next_step(control, now);
         self.check(&step);
         step
     }
 
     /// What is true of each step.
-    fn check(&self, step: &Step) {
+    fn check(&self, step: &JobStep) {
         let token = self.planner.token;
         match step {
-            Step::Start(run) => {
+            JobStep::Start(run) => {
                 let is_recorded = |state: &JobState| state.token <= token && state.open.contains(run);
                 invariant!(
                     self.record.as_ref().is_some_and(is_recorded),
@@ -208,30 +208,30 @@ impl JobTerm {
                 invariant!(run.token == Some(token), "S1: a leader starts only its own runs");
                 invariant!(!self.is_ending || self.overtime.is_some(), "S5: no run starts while the term ends");
             }
-            Step::Write(next) => {
+            JobStep::Write(next) => {
                 invariant!(next.token == token, "S1: a write carries this leader's token");
                 invariant!(
                     self.record.as_ref().is_some_and(|state| state.token <= token),
                     "S1: a deposed leader is silent"
                 );
             }
-            Step::Cancel(occurrence) | Step::Abort(occurrence) => {
+            JobStep::Cancel(occurrence) | JobStep::Abort(occurrence) => {
                 invariant!(self.runs.contains_key(occurrence), "S8: only a run of this process is told to stop");
             }
-            Step::Retire => invariant!(self.runs.is_empty(), "S4: a job retires only after its runs"),
-            Step::Read | Step::Wait(_) | Step::Done => {}
+            JobStep::Retire => invariant!(self.runs.is_empty(), "S4: a job retires only after its runs"),
+            JobStep::Read | JobStep::Wait(_) | JobStep::Done => {}
         }
     }
 
-    fn next_step(&mut self, control: &JobControl, now: Timestamp) -> Step {
+    fn next_step(&mut self, control: &JobControl, now: Timestamp) -> JobStep {
         if self.may_retire() {
-            return Step::Retire;
+            return JobStep::Retire;
         }
         let token = self.planner.token;
-        let Some(state) = &self.record else { return Step::Read };
+        let Some(state) = &self.record else { return JobStep::Read };
         if state.token > token {
             // Another process leads. The elector of this one notices soon, and drops the runs.
-            return Step::Done;
+            return JobStep::Done;
         }
         let is_aborted = |occurrence| control.abort.hits(occurrence, state.served);
         let is_ending = self.is_ending && !self.fits_overtime(state, now);
@@ -245,7 +245,7 @@ impl JobTerm {
                 return self.write(state);
             }
             self.runs.insert(run.occurrence, LocalRun::InProgress);
-            return Step::Start(run.clone());
+            return JobStep::Start(run.clone());
         }
         // The store may fail for long, and the record must not show the run as in progress meanwhile.
         let ended = self.runs.iter_mut().filter_map(|(occurrence, run)| match run {
@@ -263,7 +263,7 @@ impl JobTerm {
             match self.runs.get_mut(&run.occurrence) {
                 Some(local @ (LocalRun::InProgress | LocalRun::Cancelled | LocalRun::Draining)) => {
                     *local = LocalRun::Aborted;
-                    return Step::Abort(run.occurrence);
+                    return JobStep::Abort(run.occurrence);
                 }
                 Some(local @ LocalRun::Interrupted) => {
                     *local = LocalRun::Ended(RunOutcome::Cancelled, None);
@@ -283,20 +283,21 @@ impl JobTerm {
         // If somebody has deleted the record, the job begins anew after these runs (S4).
         let is_open = |occurrence| state.open_run(occurrence).is_some();
         if self.is_removed || !self.runs.keys().copied().all(is_open) {
-            return Step::Wait(None);
+            return JobStep::Wait(None);
         }
         if let Some((_, until)) = self.standing_by {
-            return self.planner.stand_by(state, control, now).map_or(Step::Wait(Some(until)), |next| self.write(next));
+            let next = self.planner.stand_by(state, control, now);
+            return next.map_or(JobStep::Wait(Some(until)), |next| self.write(next));
         }
         match self.planner.plan(state, control, now) {
-            Plan::Write(state) => self.write(*state),
-            Plan::Wait(until) => Step::Wait(until),
-            Plan::Cancel(occurrence) => match self.runs.get_mut(&occurrence) {
+            JobPlan::Write(state) => self.write(*state),
+            JobPlan::Wait(until) => JobStep::Wait(until),
+            JobPlan::Cancel(occurrence) => match self.runs.get_mut(&occurrence) {
                 Some(run @ LocalRun::InProgress) => {
                     *run = LocalRun::Cancelled;
-                    Step::Cancel(occurrence)
+                    JobStep::Cancel(occurrence)
                 }
-                _ => Step::Wait(None),
+                _ => JobStep::Wait(None),
             },
         }
     }
@@ -308,7 +309,7 @@ impl JobTerm {
         occurrence: Occurrence,
         outcome: RunOutcome,
         at: Timestamp,
-    ) -> Step {
+    ) -> JobStep {
         let mut state = state.clone();
         state.note_held(occurrence, at);
         if state.open_run(occurrence).and_then(|run| self.planner.in_time_until(run)).is_some_and(|until| at <= until) {
@@ -343,7 +344,7 @@ impl JobTerm {
     }
 
     /// The next step if no run may start.
-    fn while_ending(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Step {
+    fn while_ending(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobStep {
         let is_own = |run: &&OpenRun| run.token == Some(self.planner.token);
         // Now, since the runs may be dropped without another step. A first attempt is repeated at once anyway.
         let would_wait = |run: &OpenRun| is_own(&run) && run.is_repeatable && run.attempt > 1 && !run.is_draining;
@@ -354,16 +355,16 @@ impl JobTerm {
         }
         if let Some(since) = self.draining_since.filter(|_| !self.is_removed) {
             match self.planner.hold_back(state, control, since, now) {
-                Plan::Write(state) => return self.write(*state),
-                Plan::Wait(until) => return Step::Wait(until),
-                Plan::Cancel(_) => {}
+                JobPlan::Write(state) => return self.write(*state),
+                JobPlan::Wait(until) => return JobStep::Wait(until),
+                JobPlan::Cancel(_) => {}
             }
         }
         let is_over = self.runs.values().all(|run| *run == LocalRun::Interrupted) && self.background.is_empty();
-        if is_over { Step::Done } else { Step::Wait(None) }
+        if is_over { JobStep::Done } else { JobStep::Wait(None) }
     }
 
-    fn write(&self, mut state: JobState) -> Step {
+    fn write(&self, mut state: JobState) -> JobStep {
         let token = self.planner.token;
         // The runs of an earlier leader keep their host until they are settled.
         let of_background = state.background.iter().map(|work| work.2);
@@ -373,7 +374,7 @@ impl JobTerm {
         } else if tokens.all(|other| other == token) {
             state.host.clone_from(&self.host);
         }
-        Step::Write(Box::new(JobState { token, ..state }))
+        JobStep::Write(Box::new(JobState { token, ..state }))
     }
 
     /// The record was read or written. `None`: there is none, so the job is new.
@@ -402,7 +403,7 @@ impl JobTerm {
     }
 
     /// A request had no response: a write may or may not have been applied.
-    pub(crate) fn on_failure(&mut self) {
+    pub(crate) fn forget_record(&mut self) {
         self.record = None;
     }
 
@@ -418,21 +419,21 @@ impl JobTerm {
         let is_repeatable = open.is_none_or(|run| run.is_repeatable);
         let has_retry = open.is_some_and(|run| self.planner.policy.retries.pause_after(run.attempt).is_some());
         let ended = |outcome| LocalRun::Ended(outcome, None);
-        if end == RunEnd::Lingers {
+        if end == RunEnd::LeftBackgroundWork {
             self.background.insert(occurrence, LocalBackground::InProgress);
         }
         *run = match (*run, &end) {
-            (_, RunEnd::Succeeded | RunEnd::Lingers) => ended(RunOutcome::Succeeded),
+            (_, RunEnd::Succeeded | RunEnd::LeftBackgroundWork) => ended(RunOutcome::Succeeded),
             (LocalRun::Cancelled | LocalRun::Aborted, _) => ended(RunOutcome::Cancelled),
             // If the shutdown has caused the error, a run that must happen at least once would be lost.
-            (LocalRun::Draining, RunEnd::Erred(_)) if is_repeatable && !has_retry => LocalRun::Interrupted,
+            (LocalRun::Draining, RunEnd::AmbiguousError(_)) if is_repeatable && !has_retry => LocalRun::Interrupted,
             (LocalRun::Draining, RunEnd::Stopped(_)) if is_repeatable => LocalRun::Interrupted,
             // Only this process knows what the run has reported, so it does not leave the result to the next leader.
             (LocalRun::Draining, RunEnd::Stopped(_)) => ended(RunOutcome::Interrupted),
             // S7
             _ => ended(RunOutcome::Failed),
         };
-        if let RunEnd::Stopped(Some(why)) | RunEnd::Erred(why) | RunEnd::Failed(why) = end {
+        if let RunEnd::Stopped(Some(why)) | RunEnd::AmbiguousError(why) | RunEnd::Failed(why) = end {
             self.failures.insert(occurrence, why);
         }
     }
@@ -449,23 +450,23 @@ impl JobTerm {
     }
 
     /// The term is over. The remaining steps only record what this process knows of its runs.
-    pub(crate) fn close(&mut self) {
-        self.end();
+    pub(crate) fn on_term_over(&mut self) {
+        self.on_term_ending();
         self.draining_since = None;
     }
 
     /// The term ends: no run starts any more, and those in progress may finish.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn on_term_ending(&mut self) {
         (self.is_ending, self.overtime) = (true, None);
         let running = self.runs.values_mut().filter(|run| matches!(run, LocalRun::InProgress | LocalRun::Cancelled));
         running.for_each(|run| *run = LocalRun::Draining);
     }
 
     /// The term ends, but waits for the run of some job, and no other process can lead meanwhile. Until the next
-    /// [`end`](Self::end), runs start that should finish within `left`.
-    pub(crate) fn go_on(&mut self, left: Duration) {
+    /// [`end`](Self::on_term_ending), runs start that should finish within `left`.
+    pub(crate) fn allow_runs_within(&mut self, left: Duration) {
         if !self.is_ending {
-            self.end();
+            self.on_term_ending();
         }
         self.overtime = Some(left);
     }

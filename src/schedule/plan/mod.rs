@@ -14,8 +14,8 @@
 //! | Which of them start, and which are left out? | [`Planner::plan`] |
 //! | What does the leader do next? | [`JobTerm::next`] |
 //! | What do operators ask for? | [`Control`] |
-//! | Which job takes the place of which? | [`successions`], [`EditedGroup`] |
-//! | Who tells users of a failure? | [`Herald`] |
+//! | Which job takes the place of which? | [`find_renames`], [`EditedGroup`] |
+//! | Who tells users of a failure? | [`FailureTracker`] |
 //!
 //! Invariants, which the simulator tests:
 //!
@@ -33,36 +33,38 @@
 //! - S10 users are told of each occurrence that does not succeed, within the limits that the manual lists
 
 mod backfill;
-mod control;
-mod departures;
-mod dialect;
+mod control_record;
+mod cron_syntax;
 mod edited_group;
-mod herald;
+mod failure_tracker;
+mod job_rename;
 mod job_state;
 mod job_term;
-mod news;
 mod occurrence;
 mod planner;
 mod policy;
-mod succession;
+mod removed_jobs;
+mod state_diff;
 mod timetable;
 mod timetable_error;
 mod zones;
 
 pub(crate) use backfill::Backfill;
-pub(crate) use control::{Control, JobControl, Pause, RequestKind};
-pub(crate) use departures::Departures;
-pub(crate) use dialect::translate;
+pub(crate) use control_record::{Control, JobControl, Pause, RequestKind};
+pub(crate) use cron_syntax::parse_expression;
 pub(crate) use edited_group::{EditedGroup, GroupStart};
-pub(crate) use herald::{Cause, Herald, Mishap};
-pub(crate) use job_state::{BACKGROUND_STOPPED, JobState, LastFailure, Missed, OpenRun, PastRun, RunOutcome};
-pub(crate) use job_term::{JobTerm, RunEnd, Step};
-pub(crate) use news::News;
+pub(crate) use failure_tracker::{FailureCause, FailureReport, FailureTracker};
+pub(crate) use job_rename::{
+    JobIdentity, JobRename, RecordMove, RenameSource, find_renames, plan_record_move, reset_restored_job,
+};
+pub(crate) use job_state::{BACKGROUND_STOPPED, JobState, LastFailure, MissReason, OpenRun, PastRun, RunOutcome};
+pub(crate) use job_term::{JobStep, JobTerm, RunEnd};
 pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
-pub(crate) use succession::{Evidence, Identity, Succession, Transfer, start_afresh, successions, transfer};
+pub(crate) use removed_jobs::RemovedJobs;
+pub(crate) use state_diff::StateDiff;
 pub(crate) use timetable::{Gap, Timetable};
 pub(crate) use timetable_error::TimetableError;
 pub(crate) use zones::time_zone;

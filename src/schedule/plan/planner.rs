@@ -6,8 +6,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::backfill::Backfill;
-use super::control::{JobControl, RequestKind};
-use super::job_state::{BACKGROUND_STOPPED, JobState, Missed, OpenRun, RunOutcome};
+use super::control_record::{JobControl, RequestKind};
+use super::job_state::{BACKGROUND_STOPPED, JobState, MissReason, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
 use super::policy::{CatchUp, Delivery, Overlap, Policy};
 use super::timetable::{Gap, Timetable, just_before};
@@ -23,7 +23,7 @@ const DRAIN_UNNOTED: Duration = Duration::from_secs(1);
 
 /// What to do now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Plan {
+pub(crate) enum JobPlan {
     /// Replace the record by this state. Runs that are new in it start once it is stored.
     Write(Box<JobState>),
     /// Tell this run to stop.
@@ -62,10 +62,10 @@ pub(crate) struct Planner {
 }
 
 impl Planner {
-    /// The next thing to do. Call it again after each plan, until it returns [`Plan::Wait`].
-    pub(crate) fn plan(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
+    /// The next thing to do. Call it again after each plan, until it returns [`JobPlan::Wait`].
+    pub(crate) fn plan(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
         let plan = self.without_gaps(state).decide(state, control, now);
-        if let Plan::Write(next) = &plan {
+        if let JobPlan::Write(next) = &plan {
             self.check(state, next, control);
         }
         plan
@@ -88,13 +88,19 @@ impl Planner {
 
     /// What a leader does that starts no runs of the job, because it has been draining since this time. No other process
     /// can lead meanwhile. So it still confirms a pause, and tells the next leader why an occurrence has waited (S6).
-    pub(super) fn hold_back(&self, state: &JobState, control: &JobControl, since: Timestamp, now: Timestamp) -> Plan {
+    pub(super) fn hold_back(
+        &self,
+        state: &JobState,
+        control: &JobControl,
+        since: Timestamp,
+        now: Timestamp,
+    ) -> JobPlan {
         let this = self.without_gaps(state);
         if let Some(plan) = this.follow_settings(state, control, now) {
             return plan;
         }
         let due = this.timetable.next_after(state.decided).filter(|_| !control.is_paused);
-        let Some(due) = due else { return Plan::Wait(None) };
+        let Some(due) = due else { return JobPlan::Wait(None) };
         // The drain of the previous leader counts too, if this one has followed it without a break.
         let noted = state.drain.filter(|(_, until)| *until >= since);
         let renewal = noted.and_then(|(_, until)| until.checked_sub(DRAIN_AHEAD / 2).ok());
@@ -104,15 +110,15 @@ impl Planner {
                 let from = noted.map_or(since, |(from, _)| from.min(since));
                 changed(state, |state| state.drain = Some((from, until)))
             }
-            _ => Plan::Wait(at.filter(|at| *at > now)),
+            _ => JobPlan::Wait(at.filter(|at| *at > now)),
         }
     }
 
     /// What a leader does while the job waits for the runs of removed ones: it starts nothing, but keeps the record.
     pub(super) fn stand_by(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobState> {
         match self.without_gaps(state).follow_settings(state, control, now)? {
-            Plan::Write(state) => Some(*state),
-            Plan::Cancel(_) | Plan::Wait(_) => None,
+            JobPlan::Write(state) => Some(*state),
+            JobPlan::Cancel(_) | JobPlan::Wait(_) => None,
         }
     }
 
@@ -120,10 +126,10 @@ impl Planner {
         if state.gaps.is_empty() {
             return Cow::Borrowed(self);
         }
-        Cow::Owned(Self { timetable: self.timetable.without(&state.gaps), ..*self })
+        Cow::Owned(Self { timetable: self.timetable.without_gaps(&state.gaps), ..*self })
     }
 
-    fn decide(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
+    fn decide(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
         self.follow_settings(state, control, now)
             .or_else(|| self.finish_inherited(state, now))
             .or_else(|| self.finish_interrupted(state, now))
@@ -131,13 +137,13 @@ impl Planner {
             .or_else(|| self.start_triggered(state, control, now))
             .unwrap_or_else(|| match control.is_paused {
                 // S5: neither retries nor repetitions, since an operator pauses a job to keep it from doing harm.
-                true => Plan::Wait(None),
+                true => JobPlan::Wait(None),
                 false => self.start_due(state, now),
             })
     }
 
     /// The first change of the timetable, of a pause, or of backfills that the record does not show yet.
-    fn follow_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<Plan> {
+    fn follow_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
         if state.has_moved {
             // S2: the name is in use again. What was due meanwhile was its successor's, which may have run it.
             return Some(changed(state, |state| (state.has_moved, state.decided) = (false, state.decided.max(now))));
@@ -165,20 +171,20 @@ impl Planner {
 
     /// S6: of the occurrences until now, those stay that both timetables have. The time of a one-time job stays
     /// too: no later occurrence would make up for it.
-    fn reschedule(&self, state: &JobState, now: Timestamp) -> Plan {
-        let earlier = state.timetable.parse::<Timetable>().ok().map(|earlier| earlier.without(&state.gaps));
+    fn reschedule(&self, state: &JobState, now: Timestamp) -> JobPlan {
+        let earlier = state.timetable.parse::<Timetable>().ok().map(|earlier| earlier.without_gaps(&state.gaps));
         let until = state.gaps.iter().map(|gap| gap.until).fold(now, Timestamp::max);
         let due = || earlier.iter().flat_map(|earlier| earlier.between(state.decided, until));
         let before = due().take(2 * MAX_MISSED).count();
         if before == 2 * MAX_MISSED {
-            return self.leave_out(state, Undecided::of(due()), Missed::Rescheduled);
+            return self.leave_out(state, Undecided::of(due()), MissReason::Rescheduled);
         }
         changed(state, |state| {
             let earlier = std::mem::replace(&mut state.timetable, self.timetable.to_string());
             for range in &mut state.backfills {
                 range.timetable.get_or_insert_with(|| earlier.clone());
             }
-            let once = self.timetable.only_time();
+            let once = self.timetable.one_time();
             if let Some(at) = once.filter(|_| earlier.is_empty()) {
                 // S2: only a new record proves that it has not run.
                 state.decided = state.decided.min(just_before(at));
@@ -186,14 +192,14 @@ impl Planner {
             let earlier = if once.is_some() { state.timetable.clone() } else { earlier };
             let gap = Gap { after: state.decided, until, except: Some(earlier) };
             self.add_gap(state, gap);
-            let kept = self.timetable.without(&state.gaps).between(state.decided, until).count();
+            let kept = self.timetable.without_gaps(&state.gaps).between(state.decided, until).count();
             let kept = if once.is_some_and(|once| due().all(|at| at != once)) { 0 } else { kept };
-            state.miss(Missed::Rescheduled, before.saturating_sub(kept) as u64, due().last().unwrap_or(now));
+            state.miss(MissReason::Rescheduled, before.saturating_sub(kept) as u64, due().last().unwrap_or(now));
         })
     }
 
     /// S5, S6: drops what was due in the next pause that is over, even if nobody has led during it.
-    fn resume(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Plan {
+    fn resume(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
         // Earlier releases do not keep when a pause began.
         let pause = control.pauses.iter().copied().find(|(_, id)| *id > state.resumed);
         let (since, id) = pause.unwrap_or((state.decided, control.resumed));
@@ -201,7 +207,7 @@ impl Planner {
         let (after, until) = (just_before(since).max(state.decided), just_before(id).min(now));
         let missed = Undecided::of(self.timetable.between(after, until));
         changed(state, |state| {
-            state.miss(Missed::Paused, missed.number, missed.last);
+            state.miss(MissReason::Paused, missed.number, missed.last);
             if missed.number > 0 {
                 self.add_gap(state, Gap { after, until: missed.last, except: None });
             }
@@ -221,26 +227,26 @@ impl Planner {
         // A long pause is dropped in parts.
         state.gaps.retain(|part| (part.after, &part.except) != (gap.after, &gap.except) || part.until > until);
         state.gaps.push(gap);
-        if self.timetable.without(&state.gaps).between(state.decided, until).next().is_none() {
+        if self.timetable.without_gaps(&state.gaps).between(state.decided, until).next().is_none() {
             state.decided = state.decided.max(until);
         }
         state.gaps.retain(|gap| gap.until > state.decided);
     }
 
     /// S9: runs that only a guess has brought to this job, and that would need another attempt.
-    fn finish_inherited(&self, state: &JobState, now: Timestamp) -> Option<Plan> {
+    fn finish_inherited(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
         let run = state.open.iter().find(|run| run.is_last_attempt && run.token != Some(self.token))?;
         Some(changed(state, |state| state.give_up(run, now)))
     }
 
     /// Background work does not outlive the term of its leader.
-    fn finish_background(&self, state: &JobState, now: Timestamp) -> Option<Plan> {
+    fn finish_background(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
         let work = state.background.iter().find(|work| work.2 != self.token)?;
         Some(changed(state, |state| state.stop_background(work.0, BACKGROUND_STOPPED, now)))
     }
 
     /// Runs that an earlier leader has started, and that have no result.
-    fn finish_interrupted(&self, state: &JobState, now: Timestamp) -> Option<Plan> {
+    fn finish_interrupted(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
         let is_left = |run: &OpenRun| run.token.is_some_and(|token| token != self.token);
         let is_unwanted = |run: &OpenRun| !run.is_in_progress() && run.was_interrupted && !self.repeats();
         let run = state.open.iter().find(|run| is_left(run) || is_unwanted(run))?;
@@ -260,7 +266,7 @@ impl Planner {
     }
 
     /// Operators may trigger a job that is paused.
-    fn start_triggered(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<Plan> {
+    fn start_triggered(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
         let id = control.requests.iter().map(|request| &request.id).find(|id| **id > state.served)?;
         // A run that waits for its next attempt may wait until the end of the pause.
         self.may_run(state).then(|| {
@@ -272,7 +278,7 @@ impl Planner {
     }
 
     /// Starts what is due, the runs that were started earlier first.
-    fn start_due(&self, state: &JobState, now: Timestamp) -> Plan {
+    fn start_due(&self, state: &JobState, now: Timestamp) -> JobPlan {
         // Occurrences after the backlog do not take its place.
         let until = match self.policy.overlap {
             Overlap::Queue => now,
@@ -295,27 +301,27 @@ impl Planner {
     }
 
     /// An occurrence is due while as many runs are open as the policy allows (S4).
-    fn wait_for_run(&self, state: &JobState, latest: Timestamp, now: Timestamp) -> Plan {
+    fn wait_for_run(&self, state: &JobState, latest: Timestamp, now: Timestamp) -> JobPlan {
         // A run that a backfill has delayed is in the way only if it would have been without that delay.
         let delay = state.open.iter().filter_map(|run| state.delay(run)).max();
         let patience = delay.and_then(|delay| self.timetable.next_after(state.decided)?.checked_add(delay).ok());
         // The same holds for a run that catches up.
         let patience = patience.max(state.open.iter().filter_map(|run| self.in_time_until(run)).max());
         if let Some(until) = patience.filter(|until| *until > now) {
-            return Plan::Wait(state.next_retry(now).into_iter().chain([until]).min());
+            return JobPlan::Wait(state.next_retry(now).into_iter().chain([until]).min());
         }
         match (self.policy.overlap, state.open.iter().min_by_key(|run| run.occurrence.is_backfilled())) {
-            _ if self.has_backlog(state) => Plan::Wait(state.next_retry(now)),
+            _ if self.has_backlog(state) => JobPlan::Wait(state.next_retry(now)),
             // Else a long range would push out what is due meanwhile.
             _ if state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled()) => {
-                Plan::Wait(state.next_retry(now))
+                JobPlan::Wait(state.next_retry(now))
             }
-            (Overlap::Cancel, Some(run)) if run.is_in_progress() => Plan::Cancel(run.occurrence),
+            (Overlap::Cancel, Some(run)) if run.is_in_progress() => JobPlan::Cancel(run.occurrence),
             (Overlap::Cancel, Some(run)) => self.end(state, run.occurrence, RunOutcome::Cancelled, now),
             (Overlap::Skip | Overlap::Allow { .. }, Some(_)) => {
-                self.leave_out(state, Undecided::of(self.timetable.between(state.decided, latest)), Missed::Overlap)
+                self.leave_out(state, Undecided::of(self.timetable.between(state.decided, latest)), MissReason::Overlap)
             }
-            _ => Plan::Wait(state.next_retry(now)),
+            _ => JobPlan::Wait(state.next_retry(now)),
         }
     }
 
@@ -339,17 +345,17 @@ impl Planner {
         matches!(self.policy.catch_up, CatchUp::All { .. })
     }
 
-    fn start_scheduled(&self, state: &JobState, due: &[Timestamp], latest: Timestamp, now: Timestamp) -> Plan {
+    fn start_scheduled(&self, state: &JobState, due: &[Timestamp], latest: Timestamp, now: Timestamp) -> JobPlan {
         let age = |at: Timestamp| Duration::try_from(state.lateness(at, now)).unwrap_or_default();
         let why = |at: Timestamp| {
             let has_its_turn = state.held_until(at).is_some() || (self.wants_all() && at <= state.backlog);
-            if self.was_busy(state, at) && !has_its_turn { Missed::Overlap } else { Missed::Late }
+            if self.was_busy(state, at) && !has_its_turn { MissReason::Overlap } else { MissReason::Late }
         };
         let is_skipped =
-            |at| !matches!(self.policy.overlap, Overlap::Queue | Overlap::Cancel) && why(at) == Missed::Overlap;
-        let next = due.iter().copied().find(|at| age(*at) <= self.policy.most_late() && !is_skipped(*at));
+            |at| !matches!(self.policy.overlap, Overlap::Queue | Overlap::Cancel) && why(at) == MissReason::Overlap;
+        let next = due.iter().copied().find(|at| age(*at) <= self.policy.max_lateness() && !is_skipped(*at));
         // Those before it with the same reason. If others follow, the next plan continues.
-        let reason = self.timetable.next_after(state.decided).map_or(Missed::Late, why);
+        let reason = self.timetable.next_after(state.decided).map_or(MissReason::Late, why);
         let missed = self.timetable.between(state.decided, latest);
         let missed = Undecided::of(missed.take_while(|at| Some(*at) != next && why(*at) == reason));
         match next {
@@ -364,14 +370,14 @@ impl Planner {
     }
 
     /// The next occurrence of a range that an operator has asked for.
-    fn start_backfilled(&self, state: &JobState, now: Timestamp) -> Plan {
+    fn start_backfilled(&self, state: &JobState, now: Timestamp) -> JobPlan {
         // After the clock went back, everything until `decided` has its decision already.
         let next_due = || self.timetable.next_after(state.decided.max(now));
-        let wait = || Plan::Wait(next_due().into_iter().chain(state.next_retry(now)).min());
+        let wait = || JobPlan::Wait(next_due().into_iter().chain(state.next_retry(now)).min());
         let Some(range) = state.backfills.first() else { return wait() };
         let promised = range.timetable.as_ref().and_then(|text| text.parse().ok());
         let next = promised
-            .unwrap_or_else(|| self.timetable.without(&[]))
+            .unwrap_or_else(|| self.timetable.without_gaps(&[]))
             .next_after(range.after)
             .filter(|at| *at <= range.until);
         let Some(at) = next else { return changed(state, |state| _ = state.backfills.remove(0)) };
@@ -401,11 +407,11 @@ impl Planner {
         self.timetable.next_after(state.decided).is_some_and(|first| first <= state.backlog)
     }
 
-    fn end(&self, state: &JobState, occurrence: Occurrence, outcome: RunOutcome, now: Timestamp) -> Plan {
+    fn end(&self, state: &JobState, occurrence: Occurrence, outcome: RunOutcome, now: Timestamp) -> JobPlan {
         changed(state, |state| state.end(occurrence, outcome, self.policy.retries, now))
     }
 
-    fn leave_out(&self, state: &JobState, missed: Undecided, why: Missed) -> Plan {
+    fn leave_out(&self, state: &JobState, missed: Undecided, why: MissReason) -> JobPlan {
         changed(state, |state| {
             state.miss(why, missed.number, missed.last);
             state.decided = state.decided.max(missed.last);
@@ -442,9 +448,9 @@ impl Planner {
     }
 }
 
-fn changed(state: &JobState, change: impl FnOnce(&mut JobState)) -> Plan {
+fn changed(state: &JobState, change: impl FnOnce(&mut JobState)) -> JobPlan {
     let mut state = state.clone();
     change(&mut state);
     state.gaps.retain(|gap| gap.until > state.decided);
-    Plan::Write(Box::new(state))
+    JobPlan::Write(Box::new(state))
 }

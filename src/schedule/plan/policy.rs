@@ -107,7 +107,7 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// How late an occurrence may start.
-    pub(crate) fn most_late(self) -> Duration {
+    pub(crate) fn max_lateness(self) -> Duration {
         match self.catch_up {
             CatchUp::Skip => PUNCTUAL,
             CatchUp::Latest { within } | CatchUp::All { within, .. } => within.max(PUNCTUAL),

@@ -117,7 +117,7 @@ impl Timetable {
     }
 
     /// The time of a one-time job.
-    pub(crate) fn only_time(&self) -> Option<Timestamp> {
+    pub(crate) fn one_time(&self) -> Option<Timestamp> {
         if let Rule::Once(at) = self.rule { Some(at) } else { None }
     }
 
@@ -127,7 +127,7 @@ impl Timetable {
     }
 
     /// The same timetable without the occurrences of these gaps.
-    pub(crate) fn without(&self, gaps: &[Gap]) -> Self {
+    pub(crate) fn without_gaps(&self, gaps: &[Gap]) -> Self {
         let gaps = gaps.iter().map(|gap| (gap.clone(), gap.except.as_ref().and_then(|text| text.parse().ok())));
         Self { gaps: gaps.collect(), ..self.clone() }
     }

@@ -8,7 +8,9 @@ use jiff::Timestamp;
 
 use super::line::{END, Line, Work, time};
 use super::plain_cron::{PlainCron, Reason};
-use crate::plan::{Cause, Control, EditedGroup, JobState, Mishap, Occurrence, OpenRun, RunOutcome, Succession};
+use crate::plan::{
+    Control, EditedGroup, FailureCause, FailureReport, JobRename, JobState, Occurrence, OpenRun, RunOutcome,
+};
 use crate::schedule::audit::owed;
 use crate::simulator::grouped;
 
@@ -188,7 +190,7 @@ impl Account {
 
     pub(super) fn guessed(
         &mut self,
-        Succession { old, new, .. }: &Succession,
+        JobRename { old, new, .. }: &JobRename,
         file: &[Line],
         control: &Control,
         now: i64,
@@ -359,26 +361,27 @@ impl Account {
     /// A leader sends a write.
     pub(super) fn sent(&mut self, name: &str, before: Option<&JobState>, after: &JobState) {
         let Some(before) = before else { return };
-        for mishap in Mishap::between(before, after) {
-            self.note_missed(name, before, &mishap);
+        for report in FailureReport::between(before, after) {
+            self.note_missed(name, before, &report);
         }
     }
 
     /// Users hear only of the number and the last of missed occurrences, so this notes them all.
-    pub(super) fn note_missed(&mut self, name: &str, before: &JobState, mishap: &Mishap) {
-        let Cause::Missed { number, .. } = mishap.cause else { return };
+    pub(super) fn note_missed(&mut self, name: &str, before: &JobState, report: &FailureReport) {
+        let FailureCause::Missed { number, .. } = report.cause else { return };
         let Some(timetable) = owed(before) else { return };
         let all: Vec<_> =
-            timetable.between(before.decided, mishap.occurrence.time()).map(Occurrence::Scheduled).collect();
-        self.check(all.len() as u64 == number, || format!("S10: {mishap:?} does not stand for {all:?}"));
-        self.missed.entry(self.key(name, mishap.occurrence)).or_default().extend(all);
+            timetable.between(before.decided, report.occurrence.time()).map(Occurrence::Scheduled).collect();
+        self.check(all.len() as u64 == number, || format!("S10: {report:?} does not stand for {all:?}"));
+        self.missed.entry(self.key(name, report.occurrence)).or_default().extend(all);
     }
 
     /// The table applies a write.
     pub(super) fn written(&mut self, name: &str, before: Option<&JobState>, after: &JobState, is_answered: bool) {
         self.began.entry(self.job(name).to_owned()).or_insert(after.decided.as_second());
         if let Some(before) = before.filter(|_| !is_answered) {
-            let keys: Vec<Key> = Mishap::between(before, after).iter().flat_map(|it| self.keys(name, it)).collect();
+            let keys: Vec<Key> =
+                FailureReport::between(before, after).iter().flat_map(|it| self.keys(name, it)).collect();
             self.unanswered.extend(keys.into_iter().map(|key| (key, after.token)));
         }
         let is_false = |run: &&crate::plan::PastRun| {
@@ -390,17 +393,17 @@ impl Account {
         self.check(run.is_none(), || format!("S10: {name} shows {run:?} as a success"));
     }
 
-    fn keys(&self, name: &str, mishap: &Mishap) -> BTreeSet<Key> {
-        let last = self.key(name, mishap.occurrence);
-        match (mishap.cause, self.missed.get(&last)) {
-            (Cause::Missed { .. }, Some(all)) => all.iter().map(|run| self.key(name, *run)).collect(),
+    fn keys(&self, name: &str, report: &FailureReport) -> BTreeSet<Key> {
+        let last = self.key(name, report.occurrence);
+        match (report.cause, self.missed.get(&last)) {
+            (FailureCause::Missed { .. }, Some(all)) => all.iter().map(|run| self.key(name, *run)).collect(),
             _ => BTreeSet::from([last]),
         }
     }
 
-    pub(super) fn told(&mut self, name: &str, mishaps: Vec<Mishap>) {
-        for mishap in mishaps {
-            for key in self.keys(name, &mishap) {
+    pub(super) fn told(&mut self, name: &str, failures: Vec<FailureReport>) {
+        for report in failures {
+            for key in self.keys(name, &report) {
                 *self.told.entry(key).or_default() += 1;
             }
         }

@@ -1,7 +1,7 @@
 //! What `src/schedule` does around the pure core: for a term, and for each of its jobs.
 
 use super::*;
-use crate::plan::{EditedGroup, OpenRun, Planner, Step, start_afresh, successions, transfer};
+use crate::plan::{EditedGroup, JobStep, OpenRun, Planner, find_renames, plan_record_move, reset_restored_job};
 
 /// How long a request without a response blocks its job, and how long a leader drains.
 const TIMEOUT: i64 = 3;
@@ -17,7 +17,7 @@ impl World {
                 control: Control::default(),
                 next_poll: self.now,
                 drivers: Vec::new(),
-                departures: Departures::new(),
+                removed_jobs: RemovedJobs::new(),
                 followed: BTreeSet::new(),
                 undone: BTreeMap::new(),
                 leaves_at: None,
@@ -29,7 +29,7 @@ impl World {
         }
         let is_lost = self.is_down() && self.now >= self.outage.start + LEASE;
         if is_lost {
-            leader.drivers.iter_mut().for_each(|driver| driver.job.end());
+            leader.drivers.iter_mut().for_each(|driver| driver.job.on_term_ending());
         }
         self.end_work(&mut leader, is_lost);
         let running = self.work.iter().filter(|work| work.end.is_some()).map(|work| &work.name);
@@ -37,17 +37,20 @@ impl World {
         let busy: Vec<String> = running.chain(starting).cloned().collect();
         for driver in &mut leader.drivers {
             let until = driver.awaited.iter().filter(|(name, _)| busy.contains(name)).map(|(_, until)| *until).max();
-            driver.job.stand_by(until, self.clock());
+            driver.job.wait_for_removed_jobs(until, self.clock());
             self.drive_with(driver, &leader.control);
-            if driver.former.is_empty() && driver.herald.known().is_some() && !leader.followed.contains(&driver.name) {
+            if driver.former.is_empty()
+                && driver.failure_tracker.last_record().is_some()
+                && !leader.followed.contains(&driver.name)
+            {
                 leader.followed.insert(driver.name.clone());
             }
         }
         for driver in leader.drivers.extract_if(.., |driver| driver.has_retired) {
-            leader.undone.insert(driver.name, driver.herald.on_retirement());
+            leader.undone.insert(driver.name, driver.failure_tracker.on_retirement());
         }
-        for (name, mishaps) in leader.undone.extract_if(.., |name, _| !leader.control.jobs.contains(name)) {
-            self.account.told(&name, mishaps);
+        for (name, failures) in leader.undone.extract_if(.., |name, _| !leader.control.jobs.contains(name)) {
+            self.account.told(&name, failures);
         }
         if is_lost || leader.leaves_at == Some(self.now) {
             self.end_term(leader, is_lost);
@@ -63,12 +66,12 @@ impl World {
         leader.next_poll = self.now;
         for driver in leader.drivers.iter_mut().filter(|driver| !driver.is_removed) {
             if let Some(line) = self.file.iter().find(|line| line.name == driver.name) {
-                driver.job.set(line.timetable.clone(), line.policy, None);
+                driver.job.set_definition(line.timetable.clone(), line.policy, None);
                 driver.line = line.clone();
             } else {
                 driver.job.remove();
                 driver.is_removed = true;
-                leader.departures.add(driver.line.identity(), driver.name.clone(), now);
+                leader.removed_jobs.add(driver.line.identity(), driver.name.clone(), now);
                 self.account.removed.insert(driver.name.clone(), (self.now, leader.token));
             }
         }
@@ -77,7 +80,7 @@ impl World {
     pub(super) fn hand_off(&mut self) {
         if let Some(leader) = &mut self.leader {
             leader.leaves_at.get_or_insert(self.now + DRAIN);
-            leader.drivers.iter_mut().for_each(|driver| driver.job.end());
+            leader.drivers.iter_mut().for_each(|driver| driver.job.on_term_ending());
         }
     }
 
@@ -95,15 +98,19 @@ impl World {
 
     fn end_term(&mut self, leader: Leader, is_lost: bool) {
         for mut driver in leader.drivers {
-            driver.job.close();
-            let farewell =
-                driver.herald.on_term_end(&driver.job, &leader.control.of(&driver.name), !is_lost, self.clock());
-            self.account.told(&driver.name, farewell.mishaps);
+            driver.job.on_term_over();
+            let summary = driver.failure_tracker.on_term_end(
+                &driver.job,
+                &leader.control.for_job(&driver.name),
+                !is_lost,
+                self.clock(),
+            );
+            self.account.told(&driver.name, summary.failures);
             // After a deploy the process ends.
-            if farewell.is_unfinished && is_lost && driver.former.is_empty() {
+            if summary.has_unrecorded_results && is_lost && driver.former.is_empty() {
                 self.epilogues.push(driver);
             } else if is_lost {
-                self.account.told(&driver.name, driver.herald.give_up());
+                self.account.told(&driver.name, driver.failure_tracker.give_up());
             }
         }
         self.vacate();
@@ -116,7 +123,7 @@ impl World {
         leader.next_poll = self.now + CONTROL_POLL;
         self.control.replaced.retain(|job, _| !leader.followed.contains(job));
         let groups = self.follow_changes(leader);
-        leader.departures.set_groups(groups);
+        leader.removed_jobs.set_groups(groups);
         self.control.set_jobs(leader.file.iter().map(|line| line.name.clone()).collect(), self.clock());
         leader.control = self.control.clone();
         for old in self.control.replaced.values().flatten() {
@@ -124,35 +131,36 @@ impl World {
         }
         for line in &leader.file {
             let is_handed_over = leader.drivers.iter().all(|driver| driver.name != line.name);
-            let former = if is_handed_over { self.control.former(&line.name) } else { &[] };
-            leader.departures.forget(|name| name == line.name || former.iter().any(|old| old == name));
+            let former = if is_handed_over { self.control.former_names(&line.name) } else { &[] };
+            leader.removed_jobs.forget(|name| name == line.name || former.iter().any(|old| old == name));
         }
         for line in &leader.file {
-            let former = self.control.former(&line.name).to_vec();
+            let former = self.control.former_names(&line.name).to_vec();
             if let Some(driver) = leader.drivers.iter_mut().find(|driver| driver.name == line.name) {
                 // The line has returned before its job could retire.
                 if std::mem::take(&mut driver.is_removed) {
-                    driver.job.set(line.timetable.clone(), line.policy, None);
+                    driver.job.set_definition(line.timetable.clone(), line.policy, None);
                     driver.line = line.clone();
-                    driver.awaited = leader.departures.awaited_by(line.identity(), &former);
+                    driver.awaited = leader.removed_jobs.runs_awaited_by(line.identity(), &former);
                     self.account.waits(line, &driver.awaited);
                 }
                 continue;
             }
             let earlier = leader.drivers.extract_if(.., |driver| former.contains(&driver.name)).next();
             let id = earlier.as_ref().map_or_else(|| self.fresh(), |driver| driver.id);
-            let (mut job, herald) = earlier.map_or_else(
+            let (mut job, failure_tracker) = earlier.map_or_else(
                 || {
                     let planner =
                         Planner { timetable: line.timetable.clone(), policy: line.policy, token: leader.token };
-                    (JobTerm::new(planner).added_at(self.clock()), Herald::new(leader.token))
+                    (JobTerm::new(planner).added_at(self.clock()), FailureTracker::new(leader.token))
                 },
-                |driver| (driver.job, driver.herald),
+                |driver| (driver.job, driver.failure_tracker),
             );
-            job.set(line.timetable.clone(), line.policy, None);
-            let awaited = leader.departures.awaited_by(line.identity(), &former);
+            job.set_definition(line.timetable.clone(), line.policy, None);
+            let awaited = leader.removed_jobs.runs_awaited_by(line.identity(), &former);
             self.account.waits(line, &awaited);
-            let former: Vec<_> = former.into_iter().map(|old| (old.clone(), self.control.evidence(&old))).collect();
+            let former: Vec<_> =
+                former.into_iter().map(|old| (old.clone(), self.control.rename_source(&old))).collect();
             leader.drivers.push(Driver {
                 id,
                 name: line.name.clone(),
@@ -160,7 +168,7 @@ impl World {
                 line: line.clone(),
                 is_removed: false,
                 job,
-                herald,
+                failure_tracker,
                 version: 0,
                 awaited,
                 former,
@@ -173,7 +181,7 @@ impl World {
     fn follow_changes(&mut self, leader: &Leader) -> Vec<EditedGroup> {
         let added = leader.file.iter().filter(|line| !self.control.jobs.contains(&line.name));
         let mut added: Vec<_> = added.map(Line::identity).collect();
-        let mut returns = self.control.take_returns(&added, self.clock());
+        let mut returns = self.control.take_restored_jobs(&added, self.clock());
 
         let gone = self.control.jobs.iter().filter(|name| leader.file.iter().all(|line| line.name != **name));
         let mut gone: BTreeMap<_, _> =
@@ -182,7 +190,7 @@ impl World {
         let timetable = |state: Option<&JobState>| state.map(|state| state.timetable.clone()).unwrap_or_default();
         let mut timetables: Vec<_> =
             gone.iter().map(|(name, state)| (name.clone(), timetable(state.as_ref()))).collect();
-        for pair in successions(&added, &timetables) {
+        for pair in find_renames(&added, &timetables) {
             gone.remove(&pair.old);
             added.retain(|job| job.name != pair.new);
             self.control.rename(&pair);
@@ -197,13 +205,15 @@ impl World {
             returns.retain(|name, _| !group.new.contains(name));
         }
         for (name, at) in returns {
-            if let Some(fresh) = self.records.get(&name).and_then(|(_, state)| start_afresh(state, leader.token, at)) {
+            if let Some(fresh) =
+                self.records.get(&name).and_then(|(_, state)| reset_restored_job(state, leader.token, at))
+            {
                 self.store(name, fresh);
             }
         }
 
         for (name, state) in gone.into_iter().filter(|(name, _)| !leader.followed.contains(name)) {
-            self.account.told(&name, state.as_ref().map(Mishap::of_removed).unwrap_or_default());
+            self.account.told(&name, state.as_ref().map(FailureReport::of_removed).unwrap_or_default());
         }
         groups
     }
@@ -221,20 +231,20 @@ impl World {
         self.account.grouped(group, &leader.file, self.now);
         for name in &group.new {
             let own = self.records.get(name).map(|(_, state)| state);
-            if let Some(first) = start.record(own, leader.token, self.clock()) {
+            if let Some(first) = start.initial_record(own, leader.token, self.clock()) {
                 self.account.written(name, None, &first, true);
                 self.store(name.clone(), first);
             }
         }
-        for (name, mishap) in start.missed {
-            self.account.note_missed(&name, &old[&name], &mishap);
-            self.account.told(&name, vec![mishap]);
+        for (name, report) in start.missed {
+            self.account.note_missed(&name, &old[&name], &report);
+            self.account.told(&name, vec![report]);
         }
     }
 
     /// The record of a job, and the name under which it is stored.
     fn find_record(&self, job: &String) -> Option<(String, JobState)> {
-        let names = self.control.former(job).iter().chain([job]);
+        let names = self.control.former_names(job).iter().chain([job]);
         let mut records = names.filter_map(|name| Some((name.clone(), self.records.get(name)?.1.clone())));
         records.find(|(_, state)| !state.has_moved)
     }
@@ -268,7 +278,7 @@ impl World {
                 Some(end) => {
                     job.on_run_end(work.occurrence, end.clone());
                     match end {
-                        RunEnd::Lingers => {
+                        RunEnd::LeftBackgroundWork => {
                             self.work.push(Work { until: self.now + self.rng.i64(1..200), end: None, ..work })
                         }
                         RunEnd::Succeeded => self.account.succeeded(&work),
@@ -292,30 +302,30 @@ impl World {
         if self.now < driver.blocked_until || (self.is_down() && !driver.former.is_empty()) {
             return;
         }
-        for (old, evidence) in std::mem::take(&mut driver.former) {
+        for (old, source) in std::mem::take(&mut driver.former) {
             let record = |name: &String| self.records.get(name).map(|(_, state)| state);
             if let Some(moved) =
-                record(&old).and_then(|state| transfer(state, record(&driver.name), driver.token, evidence))
+                record(&old).and_then(|state| plan_record_move(state, record(&driver.name), driver.token, source))
             {
                 let version = self.fresh();
                 self.records.extend(moved.copy.map(|copy| (driver.name.clone(), (version, copy))));
-                self.records.insert(old, (version, moved.rest));
+                self.records.insert(old, (version, moved.tombstone));
             }
         }
-        let control = control.of(&driver.name);
+        let control = control.for_job(&driver.name);
         loop {
             let write = match driver.job.next(&control, self.clock()) {
-                Step::Read => None,
-                Step::Write(state) => Some(*state),
-                Step::Start(run) => {
+                JobStep::Read => None,
+                JobStep::Write(state) => Some(*state),
+                JobStep::Start(run) => {
                     self.start(driver, &run);
                     continue;
                 }
-                Step::Retire => return driver.has_retired = true,
-                Step::Wait(_) | Step::Done | Step::Cancel(_) | Step::Abort(_) => return,
+                JobStep::Retire => return driver.has_retired = true,
+                JobStep::Wait(_) | JobStep::Done | JobStep::Cancel(_) | JobStep::Abort(_) => return,
             };
             if !self.request(driver, write) {
-                driver.job.on_failure();
+                driver.job.forget_record();
                 driver.blocked_until = self.now + TIMEOUT;
                 return;
             }
@@ -326,8 +336,8 @@ impl World {
     fn request(&mut self, driver: &mut Driver, write: Option<JobState>) -> bool {
         let is_answered = !self.is_down() && !self.happens(20);
         if let Some(state) = write {
-            self.account.sent(&driver.name, driver.herald.known(), &state);
-            driver.herald.on_write(&state);
+            self.account.sent(&driver.name, driver.failure_tracker.last_record(), &state);
+            driver.failure_tracker.on_write(&state);
             let write = Write { name: driver.name.clone(), replaces: driver.version, state };
             match self.rng.u8(..3) {
                 _ if is_answered => self.apply(write, true),
@@ -339,7 +349,7 @@ impl World {
         if is_answered {
             let (version, state) = self.records.get(&driver.name).cloned().unzip();
             driver.version = version.unwrap_or(0);
-            state.iter().for_each(|state| self.account.told(&driver.name, driver.herald.on_record(state)));
+            state.iter().for_each(|state| self.account.told(&driver.name, driver.failure_tracker.on_record(state)));
             driver.job.on_record(state, self.clock());
         }
         is_answered
@@ -349,7 +359,7 @@ impl World {
         self.account.start(&driver.line, run, &self.work, self.now);
         let end = match self.rng.u8(..8) {
             0 => RunEnd::Failed("exit code 1".to_owned()),
-            1 | 2 => RunEnd::Lingers,
+            1 | 2 => RunEnd::LeftBackgroundWork,
             _ => RunEnd::Succeeded,
         };
         let longest = if self.happens(30) { 900 } else { 15 };

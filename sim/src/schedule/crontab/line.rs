@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use crate::plan::{Identity, Occurrence, Policy, RunEnd, Timetable};
+use crate::plan::{JobIdentity, Occurrence, Policy, RunEnd, Timetable};
 
 /// When faults and edits end, and when the seed does. In between, all that waits must get done.
 pub(super) const QUIET: i64 = 4 * 3_600;
@@ -20,8 +20,8 @@ pub(super) struct Line {
 }
 
 impl Line {
-    pub(super) fn identity(&self) -> Identity<'_> {
-        Identity { name: &self.name, timetable: self.timetable.as_str(), replaces: None, is_derived: true }
+    pub(super) fn identity(&self) -> JobIdentity<'_> {
+        JobIdentity { name: &self.name, timetable: self.timetable.as_str(), replaces: None, is_derived: true }
     }
 
     pub(super) fn has_time(&self, second: i64) -> bool {

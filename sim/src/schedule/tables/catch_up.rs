@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::leader::{HOUR, Job, MINUTE, policy};
 use super::{cron, every};
-use crate::plan::{CatchUp, Delivery, Missed, Overlap, Policy, RunOutcome};
+use crate::plan::{CatchUp, Delivery, MissReason, Overlap, Policy, RunOutcome};
 
 const ALWAYS: Duration = Duration::MAX;
 
@@ -31,10 +31,10 @@ fn outage_is_caught_up_with_by_policy() {
         job.outage("2026-05-01T12:00:30Z");
         job.pass("2026-05-01T12:00:50Z");
         assert_eq!(job.started(), expected, "{what}");
-        assert_eq!(job.missed(Missed::Late), late, "{what}");
+        assert_eq!(job.missed(MissReason::Late), late, "{what}");
         job.pass("2026-05-01T12:02:30Z");
         assert_eq!(job.started(), ["12:01", "12:02"], "{what}: the next ones are on time");
-        assert_eq!(job.missed(Missed::Late) + job.missed(Missed::Overlap), late, "{what}");
+        assert_eq!(job.missed(MissReason::Late) + job.missed(MissReason::Overlap), late, "{what}");
     }
 }
 
@@ -48,7 +48,7 @@ fn long_outage_is_counted_completely() {
             job.pass(&until.replace(":00:30Z", ":01:30Z"));
             let started = job.started();
             assert!(started.last().is_some_and(|last| last.ends_with(":01")), "{catch_up:?}: {started:?}");
-            assert_eq!(job.missed(Missed::Late) + started.len() as u64, number + 1, "{catch_up:?}");
+            assert_eq!(job.missed(MissReason::Late) + started.len() as u64, number + 1, "{catch_up:?}");
         }
     }
 }
@@ -60,7 +60,7 @@ fn ten_thousand_late_runs_are_the_most() {
     let mut job = Job::new(cron("* * * * *", "UTC"), Policy { catch_up, ..policy() }, "2026-05-01T00:00:30Z");
     job.outage("2026-05-16T00:00:30Z");
     assert_eq!(job.started(), ["01:21 at 00:00"]);
-    assert_eq!(job.missed(Missed::Late), 15 * 24 * 60 - 10_000);
+    assert_eq!(job.missed(MissReason::Late), 15 * 24 * 60 - 10_000);
 }
 
 /// A run is in progress when its leader crashes. The next one leads five hours later.
@@ -79,8 +79,8 @@ fn interrupted_run_does_not_prevent_catch_up() {
             job.outage("2026-05-01T15:30:00Z");
             job.pass("2026-05-01T15:50:00Z");
             assert_eq!(job.started(), expected, "{delivery:?}, {overlap:?}");
-            assert_eq!(job.missed(Missed::Late), 4, "{delivery:?}, {overlap:?}");
-            assert_eq!(job.missed(Missed::Overlap), 0, "{delivery:?}, {overlap:?}");
+            assert_eq!(job.missed(MissReason::Late), 4, "{delivery:?}, {overlap:?}");
+            assert_eq!(job.missed(MissReason::Overlap), 0, "{delivery:?}, {overlap:?}");
         }
     }
 }
@@ -100,7 +100,7 @@ fn catch_up_runs_do_not_displace_each_other() {
             ["11:57 at 12:00", "11:58 at 12:03", "11:59 at 12:06", "12:00 at 12:09"],
             "{overlap:?}"
         );
-        assert_eq!(job.missed(Missed::Late), 356, "{overlap:?}");
+        assert_eq!(job.missed(MissReason::Late), 356, "{overlap:?}");
         // From here on it is busy as it always was.
         job.pass("2026-05-01T12:20:20Z");
         assert_eq!(job.started(), ["12:13", "12:17"], "{overlap:?}");
@@ -122,7 +122,7 @@ fn backlogs_of_two_outages_are_one() {
         job.started(),
         ["09:00 at 12:10", "10:00 at 12:30", "11:00 at 12:50", "12:00 at 13:10", "13:00 at 13:30"]
     );
-    assert_eq!((job.missed(Missed::Late), job.missed(Missed::Overlap)), (0, 0));
+    assert_eq!((job.missed(MissReason::Late), job.missed(MissReason::Overlap)), (0, 0));
 }
 
 /// Runs take any part of the time that the overlap policy gives them, and outages last for any number of periods.
@@ -140,7 +140,8 @@ fn catching_up_on_all_drops_nothing() {
             job.pass("2026-05-01T06:00:10Z");
             job.outage(&format!("2026-05-01T{outage_until}Z"));
             job.pass("2026-05-01T09:59:59Z");
-            let lost = job.missed(Missed::Late) + job.missed(Missed::Overlap) + job.ended(RunOutcome::Cancelled);
+            let lost =
+                job.missed(MissReason::Late) + job.missed(MissReason::Overlap) + job.ended(RunOutcome::Cancelled);
             assert_eq!((job.state().totals.scheduled, lost), (240, 0), "{overlap:?}, {percent} %, {outage_until}");
         }
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::leader::{HOUR, Job, MINUTE, policy};
 use super::{cron, every, utc};
 use crate::plan::{
-    CatchUp, Control, Delivery, Evidence, Identity, Missed, Overlap, Policy, Retries, RunOutcome, start_afresh,
-    successions, transfer,
+    CatchUp, Control, Delivery, JobIdentity, MissReason, Overlap, Policy, RenameSource, Retries, RunOutcome,
+    find_renames, plan_record_move, reset_restored_job,
 };
 
 #[test]
@@ -19,7 +19,7 @@ fn clock_step_back_repeats_nothing() {
     job.lead();
     job.pass("2026-05-01T13:10:00Z");
     assert_eq!(job.started(), ["13:00"]);
-    assert_eq!(job.missed(Missed::Late) + job.missed(Missed::Overlap), 0);
+    assert_eq!(job.missed(MissReason::Late) + job.missed(MissReason::Overlap), 0);
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn clock_step_forward_follows_catch_up() {
         job.now = utc("2026-05-01T12:10:00Z");
         job.pass("2026-05-01T12:20:00Z");
         assert_eq!(job.started(), expected, "{catch_up:?}");
-        assert_eq!(job.missed(Missed::Late), late, "{catch_up:?}");
+        assert_eq!(job.missed(MissReason::Late), late, "{catch_up:?}");
         // Set right again: what has run, or was left out, stays so.
         job.now = utc("2026-05-01T09:40:00Z");
         job.pass("2026-05-01T13:10:00Z");
@@ -50,15 +50,15 @@ fn new_timetable_applies_from_now_on() {
     job.deploy(every(20 * MINUTE, Duration::ZERO), policy);
     job.pass("2026-05-01T13:45:00Z");
     assert_eq!(job.started(), ["10:00", "13:00 at 13:10", "13:20", "13:40"]);
-    assert_eq!((job.missed(Missed::Rescheduled), job.missed(Missed::Late)), (0, 2));
+    assert_eq!((job.missed(MissReason::Rescheduled), job.missed(MissReason::Late)), (0, 2));
     // The same times in other words, while a run is in progress.
     job.takes = HOUR;
     job.pass("2026-05-01T14:05:00Z");
     job.deploy(cron("*/20 * * * *", "UTC"), policy);
     job.pass("2026-05-01T15:10:00Z");
     assert_eq!(job.started(), ["14:00", "14:00 at 14:05 (2)"]);
-    assert_eq!(job.missed(Missed::Rescheduled), 0);
-    assert_eq!(job.missed(Missed::Overlap), 3);
+    assert_eq!(job.missed(MissReason::Rescheduled), 0);
+    assert_eq!(job.missed(MissReason::Overlap), 3);
 }
 
 /// Two rollouts, and a crash in each.
@@ -149,10 +149,10 @@ fn edited_job_is_paired_by_the_best_evidence_or_not_at_all() {
     let pairs = |added: &[(&str, &str)], gone: &[(&str, &str)]| {
         let added: Vec<_> = added
             .iter()
-            .map(|(name, timetable)| Identity { name, timetable, replaces: None, is_derived: true })
+            .map(|(name, timetable)| JobIdentity { name, timetable, replaces: None, is_derived: true })
             .collect();
         let gone: Vec<_> = gone.iter().map(|(name, times)| ((*name).to_owned(), (*times).to_owned())).collect();
-        successions(&added, &gone)
+        find_renames(&added, &gone)
             .into_iter()
             .map(|pair| format!("{} {}", pair.old, pair.new))
             .collect::<Vec<_>>()
@@ -171,16 +171,16 @@ fn edited_job_is_paired_by_the_best_evidence_or_not_at_all() {
 #[test]
 fn name_that_returns_repeats_nothing_that_was_due_for_its_successor() {
     let all = CatchUp::All { within: Duration::MAX, at_most: 10 };
-    for evidence in [Evidence::Named, Evidence::Guessed] {
+    for source in [RenameSource::Declared, RenameSource::Guessed] {
         for catch_up in [CatchUp::Skip, CatchUp::default(), all] {
             let mut job = Job::new(cron("0 * * * *", "UTC"), Policy { catch_up, ..policy() }, "2026-05-01T09:30:00Z");
             job.pass("2026-05-01T10:10:00Z");
             assert_eq!(job.started(), ["10:00"]);
-            job.record = Some(transfer(job.record.as_ref().unwrap(), None, 1, evidence).unwrap().rest);
+            job.record = Some(plan_record_move(job.record.as_ref().unwrap(), None, 1, source).unwrap().tombstone);
             job.outage("2026-05-01T12:00:02Z");
             job.pass("2026-05-01T13:10:00Z");
-            assert_eq!(job.started(), ["13:00"], "{evidence:?}, {catch_up:?}");
-            assert_eq!(job.missed(Missed::Late) + job.missed(Missed::Overlap), 0);
+            assert_eq!(job.started(), ["13:00"], "{source:?}, {catch_up:?}");
+            assert_eq!(job.missed(MissReason::Late) + job.missed(MissReason::Overlap), 0);
         }
     }
 }
@@ -193,17 +193,17 @@ fn restored_line_makes_up_only_for_what_was_due_after_its_return() {
     job.fail = 1;
     job.pass("2026-05-01T10:10:00Z");
     assert_eq!(job.started(), ["10:00"]);
-    job.record = start_afresh(job.state(), 1, utc("2026-05-01T11:30:00Z"));
+    job.record = reset_restored_job(job.state(), 1, utc("2026-05-01T11:30:00Z"));
     job.outage("2026-05-01T12:20:00Z");
     job.pass("2026-05-01T13:10:00Z");
     assert_eq!(job.started(), ["12:00 at 12:20", "13:00"]);
-    assert_eq!((job.state().open.len(), job.state().runs(), job.missed(Missed::Late)), (0, 3, 0));
+    assert_eq!((job.state().open.len(), job.state().ended_runs(), job.missed(MissReason::Late)), (0, 3, 0));
 }
 
 #[test]
 fn notes_of_earlier_releases_are_applied_once_unless_they_are_from_the_future() {
     let (now, mut control) = (utc("2026-05-01T12:00:00Z"), Control::default());
     control.returned = [("past".to_owned(), now - HOUR), ("future".to_owned(), now + HOUR)].into();
-    assert_eq!(control.take_returns(&[], now), [("past".to_owned(), now - HOUR)].into());
+    assert_eq!(control.take_restored_jobs(&[], now), [("past".to_owned(), now - HOUR)].into());
     assert_eq!(control, Control::default());
 }

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use super::utc;
 use crate::plan::{
-    CatchUp, Control, Delivery, JobState, JobTerm, Missed, Occurrence, Overlap, Planner, Policy, RequestKind, Retries,
-    RunEnd, RunOutcome, Step, Timetable,
+    CatchUp, Control, Delivery, JobState, JobStep, JobTerm, MissReason, Occurrence, Overlap, Planner, Policy,
+    RequestKind, Retries, RunEnd, RunOutcome, Timetable,
 };
 
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
@@ -103,29 +103,29 @@ impl Job {
     /// Does everything that is due now.
     pub(super) fn drive(&mut self) -> Option<Timestamp> {
         for _ in 0..MOST_WRITES {
-            match self.term.next(&self.control.of("job"), self.now) {
-                Step::Read | Step::Write(_) if self.store_fails.contains(&self.now) => {
-                    self.term.on_failure();
+            match self.term.next(&self.control.for_job("job"), self.now) {
+                JobStep::Read | JobStep::Write(_) if self.store_fails.contains(&self.now) => {
+                    self.term.forget_record();
                     return Some(self.now + Duration::from_secs(5));
                 }
-                Step::Read => self.term.on_record(self.record.clone(), self.now),
-                Step::Write(state) => {
+                JobStep::Read => self.term.on_record(self.record.clone(), self.now),
+                JobStep::Write(state) => {
                     let is_refused = std::mem::take(&mut self.is_deleted);
                     self.record = Some(*state).filter(|_| !is_refused);
                     self.term.on_record(self.record.clone(), self.now);
                 }
-                Step::Start(run) => {
+                JobStep::Start(run) => {
                     let fails = self.fail > 0;
                     self.fail = self.fail.saturating_sub(1);
                     self.running.insert(run.occurrence, (self.now + self.takes, !fails));
                     self.starts.push((self.now, run.occurrence, run.attempt));
                 }
-                Step::Cancel(occurrence) | Step::Abort(occurrence) => {
+                JobStep::Cancel(occurrence) | JobStep::Abort(occurrence) => {
                     self.running.remove(&occurrence);
                     self.term.on_run_end(occurrence, RunEnd::Stopped(None));
                 }
-                Step::Wait(until) => return until,
-                Step::Done | Step::Retire => return None,
+                JobStep::Wait(until) => return until,
+                JobStep::Done | JobStep::Retire => return None,
             }
         }
         panic!("it writes forever: {:?}", self.record);
@@ -164,7 +164,7 @@ impl Job {
         std::mem::take(&mut self.starts).into_iter().map(text).collect()
     }
 
-    pub(super) fn missed(&self, why: Missed) -> u64 {
+    pub(super) fn missed(&self, why: MissReason) -> u64 {
         self.state().totals.missed(why)
     }
 

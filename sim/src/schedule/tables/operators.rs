@@ -2,7 +2,7 @@
 
 use super::leader::{Job, MINUTE, policy};
 use super::{cron, utc};
-use crate::plan::{Delivery, Missed, Overlap, Policy, Retries, RunOutcome};
+use crate::plan::{Delivery, MissReason, Overlap, Policy, Retries, RunOutcome};
 
 fn hourly(policy: Policy) -> Job {
     Job::new(cron("0 * * * *", "UTC"), policy, "2026-05-01T09:30:00Z")
@@ -23,7 +23,7 @@ fn paused_job_runs_on_request_only() {
     job.resume();
     job.pass("2026-05-01T14:30:00Z");
     assert_eq!(job.started(), ["backfill 08:00 at 13:30", "backfill 09:00 at 13:30", "14:00"]);
-    assert_eq!((job.missed(Missed::Paused), job.missed(Missed::Late)), (3, 0));
+    assert_eq!((job.missed(MissReason::Paused), job.missed(MissReason::Late)), (3, 0));
 }
 
 /// Operators pause a job that fails, repair it, and try it.
@@ -74,7 +74,7 @@ fn occurrence_waits_for_trigger_of_same_moment() {
     job.trigger();
     job.pass("2026-05-01T13:30:00Z");
     assert_eq!(job.started(), ["trigger", "10:00 at 11:30"]);
-    assert_eq!((job.missed(Missed::Overlap), job.missed(Missed::Late)), (3, 0));
+    assert_eq!((job.missed(MissReason::Overlap), job.missed(MissReason::Late)), (3, 0));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn backfill_leaves_time_for_due_occurrences() {
         let mut started = job.started();
         let backfilled = started.extract_if(.., |run| run.starts_with("backfill")).count();
         assert_eq!(started, ["10:00 at 10:20", "11:00 at 11:10", "12:00"], "{overlap:?}");
-        assert_eq!(job.missed(Missed::Overlap) + job.missed(Missed::Late), 0, "{overlap:?}");
+        assert_eq!(job.missed(MissReason::Overlap) + job.missed(MissReason::Late), 0, "{overlap:?}");
         assert!(backfilled >= 4, "{overlap:?}: {backfilled}");
     }
     // A failed backfilled run waits for its next attempt. Meanwhile the others go on.
@@ -155,12 +155,12 @@ fn resumed_job_does_not_catch_up() {
     job.resume();
     job.pass("2026-05-01T13:10:00Z");
     assert_eq!(job.started(), ["13:00"]);
-    assert_eq!(job.missed(Missed::Paused), 3);
+    assert_eq!(job.missed(MissReason::Paused), 3);
     // Nobody has led during the pause.
     job.outage_with_pause("2026-05-01T13:20:00Z", "2026-05-01T15:40:00Z");
     job.pass("2026-05-01T16:10:00Z");
     assert_eq!(job.started(), ["16:00"]);
-    assert_eq!(job.missed(Missed::Paused), 5);
+    assert_eq!(job.missed(MissReason::Paused), 5);
     // Half a year of it, which needs some writes.
     let mut job = Job::new(cron("* * * * *", "UTC"), policy(), "2026-05-01T09:30:30Z");
     job.pause();
@@ -168,6 +168,6 @@ fn resumed_job_does_not_catch_up() {
     job.resume();
     job.pass("2026-11-01T09:31:30Z");
     assert_eq!(job.started(), ["09:31"]);
-    assert_eq!(job.missed(Missed::Paused), 184 * 24 * 60);
+    assert_eq!(job.missed(MissReason::Paused), 184 * 24 * 60);
     assert_eq!(job.state().totals.scheduled, 1);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::leader::{HOUR, Job, MINUTE, policy};
 use super::{cron, utc};
-use crate::plan::{CatchUp, Delivery, Missed, Overlap, Policy, Retries, RunOutcome};
+use crate::plan::{CatchUp, Delivery, MissReason, Overlap, Policy, Retries, RunOutcome};
 
 /// A run of each five minutes takes twelve.
 #[test]
@@ -43,8 +43,8 @@ fn busy_job_follows_its_overlap_policy() {
         job.takes = 12 * MINUTE;
         job.pass("2026-05-01T10:40:00Z");
         assert_eq!(job.started(), expected, "{overlap:?}, {catch_up:?}");
-        assert_eq!(job.missed(Missed::Overlap), skipped, "{overlap:?}, {catch_up:?}");
-        assert_eq!(job.missed(Missed::Late), 0, "{overlap:?}, {catch_up:?}");
+        assert_eq!(job.missed(MissReason::Overlap), skipped, "{overlap:?}, {catch_up:?}");
+        assert_eq!(job.missed(MissReason::Late), 0, "{overlap:?}, {catch_up:?}");
         assert_eq!(job.ended(RunOutcome::Cancelled), cancelled, "{overlap:?}, {catch_up:?}");
     }
 }
@@ -67,7 +67,7 @@ fn backlog_runs_in_order_under_every_policy() {
         let started = job.started();
         assert_eq!(started[..3], expected, "{overlap:?}");
         assert_eq!(started.len(), 4, "{overlap:?}: {started:?}");
-        assert_eq!(job.missed(Missed::Late), 1, "{overlap:?}");
+        assert_eq!(job.missed(MissReason::Late), 1, "{overlap:?}");
         assert_eq!(job.ended(RunOutcome::Cancelled), 0, "{overlap:?}");
     }
 }
@@ -83,7 +83,7 @@ fn free_place_is_used_when_run_ends_late() {
     job.now = utc("2026-05-01T10:01:00.002Z");
     job.pass("2026-05-01T10:03:30Z");
     assert_eq!(job.started(), ["10:00", "10:01", "10:02", "10:03"]);
-    assert_eq!(job.missed(Missed::Overlap), 0);
+    assert_eq!(job.missed(MissReason::Overlap), 0);
 }
 
 /// A run ends before the next one is due. The store fails meanwhile.

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::{cron, every, utc};
 use crate::plan::{
-    CatchUp, Control, Delivery, JobState, JobTerm, Missed, Occurrence, OpenRun, Overlap, Planner, Policy, RequestKind,
-    Retries, RunOutcome, Step, Timetable,
+    CatchUp, Control, Delivery, JobState, JobStep, JobTerm, MissReason, Occurrence, OpenRun, Overlap, Planner, Policy,
+    RequestKind, Retries, RunOutcome, Timetable,
 };
 
 /// With at most twelve late runs, and a month that was missed.
@@ -126,7 +126,7 @@ fn running(state: &JobState) -> usize {
 /// What must never become less.
 fn kept(state: &JobState) -> Vec<u64> {
     let totals = state.totals;
-    let missed = Missed::ALL.map(|why| totals.missed(why));
+    let missed = MissReason::ALL.map(|why| totals.missed(why));
     let ended = RunOutcome::ALL.map(|outcome| totals.ended(outcome));
     let times = [state.decided, state.served].map(|time| time.as_millisecond().unsigned_abs());
     [&missed[..], &ended, &times, &[totals.scheduled, totals.requested]].concat()
@@ -140,13 +140,13 @@ proptest! {
         state in state(), timetable in timetable(), policy in policy(), control in control(), now in time(),
     ) {
         let mut term = JobTerm::new(Planner { timetable, policy, token: 4 });
-        let control = control.of("job");
+        let control = control.for_job("job");
         let most = running(&state).max(match policy.overlap { Overlap::Allow { at_most } => at_most.max(1), _ => 1 });
         let mut state = state;
         for _ in 0..MOST_WRITES {
             match term.next(&control, now) {
-                Step::Read => term.on_record(Some(state.clone()), now),
-                Step::Write(next) => {
+                JobStep::Read => term.on_record(Some(state.clone()), now),
+                JobStep::Write(next) => {
                     prop_assert!(kept(&state).iter().zip(kept(&next)).all(|(before, after)| *before <= after));
                     prop_assert!(running(&next) <= most, "{next:?}");
                     prop_assert_ne!(&*next, &state);
@@ -155,15 +155,15 @@ proptest! {
                     state = *next;
                     term.on_record(Some(state.clone()), now);
                 }
-                Step::Start(OpenRun { occurrence, .. }) | Step::Cancel(occurrence) | Step::Abort(occurrence) => {
+                JobStep::Start(OpenRun { occurrence, .. }) | JobStep::Cancel(occurrence) | JobStep::Abort(occurrence) => {
                     let is_own = |run: &OpenRun| run.occurrence == occurrence && run.token == Some(4);
                     prop_assert!(state.open.iter().any(is_own), "{occurrence} is not in progress: {state:?}");
                 }
-                Step::Wait(until) => {
+                JobStep::Wait(until) => {
                     prop_assert!(until.is_none_or(|until| until > now), "it waits for the past: {until:?}");
                     return Ok(());
                 }
-                Step::Done | Step::Retire => prop_assert!(false, "it stops while it leads: {state:?}"),
+                JobStep::Done | JobStep::Retire => prop_assert!(false, "it stops while it leads: {state:?}"),
             }
         }
         prop_assert!(false, "it writes forever: {state:?}");
@@ -183,7 +183,7 @@ proptest! {
         let step = |state: &JobState, now: Timestamp| {
             let mut term = JobTerm::new(Planner { timetable: timetable.clone(), policy, token: 4 });
             term.on_record(Some(state.clone()), now);
-            term.next(&control.of("job"), now)
+            term.next(&control.for_job("job"), now)
         };
         for now in [Timestamp::from_second(seconds).unwrap(), Timestamp::MIN, Timestamp::MAX] {
             step(&state, now);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::terms::OVERTIME;
 use super::*;
-use crate::plan::{Identity, Occurrence, RequestKind, successions, transfer};
+use crate::plan::{JobIdentity, Occurrence, RequestKind, find_renames, plan_record_move};
 use crate::schedule::scenario::{ONE_TIME, clock_error, next_release};
 
 impl World {
@@ -66,13 +66,13 @@ impl World {
                 } else if leading.has_retired {
                     *leading = Leading::new(job, token, clock, self.now);
                     if term.is_in_overtime {
-                        leading.job.go_on(Duration::from_millis(OVERTIME as u64));
+                        leading.job.allow_runs_within(Duration::from_millis(OVERTIME as u64));
                         leading.job.set_draining(true, clock);
                     } else if term.hands_off {
-                        leading.job.end();
+                        leading.job.on_term_ending();
                     }
                 } else {
-                    leading.job.set(job.timetable.clone(), job.policy, None);
+                    leading.job.set_definition(job.timetable.clone(), job.policy, None);
                     (leading.policy, leading.calm_since) = (job.policy, leading.calm_since.max(self.now));
                 }
             }
@@ -101,14 +101,14 @@ impl World {
         let jobs = &self.releases[release];
         let names: Vec<String> = jobs.iter().enumerate().map(|(index, job)| name(index, job.edits)).collect();
         let edited: Vec<usize> = (0..names.len()).filter(|job| names[*job] != self.names[*job]).collect();
-        let added = edited.iter().map(|job| Identity {
+        let added = edited.iter().map(|job| JobIdentity {
             name: &names[*job],
             timetable: jobs[*job].timetable.as_str(),
             replaces: Some(&self.names[*job]),
             is_derived: false,
         });
         let gone = edited.iter().map(|job| (self.names[*job].clone(), String::new()));
-        let pairs = successions(&added.collect::<Vec<_>>(), &gone.collect::<Vec<_>>());
+        let pairs = find_renames(&added.collect::<Vec<_>>(), &gone.collect::<Vec<_>>());
         let mut strangers = Vec::new();
         for job in edited {
             self.truth.edited();
@@ -116,8 +116,10 @@ impl World {
             if let Some(pair) = pairs.iter().find(|pair| pair.new == names[job]) {
                 self.control.rename(pair);
                 // The mark on the old record refuses the late writes of earlier leaders, as a new version does here.
-                if let Some(copy) =
-                    self.records[job].state.as_ref().and_then(|old| transfer(old, None, token, pair.evidence)?.copy)
+                if let Some(copy) = self.records[job]
+                    .state
+                    .as_ref()
+                    .and_then(|old| plan_record_move(old, None, token, pair.source)?.copy)
                 {
                     self.flights += 1;
                     self.records[job] = StoredJob { version: self.flights, state: Some(copy) };

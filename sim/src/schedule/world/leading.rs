@@ -1,7 +1,7 @@
 //! What a leader does with its jobs, and what happens to its requests.
 
 use super::*;
-use crate::plan::{OpenRun, Step};
+use crate::plan::{JobStep, OpenRun};
 use crate::schedule::audit::AFTERMATH;
 use crate::schedule::scenario::ONE_TIME;
 use crate::schedule::store::JobWrite;
@@ -26,9 +26,9 @@ impl World {
             if leading.flight.is_some() || leading.has_retired {
                 return;
             }
-            match leading.job.next(&term.control.of(&term.names[job]), now) {
-                Step::Read => return self.send(token, job, Request::Read),
-                Step::Write(state) => {
+            match leading.job.next(&term.control.for_job(&term.names[job]), now) {
+                JobStep::Read => return self.send(token, job, Request::Read),
+                JobStep::Write(state) => {
                     let is_start = state.open.iter().any(|run| run.token == Some(token) && run.at == now);
                     let is_removed = self.releases[term.release][job].is_removed && leading.calm_since < self.now;
                     self.truth.check(!(is_start && is_removed), || format!("S5: the removed job {job} starts a run"));
@@ -38,19 +38,19 @@ impl World {
                     let write = JobWrite { replaces, version, state: *state, decision };
                     return self.send(token, job, Request::Write(Box::new(write)));
                 }
-                Step::Start(run) if term.is_valid => self.start(token, job, &run),
-                Step::Start(run) => {
-                    leading.job.end();
+                JobStep::Start(run) if term.is_valid => self.start(token, job, &run),
+                JobStep::Start(run) => {
+                    leading.job.on_term_ending();
                     leading.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
                 }
-                Step::Abort(occurrence) => {
+                JobStep::Abort(occurrence) => {
                     let runs = self.truth.alive(token);
                     if let Some(run) = runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence) {
                         self.truth.aborted(run);
                         self.after(1..5 * SECOND, Event::RunEnds { token, run, end: RunEnd::Stopped(None) });
                     }
                 }
-                Step::Cancel(occurrence) => {
+                JobStep::Cancel(occurrence) => {
                     let runs = self.truth.alive(token);
                     let run = runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence);
                     if let Some(run) = run.filter(|_| self.rng.u8(..4) > 0) {
@@ -58,7 +58,7 @@ impl World {
                         self.after(1..SECOND, Event::RunEnds { token, run, end });
                     }
                 }
-                Step::Wait(until) => {
+                JobStep::Wait(until) => {
                     let Some(until) = until else { return };
                     let wait = (until.as_millisecond() - now.as_millisecond()).max(1);
                     let at = self.now + wait;
@@ -68,8 +68,8 @@ impl World {
                     }
                     return;
                 }
-                Step::Retire => leading.has_retired = true,
-                Step::Done => {
+                JobStep::Retire => leading.has_retired = true,
+                JobStep::Done => {
                     leading.is_done = true;
                     return;
                 }
@@ -106,7 +106,7 @@ impl World {
                 // After the record was deleted, a frozen process of an earlier version may have written it.
                 && state.timetable == self.timetable(*token, job)
             {
-                self.truth.audit(job, state, &control.of(&names[job]), &decision);
+                self.truth.audit(job, state, &control.for_job(&names[job]), &decision);
             }
         }
         self.after(1..60 * MINUTE, Event::Audit);
@@ -158,7 +158,7 @@ impl World {
             self.truth.check_pauses(alive);
         }
         let end = match self.rng.u8(..18) {
-            0 => RunEnd::Erred(String::new()),
+            0 => RunEnd::AmbiguousError(String::new()),
             1 | 2 => RunEnd::Failed(String::new()),
             _ => RunEnd::Succeeded,
         };

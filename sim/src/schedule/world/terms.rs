@@ -61,7 +61,7 @@ impl World {
             TermEnd::HandOff if !self.truth.alive(token).is_empty() && self.rng.bool() => {
                 (term.hands_off, term.is_in_overtime) = (true, true);
                 for leading in &mut term.jobs {
-                    leading.job.go_on(Duration::from_millis(OVERTIME as u64));
+                    leading.job.allow_runs_within(Duration::from_millis(OVERTIME as u64));
                     leading.job.set_draining(true, clock);
                 }
                 self.truth.drains();
@@ -107,7 +107,7 @@ impl World {
         let Some(term) = self.terms.get_mut(&token) else { return };
         term.is_in_overtime = false;
         for leading in &mut term.jobs {
-            leading.job.end();
+            leading.job.on_term_ending();
             leading.job.set_draining(false, Timestamp::UNIX_EPOCH);
         }
         for run in self.truth.alive(token) {

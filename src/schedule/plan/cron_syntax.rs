@@ -34,7 +34,7 @@ const WEEKDAY: usize = 5;
 const YEAR: usize = 6;
 
 /// Reads an expression as a user has written it. `zone` is the job's setting.
-pub(crate) fn translate(expression: &str, zone: Option<&str>) -> Result<Translation, TimetableError> {
+pub(crate) fn parse_expression(expression: &str, zone: Option<&str>) -> Result<Translation, TimetableError> {
     let invalid = |why: &str| TimetableError::Expression { expression: expression.to_owned(), why: why.to_owned() };
     let mut words = expression.split_whitespace().peekable();
     let prefix = words.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
@@ -82,7 +82,7 @@ fn with_year_last(text: &str) -> Option<String> {
     let is_six = text.split_whitespace().count() == YEAR && !text.contains('(');
     // Only EventBridge and Quartz have `?`, and their Sunday is 1.
     let other = if text.contains('?') { format!("cron({text})") } else { format!("0 {text}") };
-    (is_six && translate(&other, None).is_ok()).then_some(other)
+    (is_six && parse_expression(&other, None).is_ok()).then_some(other)
 }
 
 fn rate(text: &str) -> Option<Duration> {

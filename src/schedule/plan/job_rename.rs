@@ -20,7 +20,7 @@ use super::timetable::{Timetable, just_before};
 
 /// What a job's definition says about its identity.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Identity<'a> {
+pub(crate) struct JobIdentity<'a> {
     pub(crate) name: &'a str,
     pub(crate) timetable: &'a str,
     /// Its former name, if its author knows that.
@@ -31,17 +31,17 @@ pub(crate) struct Identity<'a> {
 
 /// Why one job is taken for another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Evidence {
+pub(crate) enum RenameSource {
     /// Its author says so.
-    Named,
+    Declared,
     Guessed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Succession {
+pub(crate) struct JobRename {
     pub(crate) old: String,
     pub(crate) new: String,
-    pub(crate) evidence: Evidence,
+    pub(crate) source: RenameSource,
 }
 
 /// The part of a derived name before its hash.
@@ -55,20 +55,20 @@ pub(super) fn stem(name: &str) -> Option<&str> {
 ///
 /// The best evidence is used first, and where it fits several jobs, none is chosen. The stem only chooses among jobs
 /// with the same times, because most lines begin with a word such as `cd` or `php`.
-pub(crate) fn successions(added: &[Identity<'_>], gone: &[(String, String)]) -> Vec<Succession> {
-    type Rule = fn(&Identity<'_>, &(String, String)) -> bool;
+pub(crate) fn find_renames(added: &[JobIdentity<'_>], gone: &[(String, String)]) -> Vec<JobRename> {
+    type Rule = fn(&JobIdentity<'_>, &(String, String)) -> bool;
     const SAME_TIMES: Rule = |new, (old, times)| new.is_derived && stem(old).is_some() && new.timetable == times;
-    let rules: [(Rule, Evidence); 3] = [
-        (|new, (old, _)| new.replaces == Some(old), Evidence::Named),
-        (|new, old| SAME_TIMES(new, old) && stem(&old.0) == stem(new.name), Evidence::Guessed),
-        (SAME_TIMES, Evidence::Guessed),
+    let rules: [(Rule, RenameSource); 3] = [
+        (|new, (old, _)| new.replaces == Some(old), RenameSource::Declared),
+        (|new, old| SAME_TIMES(new, old) && stem(&old.0) == stem(new.name), RenameSource::Guessed),
+        (SAME_TIMES, RenameSource::Guessed),
     ];
     let (mut added, mut gone, mut pairs) = (added.to_vec(), gone.to_vec(), Vec::new());
-    for (fits, evidence) in rules {
+    for (fits, source) in rules {
         let found = added.iter().filter_map(|new| {
             let old = only(gone.iter().filter(|old| fits(new, old)))?;
             let new = only(added.iter().filter(|new| fits(new, old)))?;
-            Some(Succession { old: old.0.clone(), new: new.name.to_owned(), evidence })
+            Some(JobRename { old: old.0.clone(), new: new.name.to_owned(), source })
         });
         pairs.extend(found);
         added.retain(|job| pairs.iter().all(|pair| pair.new != job.name));
@@ -83,15 +83,20 @@ fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 
 /// The writes that move a record, in their order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Transfer {
+pub(crate) struct RecordMove {
     /// For the new name. `None` if its record is the more recent one.
     pub(crate) copy: Option<JobState>,
     /// For the old name. It still knows what has run, in case an earlier version of the jobs returns.
-    pub(crate) rest: JobState,
+    pub(crate) tombstone: JobState,
 }
 
 /// What the leader with this fencing token writes. `None` if the record has moved already, or a later leader is there.
-pub(crate) fn transfer(old: &JobState, new: Option<&JobState>, token: u64, evidence: Evidence) -> Option<Transfer> {
+pub(crate) fn plan_record_move(
+    old: &JobState,
+    new: Option<&JobState>,
+    token: u64,
+    source: RenameSource,
+) -> Option<RecordMove> {
     if old.has_moved || old.token > token || new.is_some_and(|new| new.token > token) {
         return None;
     }
@@ -100,14 +105,14 @@ pub(crate) fn transfer(old: &JobState, new: Option<&JobState>, token: u64, evide
         let decided = new.map_or(old.decided, |new| new.decided.max(old.decided));
         let served = new.map_or(old.served, |new| new.served.max(old.served));
         let mut copy = JobState { token, decided, served, ..old.clone() };
-        if evidence == Evidence::Guessed {
+        if source == RenameSource::Guessed {
             keep_to_timetable(&mut copy);
         }
         copy
     });
     let (served, resumed, gaps) = (old.served, old.resumed, old.gaps.clone());
     let blank = JobState::new(old.timetable.clone(), old.decided);
-    Some(Transfer { copy, rest: JobState { token, served, resumed, gaps, has_moved: true, ..blank } })
+    Some(RecordMove { copy, tombstone: JobState { token, served, resumed, gaps, has_moved: true, ..blank } })
 }
 
 /// S9: the new job may be another one, so it works only for times that its own timetable has.
@@ -125,7 +130,7 @@ fn keep_to_timetable(state: &mut JobState) {
 ///
 /// The job starts from then, like a new one: cron would not make up for a line that was commented out, and an edited
 /// version of the line may have done the work. The leader stores this before it lists the job, so no crash skips it.
-pub(crate) fn start_afresh(state: &JobState, token: u64, at: Timestamp) -> Option<JobState> {
+pub(crate) fn reset_restored_job(state: &JobState, token: u64, at: Timestamp) -> Option<JobState> {
     // The planner deals with a record that has moved, unless it moves back.
     if state.has_moved || state.token > token || state.decided >= at {
         return None;

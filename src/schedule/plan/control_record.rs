@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::job_rename::{JobIdentity, JobRename, RenameSource, stem};
 use super::occurrence::Occurrence;
-use super::succession::{Evidence, Identity, Succession, stem};
 
 /// How many removed jobs the record remembers.
 const MAX_REMOVED: usize = 100;
@@ -86,7 +86,7 @@ pub(crate) struct Pause {
     /// The job that was paused, if this one has its pause only by a guess.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited: Option<String>,
-    /// The timetable that the job had when it was paused, if its name is derived. See [`Control::pauses_to_pin`].
+    /// The timetable that the job had when it was paused, if its name is derived. See [`Control::pauses_needing_timetable`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timetable: Option<String>,
 }
@@ -125,7 +125,7 @@ pub(crate) struct JobControl {
 }
 
 impl Control {
-    pub(crate) fn of(&self, job: &str) -> JobControl {
+    pub(crate) fn for_job(&self, job: &str) -> JobControl {
         let requests = self.requests.iter().filter(|request| request.job == job);
         JobControl {
             is_paused: self.paused.contains_key(job),
@@ -162,8 +162,12 @@ impl Control {
         self.aborted.retain(|job, _| self.jobs.contains(job) || self.removed.iter().any(|(name, _)| name == job));
     }
 
-    /// The jobs whose records, if they have any, must [start afresh](super::start_afresh), and from when.
-    pub(crate) fn take_returns(&mut self, added: &[Identity<'_>], now: Timestamp) -> BTreeMap<String, Timestamp> {
+    /// The jobs whose records, if they have any, must [start afresh](super::reset_restored_job), and from when.
+    pub(crate) fn take_restored_jobs(
+        &mut self,
+        added: &[JobIdentity<'_>],
+        now: Timestamp,
+    ) -> BTreeMap<String, Timestamp> {
         let mut returns = std::mem::take(&mut self.returned);
         // A time in the future would stop the job until then.
         returns.retain(|_, at| *at <= now);
@@ -177,7 +181,7 @@ impl Control {
 
     /// The paused jobs whose [`Pause::timetable`] the leader with these `jobs` has to fill in. An edit can give a derived
     /// name to another line, or the line another name, and the timetable lets operators see that.
-    pub(crate) fn pauses_to_pin(&self, jobs: &[Identity<'_>]) -> Vec<String> {
+    pub(crate) fn pauses_needing_timetable(&self, jobs: &[JobIdentity<'_>]) -> Vec<String> {
         let is_derived = |name: &str| match jobs.iter().find(|job| job.name == name) {
             Some(job) => job.is_derived,
             None => stem(name).is_some() && jobs.iter().any(|job| job.is_derived),
@@ -187,25 +191,25 @@ impl Control {
     }
 
     /// The former names of a job whose records may not have moved yet, the oldest first.
-    pub(crate) fn former(&self, job: &str) -> &[String] {
+    pub(crate) fn former_names(&self, job: &str) -> &[String] {
         self.replaced.get(job).map_or(&[], Vec::as_slice)
     }
 
     /// Why the job with this former name was taken for its successor.
-    pub(crate) fn evidence(&self, former: &str) -> Evidence {
-        if self.guessed.contains(former) { Evidence::Guessed } else { Evidence::Named }
+    pub(crate) fn rename_source(&self, former: &str) -> RenameSource {
+        if self.guessed.contains(former) { RenameSource::Guessed } else { RenameSource::Declared }
     }
 
     /// A job has a new name. What operators have asked of it goes along, except that no guess passes on a request to run
     /// it (S9). Call it before [`set_jobs`](Self::set_jobs).
-    pub(crate) fn rename(&mut self, Succession { old, new, evidence }: &Succession) {
+    pub(crate) fn rename(&mut self, JobRename { old, new, source }: &JobRename) {
         fn carry<T>(map: &mut BTreeMap<String, T>, old: &str, new: &str) {
             if let Some(value) = map.remove(old) {
                 map.insert(new.to_owned(), value);
             }
         }
         self.guessed.remove(old);
-        if *evidence == Evidence::Guessed {
+        if *source == RenameSource::Guessed {
             self.guessed.insert(old.clone());
             self.requests.retain(|request| request.job != *old);
             if let Some(pause) = self.paused.get_mut(old) {
@@ -239,7 +243,7 @@ impl Control {
     }
 
     /// Notes the mark of a change by an operator.
-    pub(crate) fn mark(&mut self, change: &str) {
+    pub(crate) fn record_change_id(&mut self, change: &str) {
         self.changes.push(change.to_owned());
         self.changes.drain(..self.changes.len().saturating_sub(MAX_CHANGES));
     }
@@ -277,7 +281,7 @@ impl Control {
     }
 
     /// Removes the pauses of a job if its record shows the end of the last one.
-    pub(crate) fn remove_followed(&mut self, job: &str, resumed: Timestamp) {
+    pub(crate) fn remove_applied_pauses(&mut self, job: &str, resumed: Timestamp) {
         if self.resumed.get(job).is_some_and(|last| *last <= resumed) {
             self.pauses.remove(job);
         }

@@ -7,18 +7,18 @@
 
 use jiff::Timestamp;
 
-use super::control::JobControl;
-use super::job_state::{Background, JobState, Missed, RunOutcome};
-use super::job_term::{JobTerm, Step};
-use super::news::News;
+use super::control_record::JobControl;
+use super::job_state::{Background, JobState, MissReason, RunOutcome};
+use super::job_term::{JobStep, JobTerm};
 use super::occurrence::Occurrence;
+use super::state_diff::StateDiff;
 
 /// Work that was not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mishap {
+pub(crate) struct FailureReport {
     /// The run, or the latest of the missed occurrences.
     pub(crate) occurrence: Occurrence,
-    pub(crate) cause: Cause,
+    pub(crate) cause: FailureCause,
     pub(crate) attempts: u32,
     pub(crate) host: Option<String>,
     /// The latest reason that the record has.
@@ -26,7 +26,7 @@ pub(crate) struct Mishap {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum FailureCause {
     /// The last attempt has failed.
     Failed,
     /// The run was interrupted, which its record dates at this time.
@@ -36,28 +36,29 @@ pub(crate) enum Cause {
     /// The job was removed, and no leader makes the attempt that the run needs.
     Removed { has_failed: bool },
     /// So many occurrences were missed, which makes `total` for this reason.
-    Missed { why: Missed, number: u64, total: u64 },
+    Missed { why: MissReason, number: u64, total: u64 },
 }
 
-impl Mishap {
+impl FailureReport {
     /// What a write from `before` to `after` records.
     pub(crate) fn between(before: &JobState, after: &JobState) -> Vec<Self> {
-        let News { ended, stopped, missed, .. } = News::between(before, after);
+        let StateDiff { ended, stopped, missed, .. } = StateDiff::between(before, after);
         let of_run = |occurrence, attempts, cause| {
             let host = after.failed.as_ref().and_then(|failed| failed.1.clone());
             Self { occurrence, cause, attempts, host, reason: after.failure.clone() }
         };
         let ended = ended.into_iter().filter_map(|run| match run.outcome {
-            RunOutcome::Failed => Some(of_run(run.occurrence, run.attempts, Cause::Failed)),
-            RunOutcome::Interrupted => Some(of_run(run.occurrence, run.attempts, Cause::Interrupted(run.ended))),
+            RunOutcome::Failed => Some(of_run(run.occurrence, run.attempts, FailureCause::Failed)),
+            RunOutcome::Interrupted => Some(of_run(run.occurrence, run.attempts, FailureCause::Interrupted(run.ended))),
             RunOutcome::Succeeded | RunOutcome::Cancelled => None,
         });
-        let stopped = stopped.into_iter().map(|Background(run, attempts, _)| of_run(run, attempts, Cause::Background));
+        let stopped =
+            stopped.into_iter().map(|Background(run, attempts, _)| of_run(run, attempts, FailureCause::Background));
         // Operators and deployments cause the other reasons on purpose.
-        let missed = missed.into_iter().filter(|(why, _)| matches!(why, Missed::Late | Missed::Overlap));
+        let missed = missed.into_iter().filter(|(why, _)| matches!(why, MissReason::Late | MissReason::Overlap));
         let missed = missed.map(|(why, number)| Self {
             occurrence: Occurrence::Scheduled(after.last_missed(why).unwrap_or(after.decided)),
-            cause: Cause::Missed { why, number, total: after.totals.missed(why) },
+            cause: FailureCause::Missed { why, number, total: after.totals.missed(why) },
             attempts: 0,
             host: None,
             reason: None,
@@ -77,17 +78,17 @@ impl Mishap {
         };
         let open = state.open.iter().map(|run| {
             let has_failed = state.has_failed(run);
-            of_run(run.occurrence, run.attempt, Cause::Removed { has_failed }, state.failure.clone())
+            of_run(run.occurrence, run.attempt, FailureCause::Removed { has_failed }, state.failure.clone())
         });
-        let background = state.background.iter().map(|work| of_run(work.0, work.1, Cause::Background, None));
+        let background = state.background.iter().map(|work| of_run(work.0, work.1, FailureCause::Background, None));
         open.chain(background).collect()
     }
 
     /// Whether both are about the same run, or about occurrences that are missed for the same reason.
     fn is_same(&self, other: &Self) -> bool {
         match (self.cause, other.cause) {
-            (Cause::Missed { why, .. }, Cause::Missed { why: other, .. }) => why == other,
-            (Cause::Missed { .. }, _) | (_, Cause::Missed { .. }) => false,
+            (FailureCause::Missed { why, .. }, FailureCause::Missed { why: other, .. }) => why == other,
+            (FailureCause::Missed { .. }, _) | (_, FailureCause::Missed { .. }) => false,
             _ => self.occurrence == other.occurrence,
         }
     }
@@ -97,64 +98,64 @@ impl Mishap {
         match self.cause {
             // Its history is under another name now.
             _ if later.has_moved => false,
-            Cause::Interrupted(at) => {
+            FailureCause::Interrupted(at) => {
                 let is_open = later.open_run(self.occurrence).is_some();
                 is_open || later.past.iter().any(|run| run.occurrence == self.occurrence && run.ended != at)
             }
-            Cause::Background => later.has_background(self.occurrence),
-            Cause::Missed { why, total, .. } => later.totals.missed(why) < total,
+            FailureCause::Background => later.has_background(self.occurrence),
+            FailureCause::Missed { why, total, .. } => later.totals.missed(why) < total,
             // No later leader knows of these.
-            Cause::Failed | Cause::Removed { .. } => false,
+            FailureCause::Failed | FailureCause::Removed { .. } => false,
         }
     }
 }
 
 /// Follows the requests of one leader for one job, and returns what it has to tell.
 #[derive(Debug, Clone)]
-pub(crate) struct Herald {
+pub(crate) struct FailureTracker {
     token: u64,
     /// The latest record that no later leader has written.
     known: Option<JobState>,
     /// Whether a write may still replace `known`.
     is_in_doubt: bool,
     /// What such writes record.
-    unconfirmed: Vec<Mishap>,
+    unconfirmed: Vec<FailureReport>,
     /// What was told before the record showed it.
-    told: Vec<Mishap>,
+    told: Vec<FailureReport>,
 }
 
 /// What is left to do when a term is over.
 #[derive(Debug, Default)]
-pub(crate) struct Farewell {
-    pub(crate) mishaps: Vec<Mishap>,
+pub(crate) struct TermSummary {
+    pub(crate) failures: Vec<FailureReport>,
     /// The runs that have succeeded, which the record may not show.
     pub(crate) successes: Vec<Occurrence>,
     /// The record may lack something that only this process knows, so the job should go on with its steps.
-    pub(crate) is_unfinished: bool,
+    pub(crate) has_unrecorded_results: bool,
 }
 
-impl Herald {
+impl FailureTracker {
     pub(crate) fn new(token: u64) -> Self {
         Self { token, known: None, is_in_doubt: false, unconfirmed: Vec::new(), told: Vec::new() }
     }
 
-    pub(crate) fn known(&self) -> Option<&JobState> {
+    pub(crate) fn last_record(&self) -> Option<&JobState> {
         self.known.as_ref()
     }
 
     /// This write is about to be sent.
     pub(crate) fn on_write(&mut self, next: &JobState) {
         self.is_in_doubt = true;
-        for mishap in self.known.iter().flat_map(|known| Mishap::between(known, next)) {
-            self.unconfirmed.retain(|earlier| !earlier.is_same(&mishap));
-            self.unconfirmed.push(mishap);
+        for report in self.known.iter().flat_map(|known| FailureReport::between(known, next)) {
+            self.unconfirmed.retain(|earlier| !earlier.is_same(&report));
+            self.unconfirmed.push(report);
         }
     }
 
     /// The record was read or written.
-    pub(crate) fn on_record(&mut self, state: &JobState) -> Vec<Mishap> {
+    pub(crate) fn on_record(&mut self, state: &JobState) -> Vec<FailureReport> {
         if state.token > self.token {
-            self.unconfirmed.retain(|mishap| !mishap.is_disproved_by(state));
+            self.unconfirmed.retain(|report| !report.is_disproved_by(state));
             return self.give_up();
         }
         if self.known.as_ref() == Some(state) {
@@ -164,15 +165,15 @@ impl Herald {
         self.is_in_doubt = false;
         self.unconfirmed.clear();
         let before = self.known.replace(state.clone()).filter(|_| state.token == self.token);
-        self.once(before.map(|before| Mishap::between(&before, state)).unwrap_or_default())
+        self.once(before.map(|before| FailureReport::between(&before, state)).unwrap_or_default())
     }
 
     /// The job was removed, and has retired.
-    pub(crate) fn on_retirement(&self) -> Vec<Mishap> {
-        self.known.as_ref().map(Mishap::of_removed).unwrap_or_default()
+    pub(crate) fn on_retirement(&self) -> Vec<FailureReport> {
+        self.known.as_ref().map(FailureReport::of_removed).unwrap_or_default()
     }
 
-    /// The term is over, and `job` is [closed](JobTerm::close).
+    /// The term is over, and `job` is [closed](JobTerm::on_term_over).
     ///
     /// What only this process knows is told at once, since the table may be unreachable for long. An interruption can
     /// wait until the record shows who has to tell of it, unless `is_leaving` says that the process may end before that.
@@ -182,49 +183,51 @@ impl Herald {
         control: &JobControl,
         is_leaving: bool,
         now: Timestamp,
-    ) -> Farewell {
-        let Some(mut state) = self.known.clone() else { return Farewell::default() };
-        let mut farewell = Farewell { is_unfinished: self.is_in_doubt, ..Farewell::default() };
+    ) -> TermSummary {
+        let Some(mut state) = self.known.clone() else { return TermSummary::default() };
+        let mut summary = TermSummary { has_unrecorded_results: self.is_in_doubt, ..TermSummary::default() };
         // What the record would get if the table answered.
         let mut job = job.clone();
         job.on_record(Some(state.clone()), now);
         loop {
             let next = match job.next(control, now) {
-                Step::Write(next) => *next,
-                Step::Abort(_) => continue,
+                JobStep::Write(next) => *next,
+                JobStep::Abort(_) => continue,
                 _ => break,
             };
             let successes =
-                News::between(&state, &next).ended.into_iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-            farewell.successes.extend(successes.map(|run| run.occurrence));
-            let can_wait = |mishap: &Mishap| matches!(mishap.cause, Cause::Interrupted(_)) && !is_leaving;
-            farewell.mishaps.extend(Mishap::between(&state, &next).into_iter().filter(|mishap| !can_wait(mishap)));
-            farewell.is_unfinished = true;
+                StateDiff::between(&state, &next).ended.into_iter().filter(|run| run.outcome == RunOutcome::Succeeded);
+            summary.successes.extend(successes.map(|run| run.occurrence));
+            let can_wait = |report: &FailureReport| matches!(report.cause, FailureCause::Interrupted(_)) && !is_leaving;
+            summary
+                .failures
+                .extend(FailureReport::between(&state, &next).into_iter().filter(|report| !can_wait(report)));
+            summary.has_unrecorded_results = true;
             job.on_record(Some(next.clone()), now);
             state = next;
         }
         if job.is_removed() {
-            farewell.mishaps.extend(Mishap::of_removed(&state));
+            summary.failures.extend(FailureReport::of_removed(&state));
         }
-        farewell.mishaps = self.once(farewell.mishaps);
-        self.told.extend(farewell.mishaps.iter().cloned());
+        summary.failures = self.once(summary.failures);
+        self.told.extend(summary.failures.iter().cloned());
         if is_leaving {
-            farewell.mishaps.extend(self.give_up());
+            summary.failures.extend(self.give_up());
         }
-        farewell
+        summary
     }
 
     /// This process will not learn what has become of its writes.
-    pub(crate) fn give_up(&mut self) -> Vec<Mishap> {
+    pub(crate) fn give_up(&mut self) -> Vec<FailureReport> {
         self.is_in_doubt = false;
         let unconfirmed = std::mem::take(&mut self.unconfirmed);
-        let mishaps = self.once(unconfirmed);
-        self.told.extend(mishaps.iter().cloned());
-        mishaps
+        let failures = self.once(unconfirmed);
+        self.told.extend(failures.iter().cloned());
+        failures
     }
 
-    fn once(&self, mut mishaps: Vec<Mishap>) -> Vec<Mishap> {
-        mishaps.retain(|mishap| !self.told.iter().any(|told| told.is_same(mishap)));
-        mishaps
+    fn once(&self, mut failures: Vec<FailureReport>) -> Vec<FailureReport> {
+        failures.retain(|report| !self.told.iter().any(|told| told.is_same(report)));
+        failures
     }
 }

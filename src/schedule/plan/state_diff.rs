@@ -1,20 +1,20 @@
 //! What has become of a job's runs between two states of its record.
 
-use super::job_state::{Background, JobState, Missed, OpenRun, PastRun};
+use super::job_state::{Background, JobState, MissReason, OpenRun, PastRun};
 
 /// The difference between two states. It follows from the records alone, so a write whose response was lost is reported
 /// like any other.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct StateDiff {
     pub(crate) ended: Vec<PastRun>,
     /// Runs that had succeeded, and whose background work was stopped.
     pub(crate) stopped: Vec<Background>,
     /// Runs whose attempt is over, and that wait for the next one.
     pub(crate) retried: Vec<OpenRun>,
-    pub(crate) missed: Vec<(Missed, u64)>,
+    pub(crate) missed: Vec<(MissReason, u64)>,
 }
 
-impl News {
+impl StateDiff {
     pub(crate) fn between(before: &JobState, after: &JobState) -> Self {
         // The outcome of a run changes if its background work is stopped.
         let key = |run: &PastRun| (run.occurrence, run.attempts, run.started, run.ended);
@@ -25,8 +25,9 @@ impl News {
         let stopped = before.background.iter().filter(is_stopped).copied().collect();
         let was_waiting = |run: &OpenRun| before.open_run(run.occurrence).is_some_and(|old| !old.is_in_progress());
         let retried = after.open.iter().filter(|run| !run.is_in_progress() && !was_waiting(run)).cloned().collect();
-        let number = |why: Missed| after.totals.missed(why).saturating_sub(before.totals.missed(why));
-        let missed = Missed::ALL.into_iter().map(|why| (why, number(why))).filter(|(_, number)| *number > 0).collect();
+        let number = |why: MissReason| after.totals.missed(why).saturating_sub(before.totals.missed(why));
+        let missed =
+            MissReason::ALL.into_iter().map(|why| (why, number(why))).filter(|(_, number)| *number > 0).collect();
         Self { ended, stopped, retried, missed }
     }
 }

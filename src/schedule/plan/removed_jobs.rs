@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::edited_group::EditedGroup;
-use super::succession::Identity;
+use super::job_rename::JobIdentity;
 
 /// For how long after its removal a job's runs hold up new jobs. If the two are unrelated, this delay is all the harm.
 /// If they are the same and the run takes longer, it overlaps with the next one.
@@ -18,14 +18,14 @@ const PATIENCE: Duration = Duration::from_secs(600);
 ///
 /// `R` tells the caller whether a job still has runs.
 #[derive(Debug)]
-pub(crate) struct Departures<R> {
-    gone: Vec<Departure<R>>,
+pub(crate) struct RemovedJobs<R> {
+    gone: Vec<RemovedJob<R>>,
     /// For each line that is about to be added, its group.
     groups: BTreeMap<String, Arc<EditedGroup>>,
 }
 
 #[derive(Debug)]
-struct Departure<R> {
+struct RemovedJob<R> {
     name: String,
     timetable: String,
     /// The only name under which its work can return. `None`: any.
@@ -38,20 +38,20 @@ struct Departure<R> {
     runs: R,
 }
 
-impl<R> Departure<R> {
+impl<R> RemovedJob<R> {
     /// Whether one of these jobs is this one, or waits for it.
     fn concerns(&self, jobs: &[String]) -> bool {
         jobs.iter().any(|job| *job == self.name || self.waiting.contains(job))
     }
 }
 
-impl<R: Clone> Departures<R> {
+impl<R: Clone> RemovedJobs<R> {
     pub(crate) fn new() -> Self {
         Self { gone: Vec::new(), groups: BTreeMap::new() }
     }
 
     /// The leader no longer has this job.
-    pub(crate) fn add(&mut self, job: Identity<'_>, runs: R, now: Timestamp) {
+    pub(crate) fn add(&mut self, job: JobIdentity<'_>, runs: R, now: Timestamp) {
         self.gone.retain(|gone| gone.until > now);
         for gone in self.gone.iter_mut().filter(|gone| gone.waiting.contains(job.name)) {
             // The job may return with another timetable.
@@ -61,7 +61,7 @@ impl<R: Clone> Departures<R> {
         // A job that its author has named keeps that name when it is edited. It can only go back to its former name.
         let alias = job.replaces.filter(|_| !job.is_derived).map(str::to_owned);
         if job.is_derived || alias.is_some() {
-            self.gone.push(Departure {
+            self.gone.push(RemovedJob {
                 name: job.name.to_owned(),
                 timetable: job.timetable.to_owned(),
                 alias,
@@ -94,7 +94,7 @@ impl<R: Clone> Departures<R> {
     }
 
     /// The runs that an added job waits for, and until when. `former`: the names of the jobs that it replaces.
-    pub(crate) fn awaited_by(&mut self, job: Identity<'_>, former: &[String]) -> Vec<(R, Timestamp)> {
+    pub(crate) fn runs_awaited_by(&mut self, job: JobIdentity<'_>, former: &[String]) -> Vec<(R, Timestamp)> {
         let group = self.groups.remove(job.name);
         let is_from_group = group.as_ref().is_some_and(|group| !group.has_grown());
 
