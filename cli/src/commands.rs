@@ -54,21 +54,21 @@ pub(crate) enum Command {
     /// Runs a sidecar that reports leadership over HTTP, and holds locks and terms for other programs.
     Serve(serve::ServeOptions),
     /// Shows the leader of an election, or the holder of a lock. Exits with status 1 if there is none.
-    Status(status::RecordOptions),
+    Status(status::StatusOptions),
     /// Shows the recent terms of an election: who led, for how long, and why each term ended.
-    History(status::RecordOptions),
+    History(status::StatusOptions),
     /// Lists elections and locks by scanning the table. Exits with status 1 if a record is damaged.
     List(list::ListOptions),
     /// Prints each change of leader until Ctrl-C.
     Watch(watch::WatchOptions),
     /// Exits with status 0 if the process named by `--owner` is the leader, and 1 if not.
-    IsLeader(status::RecordOptions),
+    IsLeader(status::StatusOptions),
     /// Serves a web UI for all elections in the table, without taking part in them.
     Ui(ui::UiOptions),
     /// Shows a live view of all elections in the terminal.
     Top(top::TopOptions),
     #[command(flatten)]
-    Operation(operate::Operation),
+    Operation(operate::OperatorCommand),
     /// Shows, pauses, triggers and backfills scheduled jobs.
     Jobs(jobs::JobsOptions),
     /// Shows a group of shards, pauses shards, and drains members.
@@ -79,5 +79,5 @@ pub(crate) enum Command {
     /// Checks this host, the table and an election. Suggests a fix for each problem, and then exits with status 1.
     Doctor(doctor::DoctorOptions),
     #[command(flatten)]
-    Manual(manual::Manual),
+    Manual(manual::ManualCommand),
 }

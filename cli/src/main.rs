@@ -82,7 +82,7 @@ fn run_verb() -> ExitCode {
         // Who leads since when is of interest in the log of a service.
         Command::Run(options) => on_runtime(log, 1, RemainingTasks::Drop, run::run(&store, options)),
         Command::Lock(options) => {
-            on_runtime(log, options.usual_log(), RemainingTasks::Drop, lock::run(&store, options))
+            on_runtime(log, options.default_verbosity(), RemainingTasks::Drop, lock::run(&store, options))
         }
         Command::Cron(options) if options.dry_run => return answer(output, async { cron::check(output, options) }),
         Command::Cron(options) => on_runtime(log, 1, RemainingTasks::Drop, cron::run(&store, log.log_format, options)),

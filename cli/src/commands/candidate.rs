@@ -40,7 +40,7 @@ pub(super) struct CandidateOptions {
 }
 
 /// What a candidate needs before it campaigns.
-pub(super) struct Started {
+pub(super) struct CandidateResources {
     pub(super) sidecar: Option<Sidecar>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) files: LeaderFiles,
@@ -48,11 +48,11 @@ pub(super) struct Started {
 }
 
 impl CandidateOptions {
-    pub(super) async fn start(&self, store: &StoreOptions) -> anyhow::Result<Started> {
+    pub(super) async fn start(&self, store: &StoreOptions) -> anyhow::Result<CandidateResources> {
         let sidecar = self.http.bind().await?;
         let metrics = Arc::new(self.metrics.record(sidecar.is_some())?);
         let files = LeaderFiles::prepare(&self.hooks.files).await?;
-        Ok(Started { sidecar, metrics, files, locks: store.connect(self.stop.grace).await? })
+        Ok(CandidateResources { sidecar, metrics, files, locks: store.connect(self.stop.grace).await? })
     }
 
     pub(super) fn elector(

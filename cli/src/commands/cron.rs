@@ -1,6 +1,6 @@
 //! `cron`: the jobs of a crontab, which run on the replica that leads.
 
-mod background;
+mod background_limit;
 mod dry_run;
 mod failures;
 mod reload;
@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::candidate::{CandidateOptions, Started};
+use super::candidate::{CandidateOptions, CandidateResources};
 use crate::connect::StoreOptions;
 use crate::crontab::CrontabFile;
 use crate::http::Election;
@@ -28,9 +28,9 @@ use crate::supervisor::{
     GuardedLease, Hook, SpareProcesses, StopSignals, Supervisor, TermRunner, check_right_to_kill, check_system, either,
     log_waiting, raise_file_limit,
 };
-use failures::Failures;
-use reload::{Reloader, Source};
-use runner::Runner;
+use failures::FailureReporter;
+use reload::{CrontabReloader, CrontabSource};
+use runner::JobRunner;
 
 /// How soon the leader sees what operators ask for, unless its lease is shorter.
 const CONTROL_POLL: Duration = Duration::from_secs(10);
@@ -94,13 +94,13 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
     check_system()?;
     check_right_to_kill(candidate.stop.allow_new_privileges)?;
     raise_file_limit();
-    let mut source = Source::new(file, reloads, watch);
+    let mut source = CrontabSource::new(file, reloads, watch);
     let start = async {
         let crontab = source.first().await?.ok_or_else(|| InvalidInput("the crontab has errors".to_owned()))?;
         anyhow::Ok((crontab, candidate.start(store).await?))
     };
     let Ok(started) = stop.unless_received(start).await else { return Ok(0) };
-    let (crontab, Started { sidecar, metrics, files, locks }) = started?;
+    let (crontab, CandidateResources { sidecar, metrics, files, locks }) = started?;
     let lease = GuardedLease::new(store, candidate.stop.settle);
     let elector = candidate.elector(&locks, &name, lease.as_ref())?.build()?;
     let supervisor = Supervisor::new(Vec::new(), &candidate.stop, &name, locks.owner(), &stop)
@@ -108,8 +108,8 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
         .with_lease(lease);
     let terms = TermRunner::new(files, &candidate.hooks, &supervisor)?;
     let hook = on_failure.map(|line| Hook::new("--on-failure", &line, candidate.hooks.hook_timeout, &supervisor));
-    let failures = Arc::new(Failures::new(hook.transpose()?, &name, candidate.id.clone()));
-    let runner = Arc::new(Runner::new(supervisor, (!raw_output).then_some(format), drain, Arc::clone(&failures)));
+    let failures = Arc::new(FailureReporter::new(hook.transpose()?, &name, candidate.id.clone()));
+    let runner = Arc::new(JobRunner::new(supervisor, (!raw_output).then_some(format), drain, Arc::clone(&failures)));
     let told = Arc::clone(&failures);
     let schedule = Schedule::builder(&elector)
         .drain_limit(drain)
@@ -133,7 +133,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
         elector.run(work).await
     };
     let reload = async {
-        let reloader = Reloader { elector: &elector, schedule: &schedule, runner: &runner };
+        let reloader = CrontabReloader { elector: &elector, schedule: &schedule, runner: &runner };
         _ = stop.unless_received(over.run_until_cancelled(reloader.follow(source, crontab))).await;
         elector.shutdown().await;
     };

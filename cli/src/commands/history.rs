@@ -7,7 +7,7 @@ use std::time::Duration;
 use dynamo_elector::{LockRecord, PastTerm, ReleaseOutcome};
 use serde_json::{Value, json};
 
-use super::status::{RecordOptions, STILL_UNKNOWN, find};
+use super::status::{STILL_UNKNOWN, StatusOptions, find};
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::output::{Output, ago, millis};
@@ -17,7 +17,7 @@ use crate::view::record::Record;
 use crate::view::terms::{Present, close};
 use crate::view::verdict::{Look, Verdict, Watch};
 
-pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
+pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
     let (locks, name) = (connect(store).await?, options.name.as_str());
     let look = find(&locks, options, Watch::IN_DOUBT).await?;
     let (record, verdict) = (look.record.as_deref(), look.verdict());

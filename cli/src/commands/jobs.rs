@@ -1,7 +1,7 @@
 //! `jobs`: what operators do with the scheduled jobs of an election.
 
-mod range;
-mod status;
+mod backfill_range;
+mod list;
 
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +16,7 @@ use crate::input::Name;
 use crate::output::Output;
 use crate::view::requests::job::{Action, JobRequest, Stored};
 use crate::view::requests::{Outcome, Status, Wait};
-use range::Bound;
+use backfill_range::BackfillBound;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobsOptions {
@@ -41,7 +41,7 @@ enum JobsCommand {
         #[arg(long, env = "USER", default_value = "unknown")]
         by: String,
         #[command(flatten)]
-        wait: WaitLimit,
+        wait: ConfirmTimeoutOptions,
     },
     /// Ends a pause.
     Resume {
@@ -64,7 +64,7 @@ enum JobsCommand {
         /// The name of the job.
         job: String,
         #[command(flatten)]
-        wait: WaitLimit,
+        wait: ConfirmTimeoutOptions,
     },
     /// Runs all occurrences of a range again, both ends included.
     Backfill {
@@ -72,11 +72,11 @@ enum JobsCommand {
         job: String,
         /// The first day or time, such as 2026-12-01 or 2026-12-01T00:00:00Z. Without an offset, it is in the job's time
         /// zone.
-        #[arg(value_parser = range::bound)]
-        from: Bound,
+        #[arg(value_parser = backfill_range::bound)]
+        from: BackfillBound,
         /// The last day or time, in the same form. A day is included as a whole.
-        #[arg(value_parser = range::bound)]
-        until: Bound,
+        #[arg(value_parser = backfill_range::bound)]
+        until: BackfillBound,
     },
     /// Cancels all backfills of a job. Runs that have started continue.
     CancelBackfill {
@@ -86,33 +86,33 @@ enum JobsCommand {
 }
 
 #[derive(Debug, Args)]
-struct WaitLimit {
+struct ConfirmTimeoutOptions {
     /// How long the leader may take to confirm. Then the exit status is 2, and the request stays in force.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
     timeout: Duration,
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct JobCommandReport<'a> {
     name: &'a str,
     job: &'a str,
     message: &'a str,
     #[serde(flatten)]
-    details: Details<'a>,
+    details: JobCommandDetails<'a>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Details<'a> {
+enum JobCommandDetails<'a> {
     Pause { is_paused: bool, is_confirmed: bool },
     Resume { is_paused: bool },
     Run { run_id: String },
-    Ended { run_id: String, result: Option<status::Run<'a>> },
+    Ended { run_id: String, result: Option<list::RunJson<'a>> },
     Runs { runs: usize },
     Cancel { cancelled: Vec<String>, withdrawn: Vec<String>, is_confirmed: bool },
 }
 
-impl Document<'_> {
+impl JobCommandReport<'_> {
     fn print(&self, output: Output) -> anyhow::Result<()> {
         if output.json { output.document(self) } else { output.line(&format!("{}: {}", self.job, self.message)) }
     }
@@ -125,7 +125,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
 
     let command = options.command.unwrap_or(JobsCommand::List);
     let (job, (outcome, details)) = match &command {
-        JobsCommand::List => return status::list(output, &locks, &admin, name).await,
+        JobsCommand::List => return list::run(output, &locks, &admin, name).await,
         JobsCommand::Trigger { job, wait: true, timeout } => {
             return trigger_and_wait(output, &admin, name, job, *timeout).await;
         }
@@ -146,35 +146,35 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
             (job, follow(request, wait.timeout).await?)
         }
         JobsCommand::Backfill { job, from, until } => {
-            let zone = range::zone_of(&admin, job, [*from, *until]).await?;
+            let zone = backfill_range::zone_of(&admin, job, [*from, *until]).await?;
             let from = SystemTime::try_from(from.earliest(&zone)?)?;
             let until = SystemTime::try_from(until.latest(&zone)?)?;
             let runs = admin.backfill(job, from, until).await?;
             let message = format!("the leader will run {runs} occurrences");
-            (job, (Outcome::new(Status::Accepted, message), Details::Runs { runs }))
+            (job, (Outcome::new(Status::Accepted, message), JobCommandDetails::Runs { runs }))
         }
         JobsCommand::CancelBackfill { job } => {
             admin.cancel_backfill(job).await?;
             let message = "backfills cancelled; runs may start until the leader has seen that, and are not stopped";
-            (job, (Outcome::new(Status::Accepted, message), Details::Runs { runs: 0 }))
+            (job, (Outcome::new(Status::Accepted, message), JobCommandDetails::Runs { runs: 0 }))
         }
     };
 
-    Document { name, job, message: &outcome.message, details }.print(output)?;
+    JobCommandReport { name, job, message: &outcome.message, details }.print(output)?;
     Ok(outcome.exit_code())
 }
 
-async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(Outcome, Details<'static>)> {
+async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(Outcome, JobCommandDetails<'static>)> {
     let stored = request.stored.clone();
     let outcome = request.outcome(Wait::silent(limit)).await?;
 
     let is_confirmed = outcome.status != Status::InProgress;
     let details = match stored {
-        Stored::Trigger { run_id } => Details::Run { run_id },
-        Stored::Pause => Details::Pause { is_paused: true, is_confirmed },
-        Stored::Resume { .. } => Details::Resume { is_paused: false },
+        Stored::Trigger { run_id } => JobCommandDetails::Run { run_id },
+        Stored::Pause => JobCommandDetails::Pause { is_paused: true, is_confirmed },
+        Stored::Resume { .. } => JobCommandDetails::Resume { is_paused: false },
         Stored::Cancel(Cancellation { runs, withdrawn, .. }) => {
-            Details::Cancel { cancelled: runs, withdrawn, is_confirmed }
+            JobCommandDetails::Cancel { cancelled: runs, withdrawn, is_confirmed }
         }
     };
     Ok((outcome, details))
@@ -193,8 +193,8 @@ async fn trigger_and_wait(
     let ended = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await.ok().transpose()?;
 
     let (message, code) = result_of(&run_id, ended.as_ref());
-    let details = Details::Ended { run_id, result: ended.as_ref().map(status::Run::new) };
-    Document { name, job, message: &message, details }.print(output)?;
+    let details = JobCommandDetails::Ended { run_id, result: ended.as_ref().map(list::RunJson::new) };
+    JobCommandReport { name, job, message: &message, details }.print(output)?;
     Ok(code)
 }
 

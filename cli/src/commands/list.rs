@@ -33,7 +33,7 @@ pub(crate) struct ListOptions {
 }
 
 #[derive(serde::Serialize)]
-struct Listing<'a> {
+struct TableListingJson<'a> {
     table: &'a str,
     records: &'a [Record],
     /// The names of the groups of shards.
@@ -64,7 +64,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOpti
 
     let is_empty = records.is_empty() && groups.is_empty();
     if output.json {
-        output.document(&Listing { table: &store.table, records: &records, groups: &groups })?;
+        output.document(&TableListingJson { table: &store.table, records: &records, groups: &groups })?;
     } else if let Some(names) = shown_in_doubt {
         let is_news = |record: &&Record| names.contains(&record.name) || record.state == State::Damaged;
         output.table(HEADER, records.iter().filter(is_news).map(row).collect())?;

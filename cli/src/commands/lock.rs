@@ -20,7 +20,7 @@ use crate::supervisor::{
 };
 use crate::view::verdict::Verdict;
 use crate::{exit, input};
-use once::Done;
+use once::CompletedKeys;
 
 /// A shorter wait is no news, and is not worth a request.
 const FIRST_REPORT: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub(crate) struct LockOptions {
 
 impl LockOptions {
     /// As many `-v` as it has by default. Cron would mail each line of a `--try`.
-    pub(crate) fn usual_log(&self) -> u8 {
+    pub(crate) fn default_verbosity(&self) -> u8 {
         u8::from(!self.try_now)
     }
 
@@ -67,7 +67,7 @@ impl LockOptions {
     }
 
     /// Whether the lock's record shows that the command need not run.
-    fn is_done(&self, read: impl FnOnce() -> Result<Done, InvalidInput>) -> anyhow::Result<bool> {
+    fn is_done(&self, read: impl FnOnce() -> Result<CompletedKeys, InvalidInput>) -> anyhow::Result<bool> {
         let Some(key) = &self.once else { return Ok(false) };
         let is_done = read()?.contains(key);
         if is_done {
@@ -78,10 +78,10 @@ impl LockOptions {
 }
 
 /// How the wait for the lock has ended.
-enum Waited {
+enum AcquireOutcome {
     Acquired(Lock),
     /// The command does not run, and this is the exit code.
-    Ends(u8),
+    Exit(u8),
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::Result<u8> {
@@ -103,11 +103,11 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
         waited = acquire(&locks, &options, &keys) => waited?,
     };
     let lock = match waited {
-        Waited::Acquired(lock) => lock,
-        Waited::Ends(code) => return Ok(code),
+        AcquireOutcome::Acquired(lock) => lock,
+        AcquireOutcome::Exit(code) => return Ok(code),
     };
     // Another process may have done it while this one waited.
-    let is_done = options.is_done(|| Done::of_lock(&lock));
+    let is_done = options.is_done(|| CompletedKeys::of_lock(&lock));
     if !matches!(is_done, Ok(false)) {
         lock.release().await.ok();
         return is_done.map(|_| 0);
@@ -138,14 +138,14 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     Ok(exit.code)
 }
 
-async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> anyhow::Result<Waited> {
+async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> anyhow::Result<AcquireOutcome> {
     let name = options.key.as_str();
     // A process of an old release must not wait for the migration of a new one. If the read fails, the claim finds out.
     if options.once.is_some()
         && let Some(record) = read(locks, name).await
-        && options.is_done(|| Done::of_record(&record))?
+        && options.is_done(|| CompletedKeys::of_record(&record))?
     {
-        return Ok(Waited::Ends(0));
+        return Ok(AcquireOutcome::Exit(0));
     }
     if is_held_by_ancestors(locks, keys).await {
         let why = "a parent process already holds that lock, so this command would wait for itself";
@@ -153,7 +153,7 @@ async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> 
             bail!("can't lock {name}: {why}");
         }
         tracing::error!(name, "{why}");
-        return Ok(Waited::Ends(options.conflict_exit_code));
+        return Ok(AcquireOutcome::Exit(options.conflict_exit_code));
     }
     let request = || locks.acquire_any(keys.iter().map(String::as_str)).take_over_if_dead();
     let acquired = tokio::select! { biased;
@@ -161,7 +161,7 @@ async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> 
         never = report_wait(locks, name, keys), if !options.try_now => match never {},
     };
     let error = match acquired {
-        Ok(lock) => return Ok(Waited::Acquired(lock)),
+        Ok(lock) => return Ok(AcquireOutcome::Acquired(lock)),
         Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Held) => error,
         Err(error) => return Err(error.into()),
     };
@@ -173,7 +173,7 @@ async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> 
         let waited = options.wait.map_or_else(String::new, |wait| format!(" after --wait {wait:?}"));
         tracing::info!(name, "giving up{waited}: {why}");
     }
-    Ok(Waited::Ends(options.conflict_exit_code))
+    Ok(AcquireOutcome::Exit(options.conflict_exit_code))
 }
 
 /// The record, if the table shows it soon.

@@ -11,7 +11,7 @@ use clap_mangen::Man;
 use super::usage::{HelpEntry, PROGRAM, example, exit_codes, variables, verb_of, with_usages};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Manual {
+pub(crate) enum ManualCommand {
     /// Prints completions for a shell.
     Completions { shell: Shell },
     /// Prints the manual page.
@@ -22,13 +22,13 @@ pub(crate) enum Manual {
     },
 }
 
-pub(crate) fn run(manual: Manual, command: Command) -> anyhow::Result<u8> {
+pub(crate) fn run(manual: ManualCommand, command: Command) -> anyhow::Result<u8> {
     let for_pages = |command: Command| with_usages(command.disable_help_subcommand(true));
     let print = |text: String| std::io::stdout().write_all(text.as_bytes());
     match manual {
-        Manual::Completions { shell } => print(completions(shell, command)?)?,
-        Manual::Man { write_to: Some(directory) } => write_pages(&for_pages(command), "", &directory)?,
-        Manual::Man { write_to: None } => print(page(&for_pages(command), "")?)?,
+        ManualCommand::Completions { shell } => print(completions(shell, command)?)?,
+        ManualCommand::Man { write_to: Some(directory) } => write_pages(&for_pages(command), "", &directory)?,
+        ManualCommand::Man { write_to: None } => print(page(&for_pages(command), "")?)?,
     }
     Ok(0)
 }

@@ -11,7 +11,7 @@ use dynamo_elector::LockClient;
 use dynamo_elector::shards::{Shard, Shards};
 use rustix::process::{Resource, getrlimit};
 
-use super::candidate::{CandidateOptions, Started};
+use super::candidate::{CandidateOptions, CandidateResources};
 use crate::http::Checkpoints;
 use crate::input;
 use crate::supervisor::{
@@ -37,7 +37,7 @@ const OWN_FILES: u64 = 100;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Shards", group = ArgGroup::new("sharded"))]
-pub(crate) struct MemberOptions {
+pub(crate) struct ShardMemberOptions {
     /// Spreads this many shards over all replicas, and runs one command per shard. The command gets `ELECTION_SHARD`
     /// and `ELECTION_SHARD_COUNT`. All replicas need the same count.
     #[arg(long, value_name = "NUMBER", group = "sharded", conflicts_with_all = OF_TERMS)]
@@ -61,7 +61,7 @@ pub(crate) struct MemberOptions {
     stall_timeout: Option<Duration>,
 }
 
-impl MemberOptions {
+impl ShardMemberOptions {
     pub(super) fn is_sharded(&self) -> bool {
         self.shards.is_some() || self.shard_names.is_some()
     }
@@ -112,18 +112,18 @@ impl MemberOptions {
 }
 
 /// What `run` has been told.
-pub(super) struct Member {
+pub(super) struct ShardGroupMember {
     pub(super) name: String,
     pub(super) command: Vec<OsString>,
-    pub(super) member: MemberOptions,
+    pub(super) member: ShardMemberOptions,
     pub(super) candidate: CandidateOptions,
     pub(super) check: CheckOptions,
     pub(super) trial: ReadinessGate,
 }
 
-impl Member {
-    pub(super) async fn run(self, started: Started, stop: StopSignals) -> anyhow::Result<u8> {
-        let Started { sidecar, metrics, locks, .. } = started;
+impl ShardGroupMember {
+    pub(super) async fn run(self, started: CandidateResources, stop: StopSignals) -> anyhow::Result<u8> {
+        let CandidateResources { sidecar, metrics, locks, .. } = started;
         let shards = self.member.build(&locks, &self.name, &self.candidate)?;
         // The guards get no release: if this program is killed, the lease of its slot runs out.
         let command = Supervisor::new(self.command, &self.candidate.stop, &self.name, locks.owner(), &stop);
@@ -134,7 +134,14 @@ impl Member {
         let (server, checkpoints) = served.transpose()?.unzip();
 
         let Self { check, trial, .. } = self;
-        let work = Arc::new(Work { command, check, trial, checkpoints, stop: stop.clone(), living: Mutex::default() });
+        let work = Arc::new(ShardCommandRunner {
+            command,
+            check,
+            trial,
+            checkpoints,
+            stop: stop.clone(),
+            living: Mutex::default(),
+        });
         let mut running = std::pin::pin!(shards.run(move |shard| {
             let work = Arc::clone(&work);
             async move { Ok(work.run(&shard).await?) }
@@ -151,7 +158,7 @@ impl Member {
 }
 
 /// The same for each shard.
-struct Work {
+struct ShardCommandRunner {
     command: Supervisor,
     check: CheckOptions,
     trial: ReadinessGate,
@@ -161,7 +168,7 @@ struct Work {
     living: Mutex<BTreeMap<String, LiveCommands>>,
 }
 
-impl Work {
+impl ShardCommandRunner {
     fn living(&self) -> MutexGuard<'_, BTreeMap<String, LiveCommands>> {
         self.living.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,8 +1,8 @@
 //! What operators do with an election or a lock, whoever holds it.
 
-mod change;
 pub(super) mod confirm;
-mod instruct;
+mod instructions;
+mod repair_retire;
 mod unlock;
 
 use clap::Subcommand;
@@ -12,12 +12,12 @@ use crate::connect::{StoreOptions, connect};
 use crate::output::{InvalidInput, Output, shell_quote};
 use crate::view::Change;
 use crate::view::other_kinds::group_of_record;
-use change::{ChangeOptions, Operator, RepairOptions};
-use instruct::{InstructOptions, PauseOptions, StepDownOptions, TransferOptions};
+use instructions::{InstructionOptions, PauseOptions, StepDownOptions, TransferOptions};
+use repair_retire::{OperatorContext, RecordChangeOptions, RepairOptions};
 use unlock::UnlockOptions;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Operation {
+pub(crate) enum OperatorCommand {
     /// Asks the leader to hand off: another candidate takes over.
     ///
     /// The leader stops its work even if no standby is running, and then leads again only after a lease (10 s). `transfer`
@@ -30,17 +30,17 @@ pub(crate) enum Operation {
     /// Pauses an election, and waits until the leader's work has stopped. Nobody leads until it is resumed.
     Pause(PauseOptions),
     /// Resumes a paused election.
-    Resume(InstructOptions),
+    Resume(InstructionOptions),
     /// Releases an election or lock by force, without waiting for the lease to expire. If the holder is alive, it runs
     /// concurrently with the next holder.
     Unlock(UnlockOptions),
     /// Repairs a damaged record, and releases it.
     Repair(RepairOptions),
     /// Empties the record of a lock that is no longer used, and keeps its fencing token.
-    Retire(ChangeOptions),
+    Retire(RecordChangeOptions),
 }
 
-impl Operation {
+impl OperatorCommand {
     async fn refuse_groups(&self, locks: &LockClient) -> anyhow::Result<()> {
         let name = match self {
             Self::HandOff(options) | Self::Resign(options) => options.instruct.name.as_str(),
@@ -59,19 +59,19 @@ impl Operation {
     }
 }
 
-pub(crate) async fn run(store: &StoreOptions, output: Output, operation: Operation) -> anyhow::Result<u8> {
+pub(crate) async fn run(store: &StoreOptions, output: Output, operation: OperatorCommand) -> anyhow::Result<u8> {
     let locks = connect(store).await?;
     operation.refuse_groups(&locks).await?;
 
-    let operator = Operator { locks, store, output };
+    let operator = OperatorContext { locks, store, output };
     match operation {
-        Operation::HandOff(options) => operator.step_down(options, Change::HandOff).await,
-        Operation::Resign(options) => operator.step_down(options, Change::Resign).await,
-        Operation::Transfer(options) => operator.transfer(options).await,
-        Operation::Pause(options) => operator.pause(options).await,
-        Operation::Resume(options) => operator.resume(options).await,
-        Operation::Unlock(options) => operator.unlock(&options).await,
-        Operation::Repair(options) => operator.repair(&options).await,
-        Operation::Retire(options) => operator.retire(&options).await,
+        OperatorCommand::HandOff(options) => operator.step_down(options, Change::HandOff).await,
+        OperatorCommand::Resign(options) => operator.step_down(options, Change::Resign).await,
+        OperatorCommand::Transfer(options) => operator.transfer(options).await,
+        OperatorCommand::Pause(options) => operator.pause(options).await,
+        OperatorCommand::Resume(options) => operator.resume(options).await,
+        OperatorCommand::Unlock(options) => operator.unlock(&options).await,
+        OperatorCommand::Repair(options) => operator.repair(&options).await,
+        OperatorCommand::Retire(options) => operator.retire(&options).await,
     }
 }

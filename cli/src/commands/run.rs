@@ -16,8 +16,8 @@ use dynamo_elector::{Elector, Leadership, LockClient};
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-use super::candidate::{CandidateOptions, Started};
-use super::member::{Member, MemberOptions};
+use super::candidate::{CandidateOptions, CandidateResources};
+use super::member::{ShardGroupMember, ShardMemberOptions};
 use crate::connect::StoreOptions;
 use crate::exit;
 use crate::http::Election;
@@ -57,7 +57,7 @@ pub(crate) struct RunOptions {
     #[command(flatten)]
     check: CheckOptions,
     #[command(flatten)]
-    member: MemberOptions,
+    member: ShardMemberOptions,
 }
 
 impl RunOptions {
@@ -101,7 +101,7 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
     started.sidecar = started.sidecar.map(|sidecar| sidecar.starting_while(trial.not_ready_reason()));
     if options.member.is_sharded() {
         let RunOptions { name, command, member, candidate, check, .. } = options;
-        let member = Member { name: name.as_str().to_owned(), command, member, candidate, check, trial };
+        let member = ShardGroupMember { name: name.as_str().to_owned(), command, member, candidate, check, trial };
         return member.run(started, stop).await;
     }
     campaign(store, &options, started, &trial, stop).await
@@ -110,11 +110,11 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
 async fn campaign(
     store: &StoreOptions,
     options: &RunOptions,
-    started: Started,
+    started: CandidateResources,
     trial: &ReadinessGate,
     stop: StopSignals,
 ) -> anyhow::Result<u8> {
-    let Started { sidecar, metrics, files, locks } = started;
+    let CandidateResources { sidecar, metrics, files, locks } = started;
     let lease = GuardedLease::new(store, options.candidate.stop.settle);
     let elector = elector(&locks, options, lease.as_ref())?;
     let (name, command) = (options.name.as_str(), options.command.clone());
@@ -138,7 +138,7 @@ async fn campaign(
                 return Ok(());
             }
             let view = leadership.view();
-            let mut report = Report(Some(|outcome| {
+            let mut report = TermEndReporter(Some(|outcome| {
                 let end = supervisor.term_end(&view, outcome);
                 let failed_trial = trial.term_ended(&end);
                 let result = campaign.handle(end, epoch.elapsed());
@@ -200,15 +200,15 @@ async fn stopped_at_once(stop: StopSignals, on_success: OnSuccess) {
 }
 
 /// Reports the end of a term once, also if the elector drops the work of a lost lease.
-struct Report<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>>(Option<F>);
+struct TermEndReporter<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>>(Option<F>);
 
-impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> Report<F> {
+impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> TermEndReporter<F> {
     fn send(&mut self, outcome: Result<CommandOutcome, String>) -> Result<(), String> {
         self.0.take().map_or(Ok(()), |report| report(outcome))
     }
 }
 
-impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> Drop for Report<F> {
+impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> Drop for TermEndReporter<F> {
     fn drop(&mut self) {
         _ = self.send(Err("the command was killed".to_owned()));
     }

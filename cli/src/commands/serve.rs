@@ -5,8 +5,8 @@
 //! After a handoff it keeps the lease for `--drain`. No `valid_for_ms` that it reports is longer than that time, so
 //! programs can rely on it during a handoff too.
 
-mod contact;
-mod own;
+mod auto_started;
+mod table_readiness;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -161,7 +161,7 @@ pub(crate) async fn run(store: &StoreOptions, mut options: ServeOptions) -> anyh
     options.guard.choose();
     options.names.append(&mut options.elections);
     match options.for_process {
-        Some(process) => own::run(store, process, |locks| options.broker(locks)).await,
+        Some(process) => auto_started::run(store, process, |locks| options.broker(locks)).await,
         None => run_shared(store, options).await,
     }
 }
@@ -174,8 +174,11 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
         let metrics = Arc::new(options.metrics.record(true)?);
         let files = LeaderFiles::prepare(&options.hooks.files).await?;
         let locks = store.connect(None).await?;
-        let sidecar =
-            if options.names.is_empty() { contact::await_table(sidecar, store, &locks).await? } else { sidecar };
+        let sidecar = if options.names.is_empty() {
+            table_readiness::await_table(sidecar, store, &locks).await?
+        } else {
+            sidecar
+        };
         anyhow::Ok((sidecar, metrics, files, locks))
     };
     let Ok(started) = stop.unless_received(start).await else { return Ok(0) };

@@ -57,19 +57,19 @@ enum ShardsCommand {
         shard: String,
     },
     #[command(flatten)]
-    Change(Change),
+    Change(GroupChangeCommand),
 }
 
 #[derive(Debug, Subcommand)]
-enum Change {
+enum GroupChangeCommand {
     /// Adds shards to a group of named shards.
-    Add(Chosen),
+    Add(ShardSelection),
     /// Stops and removes named shards, and keeps their checkpoints. Waits until their work has stopped.
-    Remove(Stopping),
+    Remove(StopShardsOptions),
     /// Stops shards until they are resumed. Waits until their work has stopped.
-    Pause(Stopping),
+    Pause(StopShardsOptions),
     /// Resumes paused shards.
-    Resume(Chosen),
+    Resume(ShardSelection),
     /// Sets the checkpoint of a shard that is paused, or not in the group.
     SetCheckpoint {
         /// The shard's name or number.
@@ -94,7 +94,7 @@ enum Change {
         /// The member's `--id`, host name, owner name or slot.
         member: String,
         #[command(flatten)]
-        limit: WaitLimit,
+        limit: StopWaitOptions,
     },
     /// Lets a drained member have shards again.
     Undrain {
@@ -111,22 +111,22 @@ enum Change {
 }
 
 #[derive(Debug, Args)]
-struct Chosen {
+struct ShardSelection {
     /// The shards' names or numbers, as separate arguments.
     #[arg(required = true, value_name = "SHARD")]
     shards: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-struct Stopping {
+struct StopShardsOptions {
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: ShardSelection,
     #[command(flatten)]
-    limit: WaitLimit,
+    limit: StopWaitOptions,
 }
 
 #[derive(Debug, Args)]
-struct WaitLimit {
+struct StopWaitOptions {
     /// How long to wait for the work to stop. Then the exit status is 2, and the change stays in force. By default there is
     /// no limit.
     #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
@@ -160,14 +160,14 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOpt
     }
 }
 
-async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: Change) -> anyhow::Result<u8> {
-    if let Change::Add(chosen) | Change::Remove(Stopping { chosen, .. }) = &change
+async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: GroupChangeCommand) -> anyhow::Result<u8> {
+    if let GroupChangeCommand::Add(chosen) | GroupChangeCommand::Remove(StopShardsOptions { chosen, .. }) = &change
         && let Some(shard) = chosen.shards.iter().find(|shard| shard.contains(','))
     {
         output.note(&format!("warning: {shard:?} is one shard; separate several by spaces"));
     }
     // Positions may be imported before the first member starts, so a wrong name can't be refused.
-    if matches!(change, Change::SetCheckpoint { .. } | Change::DeleteCheckpoint { .. })
+    if matches!(change, GroupChangeCommand::SetCheckpoint { .. } | GroupChangeCommand::DeleteCheckpoint { .. })
         && admin.map().await.is_err_and(|error| error.kind() == ErrorKind::NoRecord)
     {
         output.note(&format!(
@@ -176,21 +176,25 @@ async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: Change) -
     }
 
     let question = "Fencing tokens jump, and a damaged map loses its added names and pauses. Repair it?";
-    if matches!(change, Change::Repair { yes: false }) && !is_confirmed(output, question)? {
+    if matches!(change, GroupChangeCommand::Repair { yes: false }) && !is_confirmed(output, question)? {
         return Ok(exit::UNCHANGED);
     }
 
     let (change, limit) = match change {
-        Change::Add(chosen) => (GroupChange::Add(chosen.shards), None),
-        Change::Remove(Stopping { chosen, limit }) => (GroupChange::Remove(chosen.shards), limit.wait),
-        Change::Pause(Stopping { chosen, limit }) => (GroupChange::Pause(chosen.shards), limit.wait),
-        Change::Resume(chosen) => (GroupChange::Resume(chosen.shards), None),
-        Change::SetCheckpoint { shard, value } => (GroupChange::SetCheckpoint { shard, value }, None),
-        Change::DeleteCheckpoint { shard } => (GroupChange::DeleteCheckpoint { shard }, None),
-        Change::Count { count } => (GroupChange::SetCount(count), None),
-        Change::Drain { member, limit } => (GroupChange::Drain { member }, limit.wait),
-        Change::Undrain { member } => (GroupChange::Undrain { member }, None),
-        Change::Repair { .. } => (GroupChange::Repair, None),
+        GroupChangeCommand::Add(chosen) => (GroupChange::Add(chosen.shards), None),
+        GroupChangeCommand::Remove(StopShardsOptions { chosen, limit }) => {
+            (GroupChange::Remove(chosen.shards), limit.wait)
+        }
+        GroupChangeCommand::Pause(StopShardsOptions { chosen, limit }) => {
+            (GroupChange::Pause(chosen.shards), limit.wait)
+        }
+        GroupChangeCommand::Resume(chosen) => (GroupChange::Resume(chosen.shards), None),
+        GroupChangeCommand::SetCheckpoint { shard, value } => (GroupChange::SetCheckpoint { shard, value }, None),
+        GroupChangeCommand::DeleteCheckpoint { shard } => (GroupChange::DeleteCheckpoint { shard }, None),
+        GroupChangeCommand::Count { count } => (GroupChange::SetCount(count), None),
+        GroupChangeCommand::Drain { member, limit } => (GroupChange::Drain { member }, limit.wait),
+        GroupChangeCommand::Undrain { member } => (GroupChange::Undrain { member }, None),
+        GroupChangeCommand::Repair { .. } => (GroupChange::Repair, None),
     };
     let request = change.store(admin, name).await?;
     let outcome = request.outcome(Wait::printing(output, limit)).await?;

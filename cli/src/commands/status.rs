@@ -15,7 +15,7 @@ use crate::view::record::{Record, State, title_of};
 use crate::view::verdict::{Look, Verdict, Watch};
 
 #[derive(Debug, Args)]
-pub(crate) struct RecordOptions {
+pub(crate) struct StatusOptions {
     #[command(flatten)]
     pub(super) name: Name,
     /// Trusts no clock: waits for the next heartbeat, for up to a lease. Without this option, the command waits only if the
@@ -25,14 +25,14 @@ pub(crate) struct RecordOptions {
 }
 
 #[derive(serde::Serialize)]
-struct Answer<'a> {
+struct IsLeaderJson<'a> {
     name: &'a str,
     owner: &'a str,
     is_leader: bool,
 }
 
 /// `watch` applies without `--verify`.
-pub(super) async fn find(locks: &LockClient, options: &RecordOptions, watch: Watch) -> Result<Look, Error> {
+pub(super) async fn find(locks: &LockClient, options: &StatusOptions, watch: Watch) -> Result<Look, Error> {
     let key = Key::from(options.name.as_str());
     let first = Look::take(locks, &key, None).await?;
     if first.verdict() == Verdict::Unknown {
@@ -54,7 +54,7 @@ pub(super) const STILL_UNKNOWN: &str =
 /// Scripts call these verbs in loops, so the table is checked only if the read fails. The check says better what is wrong.
 async fn connect_and_find(
     store: &StoreOptions,
-    options: &RecordOptions,
+    options: &StatusOptions,
     watch: Watch,
 ) -> anyhow::Result<(LockClient, Look)> {
     let locks = connect::build(store, connect::builder(store).await?.check_table_at_start(false)).await?;
@@ -65,7 +65,7 @@ async fn connect_and_find(
     }
 }
 
-pub(crate) async fn run(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
+pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
     let ((locks, look), name) = (connect_and_find(store, options, Watch::IN_DOUBT).await?, options.name.as_str());
     let mut record = Record::of_look(&look, name);
     if let Some(found) = &look.record
@@ -105,7 +105,7 @@ fn exit_code(verdict: Verdict, output: Output) -> u8 {
     }
 }
 
-pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &RecordOptions) -> anyhow::Result<u8> {
+pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
     let owner = store.owner.as_deref().ok_or_else(|| {
         InvalidInput("name the process: --owner \"$ELECTION_OWNER\" in a command that dynamo-elector runs".to_owned())
     })?;
@@ -115,7 +115,7 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &Re
     let verdict = if is_named { look.verdict() } else { Verdict::Free };
     let is_leader = verdict == Verdict::Alive;
     if output.json {
-        output.document(&Answer { name: options.name.as_str(), owner, is_leader })?;
+        output.document(&IsLeaderJson { name: options.name.as_str(), owner, is_leader })?;
     }
 
     // A follower's script gets a "no" all day, so it hears nothing unless it seems to use the wrong name.

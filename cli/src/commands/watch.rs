@@ -46,21 +46,21 @@ pub(crate) struct WatchOptions {
 
 /// One line of output.
 #[derive(Debug, Serialize)]
-struct Event {
+struct WatchEvent {
     unix_ms: i64,
     name: Option<String>,
     #[serde(flatten)]
-    change: Change,
+    change: WatchEventKind,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-enum Change {
+enum WatchEventKind {
     /// `None`: no process leads.
     LeaderChanged {
         leader: Option<Leader>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        previous: Option<Ended>,
+        previous: Option<EndedTerm>,
     },
     /// Nothing shows who leads, or whether the holder that the record has named last is alive.
     LeaderUnknown {
@@ -81,7 +81,7 @@ enum Change {
 
 /// The term that a change has ended.
 #[derive(Debug, Serialize)]
-struct Ended {
+struct EndedTerm {
     owner: String,
     fencing_token: Option<u64>,
     end_reason: Option<EndReason>,
@@ -91,22 +91,22 @@ struct Ended {
 }
 
 /// What wakes the watcher.
-enum News {
+enum ObserverUpdate {
     Transition(ElectionTransition),
     /// The status of this election has changed, with this error.
     Status(String, Option<StoreError>),
 }
 
 /// What is watched so far.
-struct Watched {
+struct ElectionWatcher {
     locks: LockClient,
     /// By their names, with the last error that was printed.
     elections: HashMap<String, (Narrator, Option<StoreError>)>,
-    news: SelectAll<BoxStream<'static, News>>,
+    news: SelectAll<BoxStream<'static, ObserverUpdate>>,
     /// Reads that verdicts wait for. Each ends with the name of its election.
     looks: FuturesUnordered<BoxFuture<'static, String>>,
     /// Events keep their order while their reasons are read.
-    events: FuturesOrdered<BoxFuture<'static, Event>>,
+    events: FuturesOrdered<BoxFuture<'static, WatchEvent>>,
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOptions) -> anyhow::Result<u8> {
@@ -116,7 +116,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOpti
     let (patterns, names): (Vec<_>, Vec<_>) = options.names.into_iter().chain(all).partition(is_pattern);
     let patterns = patterns.iter().map(|text| glob(text)).collect::<Result<Vec<_>, _>>();
     let patterns = patterns.map_err(crate::output::InvalidInput)?;
-    let mut watched = Watched::new(&locks);
+    let mut watched = ElectionWatcher::new(&locks);
     watched.add(names.into_iter().map(Key::from).collect())?;
     let every = options.scan_every.max(Duration::from_millis(100));
     let (mut next_scan, mut has_scanned) =
@@ -133,7 +133,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOpti
             Some(name) = watched.looks.next() => watched.review(&name),
             (keys, mut scanner) = &mut next_scan, if !patterns.is_empty() => {
                 match keys {
-                    Err(error) if has_scanned => Event::new(None, Change::StoreFailed((&error).into())).print(output)?,
+                    Err(error) if has_scanned => WatchEvent::new(None, WatchEventKind::StoreFailed((&error).into())).print(output)?,
                     keys => watched.add(keys?)?,
                 }
                 if !std::mem::replace(&mut has_scanned, true) && watched.elections.is_empty() {
@@ -168,7 +168,7 @@ async fn scan_after(
     (keys, scanner)
 }
 
-impl Watched {
+impl ElectionWatcher {
     fn new(locks: &LockClient) -> Self {
         let (news, looks, events) = (SelectAll::new(), FuturesUnordered::new(), FuturesOrdered::new());
         Self { locks: locks.clone(), elections: HashMap::new(), news, looks, events }
@@ -181,7 +181,7 @@ impl Watched {
             return Ok(());
         }
         let observer = Observer::builder(&self.locks).elections(keys.values().cloned()).start()?;
-        self.news.push(observer.transitions().map(News::Transition).boxed());
+        self.news.push(observer.transitions().map(ObserverUpdate::Transition).boxed());
         for (name, key) in keys {
             let status = observer.status(&name).context("an observer follows the elections that it was started for")?;
             self.news.push(statuses(name.clone(), status.clone()));
@@ -190,24 +190,24 @@ impl Watched {
         Ok(())
     }
 
-    fn note(&mut self, news: News) -> anyhow::Result<()> {
+    fn note(&mut self, news: ObserverUpdate) -> anyhow::Result<()> {
         match news {
-            News::Transition(ElectionTransition { transition: Transition::Stopped { .. }, .. }) => {
+            ObserverUpdate::Transition(ElectionTransition { transition: Transition::Stopped { .. }, .. }) => {
                 anyhow::bail!(CLIENT_FAILED)
             }
-            News::Transition(ElectionTransition { transition: Transition::Missed(changes), .. }) => {
-                self.say(None, Change::Missed { changes });
+            ObserverUpdate::Transition(ElectionTransition { transition: Transition::Missed(changes), .. }) => {
+                self.say(None, WatchEventKind::Missed { changes });
             }
-            News::Transition(ElectionTransition { election, transition, .. }) => {
+            ObserverUpdate::Transition(ElectionTransition { election, transition, .. }) => {
                 let name = election.as_deref().unwrap_or_default();
                 if let Some(statement) = self.elections.get_mut(name).and_then(|(it, _)| it.note(&transition)) {
                     self.tell(name, statement);
                 }
             }
-            News::Status(name, error) => {
+            ObserverUpdate::Status(name, error) => {
                 if let Some((_, printed)) = self.elections.get_mut(&name).filter(|(_, printed)| *printed != error) {
                     printed.clone_from(&error);
-                    self.say(Some(&name), error.as_ref().map_or(Change::StoreRecovered, Change::from));
+                    self.say(Some(&name), error.as_ref().map_or(WatchEventKind::StoreRecovered, WatchEventKind::from));
                 }
                 self.review(&name);
             }
@@ -234,13 +234,13 @@ impl Watched {
 
     fn tell(&mut self, name: &str, statement: Statement) {
         match statement {
-            Statement::Unknown(last_leader) => self.say(Some(name), Change::LeaderUnknown { last_leader }),
-            Statement::Unchanged(leader) => self.say(Some(name), Change::LeaderUnchanged { leader }),
+            Statement::Unknown(last_leader) => self.say(Some(name), WatchEventKind::LeaderUnknown { last_leader }),
+            Statement::Unchanged(leader) => self.say(Some(name), WatchEventKind::LeaderUnchanged { leader }),
             Statement::Changed { leader, before, is_silent } => {
-                let mut event = Event::new(Some(name), Change::LeaderChanged { leader, previous: None });
+                let mut event = WatchEvent::new(Some(name), WatchEventKind::LeaderChanged { leader, previous: None });
                 let (locks, key) = (self.locks.clone(), self.elections.get(name).map(|(it, _)| it.key.clone()));
                 self.events.push_back(Box::pin(async move {
-                    if let (Change::LeaderChanged { previous, .. }, Some((key, before))) =
+                    if let (WatchEventKind::LeaderChanged { previous, .. }, Some((key, before))) =
                         (&mut event.change, key.zip(before))
                     {
                         *previous =
@@ -252,18 +252,18 @@ impl Watched {
         }
     }
 
-    fn say(&mut self, name: Option<&str>, change: Change) {
-        self.events.push_back(std::future::ready(Event::new(name, change)).boxed());
+    fn say(&mut self, name: Option<&str>, change: WatchEventKind) {
+        self.events.push_back(std::future::ready(WatchEvent::new(name, change)).boxed());
     }
 }
 
 /// The present status of an election, and each later one.
-fn statuses(name: String, watch: StatusWatch) -> BoxStream<'static, News> {
-    watch.into_stream().map(move |status| News::Status(name.clone(), status.last_error.clone())).boxed()
+fn statuses(name: String, watch: StatusWatch) -> BoxStream<'static, ObserverUpdate> {
+    watch.into_stream().map(move |status| ObserverUpdate::Status(name.clone(), status.last_error.clone())).boxed()
 }
 
 /// How the term of `leader` has ended, if the table says so in time. Locks have no history.
-async fn read_end(locks: &LockClient, key: &Key, leader: &Leader, is_silent: bool) -> Option<Ended> {
+async fn read_end(locks: &LockClient, key: &Key, leader: &Leader, is_silent: bool) -> Option<EndedTerm> {
     let mut term = Term { ended: Some(Duration::ZERO), ..Term::new(&leader.owner, leader.fencing_token, None) };
     // Only the next leader records a lease that has run out.
     term.release = is_silent.then_some(ReleaseOutcome::Expired);
@@ -277,17 +277,23 @@ async fn read_end(locks: &LockClient, key: &Key, leader: &Leader, is_silent: boo
     }
     let text = format!("{}: {}", leader.title(), term.end()?.text(false));
     let is_released = term.release == Some(ReleaseOutcome::Released);
-    Some(Ended { owner: term.owner, fencing_token: term.fencing_token, end_reason: term.end_reason, is_released, text })
+    Some(EndedTerm {
+        owner: term.owner,
+        fencing_token: term.fencing_token,
+        end_reason: term.end_reason,
+        is_released,
+        text,
+    })
 }
 
-impl From<&StoreError> for Change {
+impl From<&StoreError> for WatchEventKind {
     fn from(error: &StoreError) -> Self {
         Self::StoreFailed(ErrorText { kind: error.kind.as_str(), message: error.message.clone() })
     }
 }
 
-impl Event {
-    fn new(name: Option<&str>, change: Change) -> Self {
+impl WatchEvent {
+    fn new(name: Option<&str>, change: WatchEventKind) -> Self {
         Self { unix_ms: Timestamp::now().as_millisecond(), name: name.map(str::to_owned), change }
     }
 
@@ -302,17 +308,17 @@ impl Event {
             (Colour::Green, format!("{} {verb}{token}{why}", leader.title()))
         };
         let (colour, text) = match &self.change {
-            Change::LeaderChanged { leader, previous } => {
+            WatchEventKind::LeaderChanged { leader, previous } => {
                 who(leader.as_ref(), &previous.as_ref().map(|it| format!(" ({})", it.text)).unwrap_or_default())
             }
-            Change::LeaderUnchanged { leader } => who(leader.as_ref(), ", as before"),
-            Change::LeaderUnknown { last_leader } => {
+            WatchEventKind::LeaderUnchanged { leader } => who(leader.as_ref(), ", as before"),
+            WatchEventKind::LeaderUnknown { last_leader } => {
                 let last = last_leader.as_ref().map(|leader| format!("; the last known holder is {}", leader.title()));
                 (Colour::Red, format!("unknown{}", last.unwrap_or_default()))
             }
-            Change::StoreFailed(error) => (Colour::Red, format!("unknown: {}", error.message)),
-            Change::StoreRecovered => (Colour::Green, "the table can be read again".to_owned()),
-            Change::Missed { changes } => (Colour::Red, format!("{changes} changes are missing here")),
+            WatchEventKind::StoreFailed(error) => (Colour::Red, format!("unknown: {}", error.message)),
+            WatchEventKind::StoreRecovered => (Colour::Green, "the table can be read again".to_owned()),
+            WatchEventKind::Missed { changes } => (Colour::Red, format!("{changes} changes are missing here")),
         };
         let time = Timestamp::from_millisecond(self.unix_ms)?.strftime("%H:%M:%SZ").to_string();
         output.marked_line(&time, colour, &format!("{}: {text}", self.name.as_deref().unwrap_or("all")))

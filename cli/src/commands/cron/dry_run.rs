@@ -16,16 +16,16 @@ use crate::output::{Colour, Output};
 const TIMES: usize = 3;
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct DryRunReport<'a> {
     /// `None` if there are errors.
     digest: Option<&'a str>,
-    jobs: Vec<Job<'a>>,
+    jobs: Vec<DryRunJob<'a>>,
     warnings: &'a [Diagnostic],
     errors: &'a [Diagnostic],
 }
 
 #[derive(Serialize)]
-struct Job<'a> {
+struct DryRunJob<'a> {
     name: &'a str,
     line: usize,
     expression: &'a str,
@@ -33,11 +33,11 @@ struct Job<'a> {
     user: Option<&'a str>,
     command: &'a str,
     options: BTreeMap<&'static str, String>,
-    next: Vec<Time>,
+    next: Vec<NextRunTime>,
 }
 
 #[derive(Serialize)]
-struct Time {
+struct NextRunTime {
     /// In the zone of the job.
     local: String,
     utc: String,
@@ -51,10 +51,15 @@ pub(super) fn time(text: &str) -> Result<Timestamp, &'static str> {
 
 pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow::Result<u8> {
     let crontab = file.load_with_zone_warning(&file.read(), LoadMode::DryRun);
-    let jobs = crontab.entries.iter().map(|entry| Job::new(entry, from)).collect::<anyhow::Result<Vec<_>>>()?;
+    let jobs = crontab.entries.iter().map(|entry| DryRunJob::new(entry, from)).collect::<anyhow::Result<Vec<_>>>()?;
     let (warnings, errors) = (&crontab.warnings, &crontab.errors);
     if output.json {
-        output.document(&Report { digest: errors.is_empty().then_some(&crontab.digest), jobs, warnings, errors })?;
+        output.document(&DryRunReport {
+            digest: errors.is_empty().then_some(&crontab.digest),
+            jobs,
+            warnings,
+            errors,
+        })?;
     } else {
         jobs.iter().try_for_each(|job| job.print(output))?;
         for (mark, colour, findings) in [("warning:", Colour::Yellow, warnings), ("error:", Colour::Red, errors)] {
@@ -64,12 +69,12 @@ pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow
     Ok(if errors.is_empty() { 0 } else { exit::FINDINGS })
 }
 
-impl<'a> Job<'a> {
+impl<'a> DryRunJob<'a> {
     fn new(entry: &'a CrontabEntry, from: Timestamp) -> anyhow::Result<Self> {
         let times = entry.job().times_after(SystemTime::try_from(from)?)?.take(TIMES);
         let time = |at: SystemTime| {
             let (offset, at) = (Offset::from_seconds(utc_offset(&entry.time_zone, at)?)?, Timestamp::try_from(at)?);
-            anyhow::Ok(Time { local: at.display_with_offset(offset).to_string(), utc: at.to_string() })
+            anyhow::Ok(NextRunTime { local: at.display_with_offset(offset).to_string(), utc: at.to_string() })
         };
         Ok(Self {
             name: &entry.name,

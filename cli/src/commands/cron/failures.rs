@@ -38,7 +38,7 @@ impl std::error::Error for CommandError {}
 
 /// One call of the hook.
 #[derive(Debug)]
-struct Notice {
+struct FailureNotice {
     job: String,
     kind: FailureKind,
     run_id: String,
@@ -51,7 +51,7 @@ struct Notice {
     tail: OutputTail,
 }
 
-impl Notice {
+impl FailureNotice {
     fn word(&self) -> &'static str {
         match self.kind {
             FailureKind::TimedOut => "timed-out",
@@ -78,18 +78,19 @@ impl Notice {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    waiting: VecDeque<Notice>,
+struct HookQueue {
+    waiting: VecDeque<FailureNotice>,
     /// The command of each job, also of those that a reload has removed while they ran.
     commands: BTreeMap<String, String>,
 }
 
-impl Queue {
+impl HookQueue {
     /// Returns the notice that is dropped for lack of room.
-    fn add(&mut self, notice: Notice) -> Option<Notice> {
-        let is_same = |it: &&mut Notice| (&it.job, it.kind, &it.reason) == (&notice.job, notice.kind, &notice.reason);
+    fn add(&mut self, notice: FailureNotice) -> Option<FailureNotice> {
+        let is_same =
+            |it: &&mut FailureNotice| (&it.job, it.kind, &it.reason) == (&notice.job, notice.kind, &notice.reason);
         if let Some(earlier) = self.waiting.iter_mut().find(is_same).filter(|it| it.kind == FailureKind::Missed) {
-            *earlier = Notice { missed: earlier.missed.saturating_add(notice.missed), ..notice };
+            *earlier = FailureNotice { missed: earlier.missed.saturating_add(notice.missed), ..notice };
             return None;
         }
         self.waiting.push_back(notice);
@@ -102,7 +103,7 @@ impl Queue {
     }
 
     /// Jobs take turns: the other notices of the chosen one move behind those of all other jobs.
-    fn next(&mut self) -> Option<Notice> {
+    fn next(&mut self) -> Option<FailureNotice> {
         let notice = self.waiting.pop_front()?;
         self.waiting.make_contiguous().sort_by_key(|it| it.job == notice.job);
         Some(notice)
@@ -117,18 +118,18 @@ pub(super) fn commonest<'a>(names: impl Iterator<Item = &'a str>) -> Option<&'a 
 }
 
 #[derive(Debug)]
-pub(super) struct Failures {
+pub(super) struct FailureReporter {
     hook: Option<Hook>,
     election: String,
     /// The name of this process, as the records of jobs have it.
     host: String,
-    queue: Mutex<Queue>,
+    queue: Mutex<HookQueue>,
     /// How many tasks run hooks. It changes only while the queue is locked.
     workers: watch::Sender<usize>,
     untold: ::metrics::Counter,
 }
 
-impl Failures {
+impl FailureReporter {
     pub(super) fn new(hook: Option<Hook>, name: &str, id: Option<String>) -> Self {
         const UNTOLD: &str = "crontab_hook_failures_total";
         ::metrics::describe_counter!(
@@ -159,7 +160,7 @@ impl Failures {
         let command = error.and_then(|error| error.downcast::<CommandError>().ok());
         let has_timed_out = command.as_ref().is_some_and(|command| command.has_timed_out);
         let code = command.as_ref().and_then(|command| command.code);
-        self.tell(Notice {
+        self.tell(FailureNotice {
             job,
             // The schedule takes any stop of background work, which has no exit code, for an interruption.
             kind: if has_timed_out && (kind == FailureKind::Failed || code.is_none()) {
@@ -180,7 +181,7 @@ impl Failures {
 
     /// The background work of an attempt that has failed was stopped.
     pub(super) fn of_background(self: &Arc<Self>, job: String, run: &Run, error: CommandError) {
-        self.tell(Notice {
+        self.tell(FailureNotice {
             job,
             kind: if error.has_timed_out { FailureKind::TimedOut } else { FailureKind::Interrupted },
             run_id: run.id().to_owned(),
@@ -195,7 +196,7 @@ impl Failures {
     }
 
     /// Never waits.
-    fn tell(self: &Arc<Self>, notice: Notice) {
+    fn tell(self: &Arc<Self>, notice: FailureNotice) {
         // The alarm of the templates for AWS finds these lines by `name` and `job_failure`.
         let (name, job, job_failure, message) = (&self.election, &notice.job, notice.word(), escape(&notice.message()));
         if notice.reason != "overlap" {
@@ -239,7 +240,7 @@ impl Failures {
     }
 
     /// The next notice with the command of its job. If there is none, the caller is no worker any more.
-    fn take(&self) -> Option<(Notice, String)> {
+    fn take(&self) -> Option<(FailureNotice, String)> {
         let mut queue = self.queue();
         let Some(notice) = queue.next() else {
             self.workers.send_modify(|workers| *workers -= 1);
@@ -249,7 +250,7 @@ impl Failures {
         Some((notice, command))
     }
 
-    fn not_told(&self, notice: &Notice, why: &str) {
+    fn not_told(&self, notice: &FailureNotice, why: &str) {
         self.untold.increment(1);
         tracing::error!(run_id = %notice.run_id, "--on-failure did not report this failure: {why}");
     }
@@ -265,7 +266,7 @@ impl Failures {
         left.iter().for_each(|notice| self.not_told(notice, "this program ends"));
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn queue(&self) -> MutexGuard<'_, HookQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -274,8 +275,8 @@ impl Failures {
 mod tests {
     use super::*;
 
-    fn notice(job: &str, kind: FailureKind) -> Notice {
-        Notice {
+    fn notice(job: &str, kind: FailureKind) -> FailureNotice {
+        FailureNotice {
             job: job.to_owned(),
             kind,
             run_id: String::new(),
@@ -291,7 +292,7 @@ mod tests {
 
     #[test]
     fn noisy_job_neither_displaces_nor_delays_a_quiet_one() {
-        let mut queue = Queue::default();
+        let mut queue = HookQueue::default();
         let mut add = |job| queue.add(notice(job, FailureKind::Failed)).map(|dropped| dropped.job);
         assert_eq!((0..MAX_WAITING).filter_map(|_| add("noisy")).count(), 0);
         assert_eq!(add("nightly").as_deref(), Some("noisy"));
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn missed_occurrences_that_wait_are_told_together() {
-        let mut queue = Queue::default();
+        let mut queue = HookQueue::default();
         ["a", "b", "a"].into_iter().for_each(|job| drop(queue.add(notice(job, FailureKind::Missed))));
         assert_eq!(queue.waiting.iter().map(|it| (&*it.job, it.missed)).collect::<Vec<_>>(), [("a", 4), ("b", 2)]);
     }

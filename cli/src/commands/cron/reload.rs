@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::runner::Runner;
+use super::runner::JobRunner;
 use crate::crontab::{Crontab, CrontabEntry, CrontabFile, LoadMode};
 use crate::output::InvalidInput;
 use crate::output::escape;
@@ -22,19 +22,19 @@ const TICK: Duration = Duration::from_secs(1);
 /// Between two comparisons, unless the file or the leader changes. Each costs a read.
 const COMPARE_TICKS: u32 = 30;
 
-type Content = Result<Vec<u8>, String>;
+type FileContent = Result<Vec<u8>, String>;
 
 /// The versions of a file. Threads read it, since this one must go on supervising.
-pub(super) struct Source {
+pub(super) struct CrontabSource {
     file: CrontabFile,
     /// SIGHUP, and SIGUSR2 as for supercronic.
     signals: [Signal; 2],
     is_watched: bool,
     /// What was loaded last, even if it was refused.
-    loaded: Content,
+    loaded: FileContent,
 }
 
-impl Source {
+impl CrontabSource {
     pub(super) fn new(file: CrontabFile, signals: [Signal; 2], is_watched: bool) -> Self {
         Self { file, signals, is_watched, loaded: Ok(Vec::new()) }
     }
@@ -62,12 +62,12 @@ impl Source {
         }
     }
 
-    async fn read(&self) -> anyhow::Result<Content> {
+    async fn read(&self) -> anyhow::Result<FileContent> {
         let file = self.file.clone();
         Ok(spawn_blocking(move || file.read()).await?)
     }
 
-    async fn load(&mut self, content: Content) -> anyhow::Result<Option<Arc<Crontab>>> {
+    async fn load(&mut self, content: FileContent) -> anyhow::Result<Option<Arc<Crontab>>> {
         self.loaded.clone_from(&content);
         if let Err(why) = &content {
             return Err(InvalidInput(format!("can't read the crontab {}: {why}", self.file.path.display())).into());
@@ -88,15 +88,15 @@ fn log_jobs(crontab: &Crontab, known: &[CrontabEntry]) {
     }
 }
 
-pub(super) struct Reloader<'a> {
+pub(super) struct CrontabReloader<'a> {
     pub(super) elector: &'a Elector,
     pub(super) schedule: &'a Schedule,
-    pub(super) runner: &'a Arc<Runner>,
+    pub(super) runner: &'a Arc<JobRunner>,
 }
 
-impl Reloader<'_> {
+impl CrontabReloader<'_> {
     /// Never returns.
-    pub(super) async fn follow(&self, mut source: Source, first: Arc<Crontab>) {
+    pub(super) async fn follow(&self, mut source: CrontabSource, first: Arc<Crontab>) {
         let name = self.elector.name();
         tracing::info!(%name, jobs = first.entries.len(), digest = %first.digest, "crontab loaded");
         log_jobs(&first, &[]);

@@ -12,9 +12,9 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::background::Crowd;
-use super::failures::{CommandError, Failures};
-use super::spares::{self, Slot, Slots};
+use super::background_limit::BackgroundRunLimiter;
+use super::failures::{CommandError, FailureReporter};
+use super::spares::{self, SpareSlot, SpareSlots};
 use crate::crontab::{BackgroundPolicy, Crontab};
 use crate::exit;
 use crate::output::{LogFormat, millis};
@@ -23,34 +23,38 @@ use crate::supervisor::{BackgroundProcesses, CommandOutcome, Lease, OutputLabel,
 /// How often the lease is read during the drain. Its token has fired already, and can't report a loss.
 const RECHECK: Duration = Duration::from_millis(20);
 
-pub(super) struct Runner {
+pub(super) struct JobRunner {
     supervisor: Arc<Supervisor>,
     /// `None`: output is passed on as it is.
     format: Option<LogFormat>,
     drain: Duration,
     /// Whether the runs of the latest term must stop.
     is_over: watch::Sender<bool>,
-    failures: Arc<Failures>,
-    crowd: Crowd,
-    slots: watch::Sender<Slots>,
+    failures: Arc<FailureReporter>,
+    crowd: BackgroundRunLimiter,
+    slots: watch::Sender<SpareSlots>,
 }
 
-impl Runner {
+impl JobRunner {
     pub(super) fn new(
         supervisor: Supervisor,
         format: Option<LogFormat>,
         drain: Duration,
-        failures: Arc<Failures>,
+        failures: Arc<FailureReporter>,
     ) -> Self {
-        let (supervisor, is_over, crowd, slots) =
-            (Arc::new(supervisor), watch::Sender::new(false), Crowd::default(), watch::Sender::default());
+        let (supervisor, is_over, crowd, slots) = (
+            Arc::new(supervisor),
+            watch::Sender::new(false),
+            BackgroundRunLimiter::default(),
+            watch::Sender::default(),
+        );
         Self { supervisor, format, drain, is_over, failures, crowd, slots }
     }
 
     pub(super) fn jobs(self: &Arc<Self>, crontab: &Arc<Crontab>) -> anyhow::Result<JobSet> {
-        let (mut jobs, mut slots) = (JobSet::new().digest(&crontab.digest), Slots::new());
+        let (mut jobs, mut slots) = (JobSet::new().digest(&crontab.digest), SpareSlots::new());
         for (index, entry) in crontab.entries.iter().enumerate() {
-            let slot = Arc::new(Slot::new(entry.job(), self.command_of(crontab, index)?));
+            let slot = Arc::new(SpareSlot::new(entry.job(), self.command_of(crontab, index)?));
             slots.push(Arc::clone(&slot));
             let (runner, crontab) = (Arc::clone(self), Arc::clone(crontab));
             jobs = jobs.job(entry.job(), move |run| {
@@ -88,7 +92,7 @@ impl Runner {
         self: Arc<Self>,
         job: String,
         leftovers: BackgroundPolicy,
-        slot: Arc<Slot>,
+        slot: Arc<SpareSlot>,
         lease: RunLease,
     ) -> WorkResult {
         let ((command, spare, _running), tail) = (slot.take(), OutputTail::default());
@@ -124,20 +128,26 @@ impl Runner {
             CommandOutcome::Exited(0) => return Ok(()),
             // A service manager may signal all processes at once.
             CommandOutcome::Exited(code) if self.supervisor.stop_signal().map(exit::of_signal) == Some(code) => {
-                (Some(Stop::EndOfTerm), code)
+                (Some(RunStopReason::EndOfTerm), code)
             }
             CommandOutcome::Exited(code) => (None, code),
             // Even with code 0, its work may be incomplete.
-            CommandOutcome::Stopped(code) => (Some(lease.stop.peek().copied().unwrap_or(Stop::EndOfTerm)), code),
+            CommandOutcome::Stopped(code) => {
+                (Some(lease.stop.peek().copied().unwrap_or(RunStopReason::EndOfTerm)), code)
+            }
         };
-        let stopped = |stop: Stop| format!("stopped {}, with exit code {code}", stop.text());
+        let stopped = |stop: RunStopReason| format!("stopped {}, with exit code {code}", stop.text());
         let error = CommandError {
             why: stop.map_or_else(|| exit::describe(code), stopped),
             code: Some(code),
-            has_timed_out: stop == Some(Stop::Timeout),
+            has_timed_out: stop == Some(RunStopReason::Timeout),
             tail,
         };
-        Err(if matches!(stop, None | Some(Stop::Timeout)) { lease.run.own_failure(error) } else { error.into() })
+        Err(if matches!(stop, None | Some(RunStopReason::Timeout)) {
+            lease.run.own_failure(error)
+        } else {
+            error.into()
+        })
     }
 
     /// The background processes of a run are gone. Nobody knows their exit codes, so only a stop is a failure.
@@ -149,7 +159,7 @@ impl Runner {
         tail: OutputTail,
     ) -> Option<CommandError> {
         let is_over = !lease.is_valid() || self.supervisor.has_second_signal();
-        let stop = lease.stop.peek().copied().or(is_over.then_some(Stop::EndOfTerm));
+        let stop = lease.stop.peek().copied().or(is_over.then_some(RunStopReason::EndOfTerm));
         let why = match (stop, error) {
             (Some(stop), _) => stop.text().to_owned(),
             (None, Some(error)) => format!("after an error: {error:#}"),
@@ -157,7 +167,7 @@ impl Runner {
             (None, None) => return None,
         };
         let why = format!("its background processes were stopped {why}");
-        Some(CommandError { why, code: None, has_timed_out: stop == Some(Stop::Timeout), tail })
+        Some(CommandError { why, code: None, has_timed_out: stop == Some(RunStopReason::Timeout), tail })
     }
 
     /// Makes the command of an entry, without what only a run knows.
@@ -201,14 +211,14 @@ impl Runner {
 
 /// Why a command is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stop {
+enum RunStopReason {
     EndOfTerm,
     /// For a newer run, or for an operator.
     Dismissed,
     Timeout,
 }
 
-impl Stop {
+impl RunStopReason {
     fn text(self) -> &'static str {
         match self {
             Self::EndOfTerm => "at the end of the term",
@@ -218,11 +228,11 @@ impl Stop {
     }
 }
 
-async fn must_stop(run: Run, timeout: Duration, mut is_over: watch::Receiver<bool>) -> Stop {
+async fn must_stop(run: Run, timeout: Duration, mut is_over: watch::Receiver<bool>) -> RunStopReason {
     tokio::select! { biased;
-        _ = is_over.wait_for(|is_over| *is_over) => Stop::EndOfTerm,
-        () = run.dismissed() => Stop::Dismissed,
-        () = sleep(timeout) => Stop::Timeout,
+        _ = is_over.wait_for(|is_over| *is_over) => RunStopReason::EndOfTerm,
+        () = run.dismissed() => RunStopReason::Dismissed,
+        () = sleep(timeout) => RunStopReason::Timeout,
     }
 }
 
@@ -230,7 +240,7 @@ async fn must_stop(run: Run, timeout: Duration, mut is_over: watch::Receiver<boo
 #[derive(Clone)]
 struct RunLease {
     run: Run,
-    stop: Shared<BoxFuture<'static, Stop>>,
+    stop: Shared<BoxFuture<'static, RunStopReason>>,
 }
 
 impl Lease for RunLease {

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use crate::supervisor::{PrespawnPlanner, PrespawnStep, SpareProcesses, Supervisor, room_for_spares};
 
 /// A job, and the processes that wait for its next run.
-pub(super) struct Slot {
+pub(super) struct SpareSlot {
     job: Job,
     /// The command, without what only a run knows.
     command: Box<dyn Fn() -> Supervisor + Send + Sync>,
@@ -19,7 +19,7 @@ pub(super) struct Slot {
     runs: Arc<()>,
 }
 
-impl Slot {
+impl SpareSlot {
     pub(super) fn new(job: Job, command: impl Fn() -> Supervisor + Send + Sync + 'static) -> Self {
         Self { job, command: Box::new(command), spare: Mutex::default(), runs: Arc::default() }
     }
@@ -44,12 +44,12 @@ impl Slot {
 }
 
 /// The jobs of one version of the crontab.
-pub(super) type Slots = Vec<Arc<Slot>>;
+pub(super) type SpareSlots = Vec<Arc<SpareSlot>>;
 
 /// Keeps spares for the jobs in force until it is dropped.
-pub(super) async fn keep(mut jobs: watch::Receiver<Slots>) {
+pub(super) async fn keep(mut jobs: watch::Receiver<SpareSlots>) {
     loop {
-        let slots = Kept(jobs.borrow_and_update().clone());
+        let slots = SparePool(jobs.borrow_and_update().clone());
         tokio::select! { biased;
             Ok(()) = jobs.changed() => {}
             () = slots.keep() => {}
@@ -57,9 +57,9 @@ pub(super) async fn keep(mut jobs: watch::Receiver<Slots>) {
     }
 }
 
-struct Kept(Slots);
+struct SparePool(SpareSlots);
 
-impl Kept {
+impl SparePool {
     async fn keep(&self) {
         let next_after = |job: usize, time| self.0[job].job.times_after(time).ok()?.next();
         let mut bursts = PrespawnPlanner::new(self.0.len(), next_after, now());
@@ -79,7 +79,7 @@ impl Kept {
     }
 
     async fn prepare(&self, jobs: &[usize], due: SystemTime) -> anyhow::Result<()> {
-        let slots: Vec<&Slot> = jobs.iter().map(|job| &*self.0[*job]).collect();
+        let slots: Vec<&SpareSlot> = jobs.iter().map(|job| &*self.0[*job]).collect();
         slots.iter().filter_map(|slot| slot.spare().take_if(SpareProcesses::is_dead)).for_each(SpareProcesses::discard);
         let held = self.0.iter().filter(|slot| slot.spare().is_some()).count();
         let mut wanted = slots.into_iter().filter(|slot| slot.wants_spare()).take(room_for_spares(held));
@@ -93,7 +93,7 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for SparePool {
     fn drop(&mut self) {
         self.0.iter().for_each(|slot| slot.discard());
     }

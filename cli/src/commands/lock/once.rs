@@ -26,7 +26,7 @@ const FORMAT: u32 = 1;
 
 /// The text in either place.
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct StoredOnceKeys {
     #[serde(rename = "once")]
     format: u32,
     /// The oldest first.
@@ -34,7 +34,7 @@ struct Stored {
 }
 
 #[derive(Debug)]
-pub(super) struct Done {
+pub(super) struct CompletedKeys {
     /// The oldest first.
     keys: Vec<String>,
     /// Another program keeps data in this lock, so the keys are in the copy alone.
@@ -49,14 +49,14 @@ pub(super) fn key(text: &str) -> Result<String, String> {
 
 /// `None` for a text of another program.
 fn parse(text: &[u8]) -> Result<Option<Vec<String>>, InvalidInput> {
-    match serde_json::from_slice::<Stored>(text) {
+    match serde_json::from_slice::<StoredOnceKeys>(text) {
         Ok(stored) if stored.format == FORMAT => Ok(Some(stored.keys)),
         Ok(_) => Err(InvalidInput("a newer version has written the keys of --once in this lock: upgrade".to_owned())),
         Err(_) => Ok(None),
     }
 }
 
-impl Done {
+impl CompletedKeys {
     pub(super) fn of_record(record: &LockRecord) -> Result<Self, InvalidInput> {
         let aside = record.attributes().get(LOCK_DATA).and_then(|data| data.as_b().ok());
         let aside = aside.filter(|_| record.candidate_name().is_some());
@@ -94,13 +94,13 @@ impl Done {
     /// The text that has this key too.
     fn with(&self, key: &str) -> serde_json::Result<String> {
         let kept = &self.keys[self.keys.len().saturating_sub(MAX_KEYS - 1)..];
-        serde_json::to_string(&Stored { format: FORMAT, keys: [kept, &[key.to_owned()]].concat() })
+        serde_json::to_string(&StoredOnceKeys { format: FORMAT, keys: [kept, &[key.to_owned()]].concat() })
     }
 }
 
 /// Stores the key before the lock is free, so the next holder can't miss it.
 pub(super) async fn release_as_done(store: &StoreOptions, lock: Lock, key: &str) -> anyhow::Result<()> {
-    let done = Done::of_lock(&lock)?;
+    let done = CompletedKeys::of_lock(&lock)?;
     let text = done.with(key)?;
     let copied = tokio::time::timeout(COPY_TIMEOUT, write_copy(store, &lock, &text)).await;
     let copied = copied.context("the table does not respond").and_then(|written| written);
@@ -136,9 +136,9 @@ async fn write_copy(store: &StoreOptions, lock: &Lock, text: &str) -> anyhow::Re
 mod tests {
     use super::*;
 
-    fn read(data: &str, copy: Option<&str>) -> Result<Done, InvalidInput> {
+    fn read(data: &str, copy: Option<&str>) -> Result<CompletedKeys, InvalidInput> {
         let attributes = copy.map(|copy| (COPY.to_owned(), AttributeValue::S(copy.to_owned())));
-        Done::read(Some(data.as_bytes()), &attributes.into_iter().collect())
+        CompletedKeys::read(Some(data.as_bytes()), &attributes.into_iter().collect())
     }
 
     #[test]

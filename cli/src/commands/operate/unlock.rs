@@ -6,8 +6,8 @@ use clap::Args;
 use dynamo_elector::{ErrorKind, LockRecord};
 use tokio::time::{Instant, sleep};
 
-use super::change::{ChangeOptions, Operator};
 use super::confirm::{can_ask, is_confirmed};
+use super::repair_retire::{OperatorContext, RecordChangeOptions};
 use crate::exit;
 use crate::output::{ErrorText, InvalidInput, format_duration};
 use crate::view::record::{Record, unlock_command};
@@ -19,7 +19,7 @@ const READ_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug, Args)]
 pub(crate) struct UnlockOptions {
     #[command(flatten)]
-    pub(super) change: ChangeOptions,
+    pub(super) change: RecordChangeOptions,
     /// Releases only the term with this fencing token, which `status` shows. If a later term has begun, exits with
     /// status 1 and changes nothing.
     #[arg(long, value_name = "TOKEN")]
@@ -40,7 +40,7 @@ impl UnlockOptions {
     }
 }
 
-impl Operator<'_> {
+impl OperatorContext<'_> {
     pub(super) async fn unlock(&self, options: &UnlockOptions) -> anyhow::Result<u8> {
         let name = options.change.key.as_str();
         let seen = match self.locks.get(name).await {

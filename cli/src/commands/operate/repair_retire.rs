@@ -12,7 +12,7 @@ use crate::view::other_kinds::hint_at_other_kind;
 use crate::view::record::{Record, State, unlock_command};
 
 #[derive(Debug, Args)]
-pub(crate) struct ChangeOptions {
+pub(crate) struct RecordChangeOptions {
     #[command(flatten)]
     pub(super) key: Name,
     /// Skips the confirmation prompt. Required without a terminal, and with `--json`.
@@ -23,7 +23,7 @@ pub(crate) struct ChangeOptions {
 #[derive(Debug, Args)]
 pub(crate) struct RepairOptions {
     #[command(flatten)]
-    change: ChangeOptions,
+    change: RecordChangeOptions,
     /// The largest fencing token that was ever given out, or 0 if nothing checks them. Needed for a damaged record.
     #[arg(long, value_name = "TOKEN")]
     above: Option<u64>,
@@ -34,7 +34,7 @@ pub(crate) struct RepairOptions {
 
 /// The result of a change.
 #[derive(serde::Serialize)]
-struct Changed {
+struct RecordChangeJson {
     is_record_changed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
@@ -42,13 +42,13 @@ struct Changed {
     record: Record,
 }
 
-pub(super) struct Operator<'a> {
+pub(super) struct OperatorContext<'a> {
     pub(super) locks: LockClient,
     pub(super) store: &'a StoreOptions,
     pub(super) output: Output,
 }
 
-impl Operator<'_> {
+impl OperatorContext<'_> {
     pub(super) async fn repair(&self, options: &RepairOptions) -> anyhow::Result<u8> {
         let key = options.change.key.as_str();
         let before = self.read(key).await?;
@@ -83,7 +83,7 @@ impl Operator<'_> {
         self.report(&before, after)
     }
 
-    pub(super) async fn retire(&self, options: &ChangeOptions) -> anyhow::Result<u8> {
+    pub(super) async fn retire(&self, options: &RecordChangeOptions) -> anyhow::Result<u8> {
         let before = self.read(options.key.as_str()).await?;
         if before.state == State::Absent {
             return self.report_absent(options.key.as_str()).await;
@@ -117,7 +117,13 @@ impl Operator<'_> {
         }
     }
 
-    fn confirm(&self, options: &ChangeOptions, record: &Record, breaks: &str, question: &str) -> anyhow::Result<bool> {
+    fn confirm(
+        &self,
+        options: &RecordChangeOptions,
+        record: &Record,
+        breaks: &str,
+        question: &str,
+    ) -> anyhow::Result<bool> {
         self.show(record);
         self.output.note(breaks);
         Ok(options.yes || is_confirmed(self.output, question)?)
@@ -168,7 +174,7 @@ impl Operator<'_> {
         }
 
         if self.output.json {
-            self.output.document(&Changed { is_record_changed, message, record })?;
+            self.output.document(&RecordChangeJson { is_record_changed, message, record })?;
             return Ok(code);
         }
         let name = record.name.as_deref().unwrap_or_default();

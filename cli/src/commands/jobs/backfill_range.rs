@@ -10,23 +10,23 @@ use crate::output::store_time;
 
 /// One end of the range. Without an offset, it is in the job's time zone, as the job's own times are.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Bound {
+pub(super) enum BackfillBound {
     Exact(Timestamp),
     Local(DateTime),
     Day(Date),
 }
 
-pub(super) fn bound(text: &str) -> Result<Bound, &'static str> {
+pub(super) fn bound(text: &str) -> Result<BackfillBound, &'static str> {
     let text = text.trim();
     if let Ok(time) = text.parse() {
-        return Ok(Bound::Exact(time));
+        return Ok(BackfillBound::Exact(time));
     }
 
     let local: DateTime = text.parse().map_err(|_| "use a form such as 2026-12-01 or 2026-12-01T00:00:00Z")?;
-    if text.contains(['T', 't', ' ']) { Ok(Bound::Local(local)) } else { Ok(Bound::Day(local.date())) }
+    if text.contains(['T', 't', ' ']) { Ok(BackfillBound::Local(local)) } else { Ok(BackfillBound::Day(local.date())) }
 }
 
-impl Bound {
+impl BackfillBound {
     pub(super) fn earliest(self, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
         match self {
             Self::Exact(time) => Ok(time),
@@ -48,8 +48,8 @@ impl Bound {
 }
 
 /// The time zone in which `bounds` are meant. A job without a cron expression has no zone, and uses UTC.
-pub(super) async fn zone_of(admin: &ScheduleAdmin, job: &str, bounds: [Bound; 2]) -> anyhow::Result<TimeZone> {
-    if matches!(bounds, [Bound::Exact(_), Bound::Exact(_)]) {
+pub(super) async fn zone_of(admin: &ScheduleAdmin, job: &str, bounds: [BackfillBound; 2]) -> anyhow::Result<TimeZone> {
+    if matches!(bounds, [BackfillBound::Exact(_), BackfillBound::Exact(_)]) {
         return Ok(TimeZone::UTC);
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
-use super::change::Operator;
 use super::confirm::is_confirmed;
+use super::repair_retire::OperatorContext;
 use crate::exit;
 use crate::input::Name;
 use crate::view::record::{self, Record};
@@ -14,7 +14,7 @@ use crate::view::requests::{Answer, Change, Order, Outcome, Wait, default_name};
 
 /// Who asks, and why. The record and the leader's log show both.
 #[derive(Debug, Args)]
-pub(crate) struct InstructOptions {
+pub(crate) struct InstructionOptions {
     #[command(flatten)]
     pub(super) name: Name,
     /// The reason, which is shown to other operators.
@@ -28,7 +28,7 @@ pub(crate) struct InstructOptions {
 #[derive(Debug, Args)]
 pub(crate) struct StepDownOptions {
     #[command(flatten)]
-    pub(super) instruct: InstructOptions,
+    pub(super) instruct: InstructionOptions,
     /// How long to wait for the next leader.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
     wait: Duration,
@@ -46,7 +46,7 @@ pub(crate) struct TransferOptions {
 #[derive(Debug, Args)]
 pub(crate) struct PauseOptions {
     #[command(flatten)]
-    pub(super) instruct: InstructOptions,
+    pub(super) instruct: InstructionOptions,
     /// Lets the current leader finish its term, and returns immediately.
     #[arg(long)]
     keep_leader: bool,
@@ -60,14 +60,14 @@ pub(crate) struct PauseOptions {
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct InstructionOutcomeJson<'a> {
     #[serde(flatten)]
     outcome: &'a Outcome,
     #[serde(flatten)]
     record: Option<Record>,
 }
 
-impl Operator<'_> {
+impl OperatorContext<'_> {
     pub(super) async fn step_down(&self, options: StepDownOptions, change: Change) -> anyhow::Result<u8> {
         self.instruct(options.instruct, change, Wait::silent(options.wait)).await
     }
@@ -86,11 +86,11 @@ impl Operator<'_> {
         self.instruct(options.instruct, change, Wait::printing(self.output, options.wait)).await
     }
 
-    pub(super) async fn resume(&self, options: InstructOptions) -> anyhow::Result<u8> {
+    pub(super) async fn resume(&self, options: InstructionOptions) -> anyhow::Result<u8> {
         self.instruct(options, Change::Resume, Wait::silent(Duration::ZERO)).await
     }
 
-    async fn instruct(&self, options: InstructOptions, change: Change, wait: Wait) -> anyhow::Result<u8> {
+    async fn instruct(&self, options: InstructionOptions, change: Change, wait: Wait) -> anyhow::Result<u8> {
         let name = options.name.as_str();
         let order = Order { change, by: options.by.unwrap_or_else(default_name), reason: options.reason, term: None };
         let Answer { mut outcome, record } = order.carry_out(self.locks.clone(), name.into(), wait).await?;
@@ -101,7 +101,7 @@ impl Operator<'_> {
         }
 
         if self.output.json {
-            self.output.document(&Document { outcome: &outcome, record })?;
+            self.output.document(&InstructionOutcomeJson { outcome: &outcome, record })?;
         } else if record.is_some() {
             self.output.line(&outcome.message)?;
         } else {

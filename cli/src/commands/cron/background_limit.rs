@@ -13,9 +13,9 @@ const MAX_OF_ALL: usize = 128;
 
 /// The job of each such run and the token that kills its processes, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Crowd(Mutex<Vec<(String, CancellationToken)>>);
+pub(super) struct BackgroundRunLimiter(Mutex<Vec<(String, CancellationToken)>>);
 
-impl Crowd {
+impl BackgroundRunLimiter {
     /// A run stays in the crowd until its token is cancelled. At a limit the oldest run of the job with the most is
     /// killed, since the newest one is the most likely to end by itself.
     pub(super) fn join(&self, job: &str, kill: CancellationToken) {
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn oldest_run_of_the_job_with_the_most_gives_way() {
-        let crowd = Crowd::default();
+        let crowd = BackgroundRunLimiter::default();
         let join = |job: &str, number| -> Vec<CancellationToken> {
             (0..number).map(|_| CancellationToken::new()).inspect(|kill| crowd.join(job, kill.clone())).collect()
         };

@@ -18,33 +18,33 @@ use crate::view::verdict::{Look, Verdict, Watch};
 const MAX_WATCH: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
-struct Jobs<'a> {
+struct JobListJson<'a> {
     name: &'a str,
     /// `None` if that is unknown.
     has_leader: Option<bool>,
-    jobs: Vec<Job<'a>>,
+    jobs: Vec<JobJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct Job<'a> {
+struct JobJson<'a> {
     name: &'a str,
     timetable: &'a str,
     condition: &'static str,
     is_in_trouble: bool,
     /// 0 if it is due now. `None` while it is paused.
     next_in_ms: Option<u64>,
-    paused: Option<Pause<'a>>,
-    running: Vec<Run<'a>>,
+    paused: Option<PauseJson<'a>>,
+    running: Vec<RunJson<'a>>,
     /// The newest one last.
-    ended: Vec<Run<'a>>,
+    ended: Vec<RunJson<'a>>,
     failures_in_a_row: u32,
     runs: u64,
     missed: u64,
     overdue_ms: Option<u64>,
     last_failure: Option<&'a str>,
     last_success_ms_ago: Option<u64>,
-    last_failed_run: Option<FailedRun<'a>>,
-    missed_by_reason: Vec<Missed>,
+    last_failed_run: Option<FailedRunJson<'a>>,
+    missed_by_reason: Vec<MissedRunsJson>,
     /// Where its runs in progress are.
     host: Option<&'a str>,
     backfill_left: usize,
@@ -55,28 +55,28 @@ struct Job<'a> {
 }
 
 #[derive(Serialize)]
-struct Pause<'a> {
+struct PauseJson<'a> {
     by: &'a str,
     reason: &'a str,
     since_ms: u64,
 }
 
 #[derive(Serialize)]
-struct FailedRun<'a> {
+struct FailedRunJson<'a> {
     ended_ms_ago: u64,
     host: Option<&'a str>,
     reason: Option<&'a str>,
 }
 
 #[derive(Serialize)]
-struct Missed {
+struct MissedRunsJson {
     reason: &'static str,
     number: u64,
     latest_ms_ago: Option<u64>,
 }
 
 #[derive(Serialize)]
-pub(super) struct Run<'a> {
+pub(super) struct RunJson<'a> {
     run: &'a str,
     state: &'static str,
     attempts: u32,
@@ -103,7 +103,7 @@ async fn leader(locks: &LockClient, name: &str, is_in_doubt: bool) -> (Option<bo
     }
 }
 
-pub(super) async fn list(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
+pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
     let began = Instant::now();
     let jobs = admin.jobs().await?;
     let shown = jobs.iter().map(|status| Shown {
@@ -120,7 +120,7 @@ pub(super) async fn list(output: Output, locks: &LockClient, admin: &ScheduleAdm
     let shown = shown.map(|job| Shown { is_deserted, is_retired, term, ..job });
     let is_trouble = shown.clone().any(|job| job.condition().is_trouble());
     if output.json {
-        output.document(&Jobs { name, has_leader, jobs: shown.map(Job::new).collect() })?;
+        output.document(&JobListJson { name, has_leader, jobs: shown.map(JobJson::new).collect() })?;
     } else if jobs.is_empty() {
         output.note(&format!("no leader of {name} has run scheduled jobs"));
     } else {
@@ -151,7 +151,7 @@ fn row(shown: Shown<'_>) -> [String; 8] {
     ]
 }
 
-impl<'a> Job<'a> {
+impl<'a> JobJson<'a> {
     fn new(shown: Shown<'a>) -> Self {
         let job = shown.status;
         Self {
@@ -160,25 +160,25 @@ impl<'a> Job<'a> {
             condition: shown.condition().word(),
             is_in_trouble: shown.condition().is_trouble(),
             next_in_ms: job.next.map(|next| millis(until(next))),
-            paused: job.paused.as_ref().map(|pause| Pause {
+            paused: job.paused.as_ref().map(|pause| PauseJson {
                 by: &pause.by,
                 reason: &pause.reason,
                 since_ms: millis(since(pause.since)),
             }),
-            running: job.open.iter().map(Run::new).collect(),
-            ended: job.past.iter().map(Run::new).collect(),
+            running: job.open.iter().map(RunJson::new).collect(),
+            ended: job.past.iter().map(RunJson::new).collect(),
             failures_in_a_row: job.failures,
             runs: job.runs,
             missed: job.missed,
             overdue_ms: shown.overdue().map(millis),
             last_failure: job.last_failure.as_deref(),
             last_success_ms_ago: job.last_success.map(|at| millis(since(at))),
-            last_failed_run: job.last_failed_run.as_ref().map(|run| FailedRun {
+            last_failed_run: job.last_failed_run.as_ref().map(|run| FailedRunJson {
                 ended_ms_ago: millis(since(run.ended)),
                 host: run.host.as_deref(),
                 reason: run.reason.as_deref(),
             }),
-            missed_by_reason: Vec::from_iter(job.missed_by_reason.iter().map(|missed| Missed {
+            missed_by_reason: Vec::from_iter(job.missed_by_reason.iter().map(|missed| MissedRunsJson {
                 reason: missed.reason,
                 number: missed.number,
                 latest_ms_ago: missed.latest.map(|at| millis(since(at))),
@@ -193,7 +193,7 @@ impl<'a> Job<'a> {
     }
 }
 
-impl<'a> Run<'a> {
+impl<'a> RunJson<'a> {
     pub(super) fn new(run: &'a RunStatus) -> Self {
         Self {
             run: &run.run,
