@@ -8,20 +8,20 @@
 //! | --- | --- |
 //! | What is promised to a client, and when is its lease released? | [`promise`], which is pure |
 //! | Which request is one too many? | [`limits`], which is pure |
-//! | Who performs that? | [`keep`] |
-//! | Does the process of a client run, or has it ended? | [`process`] |
+//! | Who performs that? | [`lease_task`] |
+//! | Does the process of a client run, or has it ended? | [`client_process`] |
 //! | How is a lease won? | [`locks`], [`terms`] |
-//! | How does a request find its lease? | [`shared`] |
+//! | How does a request find its lease? | [`state`] |
 
-mod keep;
+mod client_process;
+mod lease_task;
 mod limits;
 mod locks;
-mod process;
 mod promise;
-mod shared;
+mod state;
 mod terms;
 
-pub(crate) use keep::Granted;
+pub(crate) use client_process::process_ended;
+pub(crate) use lease_task::GrantedLease;
 pub(crate) use limits::MAX_LEASES;
-pub(crate) use process::process_ended;
-pub(crate) use shared::{Broker, Refused, Settings, Tie, Wish};
+pub(crate) use state::{AcquireError, Broker, BrokerSettings, LeaseRequest, ProcessBinding};

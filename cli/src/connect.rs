@@ -1,8 +1,8 @@
 //! The settings of the lock table, and the client that they describe.
 
-mod agents;
 mod aws;
 mod credentials;
+mod credentials_http;
 mod profile;
 mod renewal;
 pub(crate) mod scan_meter;
@@ -25,7 +25,7 @@ use tokio::sync::OnceCell;
 
 use crate::input;
 use crate::output::{InvalidInput, TableLocation, millis, store_time};
-use aws::Aws;
+use aws::AwsBackend;
 pub(crate) use aws::configured_region;
 
 /// Before another process can have the lease, all processes are dead for so long. Killing takes some milliseconds.
@@ -62,7 +62,7 @@ pub(crate) struct StoreOptions {
     pub(crate) sort_value: Option<String>,
     /// The timing profile. A shorter lease gives a faster failover, and costs more requests.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_TIMING", value_enum, default_value_t)]
-    timing: Profile,
+    timing: TimingProfile,
     /// Overrides the lease of --timing, for example with 5m. A command survives a DynamoDB outage of about half the
     /// lease. After a crash, the next process waits for the whole lease.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_LEASE", value_name = "DURATION", value_parser = input::duration)]
@@ -85,14 +85,14 @@ pub(crate) struct StoreOptions {
         default_value_t
     )]
     #[serde(default)]
-    lease_format: Format,
+    lease_format: LeaseFormatOption,
     #[arg(skip)]
     #[serde(skip)]
     backend: OnceCell<Backend>,
 }
 
 #[derive(Debug, Clone, Copy, Default, ValueEnum, Serialize, Deserialize)]
-enum Format {
+enum LeaseFormatOption {
     /// `10s`, for dynamolock.
     #[default]
     #[value(alias = "go-duration")]
@@ -106,7 +106,7 @@ enum Format {
 #[derive(Debug)]
 pub(crate) enum Backend {
     Embedded(Embedded),
-    Aws(Aws),
+    Aws(AwsBackend),
 }
 
 impl Backend {
@@ -128,7 +128,7 @@ impl Backend {
 
 /// The profiles of `Timing`.
 #[derive(Debug, Clone, Copy, Default, ValueEnum, Serialize, Deserialize)]
-pub(crate) enum Profile {
+pub(crate) enum TimingProfile {
     /// 30 s lease: few requests.
     Economy,
     /// 10 s lease.
@@ -140,7 +140,7 @@ pub(crate) enum Profile {
     Aggressive,
 }
 
-impl Profile {
+impl TimingProfile {
     fn timing(self) -> Timing {
         match self {
             Self::Economy => Timing::economy(),
@@ -184,7 +184,7 @@ impl StoreOptions {
         let builder = match self.backend().await? {
             Backend::Embedded(engine) => LockClient::embedded(engine, &self.table),
             Backend::Aws(aws) => {
-                let config = aws.client.config().to_builder().interceptor(scan_meter::Meter);
+                let config = aws.client.config().to_builder().interceptor(scan_meter::ScanCapacityMeter);
                 let client = Client::from_conf(config.build());
                 LockClient::builder(&client, &self.table).root_certificates(Arc::clone(&aws.trust.pem))
             }
@@ -206,8 +206,8 @@ impl StoreOptions {
             builder = builder.owner(owner);
         }
         builder.lease_format(match self.lease_format {
-            Format::Go => LeaseFormat::GoDuration,
-            Format::Java => LeaseFormat::Milliseconds,
+            LeaseFormatOption::Go => LeaseFormat::GoDuration,
+            LeaseFormatOption::Java => LeaseFormat::Milliseconds,
         })
     }
 
@@ -224,7 +224,7 @@ impl StoreOptions {
                 Some(file) => Embedded::open(file)
                     .map(Backend::Embedded)
                     .with_context(|| format!("can't open {}", file.display())),
-                None => Box::pin(Aws::load(profile, region, url)).await.map(Backend::Aws),
+                None => Box::pin(AwsBackend::load(profile, region, url)).await.map(Backend::Aws),
             }
         };
         let backend = self.backend.get_or_try_init(|| open).await?;

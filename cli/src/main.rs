@@ -60,7 +60,7 @@ const IDLE_THREAD: Duration = Duration::from_secs(30);
 const OWN_HANDLER: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
-    supervisor::run_role().unwrap_or_else(run_verb)
+    supervisor::run_helper_process().unwrap_or_else(run_verb)
 }
 
 /// Its stack frame has hundreds of kilobytes. As a part of `main`, each guard process would touch all of them.

@@ -45,8 +45,8 @@ pub(crate) use labeled_output::{OutputLabel, OutputTail};
 pub(crate) use lease::{InterruptibleLease, Lease, either};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{
-    GuardKind, GuardOptions, GuardedLease, boot_time, check_right_to_kill, check_system, raise_file_limit,
-    reap_orphans, run_role, survivors,
+    GuardKind, GuardOptions, ReleaseOnCrash, boot_time, check_right_to_kill, check_system, raise_file_limit,
+    reap_orphans, run_helper_process, unkillable_processes,
 };
 pub(crate) use readiness_gate::ReadinessGate;
 pub(crate) use signals::{StopSignals, die_if_interrupted, hold_signals, release_signals};

@@ -14,7 +14,7 @@ pub(super) const MAX_ELECTIONS: usize = 256;
 
 /// The limit that a request would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Full {
+pub(crate) enum LimitExceeded {
     #[error("this process holds or waits for {MAX_LEASES} leases, which is the limit: ask again later")]
     Leases,
     #[error("{MAX_QUEUED} requests wait behind others for the same name, which is the limit: ask again later")]
@@ -24,7 +24,7 @@ pub(crate) enum Full {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Limits {
+pub(super) struct AdmissionLimits {
     leases: u32,
     waiters: u32,
     /// Of the waiters, those behind another one.
@@ -33,7 +33,7 @@ pub(super) struct Limits {
     names: HashMap<String, u32>,
 }
 
-impl Limits {
+impl AdmissionLimits {
     pub(super) fn leases(&self) -> u32 {
         self.leases
     }
@@ -46,13 +46,13 @@ impl Limits {
         self.names.contains_key(name)
     }
 
-    pub(super) fn admit(&mut self, name: &str) -> Result<(), Full> {
+    pub(super) fn admit(&mut self, name: &str) -> Result<(), LimitExceeded> {
         let is_queued = self.has_waiter(name);
         if self.leases + self.waiters >= MAX_LEASES {
-            return Err(Full::Leases);
+            return Err(LimitExceeded::Leases);
         }
         if is_queued && self.queued >= MAX_QUEUED {
-            return Err(Full::Queued);
+            return Err(LimitExceeded::Queued);
         }
         *self.names.entry(name.to_owned()).or_default() += 1;
         (self.waiters, self.queued) = (self.waiters + 1, self.queued + u32::from(is_queued));
@@ -86,23 +86,23 @@ mod tests {
 
     #[test]
     fn crowd_for_one_name_keeps_nobody_from_another() {
-        let mut limits = Limits::default();
+        let mut limits = AdmissionLimits::default();
         let admitted = std::iter::repeat_with(|| limits.admit("hot")).take_while(Result::is_ok).count();
-        assert_eq!((admitted, limits.admit("hot")), (1_025, Err(Full::Queued)));
+        assert_eq!((admitted, limits.admit("hot")), (1_025, Err(LimitExceeded::Queued)));
         assert_eq!(limits.admit("other"), Ok(()));
         limits.grant("hot");
-        assert_eq!((limits.admit("hot"), limits.admit("hot")), (Ok(()), Err(Full::Queued)));
+        assert_eq!((limits.admit("hot"), limits.admit("hot")), (Ok(()), Err(LimitExceeded::Queued)));
         (0..admitted).for_each(|_| limits.leave("hot"));
         assert_eq!((limits.leases, limits.waiters, limits.queued, limits.names.len()), (1, 1, 0, 1));
     }
 
     #[test]
     fn each_admitted_waiter_has_room_for_its_lease() {
-        let mut limits = Limits::default();
+        let mut limits = AdmissionLimits::default();
         let names: Vec<String> = (0..MAX_LEASES).map(|number| number.to_string()).collect();
         names.iter().for_each(|name| limits.admit(name).unwrap());
         names[1..].iter().for_each(|name| limits.grant(name));
-        assert_eq!(limits.admit("next"), Err(Full::Leases));
+        assert_eq!(limits.admit("next"), Err(LimitExceeded::Leases));
         limits.end_lease();
         assert_eq!(limits.admit("next"), Ok(()));
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::keep::{End, Granted, Offer};
-use super::shared::{Broker, Refused, Wish, too_late};
+use super::lease_task::{ClientLeaseEnd, GrantedLease, LeaseOffer};
+use super::state::{AcquireError, Broker, LeaseRequest, too_late};
 use crate::acquire;
 use crate::input::slot_keys;
 
@@ -20,7 +20,7 @@ const LONGEST_WATCH: Duration = Duration::from_secs(13);
 
 impl Broker {
     /// Acquires a lock for a client. Dropping the future gives up.
-    pub(crate) async fn lock(self: &Arc<Self>, wish: Wish) -> Result<Granted, Refused> {
+    pub(crate) async fn lock(self: &Arc<Self>, wish: LeaseRequest) -> Result<GrantedLease, AcquireError> {
         let keys = slot_keys(&wish.name, wish.slots);
         let place = self.admit(&wish.name, &keys)?;
         let request = || self.locks.acquire_any(keys.iter().map(String::as_str)).take_over_if_stale();
@@ -28,7 +28,7 @@ impl Broker {
             tokio::time::timeout(wish.wait + LONGEST_WATCH, acquire::wait_up_to(wish.wait, &self.locks, request));
         let lock = match self.unless_closing(acquire).await? {
             Ok(acquired) => acquired.map_err(|error| self.refusal(&error))?,
-            Err(_) => return Err(Refused::HolderMayBeDead),
+            Err(_) => return Err(AcquireError::HolderMayBeDead),
         };
         let slot = wish.slots.and(keys.iter().position(|key| key == lock.key().partition()));
         let (answer, granted) = oneshot::channel();
@@ -38,8 +38,8 @@ impl Broker {
             // It has no settings that could be wrong.
             _ = lock.release().await;
             // Only now is a client's release answered, so that its next request finds the lock free on any machine.
-            drop::<End>(end);
+            drop::<ClientLeaseEnd>(end);
         });
-        Ok(Granted { slot, ..granted.await.ok().and_then(Offer::take).ok_or_else(too_late)? })
+        Ok(GrantedLease { slot, ..granted.await.ok().and_then(LeaseOffer::take).ok_or_else(too_late)? })
     }
 }

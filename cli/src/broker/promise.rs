@@ -10,14 +10,14 @@ const GUARD: Duration = Duration::from_millis(250);
 
 /// The answer to a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Renewed {
+pub(crate) struct RenewalReply {
     pub(crate) valid_for: Duration,
     /// The client should finish its work and release the lease.
     pub(crate) must_stop: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Promise {
+pub(super) struct LeasePromise {
     ttl: Duration,
     renewed_at: Duration,
     /// The end of the longest promise.
@@ -33,14 +33,14 @@ fn outlast(time: Duration) -> Duration {
     time + time / 49 + GUARD
 }
 
-impl Promise {
+impl LeasePromise {
     /// Nothing is promised yet.
     pub(super) fn new(ttl: Duration, now: Duration) -> Self {
         Self { ttl, renewed_at: now, promised_until: now, safe_at: now, stop_by: None }
     }
 
     /// `remaining`: how long the lease in the table stays valid, as read before `now`. `None` if the client has lost it.
-    pub(super) fn renew(&mut self, remaining: Duration, now: Duration) -> Option<Renewed> {
+    pub(super) fn renew(&mut self, remaining: Duration, now: Duration) -> Option<RenewalReply> {
         if self.has_expired(now) {
             return None;
         }
@@ -52,7 +52,7 @@ impl Promise {
         self.renewed_at = now;
         self.promised_until = self.promised_until.max(now + valid_for);
         self.safe_at = self.safe_at.max(now + outlast(valid_for));
-        Some(Renewed { valid_for, must_stop: self.stop_by.is_some() })
+        Some(RenewalReply { valid_for, must_stop: self.stop_by.is_some() })
     }
 
     /// The lease is to end. The client keeps what it was promised, and can renew for the time of `drain`.
@@ -84,13 +84,13 @@ mod tests {
     }
 
     /// The milliseconds that are promised, and whether the client is told to stop.
-    fn renew(promise: &mut Promise, remaining: u64, now: u64) -> Option<(u128, bool)> {
+    fn renew(promise: &mut LeasePromise, remaining: u64, now: u64) -> Option<(u128, bool)> {
         promise.renew(ms(remaining), ms(now)).map(|renewed| (renewed.valid_for.as_millis(), renewed.must_stop))
     }
 
     #[test]
     fn promise_is_the_shorter_of_ttl_and_lease() {
-        let mut promise = Promise::new(ms(5_000), ms(0));
+        let mut promise = LeasePromise::new(ms(5_000), ms(0));
         assert_eq!(renew(&mut promise, 8_000, 0), Some((5_000, false)));
         assert_eq!(renew(&mut promise, 1_000, 4_000), Some((1_000, false)));
         assert_eq!(renew(&mut promise, 0, 4_500), None);
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn client_that_is_told_to_stop_keeps_its_promise_or_the_drain() {
         for (drain, end) in [(2_000, 5_000), (20_000, 21_000)] {
-            let mut promise = Promise::new(ms(5_000), ms(0));
+            let mut promise = LeasePromise::new(ms(5_000), ms(0));
             renew(&mut promise, 8_000, 0);
             promise.stop(ms(drain), ms(1_000));
             for now in (1_000..end).step_by(500) {
@@ -118,7 +118,7 @@ mod tests {
         for _ in 0..20_000 {
             let (ttl, drain) = (ms(rng.u64(1_000..60_000)), ms(rng.u64(..30_000)));
             let ours = |real: Duration| real.mul_f64(1.01);
-            let (mut promise, mut now, mut acts_until) = (Promise::new(ttl, ms(0)), ms(0), ms(0));
+            let (mut promise, mut now, mut acts_until) = (LeasePromise::new(ttl, ms(0)), ms(0), ms(0));
             let (mut asked_at, mut stop_by) = (now, Duration::MAX);
             while ours(now) <= promise.ends_at() {
                 if rng.u8(..10) == 0 && !promise.is_stopping() {

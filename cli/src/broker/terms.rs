@@ -17,9 +17,9 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::keep::{End, Granted, Offer};
-use super::limits::{Full, MAX_ELECTIONS};
-use super::shared::{Broker, Candidate, Place, Refused, Wish, full, too_late};
+use super::lease_task::{ClientLeaseEnd, GrantedLease, LeaseOffer};
+use super::limits::{LimitExceeded, MAX_ELECTIONS};
+use super::state::{AcquireError, AdmissionPermit, Broker, ClientElection, LeaseRequest, full, too_late};
 
 /// Between the beginnings of two terms that follow each other here. Otherwise two clients whose work returns at once
 /// would write without a pause.
@@ -27,7 +27,7 @@ const SHORTEST_TURN: Duration = Duration::from_secs(1);
 
 impl Broker {
     /// Wins a term for a client. Dropping the future gives up.
-    pub(crate) async fn term(self: &Arc<Self>, wish: Wish) -> Result<Granted, Refused> {
+    pub(crate) async fn term(self: &Arc<Self>, wish: LeaseRequest) -> Result<GrantedLease, AcquireError> {
         let place = self.admit(&wish.name, std::slice::from_ref(&wish.name))?;
         let candidate = self.candidate(&wish)?;
         // A campaign can't be a single try. Without time for a read and a claim it would never win.
@@ -45,8 +45,8 @@ impl Broker {
             }
         };
         tokio::select! { biased;
-            () = self.closing.cancelled() => Err(Refused::Closing),
-            offer = offer => offer.ok().and_then(Offer::take).ok_or_else(too_late),
+            () = self.closing.cancelled() => Err(AcquireError::Closing),
+            offer = offer => offer.ok().and_then(LeaseOffer::take).ok_or_else(too_late),
             () = sleep(wait) => Err(why_not_elected(&candidate.elector())),
             () = hopeless => Err(why_not_elected(&candidate.elector())),
         }
@@ -72,10 +72,10 @@ impl Broker {
         join_all(self.electors().iter().map(Elector::shutdown)).await;
     }
 
-    fn candidate(&self, wish: &Wish) -> Result<Arc<Candidate>, Refused> {
+    fn candidate(&self, wish: &LeaseRequest) -> Result<Arc<ClientElection>, AcquireError> {
         // `leave_elections` would not know of it.
         if self.is_closing() {
-            return Err(Refused::Closing);
+            return Err(AcquireError::Closing);
         }
         let elections = &mut self.state().elections;
         if let Some(candidate) = elections.get(&wish.name) {
@@ -84,17 +84,22 @@ impl Broker {
         let elector = (self.settings.new_elector)(wish).map_err(|error| self.refusal(&error))?;
         if elections.len() >= MAX_ELECTIONS {
             let is_unused =
-                |it: &mut Arc<Candidate>| Arc::strong_count(it) == 1 && !it.elector().status().latest().is_paused;
+                |it: &mut Arc<ClientElection>| Arc::strong_count(it) == 1 && !it.elector().status().latest().is_paused;
             let (_, unused) =
-                elections.extract_if(|_, it| is_unused(it)).next().ok_or_else(|| full(Full::Elections))?;
+                elections.extract_if(|_, it| is_unused(it)).next().ok_or_else(|| full(LimitExceeded::Elections))?;
             self.tasks.spawn(async move { unused.elector().shutdown().await });
         }
-        let candidate = Arc::new(Candidate { elector: elector.into(), turn: Mutex::default() });
+        let candidate = Arc::new(ClientElection { elector: elector.into(), turn: Mutex::default() });
         Ok(Arc::clone(elections.entry(wish.name.clone()).or_insert(candidate)))
     }
 
     /// Waits for the clients that came first, and lets this one lead.
-    async fn take_turn(self: Arc<Self>, candidate: Arc<Candidate>, request: Request, given_up: CancellationToken) {
+    async fn take_turn(
+        self: Arc<Self>,
+        candidate: Arc<ClientElection>,
+        request: PendingRequest,
+        given_up: CancellationToken,
+    ) {
         let Some(_turn) = given_up.run_until_cancelled(candidate.turn.lock()).await else { return };
         let (elector, wish, began) = (candidate.elector(), request.1.clone(), Instant::now());
         let transitions = elector.transitions();
@@ -102,7 +107,7 @@ impl Broker {
         let reason = timeout(self.locks.timing().operation_timeout(), released(transitions)).await;
         let is_awaited = self.has_waiter(&wish.name);
         // Only now is a client's release answered. Its exit may be the end of the container, and so of this process.
-        drop::<End>(end);
+        drop::<ClientLeaseEnd>(end);
         if is_awaited && reason == Ok(Some(EndReason::WorkEnded)) {
             self.closing.run_until_cancelled(sleep_until(began + SHORTEST_TURN)).await;
             self.begin_anew(&candidate, &wish).await;
@@ -110,7 +115,7 @@ impl Broker {
     }
 
     /// After a term, an elector lets the others go first. The next client is one of those others, so it gets a new elector.
-    async fn begin_anew(&self, candidate: &Candidate, wish: &Wish) {
+    async fn begin_anew(&self, candidate: &ClientElection, wish: &LeaseRequest) {
         let old = candidate.elector();
         if self.is_closing() || old.status().latest().is_paused {
             return;
@@ -125,9 +130,9 @@ impl Broker {
     async fn lead_once(
         self: &Arc<Self>,
         elector: &Elector,
-        request: Request,
+        request: PendingRequest,
         given_up: CancellationToken,
-    ) -> Option<End> {
+    ) -> Option<ClientLeaseEnd> {
         let (begun, ended) = (CancellationToken::new(), CancellationToken::new());
         let (report, mut reported) = oneshot::channel();
         let (mut request, broker, term) = (Some((request, report)), Arc::clone(self), (begun.clone(), ended.clone()));
@@ -164,7 +169,7 @@ impl Broker {
     }
 }
 
-type Request = (Place, Wish, oneshot::Sender<Offer>);
+type PendingRequest = (AdmissionPermit, LeaseRequest, oneshot::Sender<LeaseOffer>);
 
 /// Waits until the next term has ended and its release is over. Returns why it has ended, if that was seen.
 async fn released(transitions: impl Stream<Item = Transition>) -> Option<EndReason> {
@@ -179,20 +184,22 @@ async fn released(transitions: impl Stream<Item = Transition>) -> Option<EndReas
 }
 
 /// A failure is recorded with the term, and lets the candidates of other machines go first.
-fn result_of(end: &End) -> WorkResult {
+fn result_of(end: &ClientLeaseEnd) -> WorkResult {
     match end {
-        End::Released { has_failed: true, .. } => Err("the client's work has failed".into()),
-        End::Expired => Err("the client has stopped renewing".into()),
-        End::Released { has_failed: false, .. } | End::Exited | End::Over => Ok(()),
+        ClientLeaseEnd::Released { has_failed: true, .. } => Err("the client's work has failed".into()),
+        ClientLeaseEnd::Expired => Err("the client has stopped renewing".into()),
+        ClientLeaseEnd::Released { has_failed: false, .. } | ClientLeaseEnd::Exited | ClientLeaseEnd::Over => Ok(()),
     }
 }
 
-fn why_not_elected(elector: &Elector) -> Refused {
+fn why_not_elected(elector: &Elector) -> AcquireError {
     let status = elector.status().latest();
     match (&status.last_error, status.last_contact()) {
-        (Some(error), _) => Refused::Failed { kind: error.kind, message: error.message.clone() },
-        (None, None) => Refused::Failed { kind: ErrorKind::Unavailable, message: "the table does not respond".into() },
-        (None, Some(_)) => Refused::Held {
+        (Some(error), _) => AcquireError::Failed { kind: error.kind, message: error.message.clone() },
+        (None, None) => {
+            AcquireError::Failed { kind: ErrorKind::Unavailable, message: "the table does not respond".into() }
+        }
+        (None, Some(_)) => AcquireError::Held {
             holder: status.leader.as_ref().map(|leader| leader.owner.clone()),
             is_paused: status.is_paused || status.election_pause.is_some(),
         },

@@ -10,7 +10,7 @@ use super::crash_file::CrashFileOptions;
 use crate::connect::StoreOptions;
 use crate::http::{HttpOptions, Sidecar};
 use crate::metrics::{Metrics, MetricsOptions};
-use crate::supervisor::{GuardedLease, HookOptions, LeaderFiles, StopOptions};
+use crate::supervisor::{HookOptions, LeaderFiles, ReleaseOnCrash, StopOptions};
 
 #[derive(Debug, Args)]
 pub(super) struct CandidateOptions {
@@ -59,7 +59,7 @@ impl CandidateOptions {
         &self,
         locks: &LockClient,
         name: &str,
-        lease: Option<&GuardedLease>,
+        lease: Option<&ReleaseOnCrash>,
     ) -> anyhow::Result<ElectorBuilder> {
         let mut builder = Elector::builder(locks, name)
             // The supervisor kills in time. The lease stays held as long as a process can't be killed.

@@ -25,8 +25,8 @@ use crate::crontab::CrontabFile;
 use crate::http::Election;
 use crate::output::{InvalidInput, LogFormat, Output};
 use crate::supervisor::{
-    GuardedLease, Hook, SpareProcesses, StopSignals, Supervisor, TermRunner, check_right_to_kill, check_system, either,
-    log_waiting, raise_file_limit,
+    Hook, ReleaseOnCrash, SpareProcesses, StopSignals, Supervisor, TermRunner, check_right_to_kill, check_system,
+    either, log_waiting, raise_file_limit,
 };
 use failures::FailureReporter;
 use reload::{CrontabReloader, CrontabSource};
@@ -101,7 +101,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
     };
     let Ok(started) = stop.unless_received(start).await else { return Ok(0) };
     let (crontab, CandidateResources { sidecar, metrics, files, locks }) = started?;
-    let lease = GuardedLease::new(store, candidate.stop.settle);
+    let lease = ReleaseOnCrash::new(store, candidate.stop.settle);
     let elector = candidate.elector(&locks, &name, lease.as_ref())?.build()?;
     let supervisor = Supervisor::new(Vec::new(), &candidate.stop, &name, locks.owner(), &stop)
         .with_files(&candidate.hooks.files)

@@ -22,7 +22,7 @@ use crate::connect::StoreOptions;
 use crate::exit;
 use crate::http::Election;
 use crate::supervisor::{
-    AfterTerm, CheckOptions, CommandOutcome, GuardedLease, InterruptibleLease, OnSuccess, ReadinessGate, Restart,
+    AfterTerm, CheckOptions, CommandOutcome, InterruptibleLease, OnSuccess, ReadinessGate, ReleaseOnCrash, Restart,
     RestartLimit, RestartPolicy, StopSignals, Supervisor, TermRunner, log_waiting,
 };
 use crate::view::failure;
@@ -78,7 +78,7 @@ impl RunOptions {
     }
 }
 
-fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&GuardedLease>) -> anyhow::Result<Elector> {
+fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&ReleaseOnCrash>) -> anyhow::Result<Elector> {
     let builder = options
         .candidate
         .elector(locks, options.name.as_str(), lease)?
@@ -115,7 +115,7 @@ async fn campaign(
     stop: StopSignals,
 ) -> anyhow::Result<u8> {
     let CandidateResources { sidecar, metrics, files, locks } = started;
-    let lease = GuardedLease::new(store, options.candidate.stop.settle);
+    let lease = ReleaseOnCrash::new(store, options.candidate.stop.settle);
     let elector = elector(&locks, options, lease.as_ref())?;
     let (name, command) = (options.name.as_str(), options.command.clone());
     let supervisor = Supervisor::new(command, &options.candidate.stop, name, locks.owner(), &stop);

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::candidate::named;
 use super::crash_file::CrashFileOptions;
-use crate::broker::{Broker, Settings};
+use crate::broker::{Broker, BrokerSettings};
 use crate::connect::StoreOptions;
 use crate::exit;
 use crate::http::{Address, Election, Pause, Sidecar};
@@ -140,7 +140,7 @@ impl ServeOptions {
     fn broker(&self, locks: &LockClient) -> Arc<Broker> {
         raise_file_limit();
         let (candidate, has_poll) = (self.candidates(locks), self.followers_poll.is_some());
-        let settings = Settings {
+        let settings = BrokerSettings {
             names: self.for_clients.clone(),
             own_elections: self.names.clone(),
             drain: self.drain,
@@ -148,8 +148,12 @@ impl ServeOptions {
             // The broker ends the work itself, when the client has stopped or its time is over.
             new_elector: Box::new(move |wish| {
                 let builder = candidate(&wish.name).drain_timeout(Duration::MAX);
-                if wish.tie.is_some() && !has_poll { builder.followers_poll_every(POLL_FOR_EXIT) } else { builder }
-                    .build()
+                if wish.process_binding.is_some() && !has_poll {
+                    builder.followers_poll_every(POLL_FOR_EXIT)
+                } else {
+                    builder
+                }
+                .build()
             }),
         };
         Broker::new(locks, settings)

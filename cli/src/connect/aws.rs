@@ -7,17 +7,17 @@ use aws_credential_types::provider::SharedCredentialsProvider;
 use aws_types::service_config::ServiceConfigKey;
 use dynamo_elector::aws_sdk_dynamodb::{Client, config};
 
-use super::agents;
-use super::credentials::Source;
+use super::credentials::CredentialsSource;
+use super::credentials_http;
 use super::profile::{AwsProfile, variable};
-use super::renewal::Renewing;
-use super::trust::Trust;
+use super::renewal::ReloadingCredentials;
+use super::trust::TrustedCertificates;
 use crate::output::{InvalidInput, TableLocation};
 
 #[derive(Debug)]
-pub(crate) struct Aws {
+pub(crate) struct AwsBackend {
     pub(super) client: Client,
-    pub(crate) trust: Trust,
+    pub(crate) trust: TrustedCertificates,
     pub(crate) region: Region,
     /// `None` for the usual endpoint of the Region.
     endpoint: Option<String>,
@@ -27,13 +27,13 @@ pub(crate) struct Aws {
     pub(crate) key_id: Option<String>,
 }
 
-impl Aws {
+impl AwsBackend {
     /// The arguments are options, which win over variables and files.
     pub(super) async fn load(profile: Option<&str>, region: Option<&str>, url: Option<&str>) -> anyhow::Result<Self> {
         let profile = AwsProfile::load(profile).await?;
-        let trust = Trust::load(variable("AWS_CA_BUNDLE").as_deref().or(profile.get("ca_bundle")))?;
+        let trust = TrustedCertificates::load(variable("AWS_CA_BUNDLE").as_deref().or(profile.get("ca_bundle")))?;
         let version = BehaviorVersion::latest();
-        let providers = ProviderConfig::without_region().with_http_client(agents::http_client(&trust)?);
+        let providers = ProviderConfig::without_region().with_http_client(credentials_http::http_client(&trust)?);
         let providers = providers.with_behavior_version(Some(version));
         let region = find_region(region, &profile, &providers).await?;
         let mut shared = aws_config::defaults(version).profile_name(&profile.name).region(region.clone());
@@ -43,11 +43,11 @@ impl Aws {
         let shared = shared.http_client(trust.http_client(0)?).no_credentials().load().await;
         let providers = providers.with_region(Some(region.clone()));
         let providers = providers.with_use_fips(shared.use_fips()).with_use_dual_stack(shared.use_dual_stack());
-        let mut credentials = Source::choose(&profile, &providers).await?;
+        let mut credentials = CredentialsSource::choose(&profile, &providers).await?;
         credentials.check().await?;
         let (source, key_id) = (credentials.name.clone(), credentials.key_id());
         let credentials = if credentials.is_of_profile {
-            SharedCredentialsProvider::new(Renewing::new(profile, credentials, providers))
+            SharedCredentialsProvider::new(ReloadingCredentials::new(profile, credentials, providers))
         } else {
             SharedCredentialsProvider::new(credentials)
         };

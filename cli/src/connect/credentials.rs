@@ -27,7 +27,7 @@ const OUTAGES: [&str; 6] =
     ["Throttl", "TooManyRequests", "ServiceUnavailable", "InternalFailure", "InternalServer", "IDPCommunication"];
 
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct CredentialsSource {
     /// Completes "credentials from".
     pub(super) name: String,
     /// The AWS files describe it, rather than variables or the platform.
@@ -38,7 +38,7 @@ pub(super) struct Source {
     first: Option<(Instant, Credentials)>,
 }
 
-impl Source {
+impl CredentialsSource {
     fn new(name: &str, provider: impl ProvideCredentials + 'static, advice: Option<String>) -> Self {
         let provider = SharedCredentialsProvider::new(provider);
         Self { name: name.to_owned(), is_of_profile: false, provider, advice, first: None }
@@ -151,7 +151,7 @@ impl Source {
     }
 }
 
-impl ProvideCredentials for Source {
+impl ProvideCredentials for CredentialsSource {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,

@@ -8,28 +8,28 @@ use anyhow::Context;
 use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::provider::{self, ProvideCredentials, future};
 
-use super::credentials::Source;
+use super::credentials::CredentialsSource;
 use super::profile::AwsProfile;
 
 #[derive(Debug)]
-pub(super) struct Renewing {
+pub(super) struct ReloadingCredentials {
     config: ProviderConfig,
-    latest: Mutex<Arc<Reading>>,
+    latest: Mutex<Arc<ProfileSnapshot>>,
 }
 
 /// What the files said, and the source that this describes.
 #[derive(Debug)]
-struct Reading {
+struct ProfileSnapshot {
     profile: AwsProfile,
-    source: Source,
+    source: CredentialsSource,
 }
 
-impl Renewing {
-    pub(super) fn new(profile: AwsProfile, source: Source, config: ProviderConfig) -> Self {
-        Self { config, latest: Mutex::new(Arc::new(Reading { profile, source })) }
+impl ReloadingCredentials {
+    pub(super) fn new(profile: AwsProfile, source: CredentialsSource, config: ProviderConfig) -> Self {
+        Self { config, latest: Mutex::new(Arc::new(ProfileSnapshot { profile, source })) }
     }
 
-    fn latest(&self) -> MutexGuard<'_, Arc<Reading>> {
+    fn latest(&self) -> MutexGuard<'_, Arc<ProfileSnapshot>> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -50,18 +50,18 @@ impl Renewing {
     }
 
     /// `None` if the files say what they said before.
-    async fn read_change(&self, known: &AwsProfile) -> anyhow::Result<Option<Reading>> {
+    async fn read_change(&self, known: &AwsProfile) -> anyhow::Result<Option<ProfileSnapshot>> {
         let profile = known.read_again().await?;
         if profile == *known {
             return Ok(None);
         }
-        let source = Source::of_profile(&profile, &self.config).await?;
+        let source = CredentialsSource::of_profile(&profile, &self.config).await?;
         let source = source.with_context(|| format!("profile {} has no credentials any more", profile.name))?;
-        Ok(Some(Reading { profile, source }))
+        Ok(Some(ProfileSnapshot { profile, source }))
     }
 }
 
-impl ProvideCredentials for Renewing {
+impl ProvideCredentials for ReloadingCredentials {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,

@@ -13,9 +13,9 @@ static CONSUMED: AtomicU64 = AtomicU64::new(0);
 /// Counts what DynamoDB bills for scans. The number of records does not tell: histories and the items of other programs
 /// are read too, and are much larger.
 #[derive(Debug)]
-pub(super) struct Meter;
+pub(super) struct ScanCapacityMeter;
 
-impl Intercept for Meter {
+impl Intercept for ScanCapacityMeter {
     fn name(&self) -> &'static str {
         "dynamo-elector scan meter"
     }

@@ -14,13 +14,13 @@ use rustls::pki_types::pem::PemObject;
 use crate::input;
 
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub(crate) struct TrustedCertificates {
     pub(super) pem: Arc<[u8]>,
     /// How many there are, and from where.
     pub(crate) source: String,
 }
 
-impl Trust {
+impl TrustedCertificates {
     /// Those of a bundle alone, as in the AWS CLI. Otherwise those of the system, or Mozilla's if it has none.
     pub(super) fn load(bundle: Option<&str>) -> anyhow::Result<Self> {
         let Some(path) = bundle else {

@@ -21,7 +21,7 @@ use super::app::App;
 use super::connection::Open;
 use super::election::SCHEMA;
 use super::request::{Query, Refusal, refusal};
-use crate::broker::{Broker, Granted, Refused, Tie, Wish};
+use crate::broker::{AcquireError, Broker, GrantedLease, LeaseRequest, ProcessBinding};
 use crate::input;
 use crate::output::{format_duration, millis};
 
@@ -74,7 +74,7 @@ async fn lock(
 ) -> Result<Response, Wrong> {
     let mut wish = wish(&query, peer, &["name", "wait", "ttl", "slots", "settle"])?;
     // A client that names a `ttl` wants to lose the lock after that time, whatever keeps it from renewing.
-    let may_hang = query.get("ttl").is_none() && wish.tie.is_some() && broker.is_auto_started();
+    let may_hang = query.get("ttl").is_none() && wish.process_binding.is_some() && broker.is_auto_started();
     wish.connection = may_hang.then(|| open.watch());
     Ok(answer(&wish.name.clone(), broker.lock(wish).await))
 }
@@ -131,7 +131,7 @@ fn check_names(query: &Query, known: &[&str]) -> Result<(), Wrong> {
     Ok(())
 }
 
-fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<Wish, Wrong> {
+fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<LeaseRequest, Wrong> {
     check_names(query, known)?;
     let duration = |name, limits: RangeInclusive<Duration>, default| {
         let Some(text) = query.get(name) else { return Ok(default) };
@@ -151,18 +151,18 @@ fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<Wish, Wrong> {
     if name.contains(char::REPLACEMENT_CHARACTER) {
         return Err(Wrong("the name is not UTF-8".to_owned()));
     }
-    let tie = match (query.get("settle"), peer) {
+    let process_binding = match (query.get("settle"), peer) {
         (None, _) => None,
         (Some(_), Peer::Local { process: Some(process), .. }) => {
-            Some(Tie { process, settle: duration("settle", WAIT, Duration::ZERO)? })
+            Some(ProcessBinding { process, settle: duration("settle", WAIT, Duration::ZERO)? })
         }
         (Some(_), _) => {
             let why = "settle needs a process that the sidecar can see: use a Unix socket, and share the PID namespace";
             return Err(Wrong(why.to_owned()));
         }
     };
-    Ok(Wish {
-        tie,
+    Ok(LeaseRequest {
+        process_binding,
         connection: None,
         name: name.to_owned(),
         slots: query.get("slots").map(input::slots).transpose().map_err(|why| Wrong(format!("slots: {why}")))?,
@@ -171,8 +171,8 @@ fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<Wish, Wrong> {
     })
 }
 
-fn answer(name: &str, result: Result<Granted, Refused>) -> Response {
-    let Granted { id, fencing_token, slot, promised } = match result {
+fn answer(name: &str, result: Result<GrantedLease, AcquireError>) -> Response {
+    let GrantedLease { id, fencing_token, slot, promised } = match result {
         Ok(granted) => granted,
         Err(refused) => return refused.into_response(),
     };
@@ -183,7 +183,7 @@ fn answer(name: &str, result: Result<Granted, Refused>) -> Response {
     (StatusCode::CREATED, [(header::LOCATION, format!("/v1/leases/{id}"))], Json(body)).into_response()
 }
 
-impl IntoResponse for Refused {
+impl IntoResponse for AcquireError {
     fn into_response(self) -> Response {
         let plain = |status, why: &str| refusal(status, why, json!({}));
         match self {

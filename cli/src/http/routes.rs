@@ -19,7 +19,7 @@ use super::starting::{Probe, Starting, unless};
 use super::{events, leases, operator, verbs};
 use crate::metrics::Metrics;
 use crate::output::millis;
-use crate::supervisor::survivors;
+use crate::supervisor::unkillable_processes;
 
 pub(super) fn routes(app: Arc<App>, starting: &Starting) -> Router {
     Router::new()
@@ -139,7 +139,7 @@ async fn leader_address(State(app): State<Arc<App>>, query: Query) -> Result<Res
 
 /// A restart of the container or service kills the processes that this one can't.
 async fn live(State(app): State<Arc<App>>) -> Probe {
-    unless(survivors(), probe(&app, Election::health, |health| health.is_live))
+    unless(unkillable_processes(), probe(&app, Election::health, |health| health.is_live))
 }
 
 fn ready(app: &Arc<App>) -> Probe {

@@ -15,7 +15,7 @@ use super::request::{Query, Refusal, unavailable};
 use super::routes::scrape;
 use super::starting::{Probe, Starting, unless};
 use crate::metrics::Metrics;
-use crate::supervisor::survivors;
+use crate::supervisor::unkillable_processes;
 use crate::view::groups::{Group, Groups};
 
 /// This process, as a member of its group.
@@ -70,7 +70,7 @@ fn own(member: &Membership) -> Json<Value> {
 
 /// A member that can't go on ends the process.
 async fn live(State(member): Shared) -> Probe {
-    unless(survivors(), probe(true, &member))
+    unless(unkillable_processes(), probe(true, &member))
 }
 
 fn probe(passes: bool, member: &Membership) -> Probe {

@@ -24,7 +24,7 @@ use super::files::FileOptions;
 use super::labeled_output::{OutputLabel, OutputTail, pipes, print_lines};
 use super::lease::{Lease, either};
 use super::options::StopOptions;
-use super::process::{GuardedLease, ProcessTree, boot_time, check_right_to_kill, check_system};
+use super::process::{ProcessTree, ReleaseOnCrash, boot_time, check_right_to_kill, check_system};
 use super::signals::StopSignals;
 use super::spare::SpareProcesses;
 use super::user::User;
@@ -48,7 +48,7 @@ pub(crate) struct Supervisor {
     leftovers: LeftoverPolicy,
     label: Option<(OutputLabel, OutputTail)>,
     background: Option<BackgroundProcesses>,
-    guarded: Option<GuardedLease>,
+    guarded: Option<ReleaseOnCrash>,
     /// How long the lease is kept after the last process is dead.
     settle: Duration,
     pub(crate) running: watch::Sender<Option<RunningCommand>>,
@@ -151,7 +151,7 @@ impl Supervisor {
     }
 
     /// If this program dies, its guards release the lease.
-    pub(crate) fn with_lease(mut self, lease: Option<GuardedLease>) -> Self {
+    pub(crate) fn with_lease(mut self, lease: Option<ReleaseOnCrash>) -> Self {
         self.guarded = lease;
         self
     }
@@ -302,7 +302,7 @@ impl Supervisor {
         let deadline = || self.facts(lease).first_deadline();
         if let Some(mut spare) = spare {
             spare.tree.keep_until_dead(self.live_commands.0.token());
-            if spare.tree.let_go(&command.variables[spare.variables..], deadline()).await {
+            if spare.tree.start_parked(&command.variables[spare.variables..], deadline()).await {
                 return self.printing(spare.output, lease, async { Ok(spare.tree) }.boxed()).await;
             }
             spare.discard();
@@ -372,9 +372,9 @@ impl Supervisor {
             shown.0.send_if_modified(|shown| std::mem::replace(shown, execution.running()) != *shown);
             for action in actions {
                 match action {
-                    CommandAction::KillAt(time) => tree.kill_at(time).await,
+                    CommandAction::KillAt(time) => tree.set_kill_deadline(time).await,
                     CommandAction::Signal(signal) => tree.signal(signal).await,
-                    CommandAction::SignalLeftovers(signal) => tree.signal_rest(signal).await,
+                    CommandAction::SignalLeftovers(signal) => tree.signal_leftovers(signal).await,
                     CommandAction::ForwardKey(signal) => tree.forward_key(signal).await,
                     CommandAction::Kill => tree.kill().await,
                     CommandAction::KillLeftovers => self.kill_leftovers(&mut tree).await,

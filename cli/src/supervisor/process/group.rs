@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, test_kill_process_group};
 
-use super::send::Target;
-use super::survivors::Alarm;
+use super::send_signal::SignalTarget;
+use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::SurvivorState;
 
 /// The longest pause between two probes of a group whose first process has ended. Once the group is empty, an unrelated
@@ -19,7 +19,7 @@ pub(super) struct ProcessGroup {
     /// `None` once the group was found empty, because the kernel may reuse the id from then on.
     id: Option<Pid>,
     #[cfg(target_os = "linux")]
-    zombies: super::kill::ZombieCheck,
+    zombies: super::descendants::ZombieCheck,
 }
 
 impl ProcessGroup {
@@ -28,13 +28,13 @@ impl ProcessGroup {
         Self {
             id,
             #[cfg(target_os = "linux")]
-            zombies: super::kill::ZombieCheck::default(),
+            zombies: super::descendants::ZombieCheck::default(),
         }
     }
 
     pub(super) fn signal(&self, signal: Signal) {
         if let Some(id) = self.id {
-            Target::Group(id).send_or_report(signal);
+            SignalTarget::Group(id).send_or_report(signal);
         }
     }
 
@@ -69,10 +69,10 @@ impl ProcessGroup {
     /// Each round repeats the signal, because Darwin signals a copy of the list of members, which misses a new child.
     fn signal_until_dead(&mut self, signal: Option<Signal>, mut reap: impl FnMut()) {
         let start = Instant::now();
-        let mut alarm = Alarm::new();
+        let mut alarm = UnkillableAlarm::new();
 
         while let Some(id) = self.id {
-            let sent = signal.map_or(Ok(()), |signal| Target::Group(id).send(signal));
+            let sent = signal.map_or(Ok(()), |signal| SignalTarget::Group(id).send(signal));
             reap();
             if self.is_dead() {
                 break;
@@ -91,7 +91,7 @@ impl ProcessGroup {
     }
 }
 
-/// Names a group for an [`Alarm`] as `kill` does, by its negative id.
+/// Names a group for an [`UnkillableAlarm`] as `kill` does, by its negative id.
 pub(super) fn as_survivors(group: Pid) -> BTreeSet<i32> {
     BTreeSet::from([-group.as_raw_nonzero().get()])
 }

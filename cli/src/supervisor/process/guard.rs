@@ -23,18 +23,18 @@ use rustix::process::{
 use rustix::stdio::dup2_stdin;
 use serde::{Deserialize, Serialize};
 
-use super::deadline::Deadline;
-use super::group::{PROBE, ProcessGroup};
-use super::handshake::greet_supervisor;
 #[cfg(target_os = "linux")]
-use super::kill::{kill_descendants, open_proc, signal_descendants};
-use super::kind::GuardKind;
+use super::descendants::{kill_descendants, open_proc, signal_descendants};
+use super::group::{PROBE, ProcessGroup};
+use super::guard_kind::GuardKind;
+use super::handshake::greet_supervisor;
+use super::helper_process::HelperProcess;
+use super::kill_deadline::KillDeadline;
 use super::message::{FromGuard, ToGuard, line};
-use super::release::{InheritedLease, LeaseOptions};
-use super::role::Role;
-use super::send::Target;
-use super::shim::{Setup, Shim};
-use super::terminal::{Job, Keys, ask_leader_to_end, start_leader};
+use super::release::{LeaseReleaser, LeaseReleaserOptions};
+use super::send_signal::SignalTarget;
+use super::shim::{CommandSetup, ExecShim};
+use super::terminal::{ForegroundJob, KeySignalPipe, ask_leader_to_end, start_leader};
 use crate::exit;
 use crate::output::{report, report_with_timeout};
 use crate::supervisor::files::prepare_file_removal;
@@ -51,19 +51,19 @@ const LAST_LINE: Duration = Duration::from_millis(100);
 
 /// The program that campaigns starts it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Guard {
+pub(super) struct GuardProcess {
     /// Files that must not outlive the command. Their names may be any bytes.
     pub(super) remove: Vec<OsString>,
     /// The command's group gets the terminal from this job, or joins it if other processes there may need the terminal.
-    pub(super) job: Option<Job>,
-    pub(super) setup: Setup,
+    pub(super) job: Option<ForegroundJob>,
+    pub(super) setup: CommandSetup,
     /// If the other program dies, the last guard releases its lease.
-    pub(super) lease: Option<LeaseOptions>,
+    pub(super) lease: Option<LeaseReleaserOptions>,
     /// Whether to log a kill at the deadline. A frozen supervisor can't know when its command has stopped.
     pub(super) logs_kill: bool,
 }
 
-impl Role for Guard {
+impl HelperProcess for GuardProcess {
     const NAME: &'static str = "__guard";
 
     fn run(mut self) -> ExitCode {
@@ -78,11 +78,11 @@ impl Role for Guard {
         };
 
         let mut lease = None;
-        let mut tree = Tree {
+        let mut tree = GuardedProcesses {
             command: None,
             group: ProcessGroup::new(None),
             leader: None,
-            keys: Keys::default(),
+            keys: KeySignalPipe::default(),
             foreground: None,
         };
         let result = catch_unwind(AssertUnwindSafe(|| guard(&self, &mut tree, &mut lease)));
@@ -94,7 +94,7 @@ impl Role for Guard {
         }
         remove_files();
 
-        let released = lease.map_or(Ok(()), InheritedLease::release_if_last);
+        let released = lease.map_or(Ok(()), LeaseReleaser::release_if_last);
         if let Ok(Ok(Some(killed_at))) = result
             && self.logs_kill
         {
@@ -116,7 +116,11 @@ impl Role for Guard {
 /// Starts the command and watches it. The caller owns `tree` and `lease`, so that it can clean up after a failure.
 ///
 /// If the command still ran at the deadline, returns when all its processes were dead.
-fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -> anyhow::Result<Option<Timestamp>> {
+fn guard(
+    options: &GuardProcess,
+    tree: &mut GuardedProcesses,
+    lease: &mut Option<LeaseReleaser>,
+) -> anyhow::Result<Option<Timestamp>> {
     #[cfg(target_os = "linux")]
     if GuardKind::chosen() == GuardKind::Subreaper {
         // So `pkill dynamo-elector` does not hit the guard, which must outlive its supervisor.
@@ -133,12 +137,12 @@ fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -
 
     let (socket, files) = greet_supervisor().context("the process that started this guard has exited")?;
     if let Some(options) = &options.lease {
-        *lease = Some(InheritedLease::new(&socket, files, options.clone())?);
+        *lease = Some(LeaseReleaser::new(&socket, files, options.clone())?);
     }
-    let mut supervisor = Supervisor { socket, partial: Vec::new() };
+    let mut supervisor = SupervisorConnection { socket, partial: Vec::new() };
 
     // The deadline comes before the command.
-    let mut deadline = Deadline::new(supervisor.first_deadline()?)?;
+    let mut deadline = KillDeadline::new(supervisor.first_deadline()?)?;
     let started = tree.start(options, &deadline)?;
     if options.setup.is_parked {
         // Then only the shim reads that pipe, and the write that lets it go fails if it is dead.
@@ -161,29 +165,29 @@ fn guard(options: &Guard, tree: &mut Tree, lease: &mut Option<InheritedLease>) -
 }
 
 /// The ids that may be signalled. Each is forgotten as soon as the kernel may reuse it.
-struct Tree {
+struct GuardedProcesses {
     command: Option<Pid>,
     /// The command's group. It counts as empty if other programs share it.
     group: ProcessGroup,
     /// The process that forwards the terminal's signals.
     leader: Option<Pid>,
-    keys: Keys,
+    keys: KeySignalPipe,
     /// The terminal's foreground group, if the command was started in it. It is only compared, and never signalled.
     foreground: Option<Pid>,
 }
 
 /// Which processes are left after reaping.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum RemainingProcesses {
     Nothing,
     Living,
     /// The batch was full.
     Unknown,
 }
 
-impl Tree {
+impl GuardedProcesses {
     /// Starts the command, and returns the message that reports the start.
-    fn start(&mut self, options: &Guard, deadline: &Deadline) -> anyhow::Result<FromGuard> {
+    fn start(&mut self, options: &GuardProcess, deadline: &KillDeadline) -> anyhow::Result<FromGuard> {
         let mut shared_group = None;
         match options.job {
             Some(job) if job.is_shared => shared_group = Pid::from_raw(job.group),
@@ -197,7 +201,7 @@ impl Tree {
         }
 
         ensure!(!deadline.has_passed(), "the lease ran out before the command could start");
-        let shim = Shim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
+        let shim = ExecShim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
         // Without the terminal, the command leads its own group.
         let group = self.leader.or(shared_group);
         self.foreground = group;
@@ -210,20 +214,20 @@ impl Tree {
 
         leave_session(group)?;
         // Ctrl-Z may have stopped the command before its group was orphaned.
-        Target::Process(command).send_or_report(Signal::CONT);
+        SignalTarget::Process(command).send_or_report(Signal::CONT);
         Ok(FromGuard::Started { pid: command.as_raw_nonzero().get(), group: group.as_raw_nonzero().get() })
     }
 
     /// Reaps and obeys, until no process is left or all must be killed.
     fn watch(
         &mut self,
-        supervisor: &mut Supervisor,
-        deadline: &mut Deadline,
+        supervisor: &mut SupervisorConnection,
+        deadline: &mut KillDeadline,
         child_ended: &UnixStream,
     ) -> anyhow::Result<()> {
-        let mut left = Left::Living;
-        while left != Left::Nothing {
-            let timeout = if left == Left::Unknown {
+        let mut left = RemainingProcesses::Living;
+        while left != RemainingProcesses::Nothing {
+            let timeout = if left == RemainingProcesses::Unknown {
                 Some(Duration::ZERO)
             } else if self.command.is_none() {
                 Some(PROBE)
@@ -255,14 +259,14 @@ impl Tree {
                 supervisor.tell(FromGuard::Key(signal));
             }
             if let Some(status) = status {
-                supervisor.tell(exited(status, left != Left::Nothing));
+                supervisor.tell(exited(status, left != RemainingProcesses::Nothing));
             }
         }
         Ok(())
     }
 
     /// The command has ended, perhaps by Ctrl-C. Lets the group's leader forward that signal before it is killed.
-    fn end_leader(&mut self, deadline: &Deadline, child_ended: &UnixStream) -> std::io::Result<()> {
+    fn end_leader(&mut self, deadline: &KillDeadline, child_ended: &UnixStream) -> std::io::Result<()> {
         let Some(leader) = self.leader else { return Ok(()) };
         ask_leader_to_end(leader);
 
@@ -290,7 +294,7 @@ impl Tree {
             && let Ok(group) = getpgid(Some(command))
             && Some(group) != self.foreground
         {
-            Target::Group(group).send_or_report(signal);
+            SignalTarget::Group(group).send_or_report(signal);
         }
     }
 
@@ -322,7 +326,7 @@ impl Tree {
             GuardKind::Portable => {
                 // The command itself may have left the group. As an unreaped child, it can be signalled all the same.
                 if let Some(command) = command {
-                    Target::Process(command).send_or_report(Signal::KILL);
+                    SignalTarget::Process(command).send_or_report(Signal::KILL);
                 }
                 group.kill(|| {
                     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
@@ -337,7 +341,7 @@ impl Tree {
     }
 
     /// Sets `command_status` if the command is among the dead.
-    fn reap(&mut self, mut child_ended: &UnixStream, command_status: &mut Option<WaitStatus>) -> Left {
+    fn reap(&mut self, mut child_ended: &UnixStream, command_status: &mut Option<WaitStatus>) -> RemainingProcesses {
         // The socket is emptied first, so that a child that ends from now on wakes the next wait.
         _ = child_ended.read(&mut [0; 1_024]);
 
@@ -349,16 +353,19 @@ impl Tree {
                 }
                 None
             }
-            Ok(None) => Some(Left::Living),
-            Err(_) => Some(Left::Nothing),
+            Ok(None) => Some(RemainingProcesses::Living),
+            Err(_) => Some(RemainingProcesses::Nothing),
         });
         self.group.forget_if_empty();
 
         // The portable guard adopts no orphans, so the command's descendants are not its children.
-        if left == Some(Left::Nothing) && GuardKind::chosen() == GuardKind::Portable && !self.group.is_dead() {
-            return Left::Living;
+        if left == Some(RemainingProcesses::Nothing)
+            && GuardKind::chosen() == GuardKind::Portable
+            && !self.group.is_dead()
+        {
+            return RemainingProcesses::Living;
         }
-        left.unwrap_or(Left::Unknown)
+        left.unwrap_or(RemainingProcesses::Unknown)
     }
 }
 
@@ -383,13 +390,13 @@ fn exit_code(status: WaitStatus) -> u8 {
 }
 
 /// The program that campaigns.
-struct Supervisor {
+struct SupervisorConnection {
     socket: UnixStream,
     /// What has arrived of the next message.
     partial: Vec<u8>,
 }
 
-impl Supervisor {
+impl SupervisorConnection {
     /// Waits for the first message. Later ones stay in the socket, since they are about the command.
     fn first_deadline(&mut self) -> anyhow::Result<Duration> {
         let (mut message, mut byte) = (Vec::new(), [0]);
@@ -409,7 +416,7 @@ impl Supervisor {
     }
 
     /// Does what has arrived. `false` if everything must be killed.
-    fn obey(&mut self, deadline: &mut Deadline, tree: &Tree) -> anyhow::Result<bool> {
+    fn obey(&mut self, deadline: &mut KillDeadline, tree: &GuardedProcesses) -> anyhow::Result<bool> {
         let mut buffer = [0; 1_024];
         loop {
             match self.socket.read(&mut buffer) {
@@ -428,7 +435,7 @@ impl Supervisor {
                 ToGuard::Signal(signal) => {
                     // It may have ended.
                     if let Some(command) = tree.command {
-                        Target::Process(command).send_or_report(named(signal)?);
+                        SignalTarget::Process(command).send_or_report(named(signal)?);
                     }
                 }
                 ToGuard::SignalRest(signal) => tree.signal_all(named(signal)?),

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::send::Target;
+use super::send_signal::SignalTarget;
 
 /// How often a thread asks whether the guard has ended.
 const POLL: Duration = Duration::from_millis(1);
@@ -25,10 +25,10 @@ pub(super) fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
 }
 
 #[derive(Debug)]
-pub(super) struct GuardHandle(Mutex<State>);
+pub(super) struct GuardHandle(Mutex<ChildState>);
 
 #[derive(Debug)]
-enum State {
+enum ChildState {
     /// The guard runs, or is a zombie.
     Unreaped(Child),
     Reaped(ExitStatus),
@@ -42,30 +42,30 @@ impl GuardHandle {
         let mut guards = guards();
         let child = command.spawn()?;
         guards.insert(child.id().cast_signed());
-        Ok(Self(Mutex::new(State::Unreaped(child))))
+        Ok(Self(Mutex::new(ChildState::Unreaped(child))))
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        if let State::Unreaped(child) = &*self.state() {
-            Target::Process(Pid::from_child(child)).send_or_report(signal);
+        if let ChildState::Unreaped(child) = &*self.state() {
+            SignalTarget::Process(Pid::from_child(child)).send_or_report(signal);
         }
     }
 
     /// For reading the process table only. Signals go through [`signal`](Self::signal).
     #[cfg(target_os = "linux")]
     pub(super) fn pid(&self) -> Option<Pid> {
-        let State::Unreaped(child) = &*self.state() else { return None };
+        let ChildState::Unreaped(child) = &*self.state() else { return None };
         Some(Pid::from_child(child))
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        !matches!(*self.state(), State::Unreaped(_))
+        !matches!(*self.state(), ChildState::Unreaped(_))
     }
 
     pub(super) fn exit_status(&self) -> Option<ExitStatus> {
         match *self.state() {
-            State::Reaped(status) => Some(status),
-            State::Unreaped(_) | State::Disowned => None,
+            ChildState::Reaped(status) => Some(status),
+            ChildState::Unreaped(_) | ChildState::Disowned => None,
         }
     }
 
@@ -91,7 +91,7 @@ impl GuardHandle {
 
     /// Lets the guard be killed and reaped like any other child.
     pub(super) fn disown(&self) {
-        let State::Unreaped(child) = std::mem::replace(&mut *self.state(), State::Disowned) else { return };
+        let ChildState::Unreaped(child) = std::mem::replace(&mut *self.state(), ChildState::Disowned) else { return };
         guards().remove(&child.id().cast_signed());
 
         // Only Linux has the task that reaps orphans. If no thread can be started, a zombie remains, which is harmless.
@@ -101,17 +101,17 @@ impl GuardHandle {
     }
 
     /// Locks the state, and reaps the guard if it has ended.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ChildState> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let State::Unreaped(child) = &mut *state else { return state };
+        let ChildState::Unreaped(child) = &mut *state else { return state };
 
         // No new guard may get this id between the reaping and the removal.
         let mut guards = guards();
         let ended = match child.try_wait() {
             Ok(None) => return state,
-            Ok(Some(status)) => State::Reaped(status),
+            Ok(Some(status)) => ChildState::Reaped(status),
             // The kernel knows no such child.
-            Err(_) => State::Disowned,
+            Err(_) => ChildState::Disowned,
         };
         guards.remove(&child.id().cast_signed());
         *state = ended;

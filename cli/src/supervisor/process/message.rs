@@ -40,7 +40,7 @@ pub(super) enum FromGuard {
 
 /// What a parked shim reads from stdin before it becomes the command.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Go {
+pub(super) struct StartMessage {
     /// The command must not start after this time of [`boot_time`].
     pub(super) deadline: Duration,
     pub(super) variables: Vec<(String, String)>,

@@ -9,8 +9,8 @@ use std::time::Duration;
 use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::descendants::{children, is_in_own_group};
 use super::guard_handle::guards;
-use super::kill::{children, is_in_own_group};
 
 /// Between two rounds, so that a flood of orphans costs little.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -24,8 +24,8 @@ use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Resource, getpid, getppid, getrlimit};
 use serde::{Deserialize, Serialize};
 
-use super::kind::GuardKind;
-use super::role::Role;
+use super::guard_kind::GuardKind;
+use super::helper_process::HelperProcess;
 use crate::connect::StoreOptions;
 use crate::output::{inform, report};
 
@@ -37,16 +37,16 @@ const POLL: Duration = Duration::from_millis(1);
 const RELEASE: Duration = Duration::from_secs(10);
 /// Neither file in memory is longer.
 const FILE_SIZE: u64 = 64 * 1_024;
-/// In [`Shared::trees`].
+/// In [`ReleaseOnCrashInner::trees`].
 const ALIVE: u8 = 1;
 const DEAD: u8 = 0;
 
 /// What guards need to release the lease after the death of this program.
 #[derive(Debug, Clone)]
-pub(crate) struct GuardedLease(Arc<Shared>);
+pub(crate) struct ReleaseOnCrash(Arc<ReleaseOnCrashInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct ReleaseOnCrashInner {
     /// The elector keeps the release there.
     release: File,
     /// One byte for each process tree: [`ALIVE`] from before its guard starts until all its processes are dead.
@@ -57,7 +57,7 @@ struct Shared {
     settle: Duration,
 }
 
-impl GuardedLease {
+impl ReleaseOnCrash {
     /// `settle`: how long to keep the lease after the last process is dead. `None` if the guards can't release it.
     pub(crate) fn new(store: &StoreOptions, settle: Duration) -> Option<Self> {
         if GuardKind::chosen() == GuardKind::Portable {
@@ -72,7 +72,7 @@ impl GuardedLease {
         // Otherwise, a write would kill this program.
         let is_enough = getrlimit(Resource::Fsize).current.is_none_or(|limit| limit >= FILE_SIZE);
         ensure!(is_enough, "`ulimit -f` does not allow files of {FILE_SIZE} bytes");
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(ReleaseOnCrashInner {
             release: memory_file("release")?,
             trees: memory_file("trees")?,
             used: Mutex::default(),
@@ -87,7 +87,7 @@ impl GuardedLease {
     }
 
     /// Call it before the guard of this tree starts.
-    pub(super) fn register(&self) -> std::io::Result<Tree> {
+    pub(super) fn register(&self) -> std::io::Result<TreeRegistration> {
         let mut used = self.0.used.lock().unwrap_or_else(PoisonError::into_inner);
         let trees = read(&self.0.trees)?;
         // A byte stays as it is if nobody could kill the tree.
@@ -98,7 +98,7 @@ impl GuardedLease {
         let index = (0..).find(is_free).unwrap_or_default();
         self.0.trees.write_all_at(&[ALIVE], index)?;
         used.insert(index);
-        Ok(Tree { shared: Arc::clone(&self.0), index, is_started: AtomicBool::new(false) })
+        Ok(TreeRegistration { shared: Arc::clone(&self.0), index, is_started: AtomicBool::new(false) })
     }
 }
 
@@ -120,15 +120,15 @@ fn read(trees: &File) -> std::io::Result<Vec<u8>> {
 
 /// A process tree, as this program sees it.
 #[derive(Debug)]
-pub(super) struct Tree {
-    shared: Arc<Shared>,
+pub(super) struct TreeRegistration {
+    shared: Arc<ReleaseOnCrashInner>,
     index: u64,
     is_started: AtomicBool,
 }
 
-impl Tree {
-    pub(super) fn options(&self) -> LeaseOptions {
-        LeaseOptions {
+impl TreeRegistration {
+    pub(super) fn options(&self) -> LeaseReleaserOptions {
+        LeaseReleaserOptions {
             supervisor: getpid().as_raw_nonzero().get(),
             tree: self.index,
             store: self.shared.store.clone(),
@@ -136,7 +136,7 @@ impl Tree {
         }
     }
 
-    /// The files that the guard needs for [`InheritedLease::new`].
+    /// The files that the guard needs for [`LeaseReleaser::new`].
     pub(super) fn files(&self) -> [BorrowedFd<'_>; 2] {
         [self.shared.release.as_fd(), self.shared.trees.as_fd()]
     }
@@ -153,7 +153,7 @@ impl Tree {
     }
 }
 
-impl Drop for Tree {
+impl Drop for TreeRegistration {
     fn drop(&mut self) {
         if !*self.is_started.get_mut() {
             self.set_dead();
@@ -164,7 +164,7 @@ impl Drop for Tree {
 
 /// What a guard gets with its arguments.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct LeaseOptions {
+pub(super) struct LeaseReleaserOptions {
     /// The process id of the guard's parent.
     supervisor: i32,
     tree: u64,
@@ -175,17 +175,17 @@ pub(super) struct LeaseOptions {
 
 /// What a guard needs when it has killed its tree.
 #[derive(Debug)]
-pub(super) struct InheritedLease {
-    options: LeaseOptions,
+pub(super) struct LeaseReleaser {
+    options: LeaseReleaserOptions,
     socket: UnixStream,
     release: File,
     trees: File,
     is_marked: AtomicBool,
 }
 
-impl InheritedLease {
-    /// `files` are those of [`Tree::files`].
-    pub(super) fn new(socket: &UnixStream, files: Vec<OwnedFd>, options: LeaseOptions) -> anyhow::Result<Self> {
+impl LeaseReleaser {
+    /// `files` are those of [`TreeRegistration::files`].
+    pub(super) fn new(socket: &UnixStream, files: Vec<OwnedFd>, options: LeaseReleaserOptions) -> anyhow::Result<Self> {
         let files: [OwnedFd; 2] = files.try_into().ok().context("the files of the lease have not arrived")?;
         let [release, trees] = files.map(File::from);
         let socket = socket.try_clone()?;
@@ -206,7 +206,7 @@ impl InheritedLease {
             return Ok(());
         }
         std::thread::sleep(self.options.settle);
-        Release { store: self.options.store }.start().stdin(self.release).stdout(Stdio::null()).spawn()?;
+        ReleaseProcess { store: self.options.store }.start().stdin(self.release).stdout(Stdio::null()).spawn()?;
         Ok(())
     }
 
@@ -236,11 +236,11 @@ fn is_closed(socket: &UnixStream) -> bool {
 
 /// A guard starts it, with the release as its stdin.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Release {
+pub(super) struct ReleaseProcess {
     store: String,
 }
 
-impl Role for Release {
+impl HelperProcess for ReleaseProcess {
     const NAME: &'static str = "__release";
 
     fn run(self) -> ExitCode {
@@ -256,7 +256,7 @@ impl Role for Release {
     }
 }
 
-impl Release {
+impl ReleaseProcess {
     /// A release that comes late changes nothing, since it names only versions of the dead program.
     fn send(&self) -> anyhow::Result<ReleaseOutcome> {
         // The guard blocks all signals. A service manager may send these to all that is left of the service.
@@ -276,10 +276,16 @@ impl Release {
 mod tests {
     use super::*;
 
-    fn lease() -> GuardedLease {
+    fn lease() -> ReleaseOnCrash {
         let file = || memory_file("test").unwrap();
         let (release, trees, settle) = (file(), file(), Duration::ZERO);
-        GuardedLease(Arc::new(Shared { release, trees, used: Mutex::default(), store: String::new(), settle }))
+        ReleaseOnCrash(Arc::new(ReleaseOnCrashInner {
+            release,
+            trees,
+            used: Mutex::default(),
+            store: String::new(),
+            settle,
+        }))
     }
 
     #[test]
@@ -287,7 +293,7 @@ mod tests {
         let tree = lease().register().unwrap();
         let files = tree.files().map(|file| file.try_clone_to_owned().unwrap());
         let (socket, other) = UnixStream::pair().unwrap();
-        let lease = InheritedLease::new(&socket, files.into(), tree.options()).unwrap();
+        let lease = LeaseReleaser::new(&socket, files.into(), tree.options()).unwrap();
         let supervisor = || Some(getpid());
 
         assert!(!lease.is_supervisor_dead(supervisor));

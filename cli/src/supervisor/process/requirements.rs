@@ -6,7 +6,7 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
     use anyhow::{Context, ensure};
     use rustix::process::{getpid, set_child_subreaper};
 
-    use super::kind::GuardKind;
+    use super::guard_kind::GuardKind;
 
     // In another PID namespace, the guard would look for descendants of a foreign process.
     let is_own_proc =
@@ -24,14 +24,14 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
     };
     // If the guard is killed, its orphans become children of this process, which kills them.
     set_child_subreaper(Some(getpid())).with_context(|| refusal("prctl"))?;
-    super::deadline::Deadline::new(std::time::Duration::ZERO).with_context(|| refusal("timerfd_create"))?;
+    super::kill_deadline::KillDeadline::new(std::time::Duration::ZERO).with_context(|| refusal("timerfd_create"))?;
     Ok(())
 }
 
 /// Checks that this program can start itself as a guard.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn check_system() -> anyhow::Result<()> {
-    let program = super::role::own_program();
+    let program = super::helper_process::own_program();
     anyhow::ensure!(program.exists(), "{} was moved or deleted: restart dynamo-elector", program.display());
     Ok(())
 }

@@ -10,7 +10,7 @@
 //! | a user namespace of its own | its owner is the user of this program, who has all capabilities in it |
 //!
 //! A change of groups does not matter. What is left can't be known before: whether a command uses
-//! `--allow-new-privileges`, and what SELinux or AppArmor deny. See `survivors.rs` for that.
+//! `--allow-new-privileges`, and what SELinux or AppArmor deny. See `unkillable.rs` for that.
 
 use std::sync::Once;
 

@@ -10,8 +10,8 @@ use std::sync::OnceLock;
 use rustix::process::{Pid, Resource, Rlimit, getppid, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
-use super::message::{Go, boot_time};
-use super::role::Role;
+use super::helper_process::HelperProcess;
+use super::message::{StartMessage, boot_time};
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::command_line::CommandLine;
@@ -49,15 +49,15 @@ pub(super) fn word_variable(index: usize) -> String {
 
 /// The guard starts it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Shim {
+pub(super) struct ExecShim {
     /// The process id of the guard.
     pub(super) guard: i32,
-    pub(super) setup: Setup,
+    pub(super) setup: CommandSetup,
 }
 
 /// What the command has, and its guard has not.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Setup {
+pub(super) struct CommandSetup {
     /// How many words the command has.
     words: usize,
     allow_new_privileges: bool,
@@ -67,7 +67,7 @@ pub(super) struct Setup {
     user: Option<User>,
 }
 
-impl Setup {
+impl CommandSetup {
     pub(super) fn of(command: &CommandLine) -> Self {
         Self {
             words: command.words.len(),
@@ -80,7 +80,7 @@ impl Setup {
     }
 }
 
-impl Role for Shim {
+impl HelperProcess for ExecShim {
     const NAME: &'static str = "__exec";
 
     fn run(self) -> ExitCode {
@@ -90,7 +90,7 @@ impl Role for Shim {
     }
 }
 
-fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
+fn become_command(options: &ExecShim, command: &[OsString]) -> ExitCode {
     let Some((program, arguments)) = command.split_first() else { return ExitCode::from(exit::FAILED) };
     // The guard blocks all signals.
     block_only(&options.setup.blocked_signals);
@@ -127,7 +127,9 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
     if options.setup.is_parked {
         // Without a message, the command is no longer wanted.
         let line = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-        let Ok(Go { deadline, variables }) = serde_json::from_str(&line) else { return ExitCode::from(exit::FAILED) };
+        let Ok(StartMessage { deadline, variables }) = serde_json::from_str(&line) else {
+            return ExitCode::from(exit::FAILED);
+        };
         if boot_time() >= deadline {
             report("the lease ran out before the command could start");
             return ExitCode::from(exit::FAILED);
@@ -145,11 +147,11 @@ fn become_command(options: &Shim, command: &[OsString]) -> ExitCode {
 
 /// Makes sure that the command can't outlive its guard. That needs `prctl`, so the portable guard does without.
 #[cfg(target_os = "linux")]
-fn keep_killable(setup: &Setup) -> anyhow::Result<()> {
+fn keep_killable(setup: &CommandSetup) -> anyhow::Result<()> {
     use anyhow::Context;
     use rustix::process::{Signal, set_parent_process_death_signal};
 
-    use super::kind::GuardKind;
+    use super::guard_kind::GuardKind;
 
     if GuardKind::chosen() == GuardKind::Portable {
         return Ok(());

@@ -21,9 +21,9 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use super::group::ProcessGroup;
-use super::kind::GuardKind;
-use super::role::Role;
-use super::send::Target;
+use super::guard_kind::GuardKind;
+use super::helper_process::HelperProcess;
+use super::send_signal::SignalTarget;
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::decide::SignalSender;
@@ -36,12 +36,12 @@ const END: Signal = Signal::URG;
 
 /// Leads the command's process group. The guard starts it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct GroupLeader {
+pub(super) struct TerminalGroupLeader {
     /// The process group that gets the terminal's signals too.
     job: i32,
 }
 
-impl Role for GroupLeader {
+impl HelperProcess for TerminalGroupLeader {
     const NAME: &'static str = "__terminal";
 
     fn run(self) -> ExitCode {
@@ -66,14 +66,14 @@ fn foreground_group() -> Option<Pid> {
 
 /// The terminal's job, if the program that campaigns belongs to it.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Job {
+pub(super) struct ForegroundJob {
     /// Its process group.
     pub(super) group: i32,
     /// Other processes may need the terminal too, such as a pager at the end of a pipeline.
     pub(super) is_shared: bool,
 }
 
-impl Job {
+impl ForegroundJob {
     pub(super) fn current() -> Option<Self> {
         // In another PID namespace, there may be no number for the group.
         if !is_in_foreground() {
@@ -83,7 +83,7 @@ impl Job {
         let group = getpgrp().as_raw_nonzero().get();
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
-            GuardKind::Subreaper => Some(Self { group, is_shared: super::kill::members(getpgrp()) > 1 }),
+            GuardKind::Subreaper => Some(Self { group, is_shared: super::descendants::members(getpgrp()) > 1 }),
             // The portable guard needs the command in a group of its own, and only one group can have the terminal.
             GuardKind::Portable if may_others_need_terminal() => None,
             GuardKind::Portable => Some(Self { group, is_shared: false }),
@@ -124,9 +124,9 @@ pub(super) fn take_terminal_from(group: Pid) {
 
 /// The pipe on which a group's leader reports Ctrl-C and `Ctrl-\`. Each byte is the number of a signal.
 #[derive(Debug, Default)]
-pub(super) struct Keys(Option<ChildStdout>);
+pub(super) struct KeySignalPipe(Option<ChildStdout>);
 
-impl Keys {
+impl KeySignalPipe {
     /// `None` if there is no leader, or if it has ended.
     pub(super) fn file(&self) -> Option<BorrowedFd<'_>> {
         self.0.as_ref().map(AsFd::as_fd)
@@ -146,17 +146,17 @@ impl Keys {
 }
 
 /// Starts the leader of the command's process group, and returns when that group has the terminal.
-pub(super) fn start_leader(job: i32) -> anyhow::Result<(Pid, Keys)> {
-    let mut leader = GroupLeader { job }.start().process_group(0).stdout(Stdio::piped()).spawn()?;
+pub(super) fn start_leader(job: i32) -> anyhow::Result<(Pid, KeySignalPipe)> {
+    let mut leader = TerminalGroupLeader { job }.start().process_group(0).stdout(Stdio::piped()).spawn()?;
     let mut pipe = leader.stdout.take().context("no pipe")?;
     pipe.read_exact(&mut [0]).context("can't give the terminal to the command")?;
     rustix::io::ioctl_fionbio(&pipe, true)?;
-    Ok((Pid::from_child(&leader), Keys(Some(pipe))))
+    Ok((Pid::from_child(&leader), KeySignalPipe(Some(pipe))))
 }
 
 /// The leader forwards the signals that it has got so far, and then exits.
 pub(super) fn ask_leader_to_end(leader: Pid) {
-    Target::Process(leader).send_or_report(END);
+    SignalTarget::Process(leader).send_or_report(END);
 }
 
 fn forward_signals(job: i32) -> std::io::Result<()> {
@@ -189,7 +189,7 @@ fn forward_signals(job: i32) -> std::io::Result<()> {
 
         // That group may be gone. Then the guard kills this process soon.
         if let Some((job, signal)) = Pid::from_raw(job).zip(Signal::from_named_raw(signal)) {
-            Target::Group(job).send_or_report(signal);
+            SignalTarget::Group(job).send_or_report(signal);
         }
     }
     Ok(())

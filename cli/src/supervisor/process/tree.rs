@@ -21,17 +21,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::cleanup::Cleanup;
-use super::guard::Guard;
+use super::fallback_cleanup::FallbackCleanup;
+use super::guard::GuardProcess;
 use super::guard_handle::GuardHandle;
+use super::guard_kind::GuardKind;
 use super::handshake::greet_guard;
-use super::kind::GuardKind;
-use super::message::{FromGuard, Go, ToGuard, boot_time, line};
-use super::release::{GuardedLease, Tree};
+use super::helper_process::HelperProcess;
+use super::message::{FromGuard, StartMessage, ToGuard, boot_time, line};
+use super::release::{ReleaseOnCrash, TreeRegistration};
 use super::requirements::check_system;
-use super::role::Role;
-use super::shim::{Setup, word_variable, wrapped};
-use super::terminal::{Job, take_terminal_back, take_terminal_from};
+use super::shim::{CommandSetup, word_variable, wrapped};
+use super::terminal::{ForegroundJob, take_terminal_back, take_terminal_from};
 use crate::supervisor::command_line::{CommandKind, CommandLine};
 use crate::supervisor::decide::CommandEvent;
 
@@ -50,7 +50,7 @@ pub(crate) struct ProcessTree {
     guard: Arc<GuardHandle>,
     /// The command's process group, once the guard has reported it.
     group: Option<Pid>,
-    tree: Option<Arc<Tree>>,
+    tree: Option<Arc<TreeRegistration>>,
     messages: Lines<BufReader<OwnedReadHalf>>,
     socket: OwnedWriteHalf,
     /// The thread that kills what the guard has left reads it too.
@@ -66,32 +66,32 @@ pub(crate) struct ProcessTree {
     /// When everything is dead: how long to wait for the guard.
     end: Option<Instant>,
     /// The job whose terminal the command has got, or shares.
-    job: Option<Job>,
+    job: Option<ForegroundJob>,
 }
 
 impl ProcessTree {
-    /// Starts the command. It is killed at `kill_at` of `boot_time`, unless [`kill_at`](Self::kill_at) moves that time.
+    /// Starts the command. It is killed at `kill_at` of `boot_time`, unless [`kill_at`](Self::set_kill_deadline) moves that time.
     /// The guard may take long to start, so that time is asked for afterwards. `pipes` replace stdout and stderr.
     pub(crate) async fn start(
         command: &CommandLine,
         pipes: Option<[PipeWriter; 2]>,
-        lease: Option<&GuardedLease>,
+        lease: Option<&ReleaseOnCrash>,
         kill_at: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {
         check_system()?;
         let others = other_children();
 
         // The command has the terminal for itself.
-        let job = if command.kind == CommandKind::Main { Job::current() } else { None };
+        let job = if command.kind == CommandKind::Main { ForegroundJob::current() } else { None };
         let files =
             command.files.paths().filter(|_| matches!(command.kind, CommandKind::Main | CommandKind::FileGuard));
         // Before the guard starts, so that no other one overlooks this tree.
-        let tree = lease.map(GuardedLease::register).transpose()?.map(Arc::new);
-        let guard = Guard {
+        let tree = lease.map(ReleaseOnCrash::register).transpose()?.map(Arc::new);
+        let guard = GuardProcess {
             remove: files.map(|path| path.as_os_str().to_owned()).collect(),
             job,
-            setup: Setup::of(command),
-            lease: tree.as_deref().map(Tree::options),
+            setup: CommandSetup::of(command),
+            lease: tree.as_deref().map(TreeRegistration::options),
             logs_kill: matches!(command.kind, CommandKind::Main | CommandKind::Shard | CommandKind::Job)
                 && !command.is_parked,
         };
@@ -125,17 +125,17 @@ impl ProcessTree {
             end: None,
             job,
         };
-        tree.kill_at(kill_at()).await;
+        tree.set_kill_deadline(kill_at()).await;
         Ok(tree)
     }
 
     /// Lets a parked command start, with further variables, and kills it at `kill_at`. `false` if it has certainly not
     /// started, and never will.
-    pub(crate) async fn let_go(&mut self, variables: &[(OsString, OsString)], kill_at: Duration) -> bool {
+    pub(crate) async fn start_parked(&mut self, variables: &[(OsString, OsString)], kill_at: Duration) -> bool {
         let Some(mut gate) = self.gate.take() else { return false };
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let variables = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
-        let go = line(&Go { deadline: kill_at, variables });
+        let go = line(&StartMessage { deadline: kill_at, variables });
         // Such a write is done whole or not at all, and does not wait.
         if go.len() > PIPE_BUF || boot_time() >= kill_at || self.has_guard_ended() {
             return false;
@@ -154,7 +154,7 @@ impl ProcessTree {
     }
 
     /// Moves the time at which the guard kills everything.
-    pub(crate) async fn kill_at(&mut self, time: Duration) {
+    pub(crate) async fn set_kill_deadline(&mut self, time: Duration) {
         // Two readings of the clock differ a little, without a new deadline.
         let has_moved = self.kill_at.borrow().abs_diff(time) > Duration::from_millis(1);
         if has_moved {
@@ -167,7 +167,7 @@ impl ProcessTree {
         self.tell(ToGuard::Signal(signal)).await;
     }
 
-    pub(crate) async fn signal_rest(&mut self, signal: i32) {
+    pub(crate) async fn signal_leftovers(&mut self, signal: i32) {
         self.tell(ToGuard::SignalRest(signal)).await;
     }
 
@@ -191,7 +191,7 @@ impl ProcessTree {
         #[cfg(target_os = "linux")]
         let mut names = {
             let is_shared = self.job.is_some_and(|job| job.is_shared);
-            super::kill::describe_tree(self.guard.pid(), if is_shared { None } else { self.group })
+            super::descendants::describe_tree(self.guard.pid(), if is_shared { None } else { self.group })
         };
         #[cfg(not(target_os = "linux"))]
         let mut names = super::group::describe_members(self.group).await.unwrap_or_default();
@@ -263,7 +263,7 @@ impl ProcessTree {
     /// Waits for the end of the guard in a thread, and kills what it has left.
     fn kill_rest(&mut self) -> &mut JoinHandle<()> {
         self.rest.get_or_insert_with(|| {
-            let cleanup = Cleanup {
+            let cleanup = FallbackCleanup {
                 guard: Arc::clone(&self.guard),
                 kill_at: self.kill_at.subscribe(),
                 group: self.group,
@@ -301,7 +301,7 @@ impl Drop for ProcessTree {
 fn other_children() -> BTreeSet<i32> {
     match GuardKind::chosen() {
         #[cfg(target_os = "linux")]
-        GuardKind::Subreaper => &super::kill::children() - &super::guard_handle::guards(),
+        GuardKind::Subreaper => &super::descendants::children() - &super::guard_handle::guards(),
         GuardKind::Portable => BTreeSet::new(),
     }
 }
@@ -320,7 +320,7 @@ fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWrite
 
 /// Starts the guard, and returns the socket to it.
 fn spawn(
-    guard: &Guard,
+    guard: &GuardProcess,
     command: &CommandLine,
     pipes: Option<[PipeWriter; 2]>,
 ) -> std::io::Result<(GuardHandle, UnixStream)> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use super::kind::GuardKind;
+use super::guard_kind::GuardKind;
 use super::message::boot_time;
 
 /// The timeout of `poll` stands still while the machine sleeps, but the lease runs on. So a guard without a timer reads
@@ -15,14 +15,14 @@ use super::message::boot_time;
 const CLOCK_CHECK: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub(super) struct Deadline {
+pub(super) struct KillDeadline {
     /// A time of [`boot_time`].
     time: Duration,
     /// Becomes readable at that time, even if the machine has slept meanwhile. POSIX has no such timer.
     timer: Option<OwnedFd>,
 }
 
-impl Deadline {
+impl KillDeadline {
     pub(super) fn new(time: Duration) -> io::Result<Self> {
         let timer = match GuardKind::chosen() {
             #[cfg(target_os = "linux")]

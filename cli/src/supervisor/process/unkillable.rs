@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::send::Refusal;
+use super::send_signal::SignalError;
 use crate::exit;
 use crate::output::{report_in_background, report_with_timeout};
 use crate::supervisor::decide::SurvivorState;
@@ -15,7 +15,7 @@ const LAST_LINE: Duration = Duration::from_millis(100);
 /// How many processes a message names.
 const NAMED: usize = 10;
 
-/// The problem of each [`Alarm`] that has gone off.
+/// The problem of each [`UnkillableAlarm`] that has gone off.
 static PROBLEMS: Mutex<BTreeMap<u64, String>> = Mutex::new(BTreeMap::new());
 
 fn problems() -> MutexGuard<'static, BTreeMap<u64, String>> {
@@ -23,26 +23,26 @@ fn problems() -> MutexGuard<'static, BTreeMap<u64, String>> {
 }
 
 /// Describes processes that should be dead, for as long as there are any.
-pub(crate) fn survivors() -> Option<String> {
+pub(crate) fn unkillable_processes() -> Option<String> {
     problems().values().next().cloned()
 }
 
 /// Follows the rounds in which one tree is killed. Drop it when all its processes are dead.
 #[derive(Debug)]
-pub(super) struct Alarm {
+pub(super) struct UnkillableAlarm {
     id: u64,
     /// The latest one.
-    refusal: Option<Refusal>,
+    refusal: Option<SignalError>,
 }
 
-impl Alarm {
+impl UnkillableAlarm {
     pub(super) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Self { id: NEXT.fetch_add(1, Ordering::Relaxed), refusal: None }
     }
 
     /// Only the first one is logged, since each round repeats it.
-    pub(super) fn refused(&mut self, refusal: Refusal) {
+    pub(super) fn refused(&mut self, refusal: SignalError) {
         if self.refusal.replace(refusal).is_none() {
             refusal.report();
         }
@@ -69,7 +69,7 @@ impl Alarm {
     }
 }
 
-impl Drop for Alarm {
+impl Drop for UnkillableAlarm {
     fn drop(&mut self) {
         problems().remove(&self.id);
     }

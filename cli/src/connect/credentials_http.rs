@@ -9,24 +9,24 @@ use aws_smithy_runtime_api::client::http::{
 };
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 
-use super::trust::Trust;
+use super::trust::TrustedCertificates;
 
-pub(super) fn http_client(trust: &Trust) -> anyhow::Result<SharedHttpClient> {
+pub(super) fn http_client(trust: &TrustedCertificates) -> anyhow::Result<SharedHttpClient> {
     // The keeper loads credentials too, and must not wait for a connection of another thread (R10).
     let clients = [trust.http_client_with(0, ProxyConfig::disabled())?, trust.http_client(0)?];
     Ok(http_client_fn(move |settings, components| {
         let [plain, https] = clients.each_ref().map(|client| client.http_connector(settings, components));
-        SharedHttpConnector::new(ByScheme { plain, https })
+        SharedHttpConnector::new(ConnectorByScheme { plain, https })
     }))
 }
 
 #[derive(Debug)]
-struct ByScheme {
+struct ConnectorByScheme {
     plain: SharedHttpConnector,
     https: SharedHttpConnector,
 }
 
-impl HttpConnector for ByScheme {
+impl HttpConnector for ConnectorByScheme {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         if request.uri().starts_with("http:") { self.plain.call(request) } else { self.https.call(request) }
     }

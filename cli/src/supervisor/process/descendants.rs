@@ -10,8 +10,8 @@ use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, wait, waitid, waitpid};
 
-use super::send::{Refusal, Target, send_to_all};
-use super::survivors::Alarm;
+use super::send_signal::{SignalError, SignalTarget, send_to_all};
+use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::{KillRounds, ProcessSource, SurvivorState};
 
 /// In place of the id of processes that could not be read. They count as children. No process has this id, so no signal
@@ -19,7 +19,7 @@ use crate::supervisor::decide::{KillRounds, ProcessSource, SurvivorState};
 const UNKNOWN: i32 = i32::MAX;
 
 #[derive(Debug, Clone, Copy)]
-struct Process {
+struct ProcessEntry {
     pid: i32,
     parent: i32,
     /// 0 if it is not known.
@@ -66,15 +66,16 @@ fn kill_until(
     mut is_done: impl FnMut(&BTreeSet<i32>) -> bool,
 ) {
     let (start, this, mut hunt) = (Instant::now(), getpid().as_raw_nonzero().get(), KillRounds::new(has_lists()));
-    let mut alarm = Alarm::new();
+    let mut alarm = UnkillableAlarm::new();
     loop {
         // A child is asked for after it was read, so that a guard which has just started is known.
-        let spares = |process: &Process| process.parent == this && process.pid != UNKNOWN && is_spared(process.pid);
+        let spares =
+            |process: &ProcessEntry| process.parent == this && process.pid != UNKNOWN && is_spared(process.pid);
         let processes = match hunt.source(start.elapsed()) {
             ProcessSource::ChildLists => listed_descendants(spares),
             // It stays in the table, so that its group is not killed as a whole.
             ProcessSource::ProcessTable => {
-                processes().iter().map(|it| if spares(it) { Process { parent: 0, ..*it } } else { *it }).collect()
+                processes().iter().map(|it| if spares(it) { ProcessEntry { parent: 0, ..*it } } else { *it }).collect()
             }
         };
         let (left, sent) = kill_once(&processes);
@@ -88,27 +89,30 @@ fn kill_until(
 }
 
 /// Returns those that were found, and whether the kernel has refused a signal.
-fn kill_once(processes: &[Process]) -> (BTreeSet<i32>, Result<(), Refusal>) {
+fn kill_once(processes: &[ProcessEntry]) -> (BTreeSet<i32>, Result<(), SignalError>) {
     let descendants = descendants(processes, getpid().as_raw_nonzero().get());
-    let (ours, others): (Vec<Process>, Vec<Process>) =
+    let (ours, others): (Vec<ProcessEntry>, Vec<ProcessEntry>) =
         processes.iter().partition(|process| descendants.contains(&process.pid));
     let shared: BTreeSet<i32> = others.iter().map(|process| process.group).collect();
     // Those that could not be read may belong to any group.
     let is_complete = processes.iter().all(|process| process.pid != UNKNOWN);
-    let (alone, in_shared): (Vec<Process>, Vec<Process>) =
+    let (alone, in_shared): (Vec<ProcessEntry>, Vec<ProcessEntry>) =
         ours.iter().partition(|process| is_complete && process.group != 0 && !shared.contains(&process.group));
     // The kernel kills a group at one moment, so that processes that fork without end can't escape.
     let groups: BTreeSet<i32> = alone.iter().map(|process| process.group).collect();
-    let groups = send_to_all(groups.into_iter().filter_map(Pid::from_raw).map(Target::Group), Signal::KILL);
+    let groups = send_to_all(groups.into_iter().filter_map(Pid::from_raw).map(SignalTarget::Group), Signal::KILL);
     // Stopped processes can't fork meanwhile.
     let [stopped, killed] = [Signal::STOP, Signal::KILL].map(|signal| {
-        send_to_all(in_shared.iter().filter_map(|process| Pid::from_raw(process.pid)).map(Target::Process), signal)
+        send_to_all(
+            in_shared.iter().filter_map(|process| Pid::from_raw(process.pid)).map(SignalTarget::Process),
+            signal,
+        )
     });
     (descendants, killed.and(groups).and(stopped))
 }
 
 /// All processes below this one.
-fn descendants(processes: &[Process], ancestor: i32) -> BTreeSet<i32> {
+fn descendants(processes: &[ProcessEntry], ancestor: i32) -> BTreeSet<i32> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for process in processes {
         children.entry(process.parent).or_default().push(process.pid);
@@ -139,8 +143,8 @@ fn has_lists() -> bool {
 pub(super) fn signal_descendants(signal: Signal) {
     let this = getpid().as_raw_nonzero().get();
     let processes = if has_lists() { listed_descendants(|_| false) } else { processes() };
-    let targets = descendants(&processes, this).into_iter().filter_map(Pid::from_raw).map(Target::Process);
-    send_to_all(targets, signal).unwrap_or_else(Refusal::report);
+    let targets = descendants(&processes, this).into_iter().filter_map(Pid::from_raw).map(SignalTarget::Process);
+    send_to_all(targets, signal).unwrap_or_else(SignalError::report);
 }
 
 /// Whether a process is in the process group of this one. In a PID namespace, the group may have no number.
@@ -182,7 +186,8 @@ pub(super) struct ZombieCheck {
 
 impl ZombieCheck {
     pub(super) fn has_only_zombies(&mut self, group: Pid) -> bool {
-        let may_be_member = |process: &Process| process.pid == UNKNOWN || Pid::from_raw(process.group) == Some(group);
+        let may_be_member =
+            |process: &ProcessEntry| process.pid == UNKNOWN || Pid::from_raw(process.group) == Some(group);
         if let Some(known) = self.living_member.and_then(process)
             && may_be_member(&known)
             && !known.is_zombie
@@ -190,7 +195,7 @@ impl ZombieCheck {
             return false;
         }
 
-        let members: Vec<Process> = processes().into_iter().filter(may_be_member).collect();
+        let members: Vec<ProcessEntry> = processes().into_iter().filter(may_be_member).collect();
         self.living_member = members.iter().find(|member| !member.is_zombie).map(|member| member.pid);
         // If the table shows no member at all, `hidepid` may hide them.
         !members.is_empty() && self.living_member.is_none()
@@ -199,7 +204,7 @@ impl ZombieCheck {
 
 /// From the kernel's lists of children. A list that nobody may read is no gap: when its process is dead, its children
 /// become children of this one.
-fn listed_descendants(is_left_out: impl Fn(&Process) -> bool) -> Vec<Process> {
+fn listed_descendants(is_left_out: impl Fn(&ProcessEntry) -> bool) -> Vec<ProcessEntry> {
     let (mut found, mut open) = (Vec::new(), vec![getpid().as_raw_nonzero().get()]);
     while let Some(parent) = open.pop() {
         let mut children = listed_children(parent);
@@ -210,7 +215,7 @@ fn listed_descendants(is_left_out: impl Fn(&Process) -> bool) -> Vec<Process> {
     found
 }
 
-fn listed_children(parent: i32) -> Vec<Process> {
+fn listed_children(parent: i32) -> Vec<ProcessEntry> {
     let lists = match numbers(&format!("{parent}/task")) {
         Ok(threads) => threads.iter().map(|thread| read(&format!("{parent}/task/{thread}/children"))).collect(),
         Err(error) => vec![Err(error)],
@@ -221,21 +226,21 @@ fn listed_children(parent: i32) -> Vec<Process> {
         let list = String::from_utf8(list.unwrap_or_default()).unwrap_or_default();
         found.extend(
             list.split_whitespace()
-                .filter_map(|pid| Some(Process { pid: pid.parse().ok()?, parent, group: 0, is_zombie: false })),
+                .filter_map(|pid| Some(ProcessEntry { pid: pid.parse().ok()?, parent, group: 0, is_zombie: false })),
         );
     }
     found
 }
 
 /// The process table.
-fn processes() -> Vec<Process> {
+fn processes() -> Vec<ProcessEntry> {
     match numbers(".") {
         Ok(pids) => pids.into_iter().filter_map(process).collect(),
         Err(_) => vec![unknown_child()],
     }
 }
 
-fn process(pid: i32) -> Option<Process> {
+fn process(pid: i32) -> Option<ProcessEntry> {
     // The name of the program is in parentheses, and may have any bytes: the kernel cuts it, also within a character. Its
     // state follows.
     let stat = match read(&format!("{pid}/stat")) {
@@ -249,7 +254,7 @@ fn process(pid: i32) -> Option<Process> {
     // The state is that of the main thread, which may end before the others.
     let threads = fields.get(17);
     let is_zombie = state == "Z" && threads == Some(&"1");
-    Some(Process { pid, parent: parent.parse().ok()?, group: group.parse().ok()?, is_zombie })
+    Some(ProcessEntry { pid, parent: parent.parse().ok()?, group: group.parse().ok()?, is_zombie })
 }
 
 /// Opens `/proc`. Call it before the command starts, which may unmount it.
@@ -278,13 +283,13 @@ fn numbers(path: &str) -> io::Result<Vec<i32>> {
 }
 
 /// If this program can open no more files, it can't know who lives.
-fn unknown(error: &io::Error) -> Option<Process> {
+fn unknown(error: &io::Error) -> Option<ProcessEntry> {
     let is_lack = matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
     is_lack.then(unknown_child)
 }
 
-fn unknown_child() -> Process {
-    Process { pid: UNKNOWN, parent: getpid().as_raw_nonzero().get(), group: 0, is_zombie: false }
+fn unknown_child() -> ProcessEntry {
+    ProcessEntry { pid: UNKNOWN, parent: getpid().as_raw_nonzero().get(), group: 0, is_zombie: false }
 }
 
 #[cfg(test)]
@@ -298,7 +303,7 @@ mod tests {
     #[test]
     fn descendants_are_found_in_any_order() {
         let table = [(7, 5), (5, 2), (3, 1), (6, 5), (8, 7), (2, 1), (9, 3)];
-        let processes = table.map(|(pid, parent)| Process { pid, parent, group: 0, is_zombie: false });
+        let processes = table.map(|(pid, parent)| ProcessEntry { pid, parent, group: 0, is_zombie: false });
         assert_eq!(descendants(&processes, 2), BTreeSet::from([5, 6, 7, 8]));
         assert_eq!(descendants(&processes, 9), BTreeSet::new());
     }
@@ -306,7 +311,7 @@ mod tests {
     #[test]
     fn unread_processes_make_no_others_descendants() {
         let (this, process) =
-            (getpid().as_raw_nonzero().get(), |pid, parent| Process { pid, parent, group: 0, is_zombie: false });
+            (getpid().as_raw_nonzero().get(), |pid, parent| ProcessEntry { pid, parent, group: 0, is_zombie: false });
         let table = [process(1, 0), process(2, 0), process(3, 1), process(this, 1), unknown_child()];
         assert_eq!(descendants(&table, this), BTreeSet::from([UNKNOWN]));
         assert!(Pid::from_raw(UNKNOWN).is_some_and(|pid| kill_process(pid, Signal::KILL).is_err()));

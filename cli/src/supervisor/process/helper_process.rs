@@ -8,12 +8,12 @@ use std::sync::LazyLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::kind::GuardKind;
+use super::guard_kind::GuardKind;
 use crate::output::{LogFormat, report};
 
 /// What this program is beside a command: a small process with one thread. It reads no settings, since its environment is
 /// that of the command.
-pub(super) trait Role: Serialize + DeserializeOwned {
+pub(super) trait HelperProcess: Serialize + DeserializeOwned {
     const NAME: &'static str;
 
     fn run(self) -> ExitCode;

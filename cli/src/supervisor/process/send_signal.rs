@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use crate::output::report_in_background;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Target {
+pub(super) enum SignalTarget {
     Process(Pid),
     /// The kernel reports a refusal only if no process of the group has got the signal.
     Group(Pid),
@@ -16,18 +16,18 @@ pub(super) enum Target {
 
 /// A signal that the kernel has not delivered.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Refusal {
-    target: Target,
+pub(super) struct SignalError {
+    target: SignalTarget,
     signal: Signal,
     error: Errno,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for SignalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let signal = nix::sys::signal::Signal::try_from(self.signal.as_raw()).map_or("a signal", |it| it.as_str());
         match self.target {
-            Target::Process(pid) => write!(f, "can't send {signal} to process {pid}: {}", self.error)?,
-            Target::Group(group) => write!(f, "can't send {signal} to process group {group}: {}", self.error)?,
+            SignalTarget::Process(pid) => write!(f, "can't send {signal} to process {pid}: {}", self.error)?,
+            SignalTarget::Group(group) => write!(f, "can't send {signal} to process group {group}: {}", self.error)?,
         }
         if cfg!(target_os = "linux") && self.error == Errno::PERM {
             f.write_str("; for a process of another user, dynamo-elector needs the capability CAP_KILL")?;
@@ -36,22 +36,22 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl Refusal {
+impl SignalError {
     /// Never waits for the reader of the log.
     pub(super) fn report(self) {
         report_in_background(self);
     }
 }
 
-impl Target {
-    pub(super) fn send(self, signal: Signal) -> Result<(), Refusal> {
+impl SignalTarget {
+    pub(super) fn send(self, signal: Signal) -> Result<(), SignalError> {
         let sent = match self {
             Self::Process(pid) => kill_process(pid, signal),
             Self::Group(group) => kill_process_group(group, signal),
         };
         match sent {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
-            Err(error) => Err(Refusal { target: self, signal, error }),
+            Err(error) => Err(SignalError { target: self, signal, error }),
         }
     }
 
@@ -59,14 +59,14 @@ impl Target {
         match self.send(signal) {
             Ok(()) => {}
             // Darwin also answers so for a group of zombies. `ProcessGroup::kill` reports a refusal that lasts.
-            Err(Refusal { target: Self::Group(_), error: Errno::PERM, .. }) if cfg!(target_vendor = "apple") => {}
+            Err(SignalError { target: Self::Group(_), error: Errno::PERM, .. }) if cfg!(target_vendor = "apple") => {}
             Err(refusal) => refusal.report(),
         }
     }
 }
 
 /// A refusal spares no other target. Returns the first one.
-pub(super) fn send_to_all(targets: impl Iterator<Item = Target>, signal: Signal) -> Result<(), Refusal> {
+pub(super) fn send_to_all(targets: impl Iterator<Item = SignalTarget>, signal: Signal) -> Result<(), SignalError> {
     let mut first = Ok(());
     for target in targets {
         first = first.and(target.send(signal));

@@ -9,16 +9,16 @@ use tokio::sync::watch;
 
 use super::group::{ProcessGroup, as_survivors};
 use super::guard_handle::GuardHandle;
-use super::kind::GuardKind;
+use super::guard_kind::GuardKind;
 use super::message::boot_time;
-use super::survivors::Alarm;
+use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::SurvivorState;
 
 /// How long a guard that has lost its supervisor may take to kill everything.
 const LAST_WORK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct Cleanup {
+pub(super) struct FallbackCleanup {
     pub(super) guard: Arc<GuardHandle>,
     /// The guard's deadline, which moves for as long as the lease is renewed.
     pub(super) kill_at: watch::Receiver<Duration>,
@@ -30,7 +30,7 @@ pub(super) struct Cleanup {
     pub(super) shares_group: bool,
 }
 
-impl Cleanup {
+impl FallbackCleanup {
     /// Blocks until no process of the command is left.
     pub(super) fn run(&self) {
         match GuardKind::chosen() {
@@ -47,8 +47,8 @@ impl Cleanup {
     /// The supervisor is a subreaper too, so it adopts what a dead guard leaves.
     #[cfg(target_os = "linux")]
     fn kill_adopted_orphans(&self) {
+        use super::descendants::{is_in_own_group, kill_descendants_except};
         use super::guard_handle::guards;
-        use super::kill::{is_in_own_group, kill_descendants_except};
 
         if !self.guard.ends_within(LAST_WORK) {
             // Somebody may have stopped the guard. If it outlasts this too, it is killed below, with its descendants.
@@ -83,7 +83,7 @@ impl Cleanup {
 
     fn resume_guard_until_it_ends(&self) {
         let start = Instant::now();
-        let alarm = Alarm::new();
+        let alarm = UnkillableAlarm::new();
         loop {
             self.guard.signal(Signal::CONT);
             if self.guard.ends_within(LAST_WORK) {
