@@ -3,31 +3,31 @@
 //! Start with [`Schedule`]. [`ScheduleAdmin`] is for operators.
 
 mod admin;
-mod books;
 mod builder;
-mod changes;
-mod definitions;
+mod drain_scheduling;
 mod driver;
-mod epilogue;
 mod failure;
 mod job;
 mod job_clock;
+mod job_record;
+mod job_registry;
+mod job_set_changes;
 mod job_status;
-mod ledger;
-mod overtime;
+mod job_telemetry;
 mod plan;
-mod reporter;
+mod post_term_writes;
+mod record_format;
 mod run;
-mod term;
+mod scheduler;
 mod time;
 #[cfg(feature = "test-util")]
 pub(crate) mod wall_clock;
 
 pub use admin::{Cancellation, ScheduleAdmin};
 pub use builder::{Schedule, ScheduleBuilder};
-pub use definitions::JobSet;
 pub use failure::{FailureKind, JobFailure};
 pub use job::Job;
+pub use job_registry::JobSet;
 pub use job_status::{FailureStatus, JobStatus, MissedStatus, PauseStatus, RunState, RunStatus, ScheduleSummary};
 pub use plan::{CatchUp, Delivery, Overlap};
 pub use run::{Lingering, Run, RunCause};

@@ -403,7 +403,7 @@ impl LeadershipView {
 
     /// A view for work that begins during the drain, and its token. The keeper fires it when the lease is lost.
     #[cfg(feature = "schedule")]
-    pub(crate) fn in_overtime(&self) -> (Self, CancellationToken) {
+    pub(crate) fn for_drain(&self) -> (Self, CancellationToken) {
         let token = self.control.state().drain_token();
         (Self { overtime: Some(token.clone()), ..self.clone() }, token)
     }

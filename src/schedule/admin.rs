@@ -47,7 +47,7 @@ pub struct Cancellation {
 
 /// The jobs for which a change makes sense.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Among {
+enum AllowedJobs {
     Present,
     /// Also those that were removed.
     All,
@@ -126,7 +126,7 @@ impl ScheduleAdmin {
     /// [`ErrorKind::InvalidInput`] if the schedule has never had such a job; otherwise the error of the store.
     pub async fn pause(&self, job: &str, by: &str, reason: &str) -> Result<(), Error> {
         let [by, reason] = [by, reason].map(|text| shortened(text, MAX_TEXT));
-        self.change(job, Among::All, |control| control.pause(job, &by, &reason, self.now())).await
+        self.change(job, AllowedJobs::All, |control| control.pause(job, &by, &reason, self.now())).await
     }
 
     /// Waits until the [pause](Self::pause) of a job is in effect: either the leader has confirmed it, or there is no
@@ -170,7 +170,7 @@ impl ScheduleAdmin {
     ///
     /// As [`pause`](Self::pause).
     pub async fn resume(&self, job: &str) -> Result<bool, Error> {
-        self.change(job, Among::All, |control| control.resume(job, self.now())).await
+        self.change(job, AllowedJobs::All, |control| control.resume(job, self.now())).await
     }
 
     /// Runs a job once, as soon as its other runs allow. Returns the id of the run.
@@ -180,8 +180,9 @@ impl ScheduleAdmin {
     /// As [`pause`](Self::pause), also for a removed job. After an error of the store, the job may have been triggered:
     /// [`jobs`](Self::jobs) shows its runs.
     pub async fn trigger(&self, job: &str) -> Result<String, Error> {
-        let id =
-            self.change(job, Among::Present, |control| control.request(job, RequestKind::Trigger, self.now())).await?;
+        let id = self
+            .change(job, AllowedJobs::Present, |control| control.request(job, RequestKind::Trigger, self.now()))
+            .await?;
         Ok(format!("{job}@{}", Occurrence::Triggered(id)))
     }
 
@@ -200,7 +201,8 @@ impl ScheduleAdmin {
         let state = self.locks.tries(OPERATOR_PATIENCE).send(|| self.state(job)).await?;
         let served = state.as_ref().map(|state| state.served).unwrap_or_default();
         let runs: Vec<Occurrence> = state.iter().flat_map(|state| &state.open).map(|run| run.occurrence).collect();
-        let triggers = self.change(job, Among::All, |control| control.abort(job, runs.clone(), self.now())).await?;
+        let triggers =
+            self.change(job, AllowedJobs::All, |control| control.abort(job, runs.clone(), self.now())).await?;
         let withdrawn = triggers.into_iter().filter(|id| *id > served).map(|id| run_id(job, Occurrence::Triggered(id)));
         Ok(Cancellation {
             runs: runs.into_iter().map(|run| run_id(job, run)).collect(),
@@ -297,7 +299,7 @@ impl ScheduleAdmin {
             return Err(invalid("has more than 10,000 occurrences: choose a shorter range"));
         }
         if number > 0 {
-            self.change(job, Among::Present, |control| {
+            self.change(job, AllowedJobs::Present, |control| {
                 control.backfill(job, &state.timetable, from, until, self.now())
             })
             .await?;
@@ -311,7 +313,7 @@ impl ScheduleAdmin {
     ///
     /// As [`pause`](Self::pause).
     pub async fn cancel_backfill(&self, job: &str) -> Result<(), Error> {
-        self.change(job, Among::All, |control| control.cancel_backfills(job, self.now())).await
+        self.change(job, AllowedJobs::All, |control| control.cancel_backfills(job, self.now())).await
     }
 
     fn now(&self) -> Timestamp {
@@ -337,7 +339,7 @@ impl ScheduleAdmin {
     }
 
     /// Changes the control record, whatever others change in it meanwhile.
-    async fn change<T>(&self, job: &str, among: Among, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
+    async fn change<T>(&self, job: &str, among: AllowedJobs, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
         let (record, mut tries) = (self.control(), self.locks.tries(OPERATOR_PATIENCE));
         let mark = self.locks.context().background_random.suffix().ok_or_else(no_randomness)?;
         let mut refused = None;
@@ -354,7 +356,7 @@ impl ScheduleAdmin {
                 return Ok(result);
             }
             let is_known = control.jobs.contains(job)
-                || (among == Among::All
+                || (among == AllowedJobs::All
                     && (control.paused.contains_key(job) || tries.send(|| self.has_record(job)).await?));
             if !is_known {
                 let jobs = truncated(&control.jobs.into_iter().collect::<Vec<_>>().join(", "), MAX_TEXT);

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admin::ScheduleAdmin;
-use super::definitions::{Definitions, JobSet, Work};
-use super::failure::{JobFailure, OnFailure};
+use super::failure::{FailureCallback, JobFailure};
 use super::job::Job;
 use super::job_clock::JobClock;
+use super::job_registry::{JobHandler, JobRegistry, JobSet};
 use super::run::Run;
-use super::term::Jobs;
+use super::scheduler::Scheduler;
 use crate::elector::{Elector, LeadershipView, ServiceHandle};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
@@ -63,7 +63,7 @@ const ALL_JOBS: &str = "*";
 #[derive(Debug, Clone)]
 pub struct Schedule {
     elector: Elector,
-    jobs: Arc<Jobs>,
+    jobs: Arc<Scheduler>,
 }
 
 /// Configures a [`Schedule`].
@@ -73,7 +73,7 @@ pub struct ScheduleBuilder {
     jobs: JobSet,
     control_poll: Duration,
     drain_limit: Duration,
-    on_failure: OnFailure,
+    on_failure: FailureCallback,
     clock: JobClock,
 }
 
@@ -93,7 +93,7 @@ impl Schedule {
             jobs: JobSet::new(),
             control_poll: CONTROL_POLL,
             drain_limit: Duration::MAX,
-            on_failure: OnFailure::default(),
+            on_failure: FailureCallback::default(),
             clock,
         }
     }
@@ -181,7 +181,7 @@ impl Schedule {
         F: Fn(Run) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = WorkResult> + Send + 'static,
     {
-        self.jobs.definitions.set(&job, &Work::new(work))
+        self.jobs.definitions.set(&job, &JobHandler::new(work))
     }
 
     /// Removes one job, as [`replace_jobs`](Self::replace_jobs) would, and clears the digest. Returns `false` if there
@@ -249,7 +249,7 @@ impl ScheduleBuilder {
     /// The callback runs in the task that drives all jobs, so it must not block: send to a channel, or spawn a task.
     /// Its panics are caught.
     pub fn on_failure(mut self, callback: impl Fn(JobFailure) + Send + Sync + 'static) -> Self {
-        self.on_failure = OnFailure(Some(Arc::new(callback)));
+        self.on_failure = FailureCallback(Some(Arc::new(callback)));
         self
     }
 
@@ -281,14 +281,14 @@ impl ScheduleBuilder {
         }
         let (locks, key) = (elector.locks().clone(), elector.key().clone());
         key.check_room_for(&key.schedule())?;
-        let definitions = Definitions::new(&elector);
+        let definitions = JobRegistry::new(&elector);
         definitions.replace(jobs)?;
         #[cfg(feature = "test-util")]
         if let JobClock::Test(clock) = &clock {
             clock.add_schedule(elector.status(), Arc::clone(&definitions.number));
         }
         let reporter = definitions.reporter(ALL_JOBS);
-        let jobs = Jobs {
+        let jobs = Scheduler {
             elector: elector.clone(),
             control: Document::new(&locks, key.schedule()),
             clock,

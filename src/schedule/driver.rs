@@ -12,18 +12,18 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::books::Books;
-use super::definitions::{Definition, Work};
-use super::epilogue::Epilogues;
-use super::failure::{OnFailure, TIMED_OUT};
+use super::drain_scheduling::DrainScheduling;
+use super::failure::{FailureCallback, TIMED_OUT};
 use super::job_clock::JobClock;
-use super::overtime::Overtime;
+use super::job_record::JobRecord;
+use super::job_registry::{JobDefinition, JobHandler};
+use super::job_telemetry::JobTelemetry;
 use super::plan::{
     EditedGroup, FailureReport, FailureTracker, JobControl, JobState, JobStep, JobTerm, Occurrence, OpenRun, Planner,
     RecordMove, RenameSource, RunEnd, plan_record_move,
 };
-use super::reporter::Reporter;
-use super::run::{Link, Run};
+use super::post_term_writes::PostTermWrites;
+use super::run::{Run, RunSignals};
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
@@ -40,27 +40,27 @@ const MAX_HOST: usize = 64;
 
 /// What one job is to do.
 #[derive(Clone)]
-pub(super) struct Orders {
+pub(super) struct JobAssignment {
     /// It changes when another job takes the place of this one, and goes on with its runs.
     pub(super) name: String,
     /// The former names whose records move to this one.
     pub(super) replaces: Vec<(String, RenameSource)>,
     /// `None`: it was removed.
-    pub(super) definition: Option<Arc<Definition>>,
+    pub(super) definition: Option<Arc<JobDefinition>>,
     pub(super) control: JobControl,
     /// It changes with the name, and when the job returns.
-    pub(super) stay: Arc<Stay>,
+    pub(super) stay: Arc<RunDependencies>,
 }
 
 /// A job from when it is added to a term until it is removed or renamed.
-pub(super) struct Stay {
+pub(super) struct RunDependencies {
     /// The job has a receiver while it has a run, or may start one.
     pub(super) runs: watch::Sender<()>,
     /// The runs of removed jobs that it waits for, and until when.
     pub(super) awaited: Vec<(watch::Sender<()>, Timestamp)>,
 }
 
-impl PartialEq for Orders {
+impl PartialEq for JobAssignment {
     fn eq(&self, other: &Self) -> bool {
         let version = |orders: &Self| orders.definition.as_ref().map(Arc::as_ptr);
         self.name == other.name && version(self) == version(other) && self.control == other.control
@@ -69,7 +69,7 @@ impl PartialEq for Orders {
 
 /// How far a job has followed its operators.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct ServedRequests {
     /// The id of the last request that it has served.
     pub(super) served: Timestamp,
     /// The id of the end of the last pause that it has followed.
@@ -77,37 +77,37 @@ pub(super) struct Progress {
 }
 
 /// What all jobs of one term share.
-pub(super) struct JobDriver {
+pub(super) struct TermContext {
     pub(super) elector: Elector,
     pub(super) leadership: LeadershipView,
-    pub(super) overtime: Overtime,
+    pub(super) overtime: DrainScheduling,
     pub(super) clock: JobClock,
     /// How long it may take to notice that the clock was set, or that a failing store works again.
     pub(super) control_poll: Duration,
-    pub(super) on_failure: OnFailure,
-    pub(super) epilogues: Arc<Epilogues>,
+    pub(super) on_failure: FailureCallback,
+    pub(super) epilogues: Arc<PostTermWrites>,
     /// The jobs for which this term has seen to it that users hear what a removal leaves undone.
     pub(super) followed: Mutex<BTreeSet<String>>,
     /// The groups of the latest change of the jobs, until their new lines are led.
     pub(super) edited_groups: Mutex<Vec<EditedGroup>>,
     /// What the control record may not show yet.
-    pub(super) progress: Mutex<BTreeMap<String, Progress>>,
+    pub(super) progress: Mutex<BTreeMap<String, ServedRequests>>,
     /// A record was refused in a way that may concern this process alone.
     pub(super) refused: Notify,
 }
 
 /// The job during one term.
-struct Leading<'a> {
-    driver: &'a JobDriver,
-    overtime: &'a Overtime,
+struct JobDriver<'a> {
+    driver: &'a TermContext,
+    overtime: &'a DrainScheduling,
     leadership: &'a LeadershipView,
-    books: Books,
+    books: JobRecord,
     /// The former names whose records have not moved yet. The job does nothing else until they have.
     former: Vec<(String, RenameSource)>,
-    orders: watch::Receiver<Orders>,
+    orders: watch::Receiver<JobAssignment>,
     /// The latest one, also after the job was removed.
-    definition: Arc<Definition>,
-    /// Shows new jobs that this one may still start a run. See [`Stay::runs`].
+    definition: Arc<JobDefinition>,
+    /// Shows new jobs that this one may still start a run. See [`RunDependencies::runs`].
     may_start: Option<watch::Receiver<()>>,
     /// The runs of the removed job that it waits for.
     awaited: Option<watch::Sender<()>>,
@@ -120,24 +120,24 @@ struct Leading<'a> {
     failures: u32,
     /// Dropping it aborts all runs.
     tasks: JoinSet<Outcome>,
-    runs: HashMap<Id, (Occurrence, Arc<Link>)>,
+    runs: HashMap<Id, (Occurrence, Arc<RunSignals>)>,
     /// The runs that have succeeded, and whose background work goes on.
-    background: Vec<(Occurrence, Arc<Link>)>,
+    background: Vec<(Occurrence, Arc<RunSignals>)>,
 }
 
-impl JobDriver {
+impl TermContext {
     /// Runs a job until it is removed or the term ends, and waits for the end of its runs. If it has [retired](JobStep::Retire),
     /// returns its name and what it leaves undone.
     pub(super) async fn lead(
         &self,
-        definition: Arc<Definition>,
-        orders: watch::Receiver<Orders>,
+        definition: Arc<JobDefinition>,
+        orders: watch::Receiver<JobAssignment>,
     ) -> Option<(String, Vec<FailureReport>)> {
         let (timetable, token) = (definition.job.timetable.clone(), self.leadership.fencing_token());
         let planner = Planner { timetable: timetable.clone(), policy: definition.job.policy, token };
-        let Orders { name, replaces: former, .. } = orders.borrow().clone();
+        let JobAssignment { name, replaces: former, .. } = orders.borrow().clone();
         let host = truncated(self.elector.candidate_name(), MAX_HOST);
-        let books = Books {
+        let books = JobRecord {
             record: self.record(&name),
             name,
             token,
@@ -150,7 +150,7 @@ impl JobDriver {
             reporter: definition.reporter.clone(),
             on_failure: self.on_failure.clone(),
         };
-        let mut leading = Leading {
+        let mut leading = JobDriver {
             driver: self,
             overtime: &self.overtime,
             leadership: &self.leadership,
@@ -186,7 +186,7 @@ impl JobDriver {
     }
 
     /// A request for a record of the schedule has failed.
-    pub(super) fn failed(&self, reporter: &Reporter, error: &Error) {
+    pub(super) fn failed(&self, reporter: &JobTelemetry, error: &Error) {
         reporter.store_failed(error);
         if Fitness::after(Some(error)) == Fitness::Unfit {
             self.refused.notify_one();
@@ -212,12 +212,12 @@ impl JobDriver {
     }
 }
 
-impl Leading<'_> {
+impl JobDriver<'_> {
     /// Does the next step. `false` if nothing is left to do in this term.
     async fn step(&mut self) -> bool {
         self.notice_end();
         self.collect();
-        let Orders { name, replaces, definition, control, stay } = self.orders.borrow_and_update().clone();
+        let JobAssignment { name, replaces, definition, control, stay } = self.orders.borrow_and_update().clone();
         let now = self.driver.clock.now();
         self.is_draining = self.overtime.is_draining();
         self.books.job.set_draining(self.is_draining, now);
@@ -279,7 +279,7 @@ impl Leading<'_> {
     }
 
     /// The job has this version now, or was removed.
-    fn follow(&mut self, definition: Option<Arc<Definition>>) {
+    fn follow(&mut self, definition: Option<Arc<JobDefinition>>) {
         let Some(definition) = definition else { return self.books.job.remove() };
         if definition.job.name != self.definition.job.name {
             self.books.reporter = definition.reporter.clone();
@@ -296,7 +296,7 @@ impl Leading<'_> {
     }
 
     /// Makes the job wait for the runs of removed ones, and new ones for this job.
-    fn await_others(&mut self, stay: &Stay, now: Timestamp) {
+    fn await_others(&mut self, stay: &RunDependencies, now: Timestamp) {
         self.may_start = (!self.books.job.has_stopped()).then(|| stay.runs.subscribe());
         let in_progress = stay.awaited.iter().filter(|(runs, until)| !runs.is_closed() && *until > now);
         let (awaited, until) = in_progress.max_by_key(|(_, until)| *until).cloned().unzip();
@@ -323,7 +323,7 @@ impl Leading<'_> {
         }
         self.failures = 0;
         if let Some(state) = self.books.failure_tracker.last_record() {
-            let progress = Progress { served: state.served, resumed: state.resumed };
+            let progress = ServedRequests { served: state.served, resumed: state.resumed };
             self.driver.progress.lock().insert(self.books.name.clone(), progress);
             self.driver.followed.lock().insert(self.books.name.clone());
         }
@@ -364,7 +364,7 @@ impl Leading<'_> {
     fn start(&mut self, run: &OpenRun) {
         // The term may have ended during the write. Then the next leader decides.
         self.notice_end();
-        let Overtime { earlier_runs, all_runs, .. } = self.overtime;
+        let DrainScheduling { earlier_runs, all_runs, .. } = self.overtime;
         let (leadership, drains) = if self.is_leading() {
             (self.leadership.clone(), vec![all_runs.clone(), earlier_runs.clone()])
         } else if self.overtime.left().is_some() {
@@ -373,11 +373,11 @@ impl Leading<'_> {
             self.books.job.on_term_ending();
             return self.books.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
         };
-        let (occurrence, link) = (run.occurrence, Link::new(leadership.token(), drains));
+        let (occurrence, link) = (run.occurrence, RunSignals::new(leadership.token(), drains));
         self.books.reporter.started(run);
         let run = Run::new(&self.books.name, run, leadership.clone(), Arc::clone(&link));
         let (span, drain) = (RunSpan::new(run.id(), run.attempt()), link.hold_drain());
-        let (Work(work), timeout) = (self.definition.work.clone(), self.definition.job.timeout);
+        let (JobHandler(work), timeout) = (self.definition.work.clone(), self.definition.job.timeout);
         let limit = time_limit(timeout, link.aborted.clone(), self.driver.elector.drain_timeout());
         let run = async move {
             let _drain = drain;
@@ -396,7 +396,7 @@ impl Leading<'_> {
         self.runs.insert(task.id(), (occurrence, link));
     }
 
-    fn link(&self, occurrence: Occurrence) -> impl Iterator<Item = &Arc<Link>> {
+    fn link(&self, occurrence: Occurrence) -> impl Iterator<Item = &Arc<RunSignals>> {
         self.runs.values().filter(move |(run, _)| *run == occurrence).map(|(_, link)| link)
     }
 
@@ -446,7 +446,7 @@ impl Leading<'_> {
     /// Waits until something changes, and not past `until`.
     async fn wait(&mut self, until: Option<Timestamp>) {
         let (is_leading, is_busy) = (self.is_leading(), !self.runs.is_empty());
-        let Overtime { begun, over, all_runs, .. } = self.overtime;
+        let DrainScheduling { begun, over, all_runs, .. } = self.overtime;
         let others = self.background.iter().map(|(_, link)| &link.background).chain(&self.awaited);
         let others: Vec<watch::Sender<()>> = others.cloned().collect();
         let other_work = async { _ = select_all(others.iter().map(|work| Box::pin(work.closed()))).await };
@@ -464,7 +464,7 @@ impl Leading<'_> {
 }
 
 /// After the loss of the lease, the job is dropped wherever it waits. So this is the one place that sees each end.
-impl Drop for Leading<'_> {
+impl Drop for JobDriver<'_> {
     fn drop(&mut self) {
         if self.has_retired {
             return;

@@ -58,15 +58,15 @@ type Callback = Arc<dyn Fn(JobFailure) + Send + Sync>;
 
 /// The user's callback, if there is one.
 #[derive(Clone, Default)]
-pub(super) struct OnFailure(pub(super) Option<Callback>);
+pub(super) struct FailureCallback(pub(super) Option<Callback>);
 
-impl fmt::Debug for OnFailure {
+impl fmt::Debug for FailureCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OnFailure").finish_non_exhaustive()
     }
 }
 
-impl OnFailure {
+impl FailureCallback {
     /// `attempt` is how the last attempt, or its background work, has ended in this process.
     pub(super) fn tell(&self, job: &str, report: FailureReport, attempt: Option<Outcome>) {
         let Some(callback) = &self.0 else { return };

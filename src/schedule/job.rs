@@ -23,7 +23,7 @@ const MAX_NAME: usize = 100;
 #[must_use = "a job runs only as part of a schedule"]
 pub struct Job {
     name: String,
-    times: Times,
+    times: TimetableSpec,
     delivery: Option<Delivery>,
     catch_up: CatchUp,
     overlap: Overlap,
@@ -36,7 +36,7 @@ pub struct Job {
 }
 
 #[derive(Debug, Clone)]
-enum Times {
+enum TimetableSpec {
     Cron { expression: String, time_zone: Option<String> },
     Every { period: Duration, offset: Duration },
     Once(SystemTime),
@@ -45,7 +45,7 @@ enum Times {
 
 /// A job whose settings are valid.
 #[derive(Debug, Clone)]
-pub(super) struct CheckedJob {
+pub(super) struct ValidatedJob {
     pub(super) name: String,
     pub(super) timetable: Timetable,
     /// Why its author may have meant other times.
@@ -56,7 +56,7 @@ pub(super) struct CheckedJob {
     pub(super) has_derived_name: bool,
 }
 
-impl CheckedJob {
+impl ValidatedJob {
     pub(super) fn identity(&self) -> JobIdentity<'_> {
         let (timetable, replaces) = (self.timetable.as_str(), self.replaces.as_deref());
         JobIdentity { name: &self.name, timetable, replaces, is_derived: self.has_derived_name }
@@ -64,7 +64,7 @@ impl CheckedJob {
 }
 
 impl Job {
-    fn new(name: String, times: Times) -> Self {
+    fn new(name: String, times: TimetableSpec) -> Self {
         let retries = Retries { at_most: 0, pause: Duration::from_secs(10) };
         let (catch_up, overlap) = (CatchUp::default(), Overlap::default());
         let (replaces, has_derived_name) = (None, false);
@@ -89,13 +89,13 @@ impl Job {
     ///
     /// `@daily`, `@every 5m`, a prefix `CRON_TZ=Europe/Berlin`, `cron(0 2 * * ? *)` and `rate(5 minutes)` work too.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>) -> Self {
-        Self::new(name.into(), Times::Cron { expression: expression.into(), time_zone: None })
+        Self::new(name.into(), TimetableSpec::Cron { expression: expression.into(), time_zone: None })
     }
 
     /// Runs once per `period`, counted from the Unix epoch. So all replicas agree on the times, whenever they were
     /// started.
     pub fn every(name: impl Into<String>, period: Duration) -> Self {
-        Self::new(name.into(), Times::Every { period, offset: Duration::ZERO })
+        Self::new(name.into(), TimetableSpec::Every { period, offset: Duration::ZERO })
     }
 
     /// Runs once. If the time has passed when a leader first sees the job, it runs as [`catch_up`](Self::catch_up)
@@ -103,12 +103,12 @@ impl Job {
     ///
     /// Give all replicas the same time, because a later time counts as another occurrence.
     pub fn once(name: impl Into<String>, at: SystemTime) -> Self {
-        Self::new(name.into(), Times::Once(at))
+        Self::new(name.into(), TimetableSpec::Once(at))
     }
 
     /// Runs only when it is [triggered](super::ScheduleAdmin::trigger).
     pub fn on_trigger(name: impl Into<String>) -> Self {
-        Self::new(name.into(), Times::OnTrigger)
+        Self::new(name.into(), TimetableSpec::OnTrigger)
     }
 
     /// Reads the cron expression in an IANA time zone, such as `Europe/Berlin`.
@@ -118,8 +118,8 @@ impl Job {
     /// elapsed time instead. An interval has no time zone.
     pub fn time_zone(mut self, name: impl Into<String>) -> Self {
         match &mut self.times {
-            Times::Cron { time_zone, .. } => *time_zone = Some(name.into()),
-            Times::Every { .. } => self.misfit = Some("has an interval, which has no time zone"),
+            TimetableSpec::Cron { time_zone, .. } => *time_zone = Some(name.into()),
+            TimetableSpec::Every { .. } => self.misfit = Some("has an interval, which has no time zone"),
             _ => self.misfit = Some("has no cron expression, and so no time zone"),
         }
         self
@@ -130,8 +130,8 @@ impl Job {
     /// A cron expression has no offset.
     pub fn offset(mut self, time: Duration) -> Self {
         match &mut self.times {
-            Times::Every { offset, .. } => *offset = time,
-            Times::Cron { .. } => self.misfit = Some("has a cron expression, which has no offset"),
+            TimetableSpec::Every { offset, .. } => *offset = time,
+            TimetableSpec::Cron { .. } => self.misfit = Some("has a cron expression, which has no offset"),
             _ => self.misfit = Some("has no interval, and so no offset"),
         }
         self
@@ -266,15 +266,17 @@ impl Job {
         }
         let certain = |timetable| (timetable, None);
         let timetable = match &self.times {
-            Times::Cron { expression, time_zone } => parse_expression(expression, time_zone.as_deref()),
-            Times::Every { period, offset } => Timetable::every(*period, *offset).map(certain),
-            Times::Once(at) => Timestamp::try_from(*at).map_or(Err(TimetableError::Time), Timetable::once).map(certain),
-            Times::OnTrigger => Ok(certain(Timetable::on_trigger())),
+            TimetableSpec::Cron { expression, time_zone } => parse_expression(expression, time_zone.as_deref()),
+            TimetableSpec::Every { period, offset } => Timetable::every(*period, *offset).map(certain),
+            TimetableSpec::Once(at) => {
+                Timestamp::try_from(*at).map_or(Err(TimetableError::Time), Timetable::once).map(certain)
+            }
+            TimetableSpec::OnTrigger => Ok(certain(Timetable::on_trigger())),
         };
         timetable.map_err(|error| self.invalid(&format!("can't be scheduled: {error}")))
     }
 
-    pub(super) fn check(&self) -> Result<CheckedJob, Error> {
+    pub(super) fn check(&self) -> Result<ValidatedJob, Error> {
         let name = self.name.clone();
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(plain) {
@@ -287,6 +289,6 @@ impl Job {
         };
         let policy = Policy { delivery, catch_up: self.catch_up, overlap: self.overlap, retries: self.retries };
         let (replaces, has_derived_name) = (self.replaces.clone(), self.has_derived_name);
-        Ok(CheckedJob { name, timetable, doubt, policy, timeout: self.timeout, replaces, has_derived_name })
+        Ok(ValidatedJob { name, timetable, doubt, policy, timeout: self.timeout, replaces, has_derived_name })
     }
 }

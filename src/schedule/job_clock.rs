@@ -13,7 +13,7 @@ use crate::protocol::TableTime;
 
 #[derive(Debug, Clone)]
 pub(super) enum JobClock {
-    System(SystemClock),
+    System(CorrectedClock),
     /// That of a test.
     #[cfg(feature = "test-util")]
     Test(WallClock),
@@ -21,7 +21,7 @@ pub(super) enum JobClock {
 
 /// The clocks of this host, and their correction.
 #[derive(Debug, Clone)]
-pub(super) struct SystemClock {
+pub(super) struct CorrectedClock {
     clock: Clock,
     /// The value last passed to [`JobClock::correct`], or the wall clock of that moment.
     time: Arc<Mutex<Option<TableTime>>>,
@@ -29,7 +29,7 @@ pub(super) struct SystemClock {
     set_ahead: Option<Duration>,
 }
 
-impl SystemClock {
+impl CorrectedClock {
     fn now(&self) -> Timestamp {
         let clocks = self.clock.reading();
         let ahead = self.time.lock().map_or(0, |time| time.ahead(clocks));
@@ -41,13 +41,13 @@ impl SystemClock {
 
 impl JobClock {
     pub(super) fn new(clock: Clock) -> Self {
-        Self::System(SystemClock { clock, time: Arc::default(), set_ahead: None })
+        Self::System(CorrectedClock { clock, time: Arc::default(), set_ahead: None })
     }
 
     /// A clock that is ahead, and is not corrected.
     #[cfg(feature = "test-util")]
     pub(super) fn ahead(clock: Clock, time: Duration) -> Self {
-        Self::System(SystemClock { clock, time: Arc::default(), set_ahead: Some(time) })
+        Self::System(CorrectedClock { clock, time: Arc::default(), set_ahead: Some(time) })
     }
 
     /// The store has just responded, and this is the client's estimate of its time. Returns by how much the wall clock

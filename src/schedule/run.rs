@@ -20,12 +20,12 @@ pub struct Run {
     attempt: u32,
     occurrence: Occurrence,
     leadership: LeadershipView,
-    link: Arc<Link>,
+    link: Arc<RunSignals>,
 }
 
 /// What a run and the driver of its job share. The flags guard no other memory.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct RunSignals {
     /// It must stop, for any reason.
     token: CancellationToken,
     /// It must stop, for a reason other than the end of the term.
@@ -47,7 +47,7 @@ pub(super) struct Link {
 #[derive(Debug)]
 #[must_use = "the drain waits only until this is dropped"]
 pub struct Lingering {
-    link: Arc<Link>,
+    link: Arc<RunSignals>,
     _background: watch::Receiver<()>,
     _drains: Vec<watch::Receiver<()>>,
 }
@@ -66,7 +66,7 @@ impl Lingering {
     }
 }
 
-impl Link {
+impl RunSignals {
     pub(super) fn new(token: CancellationToken, drains: Vec<watch::Sender<()>>) -> Arc<Self> {
         Arc::new(Self {
             token,
@@ -125,7 +125,7 @@ pub enum RunCause {
 }
 
 impl Run {
-    pub(super) fn new(job: &str, run: &OpenRun, leadership: LeadershipView, link: Arc<Link>) -> Self {
+    pub(super) fn new(job: &str, run: &OpenRun, leadership: LeadershipView, link: Arc<RunSignals>) -> Self {
         let OpenRun { occurrence, attempt, .. } = *run;
         Self { id: run_id(job, occurrence), attempt, occurrence, leadership, link }
     }

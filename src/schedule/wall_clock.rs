@@ -54,19 +54,19 @@ const SETTLE: Duration = Duration::from_millis(1);
 /// ```
 #[derive(Debug, Clone)]
 pub struct WallClock {
-    shared: Arc<Shared>,
+    shared: Arc<WallClockState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct WallClockState {
     now: watch::Sender<Timestamp>,
     schedules: Mutex<Vec<(StatusWatch, Arc<AtomicUsize>)>>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<IdleJobs>,
 }
 
 /// The jobs that have nothing to do before a time.
 #[derive(Debug, Default)]
-struct Waiting {
+struct IdleJobs {
     until: BTreeMap<u64, Option<Timestamp>>,
     last: u64,
 }
@@ -75,7 +75,7 @@ impl WallClock {
     /// A clock that shows this time until [`advance`](Self::advance) moves it.
     pub fn stopped_at(now: SystemTime) -> Self {
         let now = watch::Sender::new(Timestamp::try_from(now).unwrap_or_default());
-        Self { shared: Arc::new(Shared { now, schedules: Mutex::default(), waiting: Mutex::default() }) }
+        Self { shared: Arc::new(WallClockState { now, schedules: Mutex::default(), waiting: Mutex::default() }) }
     }
 
     /// The time that it shows.
@@ -119,13 +119,13 @@ impl WallClock {
     }
 }
 
-impl Shared {
-    fn enter(&self, until: Option<Timestamp>) -> WaitingJob<'_> {
+impl WallClockState {
+    fn enter(&self, until: Option<Timestamp>) -> IdleJobGuard<'_> {
         let mut waiting = self.waiting.lock();
         waiting.last += 1;
         let id = waiting.last;
         waiting.until.insert(id, until);
-        WaitingJob { clock: self, id }
+        IdleJobGuard { clock: self, id }
     }
 
     /// Returns when all jobs of all leaders have done what is due.
@@ -144,12 +144,12 @@ impl Shared {
 }
 
 /// Counts a job among the waiting ones.
-struct WaitingJob<'a> {
-    clock: &'a Shared,
+struct IdleJobGuard<'a> {
+    clock: &'a WallClockState,
     id: u64,
 }
 
-impl Drop for WaitingJob<'_> {
+impl Drop for IdleJobGuard<'_> {
     fn drop(&mut self) {
         self.clock.waiting.lock().until.remove(&self.id);
     }

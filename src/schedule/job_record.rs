@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::failure::OnFailure;
+use super::failure::FailureCallback;
 use super::job_clock::JobClock;
+use super::job_telemetry::JobTelemetry;
 use super::plan::{FailureReport, FailureTracker, JobState, JobTerm, Occurrence, Timetable};
-use super::reporter::Reporter;
 use crate::error::Error;
 use crate::lock::Document;
 use crate::protocol::{Consistency, Version};
 use crate::store::Versioned;
 use crate::work::Outcome;
 
-pub(super) struct Books {
+pub(super) struct JobRecord {
     pub(super) name: String,
     /// The fencing token of the leader.
     pub(super) token: u64,
@@ -27,11 +27,11 @@ pub(super) struct Books {
     /// How attempts and background work have ended, until the record shows it.
     pub(super) outcomes: BTreeMap<Occurrence, Outcome>,
     pub(super) clock: JobClock,
-    pub(super) reporter: Reporter,
-    pub(super) on_failure: OnFailure,
+    pub(super) reporter: JobTelemetry,
+    pub(super) on_failure: FailureCallback,
 }
 
-impl Books {
+impl JobRecord {
     /// Moves the contents to a value that can outlive the term.
     pub(super) fn take(&mut self) -> Self {
         Self {

@@ -21,7 +21,7 @@ const MARGIN: Duration = Duration::from_secs(5);
 /// How often the time that is left is read. Timers do not count a suspend.
 const RECHECK: Duration = Duration::from_millis(50);
 
-pub(super) struct Overtime {
+pub(super) struct DrainScheduling {
     elector: Elector,
     /// How long runs go on after the end of the term, if not until the drain timeout.
     limit: Duration,
@@ -37,9 +37,9 @@ pub(super) struct Overtime {
     pub(super) over: CancellationToken,
 }
 
-impl Overtime {
+impl DrainScheduling {
     pub(super) fn new(elector: &Elector, leadership: &LeadershipView, limit: Duration) -> Self {
-        let (leadership, over) = leadership.in_overtime();
+        let (leadership, over) = leadership.for_drain();
         let begun = CancellationToken::new();
         Self {
             elector: elector.clone(),

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 
-use super::definitions::Definition;
-use super::driver::JobDriver;
+use super::driver::TermContext;
+use super::job_registry::JobDefinition;
+use super::job_telemetry::JobTelemetry;
 use super::plan::{
     Control, EditedGroup, FailureReport, GroupStart, JobIdentity, JobRename, JobState, RenameSource, find_renames,
     reset_restored_job,
 };
-use super::reporter::Reporter;
 use crate::error::{Error, ErrorKind};
 use crate::store::Versioned;
 
@@ -23,10 +23,10 @@ const READS: usize = 16;
 ///
 /// It tells of guesses and losses before `control` is stored, because the response to that write may be lost.
 pub(super) async fn follow(
-    driver: &JobDriver,
-    reporter: &Reporter,
+    driver: &TermContext,
+    reporter: &JobTelemetry,
     control: &mut Control,
-    jobs: &BTreeMap<String, Arc<Definition>>,
+    jobs: &BTreeMap<String, Arc<JobDefinition>>,
 ) -> Result<(), Error> {
     let all: Vec<JobIdentity<'_>> = jobs.values().map(|definition| definition.job.identity()).collect();
     for name in control.pauses_needing_timetable(&all) {
@@ -77,8 +77,8 @@ pub(super) async fn follow(
 
 /// Writes the records of the group's new lines, and reports the occurrences that they do not get.
 async fn start_group(
-    driver: &JobDriver,
-    reporter: &Reporter,
+    driver: &TermContext,
+    reporter: &JobTelemetry,
     control: &Control,
     group: &EditedGroup,
 ) -> Result<(), Error> {
@@ -99,7 +99,7 @@ async fn start_group(
 /// S2: reads the record of a removed job, and gives it a new version. A write that is still on its way could otherwise start
 /// an occurrence that the new lines get too.
 async fn final_record_of(
-    driver: &JobDriver,
+    driver: &TermContext,
     job: String,
     control: &Control,
 ) -> Result<Option<(String, JobState)>, Error> {
@@ -112,7 +112,7 @@ async fn final_record_of(
 }
 
 /// Writes the record of one new line of a group. A damaged record stays, and its own job reports it.
-async fn start_line(driver: &JobDriver, name: String, start: &GroupStart) -> Result<(), Error> {
+async fn start_line(driver: &TermContext, name: String, start: &GroupStart) -> Result<(), Error> {
     // Most lines have no record yet. If one has, the refused write returns it.
     let mut own: Option<Versioned<JobState>> = None;
     loop {
@@ -130,7 +130,7 @@ async fn start_line(driver: &JobDriver, name: String, start: &GroupStart) -> Res
 }
 
 /// Tells what retired jobs have left undone, as soon as `control` shows that no job replaces them.
-pub(super) fn tell_undone(driver: &JobDriver, control: &Control, undone: &mut BTreeMap<String, Vec<FailureReport>>) {
+pub(super) fn tell_undone(driver: &TermContext, control: &Control, undone: &mut BTreeMap<String, Vec<FailureReport>>) {
     for (name, failures) in undone.extract_if(.., |name, _| !control.jobs.contains(name)) {
         if !control.replaced.values().any(|former| former.contains(&name)) {
             failures.into_iter().for_each(|report| driver.on_failure.tell(&name, report, None));
@@ -139,7 +139,7 @@ pub(super) fn tell_undone(driver: &JobDriver, control: &Control, undone: &mut BT
 }
 
 /// Lets the record of an added job [start afresh](reset_restored_job), if it has one from an earlier time.
-async fn restore(driver: &JobDriver, name: String, at: Timestamp) -> Result<(), Error> {
+async fn restore(driver: &TermContext, name: String, at: Timestamp) -> Result<(), Error> {
     while let Some(stored) = driver.read_intact(&name).await?
         && let Some(fresh) = reset_restored_job(&stored.content, driver.leadership.fencing_token(), at)
     {
@@ -151,13 +151,13 @@ async fn restore(driver: &JobDriver, name: String, at: Timestamp) -> Result<(), 
 }
 
 /// The record of a job, which may still be under one of its former names.
-async fn record_of(driver: &JobDriver, name: &str, control: &Control) -> Result<Option<JobState>, Error> {
+async fn record_of(driver: &TermContext, name: &str, control: &Control) -> Result<Option<JobState>, Error> {
     Ok(find_record(driver, name, control).await?.map(|(_, stored)| stored.content))
 }
 
 /// The same, with its version and the name under which it is stored.
 async fn find_record(
-    driver: &JobDriver,
+    driver: &TermContext,
     name: &str,
     control: &Control,
 ) -> Result<Option<(String, Versioned<JobState>)>, Error> {

@@ -10,20 +10,20 @@ use crate::lock::json_format;
 use crate::store::{Content, Key, TextKind};
 
 /// What a record of a schedule has, as JSON.
-trait Entry: Serialize + DeserializeOwned {}
+trait ScheduleRecord: Serialize + DeserializeOwned {}
 
-impl Entry for Control {}
-impl Entry for JobState {}
+impl ScheduleRecord for Control {}
+impl ScheduleRecord for JobState {}
 
 /// The text of a record.
 #[derive(Debug, Serialize)]
-struct Text<'a, T> {
+struct RecordJson<'a, T> {
     format: u64,
     #[serde(flatten)]
     content: &'a T,
 }
 
-impl<T: Entry> Content for T {
+impl<T: ScheduleRecord> Content for T {
     const KIND: TextKind = TextKind::Schedule;
     const FORMAT: u64 = 1;
 
@@ -36,6 +36,6 @@ impl<T: Entry> Content for T {
     }
 
     fn encode(&self, _: &Key) -> Result<String, String> {
-        serde_json::to_string(&Text { format: Self::FORMAT, content: self }).map_err(|error| error.to_string())
+        serde_json::to_string(&RecordJson { format: Self::FORMAT, content: self }).map_err(|error| error.to_string())
     }
 }

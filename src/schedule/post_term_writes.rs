@@ -9,17 +9,17 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::books::Books;
+use super::job_record::JobRecord;
 use super::plan::{JobControl, JobStep};
 use crate::error::{Error, ErrorKind};
 
 /// The jobs of earlier terms that have something left to record. Dropping it ends them after one more try.
 #[derive(Debug, Default)]
-pub(super) struct Epilogues(Mutex<Vec<(JoinHandle<()>, DropGuard)>>);
+pub(super) struct PostTermWrites(Mutex<Vec<(JoinHandle<()>, DropGuard)>>);
 
-impl Epilogues {
+impl PostTermWrites {
     /// Goes on with a job whose term is over, on the current runtime.
-    pub(super) fn begin(&self, books: Books, control: JobControl) {
+    pub(super) fn begin(&self, books: JobRecord, control: JobControl) {
         let (Ok(runtime), last_try) = (Handle::try_current(), CancellationToken::new()) else { return };
         let task = runtime.spawn(keep_trying(books, control, last_try.clone()));
         self.0.lock().push((task, last_try.drop_guard()));
@@ -32,7 +32,7 @@ impl Epilogues {
     }
 }
 
-async fn keep_trying(mut books: Books, control: JobControl, last_try: CancellationToken) {
+async fn keep_trying(mut books: JobRecord, control: JobControl, last_try: CancellationToken) {
     // Often, because the next leader may come as soon as the table responds again.
     let pause = books.record.locks.timing().poll() / 4;
     loop {
@@ -49,7 +49,7 @@ async fn keep_trying(mut books: Books, control: JobControl, last_try: Cancellati
     books.tell(failures);
 }
 
-async fn record(books: &mut Books, control: &JobControl) -> Result<(), Error> {
+async fn record(books: &mut JobRecord, control: &JobControl) -> Result<(), Error> {
     books.job.forget_record();
     loop {
         match books.job.next(control, books.clock.now()) {

@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::job::{CheckedJob, Job};
-use super::reporter::Reporter;
+use super::job::{Job, ValidatedJob};
+use super::job_telemetry::JobTelemetry;
 use super::run::Run;
 use crate::elector::Elector;
 use crate::error::{Error, ErrorKind};
@@ -21,9 +21,9 @@ use crate::work::WorkResult;
 
 /// What a job does in each run.
 #[derive(Clone)]
-pub(super) struct Work(pub(super) Arc<dyn Fn(Run) -> BoxFuture<'static, WorkResult> + Send + Sync>);
+pub(super) struct JobHandler(pub(super) Arc<dyn Fn(Run) -> BoxFuture<'static, WorkResult> + Send + Sync>);
 
-impl Work {
+impl JobHandler {
     pub(super) fn new<Fut>(work: impl Fn(Run) -> Fut + Send + Sync + 'static) -> Self
     where
         Fut: Future<Output = WorkResult> + Send + 'static,
@@ -32,7 +32,7 @@ impl Work {
     }
 }
 
-impl fmt::Debug for Work {
+impl fmt::Debug for JobHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Work").finish_non_exhaustive()
     }
@@ -42,7 +42,7 @@ impl fmt::Debug for Work {
 #[derive(Debug, Clone, Default)]
 #[must_use = "jobs run only as part of a schedule"]
 pub struct JobSet {
-    jobs: Vec<(Job, Work)>,
+    jobs: Vec<(Job, JobHandler)>,
     digest: Option<String>,
 }
 
@@ -58,7 +58,7 @@ impl JobSet {
         F: Fn(Run) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = WorkResult> + Send + 'static,
     {
-        self.jobs.push((job, Work::new(work)));
+        self.jobs.push((job, JobHandler::new(work)));
         self
     }
 
@@ -86,30 +86,30 @@ const MAX_DIGEST: usize = 128;
 
 /// One version of a job.
 #[derive(Debug)]
-pub(super) struct Definition {
-    pub(super) job: CheckedJob,
-    pub(super) work: Work,
-    pub(super) reporter: Reporter,
+pub(super) struct JobDefinition {
+    pub(super) job: ValidatedJob,
+    pub(super) work: JobHandler,
+    pub(super) reporter: JobTelemetry,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Current {
-    pub(super) jobs: BTreeMap<String, Arc<Definition>>,
+pub(super) struct RegisteredJobs {
+    pub(super) jobs: BTreeMap<String, Arc<JobDefinition>>,
     pub(super) digest: Option<String>,
     /// The bytes of all names in the schedule's record.
     size: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct Definitions {
+pub(super) struct JobRegistry {
     elector: Elector,
-    current: watch::Sender<Current>,
+    current: watch::Sender<RegisteredJobs>,
     /// For the clock of a test, which waits for all jobs.
     pub(super) number: Arc<AtomicUsize>,
     outage_warnings: Arc<Mutex<WarningLimit>>,
 }
 
-impl Definitions {
+impl JobRegistry {
     pub(super) fn new(elector: &Elector) -> Self {
         Self {
             elector: elector.clone(),
@@ -120,11 +120,11 @@ impl Definitions {
     }
 
     /// Registers a job with metrics and traces.
-    pub(super) fn reporter(&self, job: &str) -> Reporter {
-        Reporter::new(self.elector.locks(), self.elector.name(), job, Arc::clone(&self.outage_warnings))
+    pub(super) fn reporter(&self, job: &str) -> JobTelemetry {
+        JobTelemetry::new(self.elector.locks(), self.elector.name(), job, Arc::clone(&self.outage_warnings))
     }
 
-    pub(super) fn watch(&self) -> watch::Receiver<Current> {
+    pub(super) fn watch(&self) -> watch::Receiver<RegisteredJobs> {
         self.current.subscribe()
     }
 
@@ -145,12 +145,12 @@ impl Definitions {
             let removed = current.jobs.values().filter(|known| !checked.contains_key(&known.job.name));
             removed.for_each(|known| known.reporter.removed());
             let jobs = checked.into_iter().map(|(name, (job, work))| (name, self.define(current, job, work))).collect();
-            Some(std::mem::replace(current, Current { jobs, digest, size }))
+            Some(std::mem::replace(current, RegisteredJobs { jobs, digest, size }))
         });
         Ok(())
     }
 
-    pub(super) fn set(&self, job: &Job, work: &Work) -> Result<(), Error> {
+    pub(super) fn set(&self, job: &Job, work: &JobHandler) -> Result<(), Error> {
         let job = self.check(job)?;
         let mut size = Ok(0);
         self.change(|current| {
@@ -174,7 +174,7 @@ impl Definitions {
 
     /// `change` returns what it has replaced, or `None` if it has changed nothing. That is dropped outside of the lock,
     /// because the destructors of users' work may call the schedule.
-    fn change<T>(&self, change: impl FnOnce(&mut Current) -> Option<T>) -> bool {
+    fn change<T>(&self, change: impl FnOnce(&mut RegisteredJobs) -> Option<T>) -> bool {
         let mut replaced = None;
         self.current.send_if_modified(|current| {
             replaced = change(current);
@@ -184,13 +184,13 @@ impl Definitions {
         })
     }
 
-    fn check(&self, job: &Job) -> Result<CheckedJob, Error> {
+    fn check(&self, job: &Job) -> Result<ValidatedJob, Error> {
         let (job, key) = (job.check()?, self.elector.key());
         key.check_room_for(&key.job(&job.name))?;
         Ok(job)
     }
 
-    fn define(&self, current: &Current, job: CheckedJob, work: Work) -> Arc<Definition> {
+    fn define(&self, current: &RegisteredJobs, job: ValidatedJob, work: JobHandler) -> Arc<JobDefinition> {
         let known = current.jobs.get(&job.name);
         let reporter = match known {
             Some(known) => known.reporter.clone(),
@@ -199,7 +199,7 @@ impl Definitions {
         if let Some(why) = job.doubt.filter(|_| known.is_none_or(|known| known.job.doubt != job.doubt)) {
             reporter.doubtful(why);
         }
-        Arc::new(Definition { job, work, reporter })
+        Arc::new(JobDefinition { job, work, reporter })
     }
 }
 

@@ -14,20 +14,20 @@ use crate::lock::LockClient;
 use crate::telemetry::{Event, JobEvent, JobGauges, Name, Telemetry, WarningLimit, Warnings};
 
 #[derive(Debug, Clone)]
-pub(super) struct Reporter {
+pub(super) struct JobTelemetry {
     telemetry: Telemetry,
     clock: Clock,
     /// The name of the election.
     election: Name,
     job: Name,
-    log: Arc<Mutex<Log>>,
+    log: Arc<Mutex<LogState>>,
     /// All jobs of the schedule share it, because an outage hits them all.
     outage_warnings: Arc<Mutex<WarningLimit>>,
 }
 
 /// What decides how something is logged.
 #[derive(Debug, Default)]
-struct Log {
+struct LogState {
     store: Warnings,
     failed: WarningLimit,
     missed: WarningLimit,
@@ -39,7 +39,7 @@ struct Log {
     causes: BTreeMap<Occurrence, String>,
 }
 
-impl Reporter {
+impl JobTelemetry {
     pub(super) fn new(
         locks: &LockClient,
         election: &str,

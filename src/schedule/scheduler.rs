@@ -11,15 +11,15 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::changes;
-use super::definitions::{Current, Definition, Definitions};
-use super::driver::{JobDriver, Orders, Stay};
-use super::epilogue::Epilogues;
-use super::failure::OnFailure;
+use super::drain_scheduling::DrainScheduling;
+use super::driver::{JobAssignment, RunDependencies, TermContext};
+use super::failure::FailureCallback;
 use super::job_clock::JobClock;
-use super::overtime::Overtime;
+use super::job_registry::{JobDefinition, JobRegistry, RegisteredJobs};
+use super::job_set_changes;
+use super::job_telemetry::JobTelemetry;
 use super::plan::{Control, EditedGroup, JobState, RemovedJobs, RenameSource};
-use super::reporter::Reporter;
+use super::post_term_writes::PostTermWrites;
 use crate::elector::{Elector, LeadershipView};
 use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
@@ -33,20 +33,20 @@ const LAST_RESULTS: Duration = Duration::from_millis(20);
 
 /// The jobs of a schedule.
 #[derive(Debug)]
-pub(super) struct Jobs {
+pub(super) struct Scheduler {
     pub(super) elector: Elector,
     pub(super) control: Document<Control>,
     pub(super) clock: JobClock,
     /// For failures of the control record.
-    pub(super) reporter: Reporter,
-    pub(super) definitions: Definitions,
+    pub(super) reporter: JobTelemetry,
+    pub(super) definitions: JobRegistry,
     pub(super) control_poll: Duration,
     pub(super) drain_limit: Duration,
-    pub(super) on_failure: OnFailure,
-    pub(super) epilogues: Arc<Epilogues>,
+    pub(super) on_failure: FailureCallback,
+    pub(super) epilogues: Arc<PostTermWrites>,
 }
 
-impl Jobs {
+impl Scheduler {
     /// Runs all jobs until the term ends, and waits for the end of their runs.
     pub(super) async fn lead(&self, leadership: LeadershipView) {
         if !leadership.begin_schedule() {
@@ -57,9 +57,9 @@ impl Jobs {
             ));
             return leadership.cancelled().await;
         }
-        let driver = JobDriver {
+        let driver = TermContext {
             elector: self.elector.clone(),
-            overtime: Overtime::new(&self.elector, &leadership, self.drain_limit),
+            overtime: DrainScheduling::new(&self.elector, &leadership, self.drain_limit),
             leadership,
             clock: self.clock.clone(),
             control_poll: self.control_poll,
@@ -80,8 +80,8 @@ impl Jobs {
 
     /// Returns when all runs have ended, and the term has no time left to wait for the table. If the schedule waited on, the
     /// elector would report that work has not stopped.
-    async fn out_of_time_without_runs(&self, driver: &JobDriver) {
-        let JobDriver { leadership, overtime, .. } = driver;
+    async fn out_of_time_without_runs(&self, driver: &TermContext) {
+        let TermContext { leadership, overtime, .. } = driver;
         leadership.cancelled().await;
         loop {
             overtime.all_runs.closed().await;
@@ -114,7 +114,7 @@ impl Jobs {
     }
 
     /// Leaves the election to other replicas if this one has lost its permissions, or meets records of a newer version.
-    async fn step_down_if_unfit(&self, driver: &JobDriver) -> Infallible {
+    async fn step_down_if_unfit(&self, driver: &TermContext) -> Infallible {
         loop {
             driver.refused.notified().await;
             // Stepping down interrupts runs, so a refusal must last as long as one that would end the lease.
@@ -128,7 +128,7 @@ impl Jobs {
         }
     }
 
-    async fn run_jobs(&self, driver: &JobDriver) {
+    async fn run_jobs(&self, driver: &TermContext) {
         let mut current = self.definitions.watch();
         let first = async {
             self.epilogues.finish().await;
@@ -150,10 +150,10 @@ impl Jobs {
     }
 
     /// Leads each job from when it is added, and tells it what changes.
-    async fn drive(&self, driver: &JobDriver, mut control: watch::Receiver<Control>) {
+    async fn drive(&self, driver: &TermContext, mut control: watch::Receiver<Control>) {
         let mut current = self.definitions.watch();
         // S2: a name leaves only when its job has retired, so no second driver finds the runs of the first.
-        let mut led = BTreeMap::<String, watch::Sender<Orders>>::new();
+        let mut led = BTreeMap::<String, watch::Sender<JobAssignment>>::new();
         let mut removed_jobs = RemovedJobs::new();
         let mut undone = BTreeMap::new();
         let mut jobs = FuturesUnordered::new();
@@ -173,22 +173,24 @@ impl Jobs {
                 let is_listed = |group: &mut EditedGroup| group.new.iter().any(|name| control.jobs.contains(name));
                 removed_jobs.set_groups(driver.edited_groups.lock().extract_if(.., is_listed).collect());
                 let mut former = hand_over(&control, &wanted, &mut led, &mut removed_jobs);
-                let mut orders_of = |name: &String, definition: Option<Arc<Definition>>, last: Option<&Orders>| {
-                    let is_new =
-                        |last: &&Orders| last.name != *name || (last.definition.is_none() && definition.is_some());
-                    let stay = last.filter(|last| !is_new(last)).map(|last| Arc::clone(&last.stay));
-                    let stay = stay.unwrap_or_else(|| {
-                        let awaited = match &definition {
-                            Some(definition) => {
-                                removed_jobs.runs_awaited_by(definition.job.identity(), control.former_names(name))
-                            }
-                            None => Vec::new(),
+                let mut orders_of =
+                    |name: &String, definition: Option<Arc<JobDefinition>>, last: Option<&JobAssignment>| {
+                        let is_new = |last: &&JobAssignment| {
+                            last.name != *name || (last.definition.is_none() && definition.is_some())
                         };
-                        Arc::new(Stay { runs: watch::Sender::new(()), awaited })
-                    });
-                    let replaces = former.remove(name).unwrap_or_default();
-                    Orders { name: name.clone(), replaces, definition, control: control.for_job(name), stay }
-                };
+                        let stay = last.filter(|last| !is_new(last)).map(|last| Arc::clone(&last.stay));
+                        let stay = stay.unwrap_or_else(|| {
+                            let awaited = match &definition {
+                                Some(definition) => {
+                                    removed_jobs.runs_awaited_by(definition.job.identity(), control.former_names(name))
+                                }
+                                None => Vec::new(),
+                            };
+                            Arc::new(RunDependencies { runs: watch::Sender::new(()), awaited })
+                        });
+                        let replaces = former.remove(name).unwrap_or_default();
+                        JobAssignment { name: name.clone(), replaces, definition, control: control.for_job(name), stay }
+                    };
                 for (name, orders) in &led {
                     let latest = orders_of(name, wanted.remove(name), Some(&orders.borrow()));
                     publish(orders, latest);
@@ -201,7 +203,7 @@ impl Jobs {
                 }
             }
             loop {
-                changes::tell_undone(driver, &control.borrow(), &mut undone);
+                job_set_changes::tell_undone(driver, &control.borrow(), &mut undone);
                 let is_idle = jobs.is_empty();
                 tokio::select! { biased;
                     () = driver.overtime.over.cancelled(), if is_idle => return,
@@ -218,8 +220,8 @@ impl Jobs {
 
     async fn follow_control(
         &self,
-        driver: &JobDriver,
-        mut current: watch::Receiver<Current>,
+        driver: &TermContext,
+        mut current: watch::Receiver<RegisteredJobs>,
         control: &watch::Sender<Control>,
     ) -> Infallible {
         loop {
@@ -233,13 +235,13 @@ impl Jobs {
     }
 
     /// The end of a pause must be noticed before the next occurrence is too late to run, and new jobs wait for a read.
-    fn poll_period(&self, current: &Current, control: &Control) -> Duration {
+    fn poll_period(&self, current: &RegisteredJobs, control: &Control) -> Duration {
         let paused = control.paused.keys().filter_map(|name| current.jobs.get(name));
         let retry = current.jobs.keys().ne(&control.jobs).then(|| self.control.locks.timing().poll());
         paused.map(|paused| paused.job.policy.max_lateness() / 2).chain(retry).fold(self.control_poll, Duration::min)
     }
 
-    async fn refresh(&self, driver: &JobDriver, current: &mut watch::Receiver<Current>) -> Option<Control> {
+    async fn refresh(&self, driver: &TermContext, current: &mut watch::Receiver<RegisteredJobs>) -> Option<Control> {
         match self.update_control(driver, current).await {
             Ok(control) => {
                 self.reporter.store_answered();
@@ -255,8 +257,8 @@ impl Jobs {
     /// Reads the control record, and replaces it if the jobs have changed or requests were served.
     async fn update_control(
         &self,
-        driver: &JobDriver,
-        current: &mut watch::Receiver<Current>,
+        driver: &TermContext,
+        current: &mut watch::Receiver<RegisteredJobs>,
     ) -> Result<Control, Error> {
         // The next refresh tries again.
         let mut tries = self.control.locks.tries(self.control.locks.timing().poll());
@@ -277,7 +279,7 @@ impl Jobs {
                 let current = current.borrow_and_update();
                 (current.jobs.clone(), current.digest.clone())
             };
-            changes::follow(driver, &self.reporter, &mut control, &jobs).await?;
+            job_set_changes::follow(driver, &self.reporter, &mut control, &jobs).await?;
             control.set_jobs(jobs.into_keys().collect(), self.clock.now());
             control.digest = digest;
             if control != before || version.is_none() {
@@ -298,8 +300,8 @@ impl Jobs {
 /// names whose records it must move.
 fn hand_over(
     control: &Control,
-    wanted: &BTreeMap<String, Arc<Definition>>,
-    led: &mut BTreeMap<String, watch::Sender<Orders>>,
+    wanted: &BTreeMap<String, Arc<JobDefinition>>,
+    led: &mut BTreeMap<String, watch::Sender<JobAssignment>>,
     removed_jobs: &mut RemovedJobs<watch::Sender<()>>,
 ) -> BTreeMap<String, Vec<(String, RenameSource)>> {
     let mut former = BTreeMap::new();
