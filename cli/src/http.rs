@@ -2,36 +2,36 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Where does it listen, and who may connect? | [`address`], [`connection`] |
+//! | Where does it listen, and who may connect? | [`listener`], [`connection`] |
 //! | Which paths are there? | [`routes`] |
 //! | Does this process lead now? | [`election`], at each request |
-//! | Has it shown that it can work? | [`starting`] |
-//! | What has changed since? | [`journal`], [`events`] |
-//! | Who may change something? | [`access`] |
-//! | What can they do with this process, and with a whole election? | [`verbs`], [`operator`] |
-//! | How does a client get a lock or a term of its own? | [`leases`] |
+//! | Has it shown that it can work? | [`probes`] |
+//! | What has changed since? | [`transition_log`], [`events`] |
+//! | Who may change something? | [`authorization`] |
+//! | What can they do with this process, and with a whole election? | [`process_actions`], [`operator_requests`] |
+//! | How does a client get a lock or a term of its own? | [`client_leases`] |
 //! | What does a member of a group serve? | [`shards`], [`checkpoints`] |
 //! | What do people see? | [`pages`] |
 
-mod access;
-mod address;
-mod app;
+mod authorization;
+mod listener;
+mod api_state;
 mod checkpoints;
 mod connection;
 mod election;
 mod events;
-mod journal;
-mod leases;
-mod operator;
+mod transition_log;
+mod client_leases;
+mod operator_requests;
 mod pages;
 mod request;
 mod routes;
 mod shards;
 mod sse;
-mod starting;
+mod probes;
 #[cfg(test)]
 mod tests;
-mod verbs;
+mod process_actions;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -45,13 +45,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use access::Access;
-pub(crate) use address::Address;
-use address::Listener;
-use app::App;
-pub(crate) use checkpoints::Checkpoints;
-pub(crate) use election::{Election, Pause};
-use starting::Starting;
+use authorization::Authorizer;
+pub(crate) use listener::ListenAddress;
+use listener::Listener;
+use api_state::ApiState;
+pub(crate) use checkpoints::CheckpointApi;
+pub(crate) use election::{ServedElection, PauseCause};
+use probes::StartupGate;
 
 use crate::broker::{Broker, MAX_LEASES};
 use crate::metrics::Metrics;
@@ -67,7 +67,7 @@ const LAST_RESPONSES: Duration = Duration::from_millis(500);
 pub(crate) struct HttpOptions {
     /// Serves the HTTP API, health probes, metrics and the web UI on this address.
     #[arg(long, visible_alias = "listen", value_name = "ADDRESS")]
-    http: Option<Address>,
+    http: Option<ListenAddress>,
     /// A file with the API token that authorises changes, such as a handoff.
     #[arg(long, value_name = "FILE", requires = "http")]
     api_token_file: Option<PathBuf>,
@@ -75,9 +75,9 @@ pub(crate) struct HttpOptions {
 
 impl HttpOptions {
     /// `None`: no server is wanted.
-    pub(crate) async fn bind(&self) -> anyhow::Result<Option<Sidecar>> {
+    pub(crate) async fn bind(&self) -> anyhow::Result<Option<BoundServer>> {
         match &self.http {
-            Some(address) => Sidecar::bind(address, self.api_token_file.clone()).await.map(Some),
+            Some(address) => BoundServer::bind(address, self.api_token_file.clone()).await.map(Some),
             None => Ok(None),
         }
     }
@@ -85,24 +85,24 @@ impl HttpOptions {
 
 /// A server that listens and does not respond yet.
 #[derive(Debug)]
-pub(crate) struct Sidecar {
+pub(crate) struct BoundServer {
     listener: Listener,
-    access: Access,
+    access: Authorizer,
     broker: Option<Arc<Broker>>,
-    starting: Starting,
+    starting: StartupGate,
 }
 
-impl Sidecar {
-    pub(crate) async fn bind(address: &Address, api_token_file: Option<PathBuf>) -> anyhow::Result<Self> {
-        let access = Access::new(api_token_file).await?;
+impl BoundServer {
+    pub(crate) async fn bind(address: &ListenAddress, api_token_file: Option<PathBuf>) -> anyhow::Result<Self> {
+        let access = Authorizer::new(api_token_file).await?;
         let listener = Listener::bind(address).await.with_context(|| format!("can't listen on {address}"))?;
-        Ok(Self { listener, access, broker: None, starting: Starting::over() })
+        Ok(Self { listener, access, broker: None, starting: StartupGate::over() })
     }
 
     /// For the processes of this user alone. Returns the name of the socket too.
     pub(crate) async fn bind_private() -> anyhow::Result<(Self, PathBuf)> {
         let (listener, socket) = Listener::bind_private().context("can't listen on a private socket")?;
-        Ok((Self { listener, access: Access::new(None).await?, broker: None, starting: Starting::over() }, socket))
+        Ok((Self { listener, access: Authorizer::new(None).await?, broker: None, starting: StartupGate::over() }, socket))
     }
 
     /// Also serves locks and terms for single clients.
@@ -111,23 +111,23 @@ impl Sidecar {
     }
 
     /// `/readyz` and `/startupz` fail while there is a reason.
-    pub(crate) fn starting_while(self, reason: watch::Receiver<Option<String>>) -> Self {
-        Self { starting: Starting(reason), ..self }
+    pub(crate) fn with_startup_gate(self, reason: watch::Receiver<Option<String>>) -> Self {
+        Self { starting: StartupGate(reason), ..self }
     }
 
     /// Call this before the elections start, so that no change is missing.
-    pub(crate) fn serve(self, locks: &LockClient, elections: Vec<Election>, metrics: Arc<Metrics>) -> Server {
+    pub(crate) fn serve(self, locks: &LockClient, elections: Vec<ServedElection>, metrics: Arc<Metrics>) -> RunningServer {
         inform(format_args!("HTTP on {}", self.listener));
         let (tasks, closing) = (JoinSet::new(), CancellationToken::new());
-        let mut server = Server { tasks, closing: closing.clone() };
+        let mut server = RunningServer { tasks, closing: closing.clone() };
         let electors = elections.iter().map(|election| election.elector.clone());
         let (view, follower) = View::of_process(locks, electors.collect());
-        let scheduled = elections.iter().filter(|election| election.has_jobs).map(Election::name);
+        let scheduled = elections.iter().filter(|election| election.has_jobs).map(ServedElection::name);
         view.schedules.set(locks, scheduled.map(|name| (name.to_owned(), name.into())));
         // Each client may wait or renew on a connection of its own.
         let clients = self.broker.as_ref().map_or(0, |_| MAX_LEASES as usize);
-        let app = App::new(elections, self.broker, view, self.access, metrics, closing.clone());
-        server.tasks.spawn(app::record(Arc::clone(&app)));
+        let app = ApiState::new(elections, self.broker, view, self.access, metrics, closing.clone());
+        server.tasks.spawn(api_state::record(Arc::clone(&app)));
         let upkeep = Arc::clone(&app);
         server.tasks.spawn(async move { upkeep.metrics.upkeep().await });
         server.tasks.spawn(follower);
@@ -144,40 +144,40 @@ impl Sidecar {
         name: &str,
         shards: &Shards,
         metrics: Arc<Metrics>,
-    ) -> std::io::Result<(Server, Checkpoints)> {
+    ) -> std::io::Result<(RunningServer, CheckpointApi)> {
         inform(format_args!("HTTP on {}", self.listener));
         let (mut tasks, closing) = (JoinSet::new(), CancellationToken::new());
         let view = View::new(format!("process {}", locks.owner()), locks);
         view.groups.set(locks, [(name.to_owned(), name.into())]);
         let upkeep = Arc::clone(&metrics);
         tasks.spawn(async move { upkeep.upkeep().await });
-        let checkpoints = Checkpoints::new(self.listener.origin()?);
+        let checkpoints = CheckpointApi::new(self.listener.origin()?);
         let member =
-            shards::Membership { name: name.to_owned(), shards: shards.clone(), groups: view.groups.clone(), metrics };
+            shards::ShardApiState { name: name.to_owned(), shards: shards.clone(), groups: view.groups.clone(), metrics };
         let pages = pages::routes(&view, self.access, None, closing.clone());
         let routes = shards::routes(member, &self.starting).merge(checkpoints.routes()).merge(pages);
         tasks.spawn(connection::accept(self.listener, routes, 0, closing.clone()));
-        Ok((Server { tasks, closing }, checkpoints))
+        Ok((RunningServer { tasks, closing }, checkpoints))
     }
 
     /// Serves nothing but pages.
-    pub(crate) fn serve_pages(self, view: &Arc<View>) -> Server {
+    pub(crate) fn serve_pages(self, view: &Arc<View>) -> RunningServer {
         inform(format_args!("pages on {}/ui/", self.listener));
         let (mut tasks, closing) = (JoinSet::new(), CancellationToken::new());
         let pages = pages::routes(view, self.access, None, closing.clone());
         tasks.spawn(connection::accept(self.listener, pages, 0, closing.clone()));
-        Server { tasks, closing }
+        RunningServer { tasks, closing }
     }
 }
 
 /// A running server. It ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct RunningServer {
     tasks: JoinSet<()>,
     closing: CancellationToken,
 }
 
-impl Server {
+impl RunningServer {
     /// Ends the server after the responses in progress. Streams get the last changes.
     pub(crate) async fn close(mut self) {
         self.closing.cancel();

@@ -8,7 +8,7 @@ use dynamo_elector::{Elector, ElectorBuilder, LockClient};
 
 use super::crash_file::CrashFileOptions;
 use crate::connect::StoreOptions;
-use crate::http::{HttpOptions, Sidecar};
+use crate::http::{HttpOptions, BoundServer};
 use crate::metrics::{Metrics, MetricsOptions};
 use crate::supervisor::{HookOptions, LeaderFiles, ReleaseOnCrash, StopOptions};
 
@@ -41,7 +41,7 @@ pub(super) struct CandidateOptions {
 
 /// What a candidate needs before it campaigns.
 pub(super) struct CandidateResources {
-    pub(super) sidecar: Option<Sidecar>,
+    pub(super) sidecar: Option<BoundServer>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) files: LeaderFiles,
     pub(super) locks: LockClient,

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::candidate::{CandidateOptions, CandidateResources};
 use crate::connect::StoreOptions;
 use crate::crontab::CrontabFile;
-use crate::http::Election;
+use crate::http::ServedElection;
 use crate::output::{InvalidInput, LogFormat, Output};
 use crate::supervisor::{
     Hook, ReleaseOnCrash, SpareProcesses, StopSignals, Supervisor, TermRunner, check_right_to_kill, check_system,
@@ -117,7 +117,7 @@ pub(crate) async fn run(store: &StoreOptions, format: LogFormat, options: CronOp
         .on_failure(move |failure| told.of_schedule(failure))
         .jobs(runner.jobs(&crontab)?)
         .build()?;
-    let election = Election::new(&elector, &locks).with_jobs();
+    let election = ServedElection::new(&elector, &locks).with_jobs();
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
     log_waiting(&elector, locks.owner());
 

@@ -12,7 +12,7 @@ use dynamo_elector::shards::{Shard, Shards};
 use rustix::process::{Resource, getrlimit};
 
 use super::candidate::{CandidateOptions, CandidateResources};
-use crate::http::Checkpoints;
+use crate::http::CheckpointApi;
 use crate::input;
 use crate::supervisor::{
     CheckOptions, CommandOutcome, LiveCommands, ReadinessGate, StopSignals, Supervisor, raise_file_limit,
@@ -162,7 +162,7 @@ struct ShardCommandRunner {
     command: Supervisor,
     check: CheckOptions,
     trial: ReadinessGate,
-    checkpoints: Option<Checkpoints>,
+    checkpoints: Option<CheckpointApi>,
     stop: StopSignals,
     /// The shards that may have a process. One whose work was dropped with its lease stays here.
     living: Mutex<BTreeMap<String, LiveCommands>>,

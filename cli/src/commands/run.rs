@@ -20,7 +20,7 @@ use super::candidate::{CandidateOptions, CandidateResources};
 use super::member::{ShardGroupMember, ShardMemberOptions};
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::http::Election;
+use crate::http::ServedElection;
 use crate::supervisor::{
     AfterTerm, CheckOptions, CommandOutcome, InterruptibleLease, OnSuccess, ReadinessGate, ReleaseOnCrash, Restart,
     RestartLimit, RestartPolicy, StopSignals, Supervisor, TermRunner, log_waiting,
@@ -98,7 +98,7 @@ pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Re
         Err(signal) => return Ok(options.code_of_standby(signal)),
     };
     let trial = ReadinessGate::new(options.trial, &options.check);
-    started.sidecar = started.sidecar.map(|sidecar| sidecar.starting_while(trial.not_ready_reason()));
+    started.sidecar = started.sidecar.map(|sidecar| sidecar.with_startup_gate(trial.not_ready_reason()));
     if options.member.is_sharded() {
         let RunOptions { name, command, member, candidate, check, .. } = options;
         let member = ShardGroupMember { name: name.as_str().to_owned(), command, member, candidate, check, trial };
@@ -123,7 +123,7 @@ async fn campaign(
     options.candidate.hooks.check_command(&supervisor)?;
     let terms = TermRunner::new(files, &options.candidate.hooks, &supervisor)?;
     let check = options.check.hook(&supervisor)?;
-    let election = Election::of_command(&elector, &locks, supervisor.running.subscribe());
+    let election = ServedElection::for_command(&elector, &locks, supervisor.running.subscribe());
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
     log_waiting(&elector, locks.owner());
 

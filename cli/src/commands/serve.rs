@@ -28,7 +28,7 @@ use super::crash_file::CrashFileOptions;
 use crate::broker::{Broker, BrokerSettings};
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::http::{Address, Election, Pause, Sidecar};
+use crate::http::{ListenAddress, ServedElection, PauseCause, BoundServer};
 use crate::metrics::MetricsOptions;
 use crate::supervisor::{
     CheckOptions, GuardOptions, HookOptions, LeaderFiles, StopOptions, StopSignals, Supervisor, TermRunner,
@@ -66,7 +66,7 @@ pub(crate) struct ServeOptions {
     for_process: Option<Pid>,
     /// The address to listen on. The default is reachable only from this host.
     #[arg(long, visible_alias = "http", value_name = "ADDRESS", default_value = "127.0.0.1:4040")]
-    listen: Address,
+    listen: ListenAddress,
     /// A file with the API token that authorises changes, such as a handoff.
     #[arg(long, value_name = "FILE")]
     api_token_file: Option<PathBuf>,
@@ -120,7 +120,7 @@ impl ServeOptions {
             "--crash-file is for one election: give exactly one --name"
         );
         ensure!(
-            self.for_clients.is_empty() || self.api_token_file.is_some() || matches!(self.listen, Address::Unix(_)),
+            self.for_clients.is_empty() || self.api_token_file.is_some() || matches!(self.listen, ListenAddress::Unix(_)),
             "no client could use --for-clients on a port without an API token: add --api-token-file FILE, or listen on a \
              socket, as with --listen unix:/run/elector.sock"
         );
@@ -174,7 +174,7 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
     options.check()?;
     let stop = StopSignals::listen(None)?;
     let start = async {
-        let sidecar = Sidecar::bind(&options.listen, options.api_token_file.clone()).await?;
+        let sidecar = BoundServer::bind(&options.listen, options.api_token_file.clone()).await?;
         let metrics = Arc::new(options.metrics.record(true)?);
         let files = LeaderFiles::prepare(&options.hooks.files).await?;
         let locks = store.connect(None).await?;
@@ -197,7 +197,7 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
     };
     let electors: Vec<_> = options.names.iter().map(elector).collect::<anyhow::Result<_>>()?;
     let elections: Vec<_> =
-        electors.iter().map(|elector| Election::of_clients(elector, &locks, options.drain)).collect();
+        electors.iter().map(|elector| ServedElection::for_clients(elector, &locks, options.drain)).collect();
     // There is no command. Only hooks and checks have to be stopped.
     let supervisor = |name: &str| Supervisor::new(Vec::new(), &StopOptions::for_hooks(), name, locks.owner(), &stop);
     let check = options.check.hook(&supervisor(options.names.first().map_or("", String::as_str)))?;
@@ -214,7 +214,7 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
     let is_healthy = watch::Sender::new(true);
     let set_health = |health: bool| {
         is_healthy.send_replace(health);
-        elections.iter().for_each(|election| election.set_paused(Pause::Unhealthy, !health));
+        elections.iter().for_each(|election| election.set_paused(PauseCause::Unhealthy, !health));
     };
     check.iter().for_each(|_| set_health(false));
     for (elector, terms) in electors.iter().zip(&terms) {

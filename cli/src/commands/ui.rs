@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::connect::StoreOptions;
-use crate::http::{Address, Sidecar};
+use crate::http::{ListenAddress, BoundServer};
 use crate::view::{TableOptions, TableView};
 
 #[derive(Debug, Args)]
 pub(crate) struct UiOptions {
     /// The address to listen on. The default is reachable only from this host.
     #[arg(long, visible_alias = "http", value_name = "ADDRESS", default_value = "127.0.0.1:4041")]
-    listen: Address,
+    listen: ListenAddress,
     /// A file with the API token that users enter to hand off, pause and resume elections. Without it, the web UI is
     /// read-only.
     #[arg(long, value_name = "FILE")]
@@ -22,7 +22,7 @@ pub(crate) struct UiOptions {
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: UiOptions) -> anyhow::Result<u8> {
-    let sidecar = Sidecar::bind(&options.listen, options.api_token_file).await?;
+    let sidecar = BoundServer::bind(&options.listen, options.api_token_file).await?;
     let table = TableView::new(store, &options.table).await?;
     let server = sidecar.serve_pages(&table.view());
     tokio::select! {

@@ -16,30 +16,30 @@ use dynamo_elector::shards::{Checkpoint, MAX_CHECKPOINT_BYTES, Shard};
 use dynamo_elector::{Error, ErrorKind};
 use uuid::Uuid;
 
-use super::request::{Refusal, unavailable};
+use super::request::{ApiError, unavailable};
 
-const ENDED: Refusal = Refusal(StatusCode::CONFLICT, "no command that owns a shard has this ELECTION_CHECKPOINT_URL");
+const ENDED: ApiError = ApiError(StatusCode::CONFLICT, "no command that owns a shard has this ELECTION_CHECKPOINT_URL");
 
 #[derive(Clone)]
-pub(crate) struct Checkpoints {
+pub(crate) struct CheckpointApi {
     /// How a process of this machine reaches the server.
     origin: String,
-    open: Arc<Mutex<HashMap<String, Arc<Entry>>>>,
+    open: Arc<Mutex<HashMap<String, Arc<CachedCheckpoint>>>>,
 }
 
-struct Entry {
+struct CachedCheckpoint {
     shard: Shard,
     /// `None` before the first request, and after a save whose result is unknown.
     loaded: tokio::sync::Mutex<Option<Checkpoint>>,
 }
 
 /// The URL works until this is dropped. The shard can't move before.
-pub(crate) struct Grant<'a> {
-    checkpoints: &'a Checkpoints,
+pub(crate) struct CheckpointUrlGuard<'a> {
+    checkpoints: &'a CheckpointApi,
     secret: String,
 }
 
-impl Checkpoints {
+impl CheckpointApi {
     pub(super) fn new(origin: String) -> Self {
         Self { origin, open: Arc::default() }
     }
@@ -49,14 +49,14 @@ impl Checkpoints {
         Router::new().route("/v1/checkpoints/{secret}", methods).with_state(self.clone())
     }
 
-    pub(crate) fn grant(&self, shard: &Shard) -> Grant<'_> {
+    pub(crate) fn grant(&self, shard: &Shard) -> CheckpointUrlGuard<'_> {
         let secret = Uuid::new_v4().simple().to_string();
-        self.lock().insert(secret.clone(), Arc::new(Entry { shard: shard.clone(), loaded: None.into() }));
-        Grant { checkpoints: self, secret }
+        self.lock().insert(secret.clone(), Arc::new(CachedCheckpoint { shard: shard.clone(), loaded: None.into() }));
+        CheckpointUrlGuard { checkpoints: self, secret }
     }
 
     /// Saves a value, if there is one. Returns the stored value.
-    async fn exchange(&self, secret: &str, value: Option<Bytes>) -> Result<Option<Vec<u8>>, Refusal> {
+    async fn exchange(&self, secret: &str, value: Option<Bytes>) -> Result<Option<Vec<u8>>, ApiError> {
         let entry = self.lock().get(secret).filter(|entry| entry.shard.is_valid()).cloned().ok_or(ENDED)?;
         entry.exchange(value).await.map_err(|error| {
             tracing::warn!(shard = entry.shard.name(), "the checkpoint can't be used: {error}");
@@ -67,12 +67,12 @@ impl Checkpoints {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<Entry>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<CachedCheckpoint>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Entry {
+impl CachedCheckpoint {
     async fn exchange(&self, value: Option<Bytes>) -> Result<Option<Vec<u8>>, Error> {
         let mut loaded = self.loaded.lock().await;
         let mut checkpoint = match loaded.take() {
@@ -86,27 +86,27 @@ impl Entry {
     }
 }
 
-impl Grant<'_> {
+impl CheckpointUrlGuard<'_> {
     pub(crate) fn url(&self) -> String {
         format!("{}/v1/checkpoints/{}", self.checkpoints.origin, self.secret)
     }
 }
 
-impl Drop for Grant<'_> {
+impl Drop for CheckpointUrlGuard<'_> {
     fn drop(&mut self) {
         self.checkpoints.lock().remove(&self.secret);
     }
 }
 
-async fn load(State(checkpoints): State<Checkpoints>, Path(secret): Path<String>) -> Result<Response, Refusal> {
+async fn load(State(checkpoints): State<CheckpointApi>, Path(secret): Path<String>) -> Result<Response, ApiError> {
     let value = checkpoints.exchange(&secret, None).await?;
     Ok(value.map_or_else(|| StatusCode::NO_CONTENT.into_response(), IntoResponse::into_response))
 }
 
 async fn save(
-    State(checkpoints): State<Checkpoints>,
+    State(checkpoints): State<CheckpointApi>,
     Path(secret): Path<String>,
     value: Bytes,
-) -> Result<StatusCode, Refusal> {
+) -> Result<StatusCode, ApiError> {
     checkpoints.exchange(&secret, Some(value)).await.map(|_| StatusCode::NO_CONTENT)
 }

@@ -16,11 +16,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::address::{Listener, Peer, Stream};
-use super::request::Refusal;
+use super::listener::{Listener, Peer, PeerStream};
+use super::request::ApiError;
 
 /// Streams can take half of them, so probes always find one.
-const MAX_CONNECTIONS: usize = 2 * super::app::MAX_STREAMS;
+const MAX_CONNECTIONS: usize = 2 * super::api_state::MAX_STREAMS;
 /// How long a client may take to send the header of a request. An idle connection ends after this time, too.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a request's header, and of its body.
@@ -32,16 +32,16 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Lets a handler learn when the client closes the connection, also long after the response.
 #[derive(Debug, Clone)]
-pub(super) struct Open(watch::Sender<()>);
+pub(super) struct DisconnectNotifier(watch::Sender<()>);
 
-impl Open {
+impl DisconnectNotifier {
     /// The sender is dropped when the client has closed the connection.
     pub(super) fn watch(&self) -> watch::Receiver<()> {
         self.0.subscribe()
     }
 
     /// Keeps the receiving half open for as long as anyone watches it. The sending half was shut down after the response.
-    async fn linger(self, mut stream: Box<dyn Stream>) {
+    async fn linger(self, mut stream: Box<dyn PeerStream>) {
         let mut nowhere = tokio::io::sink();
         tokio::select! { biased;
             () = self.0.closed() => {}
@@ -63,7 +63,7 @@ pub(super) async fn accept(listener: Listener, routes: Router, more: usize, clos
         };
         match (accepted, Arc::clone(&permits).try_acquire_owned()) {
             (Ok((mut stream, peer)), Ok(permit)) => {
-                let (routes, closing, open) = (routes.clone(), closing.clone(), Open(watch::Sender::new(())));
+                let (routes, closing, open) = (routes.clone(), closing.clone(), DisconnectNotifier(watch::Sender::new(())));
                 connections.spawn(async move {
                     serve(&mut stream, peer, open.clone(), routes, &closing).await;
                     // Only leases watch a connection, and those have a limit of their own.
@@ -80,7 +80,7 @@ pub(super) async fn accept(listener: Listener, routes: Router, more: usize, clos
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve(stream: &mut Box<dyn Stream>, peer: Peer, open: Open, routes: Router, closing: &CancellationToken) {
+async fn serve(stream: &mut Box<dyn PeerStream>, peer: Peer, open: DisconnectNotifier, routes: Router, closing: &CancellationToken) {
     let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(open.clone());
         let routes = routes.clone();
@@ -108,7 +108,7 @@ async fn respond(routes: Router, peer: Peer, mut request: Request<Body>) -> Resp
         *request.method_mut() = Method::HEAD;
     }
     let mut response = if request.body().size_hint().lower() > MAX_BODY_BYTES {
-        Refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request body must be at most 4,096 bytes").into_response()
+        ApiError(StatusCode::PAYLOAD_TOO_LARGE, "the request body must be at most 4,096 bytes").into_response()
     } else {
         let Ok(response) = routes.oneshot(request).await;
         response

@@ -20,20 +20,20 @@ pub(super) const SCHEMA: u32 = 1;
 
 /// An election and what depends on it.
 #[derive(Debug, Clone)]
-pub(crate) struct Election {
+pub(crate) struct ServedElection {
     pub(super) elector: Elector,
     /// The name of this process in records.
     owner: String,
-    command: Option<Command>,
+    command: Option<CommandObserver>,
     /// How long the lease is kept after a handoff has begun, if that is certain.
     drain: Option<Duration>,
     pub(super) has_jobs: bool,
-    pauses: Arc<Mutex<BTreeSet<Pause>>>,
+    pauses: Arc<Mutex<BTreeSet<PauseCause>>>,
 }
 
 /// Why this process claims nothing. The end of one cause does not end the pause of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Pause {
+pub(crate) enum PauseCause {
     Operator,
     /// `serve --check` fails.
     Unhealthy,
@@ -41,38 +41,38 @@ pub(crate) enum Pause {
 
 /// The command that `run` runs while this process leads.
 #[derive(Debug, Clone)]
-struct Command {
+struct CommandObserver {
     running: watch::Receiver<Option<RunningCommand>>,
-    starts: watch::Receiver<Starts>,
+    starts: watch::Receiver<CommandStarts>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Starts {
+struct CommandStarts {
     number: u64,
     latest: Instant,
 }
 
 /// A term that was valid at the time of the request.
-struct Lease {
+struct ValidLease {
     fencing_token: u64,
     valid_for: Duration,
 }
 
-impl Election {
+impl ServedElection {
     /// An election without a command: the clients of the server do the work. They have `drain` to stop.
-    pub(crate) fn of_clients(elector: &Elector, locks: &LockClient, drain: Duration) -> Self {
+    pub(crate) fn for_clients(elector: &Elector, locks: &LockClient, drain: Duration) -> Self {
         Self { drain: Some(drain), ..Self::new(elector, locks) }
     }
 
     /// An election with a command.
-    pub(crate) fn of_command(
+    pub(crate) fn for_command(
         elector: &Elector,
         locks: &LockClient,
         running: watch::Receiver<Option<RunningCommand>>,
     ) -> Self {
-        let (sender, starts) = watch::channel(Starts { number: 0, latest: Instant::now() });
+        let (sender, starts) = watch::channel(CommandStarts { number: 0, latest: Instant::now() });
         tokio::spawn(count_starts(running.clone(), sender));
-        Self { command: Some(Command { running, starts }), ..Self::new(elector, locks) }
+        Self { command: Some(CommandObserver { running, starts }), ..Self::new(elector, locks) }
     }
 
     /// An election whose work this process stops itself.
@@ -82,12 +82,12 @@ impl Election {
     }
 
     /// An election whose terms each belong to one client. That client may release it at once, so others get no promise.
-    pub(super) fn of_broker(elector: &Elector, broker: &Broker) -> Self {
-        Self::of_clients(elector, broker.locks(), Duration::ZERO)
+    pub(super) fn for_broker(elector: &Elector, broker: &Broker) -> Self {
+        Self::for_clients(elector, broker.locks(), Duration::ZERO)
     }
 
     /// A leader steps down in the background.
-    pub(crate) fn set_paused(&self, cause: Pause, is_paused: bool) {
+    pub(crate) fn set_paused(&self, cause: PauseCause, is_paused: bool) {
         let mut causes = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
         _ = if is_paused { causes.insert(cause) } else { causes.remove(&cause) };
         if causes.is_empty() {
@@ -101,7 +101,7 @@ impl Election {
     /// That of the elector. But a process that can't lead for its own reasons is not ready, or a rollout would go on.
     pub(super) fn health(&self) -> Health {
         let mut health = self.elector.health();
-        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&Pause::Unhealthy) {
+        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&PauseCause::Unhealthy) {
             health.is_ready = false;
             health.problems.push("--check does not pass".to_owned());
         }
@@ -114,7 +114,7 @@ impl Election {
         if let Some(pause) = &self.elector.status().latest().election_pause {
             health.problems.push(format!("the election is paused by {}{}", author(pause), reason(pause)));
         }
-        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&Pause::Operator) {
+        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&PauseCause::Operator) {
             health.problems.push("an operator has taken this process out of the election".to_owned());
         }
         health
@@ -130,20 +130,20 @@ impl Election {
     }
 
     /// Reads the lease and the clock. `None` from the moment at which work must stop.
-    fn lease(&self) -> Option<Lease> {
+    fn lease(&self) -> Option<ValidLease> {
         // A release waits for the view, so it is dropped at once.
         let view = self.elector.leadership()?;
         let remaining = view.remaining();
         let valid_for = self.drain.map_or(remaining, |drain| remaining.min(drain));
-        view.is_valid().then(|| Lease { fencing_token: view.fencing_token(), valid_for })
+        view.is_valid().then(|| ValidLease { fencing_token: view.fencing_token(), valid_for })
     }
 
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&self) -> StatusDocument {
         let lease = self.lease();
         let status = self.elector.status().latest();
         let expires_in = status.leader_expires_in().filter(|time| !time.is_zero());
         let leader = status.leader.clone().zip(expires_in);
-        Report {
+        StatusDocument {
             schema: SCHEMA,
             name: self.name().to_owned(),
             owner: self.owner.clone(),
@@ -157,14 +157,14 @@ impl Election {
             is_paused: status.is_paused,
             election_pause: status.election_pause.clone(),
             last_error: status.last_error.clone(),
-            leader: leader.map(|(info, expires_in)| Leader { info, expires_in_ms: Some(millis(expires_in)) }),
-            child: self.command.as_ref().map(Command::child),
+            leader: leader.map(|(info, expires_in)| LeaderDocument { info, expires_in_ms: Some(millis(expires_in)) }),
+            child: self.command.as_ref().map(CommandObserver::child),
             last_end: status.last_end,
         }
     }
 
     /// Whether this process takes part and does not lead.
-    pub(super) fn is_standby(&self, report: &Report) -> bool {
+    pub(super) fn is_standby(&self, report: &StatusDocument) -> bool {
         report.role == Role::Follower && !report.is_leader && self.health().is_ready
     }
 
@@ -173,10 +173,10 @@ impl Election {
     }
 }
 
-impl Command {
-    fn child(&self) -> Child {
+impl CommandObserver {
+    fn child(&self) -> ChildProcessDocument {
         let (running, starts) = (*self.running.borrow(), *self.starts.borrow());
-        Child {
+        ChildProcessDocument {
             pid: running.map(|command| command.pid),
             state: match running {
                 Some(command) if command.is_stopping => "stopping",
@@ -189,12 +189,12 @@ impl Command {
     }
 }
 
-async fn count_starts(mut running: watch::Receiver<Option<RunningCommand>>, starts: watch::Sender<Starts>) {
+async fn count_starts(mut running: watch::Receiver<Option<RunningCommand>>, starts: watch::Sender<CommandStarts>) {
     let mut known = None;
     while running.changed().await.is_ok() {
         let pid = running.borrow_and_update().map(|command| command.pid);
         if pid.is_some() && pid != known {
-            starts.send_modify(|starts| *starts = Starts { number: starts.number + 1, latest: Instant::now() });
+            starts.send_modify(|starts| *starts = CommandStarts { number: starts.number + 1, latest: Instant::now() });
         }
         known = pid;
     }
@@ -202,7 +202,7 @@ async fn count_starts(mut running: watch::Receiver<Option<RunningCommand>>, star
 
 /// The document of `/v1/status`.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct StatusDocument {
     schema: u32,
     pub(super) name: String,
     owner: String,
@@ -222,14 +222,14 @@ pub(super) struct Report {
     election_pause: Option<Arc<Instruction>>,
     last_error: Option<StoreError>,
     /// `None` as soon as its lease is over.
-    pub(super) leader: Option<Leader>,
+    pub(super) leader: Option<LeaderDocument>,
     /// `None` without a command.
-    child: Option<Child>,
+    child: Option<ChildProcessDocument>,
     last_end: Option<EndReason>,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Leader {
+pub(super) struct LeaderDocument {
     #[serde(flatten)]
     pub(super) info: Arc<LeaderInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -237,14 +237,14 @@ pub(super) struct Leader {
 }
 
 #[derive(Debug, Serialize)]
-struct Child {
+struct ChildProcessDocument {
     pid: Option<i32>,
     state: &'static str,
     uptime_ms: Option<u64>,
     starts: u64,
 }
 
-impl Report {
+impl StatusDocument {
     /// Whether this process leads, and its command runs and was not asked to stop.
     pub(super) fn serves(&self) -> bool {
         self.is_leader && self.child.as_ref().is_none_or(|child| child.state == "running")

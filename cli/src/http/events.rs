@@ -14,10 +14,10 @@ use futures::stream;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::app::App;
+use super::api_state::ApiState;
 use super::election::SCHEMA;
-use super::journal::{Batch, Change, Filter, Kind};
-use super::request::{Query, Refusal, unavailable};
+use super::transition_log::{TransitionBatch, LoggedTransition, ElectionFilter, TransitionName};
+use super::request::{QueryParams, ApiError, unavailable};
 
 /// How long a long poll waits by default, and at most.
 const WAIT: Duration = Duration::from_secs(30);
@@ -28,25 +28,25 @@ const RETRY: Duration = Duration::from_secs(1);
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A client that waits for changes.
-struct Reader {
-    app: Arc<App>,
-    filter: Filter,
+struct TransitionSubscriber {
+    app: Arc<ApiState>,
+    filter: ElectionFilter,
     /// The number of the latest change that it has.
     number: u64,
     changed: watch::Receiver<bool>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Reader {
+impl TransitionSubscriber {
     /// It starts after the latest change. `None`: too many clients wait.
-    fn new(app: &Arc<App>, filter: Filter) -> Option<Self> {
+    fn new(app: &Arc<ApiState>, filter: ElectionFilter) -> Option<Self> {
         let permit = Arc::clone(&app.streams).try_acquire_owned().ok()?;
         let (number, changed) = (app.journal.latest(filter), app.journal.changed.subscribe());
         Some(Self { app: Arc::clone(app), filter, number, changed, _permit: permit })
     }
 
     /// The next changes. `None` if there will be none.
-    async fn next(&mut self) -> Option<Batch> {
+    async fn next(&mut self) -> Option<TransitionBatch> {
         loop {
             // Seen before the journal is read: a change in between wakes this reader.
             let is_last = *self.changed.borrow_and_update();
@@ -82,11 +82,11 @@ impl Reader {
         self.event("snapshot", number, &self.snapshot()).retry(RETRY)
     }
 
-    fn change_event(&self, change: &Change) -> Event {
+    fn change_event(&self, change: &LoggedTransition) -> Event {
         let mut data = describe(&self.app, change);
         data["schema"] = json!(SCHEMA);
         data["status"] = json!(self.app.elections[change.election].report().without_promise());
-        self.event(&Kind(&change.transition).to_string(), change.number(self.filter), &data)
+        self.event(&TransitionName(&change.transition).to_string(), change.number(self.filter), &data)
     }
 
     fn missed_event(&self, missed: Option<u64>, number: u64) -> Event {
@@ -94,43 +94,43 @@ impl Reader {
     }
 }
 
-fn describe(app: &App, change: &Change) -> Value {
+fn describe(app: &ApiState, change: &LoggedTransition) -> Value {
     json!({ "name": app.elections[change.election].name(), "epoch": change.epoch, "transition": change.transition })
 }
 
 /// What a stream sends before it waits again.
-enum Next {
+enum QueuedEvent {
     Event(Event),
-    Change(Change),
+    LoggedTransition(LoggedTransition),
 }
 
 /// `/v1/events`
-pub(super) async fn events(State(app): State<Arc<App>>, query: Query, headers: HeaderMap) -> Result<Response, Refusal> {
+pub(super) async fn events(State(app): State<Arc<ApiState>>, query: QueryParams, headers: HeaderMap) -> Result<Response, ApiError> {
     let filter = app.filter(&query)?;
-    let mut reader = Reader::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
+    let mut reader = TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
     let mut first = VecDeque::new();
     let position = headers.get("last-event-id").and_then(|position| position.to_str().ok());
     match position.map(|position| app.journal.number(filter, position)) {
         Some(Some(number)) => reader.number = number,
         // The client knows another process, so it can't be said how much it missed.
         Some(None) => {
-            first.push_back(Next::Event(reader.missed_event(None, reader.number)));
-            first.push_back(Next::Event(reader.snapshot_event(reader.number)));
+            first.push_back(QueuedEvent::Event(reader.missed_event(None, reader.number)));
+            first.push_back(QueuedEvent::Event(reader.snapshot_event(reader.number)));
         }
-        None => first.push_back(Next::Event(reader.snapshot_event(reader.number))),
+        None => first.push_back(QueuedEvent::Event(reader.snapshot_event(reader.number))),
     }
     let events = stream::unfold((reader, first), |(mut reader, mut next)| async move {
         while next.is_empty() {
             let before = reader.number;
             let batch = reader.next().await?;
             if batch.missed > 0 {
-                next.push_back(Next::Event(reader.missed_event(Some(batch.missed), before + batch.missed)));
+                next.push_back(QueuedEvent::Event(reader.missed_event(Some(batch.missed), before + batch.missed)));
             }
-            next.extend(batch.changes.into_iter().map(Next::Change));
+            next.extend(batch.changes.into_iter().map(QueuedEvent::LoggedTransition));
         }
         let event = match next.pop_front()? {
-            Next::Event(event) => event,
-            Next::Change(change) => reader.change_event(&change),
+            QueuedEvent::Event(event) => event,
+            QueuedEvent::LoggedTransition(change) => reader.change_event(&change),
         };
         Some((Ok::<_, Infallible>(event), (reader, next)))
     });
@@ -138,14 +138,14 @@ pub(super) async fn events(State(app): State<Arc<App>>, query: Query, headers: H
 }
 
 /// `/v1/changes`
-pub(super) async fn changes(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+pub(super) async fn changes(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     let filter = app.filter(&query)?;
     let wait = match query.get("wait") {
         Some(text) => humantime::parse_duration(text)
-            .map_err(|_| Refusal(StatusCode::BAD_REQUEST, "wait must be a duration such as 30s"))?,
+            .map_err(|_| ApiError(StatusCode::BAD_REQUEST, "wait must be a duration such as 30s"))?,
         None => WAIT,
     };
-    let mut reader = Reader::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
+    let mut reader = TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
     let position = query.get("after").map(|position| app.journal.number(filter, position));
     let Some(Some(number)) = position else {
         // A client without a position starts with the present state.
@@ -158,7 +158,7 @@ pub(super) async fn changes(State(app): State<Arc<App>>, query: Query) -> Result
     }
 }
 
-fn respond(reader: &Reader, changes: &[Change], is_complete: bool) -> Response {
+fn respond(reader: &TransitionSubscriber, changes: &[LoggedTransition], is_complete: bool) -> Response {
     let mut body = reader.snapshot();
     body["epoch"] = json!(reader.number);
     body["next"] = json!(reader.app.journal.position(reader.number));

@@ -5,25 +5,25 @@
 //! | What do all pages have in common? | [`layout`] |
 //! | Which elections need somebody? | [`overview`] |
 //! | What has happened in one of them? | [`election`], [`charts`] |
-//! | Who owns which shard, and how old is its checkpoint? | [`groups`], [`shard`] |
+//! | Who owns which shard, and how old is its checkpoint? | [`shard_groups`], [`shard`] |
 //! | What do scheduled jobs do? | [`jobs`] |
-//! | Who may change something, and how? | [`operate`], [`job_actions`], [`shard_actions`], [`forms`] |
+//! | Who may change something, and how? | [`election_actions`], [`job_actions`], [`shard_actions`], [`forms`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
 
 mod charts;
 mod election;
 mod forms;
-mod groups;
+mod shard_groups;
 mod job_actions;
 mod jobs;
 mod layout;
-mod operate;
+mod election_actions;
 mod overview;
 mod shard;
 mod shard_actions;
-mod shared;
-mod stream;
+mod page_state;
+mod live_updates;
 #[cfg(test)]
 mod tests;
 
@@ -36,10 +36,10 @@ use axum::routing::{MethodRouter, get};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::access::Access;
-use super::app::App;
+use super::authorization::Authorizer;
+use super::api_state::ApiState;
 use crate::view::View;
-use shared::{Pages, Problem};
+use page_state::{PageState, ErrorPage};
 
 /// How many pages may follow changes. Others still work, by reloading.
 const MAX_STREAMS: usize = 64;
@@ -47,35 +47,35 @@ const MAX_STREAMS: usize = 64;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-pub(super) fn routes(view: &Arc<View>, access: Access, app: Option<Arc<App>>, closing: CancellationToken) -> Router {
+pub(super) fn routes(view: &Arc<View>, access: Authorizer, app: Option<Arc<ApiState>>, closing: CancellationToken) -> Router {
     let has_other_paths = app.is_some();
     let (view, streams) = (Arc::clone(view), Arc::new(Semaphore::new(MAX_STREAMS)));
-    let pages = Arc::new(Pages { view, access, app, streams, closing });
+    let pages = Arc::new(PageState { view, access, app, streams, closing });
     let routes = Router::new()
         .route("/ui", get(async || Redirect::permanent("ui/")))
         .route("/ui/", get(overview::page))
         .route("/ui/election", get(election::page))
-        .route("/ui/shards", get(groups::page))
+        .route("/ui/shards", get(shard_groups::page))
         .route("/ui/shard", get(shard::page))
         .route("/ui/operate-shards", get(shard_actions::form).post(shard_actions::submit))
-        .route("/ui/operate", get(operate::form).post(operate::submit))
+        .route("/ui/operate", get(election_actions::form).post(election_actions::submit))
         .route("/ui/jobs", get(jobs::all))
         .route("/ui/job", get(jobs::one))
         .route("/ui/operate-job", get(job_actions::form).post(job_actions::submit))
-        .route("/ui/events", get(stream::events))
+        .route("/ui/events", get(live_updates::events))
         .route("/ui/live.js", file("text/javascript; charset=utf-8", include_str!("pages/live.js")))
         .route("/ui/style.css", file("text/css; charset=utf-8", include_str!("pages/style.css")))
         .route("/ui/icon.svg", file("image/svg+xml", include_str!("pages/icon.svg")));
     let routes = if has_other_paths {
         routes
     } else {
-        let missing = async || Problem(StatusCode::NOT_FOUND, "There is no such page.".to_owned());
+        let missing = async || ErrorPage(StatusCode::NOT_FOUND, "There is no such page.".to_owned());
         routes.route("/", get(async || Redirect::temporary("ui/"))).fallback(missing)
     };
     routes.layer(axum::middleware::map_response(protect)).with_state(pages)
 }
 
-fn file(kind: &'static str, text: &'static str) -> MethodRouter<Arc<Pages>> {
+fn file(kind: &'static str, text: &'static str) -> MethodRouter<Arc<PageState>> {
     get(async move || ([(header::CONTENT_TYPE, kind)], text))
 }
 

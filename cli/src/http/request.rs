@@ -14,9 +14,9 @@ use super::election::SCHEMA;
 
 /// The parameters after `?`.
 #[derive(Debug)]
-pub(super) struct Query(Vec<(String, String)>);
+pub(super) struct QueryParams(Vec<(String, String)>);
 
-impl Query {
+impl QueryParams {
     pub(super) fn parse(text: &[u8]) -> Self {
         let pairs = form_urlencoded::parse(text);
         Self(pairs.map(|(key, value)| (Cow::into_owned(key), Cow::into_owned(value))).collect())
@@ -31,7 +31,7 @@ impl Query {
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Query {
+impl<S: Sync> FromRequestParts<S> for QueryParams {
     type Rejection = Infallible;
 
     async fn from_request_parts(request: &mut Parts, _: &S) -> Result<Self, Infallible> {
@@ -41,9 +41,9 @@ impl<S: Sync> FromRequestParts<S> for Query {
 
 /// Why a request has no other response.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Refusal(pub(super) StatusCode, pub(super) &'static str);
+pub(super) struct ApiError(pub(super) StatusCode, pub(super) &'static str);
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         refusal(self.0, self.1, json!({}))
     }
@@ -62,6 +62,6 @@ pub(super) fn refusal(status: StatusCode, why: &str, mut details: Value) -> Resp
     response
 }
 
-pub(super) const fn unavailable(why: &'static str) -> Refusal {
-    Refusal(StatusCode::SERVICE_UNAVAILABLE, why)
+pub(super) const fn unavailable(why: &'static str) -> ApiError {
+    ApiError(StatusCode::SERVICE_UNAVAILABLE, why)
 }

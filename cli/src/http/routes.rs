@@ -12,16 +12,16 @@ use axum::{Json, Router};
 use dynamo_elector::Health;
 use serde_json::{Map, Value, json};
 
-use super::app::App;
-use super::election::{Election, Report, SCHEMA};
-use super::request::{Query, Refusal, unavailable};
-use super::starting::{Probe, Starting, unless};
-use super::{events, leases, operator, verbs};
+use super::api_state::ApiState;
+use super::election::{ServedElection, StatusDocument, SCHEMA};
+use super::request::{QueryParams, ApiError, unavailable};
+use super::probes::{ProbeResponse, StartupGate, unless};
+use super::{client_leases, events, operator_requests, process_actions};
 use crate::metrics::Metrics;
 use crate::output::millis;
 use crate::supervisor::unkillable_processes;
 
-pub(super) fn routes(app: Arc<App>, starting: &Starting) -> Router {
+pub(super) fn routes(app: Arc<ApiState>, starting: &StartupGate) -> Router {
     Router::new()
         .route("/", get(name))
         .route("/leader", get(leader))
@@ -34,9 +34,9 @@ pub(super) fn routes(app: Arc<App>, starting: &Starting) -> Router {
         // The store has responded once.
         .route(
             "/startupz",
-            starting.route(|app: &Arc<App>| probe(app, Election::health, |health| health.last_contact.is_some())),
+            starting.route(|app: &Arc<ApiState>| probe(app, ServedElection::health, |health| health.last_contact.is_some())),
         )
-        .route("/metrics", get(async |State(app): State<Arc<App>>| scrape(&app.metrics)))
+        .route("/metrics", get(async |State(app): State<Arc<ApiState>>| scrape(&app.metrics)))
         .route("/v1/status", get(status))
         .route("/v1/elections", get(elections))
         // Names may have slashes.
@@ -46,14 +46,14 @@ pub(super) fn routes(app: Arc<App>, starting: &Starting) -> Router {
         .route("/v1/leader/address", get(leader_address))
         .route("/v1/events", get(events::events))
         .route("/v1/changes", get(events::changes))
-        .merge(verbs::routes())
-        .merge(operator::routes())
-        .merge(leases::routes())
-        .fallback(async || Refusal(StatusCode::NOT_FOUND, "there is no such path"))
+        .merge(process_actions::routes())
+        .merge(operator_requests::routes())
+        .merge(client_leases::routes())
+        .fallback(async || ApiError(StatusCode::NOT_FOUND, "there is no such path"))
         .with_state(app)
 }
 
-fn role(has_role: bool, report: &Report) -> Response {
+fn role(has_role: bool, report: &StatusDocument) -> Response {
     if has_role {
         Json(report).into_response()
     } else {
@@ -61,21 +61,21 @@ fn role(has_role: bool, report: &Report) -> Response {
     }
 }
 
-async fn leader(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+async fn leader(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     let election = app.election(&query)?;
     let report = election.report();
     let accepts_standby = query.get("standby") == Some("200");
     Ok(role(report.serves() || accepts_standby && election.is_standby(&report), &report))
 }
 
-async fn follower(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+async fn follower(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     let election = app.election(&query)?;
     let report = election.report();
     Ok(role(report.leader.is_some() && election.is_standby(&report), &report))
 }
 
 /// The document of Kubernetes' retired leader elector, which its clients still read.
-async fn name(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+async fn name(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     let election = app.election(&query)?;
     let report = election.report();
     // After a restart with the same `--owner`, the record still has the name that clients compare with their own.
@@ -85,20 +85,20 @@ async fn name(State(app): State<Arc<App>>, query: Query) -> Result<Response, Ref
     Ok(Json(json!({ "name": name, "last_update": last_update })).into_response())
 }
 
-async fn status(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+async fn status(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     Ok(Json(app.election(&query)?.report()).into_response())
 }
 
-async fn elections(State(app): State<Arc<App>>) -> Response {
-    let reports: Vec<_> = app.all_elections().iter().map(Election::report).collect();
+async fn elections(State(app): State<Arc<ApiState>>) -> Response {
+    let reports: Vec<_> = app.all_elections().iter().map(ServedElection::report).collect();
     Json(json!({ "schema": SCHEMA, "elections": reports })).into_response()
 }
 
-async fn election(State(app): State<Arc<App>>, Path(name): Path<String>) -> Result<Response, Refusal> {
+async fn election(State(app): State<Arc<ApiState>>, Path(name): Path<String>) -> Result<Response, ApiError> {
     Ok(Json(app.named(&name)?.report()).into_response())
 }
 
-async fn history(State(app): State<Arc<App>>, Path(name): Path<String>) -> Result<Response, Refusal> {
+async fn history(State(app): State<Arc<ApiState>>, Path(name): Path<String>) -> Result<Response, ApiError> {
     app.named(&name)?;
     let (terms, has_gaps) = app.view.seen_terms(&name).await;
     let terms = terms.iter().map(|term| {
@@ -112,10 +112,10 @@ async fn history(State(app): State<Arc<App>>, Path(name): Path<String>) -> Resul
     Ok(Json(json!({ "schema": SCHEMA, "name": name, "has_gaps": has_gaps, "terms": terms })).into_response())
 }
 
-async fn token(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+async fn token(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     let report = app.election(&query)?.report();
     let Some(token) = report.fencing_token else {
-        return Err(Refusal(StatusCode::CONFLICT, "this process does not lead"));
+        return Err(ApiError(StatusCode::CONFLICT, "this process does not lead"));
     };
     let body = json!({
         "schema": SCHEMA, "name": report.name, "fencing_token": token, "valid_for_ms": report.valid_for_ms,
@@ -124,7 +124,7 @@ async fn token(State(app): State<Arc<App>>, query: Query) -> Result<Response, Re
 }
 
 /// Only to `http` and `https`, because any client that may write the record chooses the target.
-async fn leader_address(State(app): State<Arc<App>>, query: Query) -> Result<Response, Refusal> {
+async fn leader_address(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
     let leader = app.election(&query)?.report().leader.ok_or_else(|| unavailable("there is no leader"))?;
     let address = leader.info.advertised_text().filter(|address| {
         let uri = address.parse::<Uri>().ok();
@@ -138,20 +138,20 @@ async fn leader_address(State(app): State<Arc<App>>, query: Query) -> Result<Res
 }
 
 /// A restart of the container or service kills the processes that this one can't.
-async fn live(State(app): State<Arc<App>>) -> Probe {
-    unless(unkillable_processes(), probe(&app, Election::health, |health| health.is_live))
+async fn live(State(app): State<Arc<ApiState>>) -> ProbeResponse {
+    unless(unkillable_processes(), probe(&app, ServedElection::health, |health| health.is_live))
 }
 
-fn ready(app: &Arc<App>) -> Probe {
+fn ready(app: &Arc<ApiState>) -> ProbeResponse {
     let is_closing = app.broker.as_ref().is_some_and(|broker| broker.is_closing());
     unless(
         is_closing.then(|| "this process is stopping".to_owned()),
-        probe(app, Election::readiness, |health| health.is_ready),
+        probe(app, ServedElection::readiness, |health| health.is_ready),
     )
 }
 
 /// Never depends on leadership. All elections have to pass.
-fn probe(app: &App, health_of: fn(&Election) -> Health, passes: fn(&Health) -> bool) -> Probe {
+fn probe(app: &ApiState, health_of: fn(&ServedElection) -> Health, passes: fn(&Health) -> bool) -> ProbeResponse {
     let mut all_pass = true;
     let mut elections = Map::new();
     for election in &app.elections {

@@ -9,17 +9,17 @@ use dynamo_elector::{Elector, Embedded, LockClient, Timing, Transition};
 use futures::StreamExt;
 use tower::ServiceExt;
 
-use super::app::MAX_STREAMS;
+use super::api_state::MAX_STREAMS;
 use super::*;
 
-async fn leading() -> (LockClient, Arc<App>, Router) {
+async fn leading() -> (LockClient, Arc<ApiState>, Router) {
     let engine = Embedded::in_memory().unwrap();
     let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
     let elector = Elector::builder(&locks, "jobs").build().unwrap();
-    let election = Election::of_clients(&elector, &locks, Duration::ZERO);
+    let election = ServedElection::for_clients(&elector, &locks, Duration::ZERO);
     let (view, _) = View::of_process(&locks, vec![elector.clone()]);
-    let access = Access::new(None).await.unwrap();
-    let app = App::new(vec![election], None, view, access, Arc::new(Metrics::Unused), CancellationToken::new());
+    let access = Authorizer::new(None).await.unwrap();
+    let app = ApiState::new(vec![election], None, view, access, Arc::new(Metrics::Unused), CancellationToken::new());
     elector
         .run_in_background(async |leadership| {
             leadership.cancelled().await;
@@ -27,7 +27,7 @@ async fn leading() -> (LockClient, Arc<App>, Router) {
         })
         .unwrap();
     elector.wait_for_leadership().await.unwrap();
-    (locks, Arc::clone(&app), routes::routes(app, &Starting::over()))
+    (locks, Arc::clone(&app), routes::routes(app, &StartupGate::over()))
 }
 
 async fn status(routes: &Router, path: &str) -> StatusCode {

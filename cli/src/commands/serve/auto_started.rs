@@ -13,7 +13,7 @@ use rustix::process::Pid;
 
 use crate::broker::{Broker, process_ended};
 use crate::connect::StoreOptions;
-use crate::http::Sidecar;
+use crate::http::BoundServer;
 use crate::metrics::Metrics;
 use crate::supervisor::StopSignals;
 
@@ -29,7 +29,7 @@ pub(super) async fn run(
         locks = store.connect(None) => locks?,
         () = &mut unneeded => return Ok(0),
     };
-    let (sidecar, socket) = Sidecar::bind_private().await?;
+    let (sidecar, socket) = BoundServer::bind_private().await?;
     let broker = new_broker(&locks);
     let _server = sidecar.with_broker(Some(Arc::clone(&broker))).serve(&locks, Vec::new(), Arc::new(Metrics::Unused));
     writeln!(std::io::stdout(), "{}", serde_json::json!({ "socket": socket }))?;

@@ -6,12 +6,12 @@ use dynamo_elector::LockClient;
 use tokio::sync::watch;
 
 use crate::connect::StoreOptions;
-use crate::http::Sidecar;
+use crate::http::BoundServer;
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps the sidecar from being ready until the table has responded once.
-pub(super) async fn await_table(sidecar: Sidecar, store: &StoreOptions, locks: &LockClient) -> anyhow::Result<Sidecar> {
+pub(super) async fn await_table(sidecar: BoundServer, store: &StoreOptions, locks: &LockClient) -> anyhow::Result<BoundServer> {
     if locks.table_was_checked() {
         return Ok(sidecar);
     }
@@ -27,5 +27,5 @@ pub(super) async fn await_table(sidecar: Sidecar, store: &StoreOptions, locks: &
         }
         reason.send_replace(None);
     });
-    Ok(sidecar.starting_while(missing))
+    Ok(sidecar.with_startup_gate(missing))
 }

@@ -12,16 +12,16 @@ use super::layout::{
     advertised, checked, clock, encoded, last_heartbeat, lease, mark, page as layout, problem_box, time_so_far,
 };
 use super::overview::announced;
-use super::shared::{Problem, Shared, respond};
-use super::{jobs, operate};
-use crate::http::request::Query;
+use super::page_state::{ErrorPage, PageStateExtractor, respond};
+use super::{election_actions, jobs};
+use crate::http::request::QueryParams;
 use crate::output::format_duration;
 use crate::view::{End, Renewal, Snapshot, Term};
 
 /// How many terms the table has.
 const MAX_TERMS: usize = 50;
 
-pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     if let Some(name) = query.get("name") {
         pages.view.refresh(name).await;
     }
@@ -33,10 +33,10 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
     let content = html! {
         article data-name=(election.name) data-leader=(leader) {
             h1 { (mark(&election)) (election.name) }
-            @if let Some(asked) = query.get("asked").and_then(operate::confirmation) { p.notice { (asked) } }
+            @if let Some(asked) = query.get("asked").and_then(election_actions::confirmation) { p.notice { (asked) } }
             @if let Some(pause) = election.pause_text() { p.paused { (pause) } }
             @for problem in &election.problems { (problem_box(problem)) }
-            (operate::requests(&requests))
+            (election_actions::requests(&requests))
             // Those from here are shown above.
             @if let Some(asked) = election.asked.as_ref().filter(|_| requests.iter().all(|request| request.ended.is_some())) {
                 p.notice { (asked) }
@@ -45,7 +45,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<Stri
             @if let Some(jobs) = jobs::summary(&pages, &election) { h2 { "Jobs" } p { (jobs) } }
             @if election.is_lock { (holders(&terms)) } @else { (history(&terms)) }
             (heartbeats(&pages.view.renewals(&election.name)))
-            (operate::offers(&pages, &election))
+            (election_actions::offers(&pages, &election))
         }
     };
     let title = match election.problems.first() {

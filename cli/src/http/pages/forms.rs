@@ -6,10 +6,10 @@ use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, StatusCode, header};
 use maud::{Markup, html};
 
-use super::shared::Problem;
-use crate::http::access::check_host;
-use crate::http::address::Peer;
-use crate::http::request::Query;
+use super::page_state::ErrorPage;
+use crate::http::authorization::check_host;
+use crate::http::listener::Peer;
+use crate::http::request::QueryParams;
 
 /// The size of a form, and how long a browser may take to send it.
 const MAX_FORM_BYTES: usize = 4 * 1024;
@@ -32,16 +32,16 @@ pub(super) fn token() -> Markup {
 }
 
 /// The fields of a form that one of these pages has sent. The caller checks the token.
-pub(super) async fn read(peer: Peer, headers: &HeaderMap, body: Body) -> Result<Query, Problem> {
+pub(super) async fn read(peer: Peer, headers: &HeaderMap, body: Body) -> Result<QueryParams, ErrorPage> {
     if matches!(peer, Peer::Network) {
         check_host(headers)?;
     }
     if !is_from_here(headers) {
         let why = "This form was sent by another page. Nothing was done.";
-        return Err(Problem(StatusCode::FORBIDDEN, why.to_owned()));
+        return Err(ErrorPage(StatusCode::FORBIDDEN, why.to_owned()));
     }
     let body = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await.ok().and_then(Result::ok);
-    Ok(Query::parse(&body.ok_or_else(|| Problem(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()))?))
+    Ok(QueryParams::parse(&body.ok_or_else(|| ErrorPage(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()))?))
 }
 
 /// Browsers say which page has sent a form, and no page can change that.

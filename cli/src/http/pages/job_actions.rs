@@ -11,17 +11,17 @@ use maud::{Markup, html};
 
 use super::forms::{self, text};
 use super::layout::{encoded, page as layout};
-use super::operate;
-use super::shared::{Pages, Problem, Shared, respond};
-use crate::http::address::Peer;
-use crate::http::request::Query;
+use super::election_actions;
+use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
+use crate::http::listener::Peer;
+use crate::http::request::QueryParams;
 use crate::view::requests::Subject;
 use crate::view::requests::job::Action;
 
 /// An action, its word in the address, its title and its effect.
-type Offer = (Action, &'static str, &'static str, &'static str);
+type JobActionForm = (Action, &'static str, &'static str, &'static str);
 
-const OFFERS: [Offer; 4] = [
+const OFFERS: [JobActionForm; 4] = [
     (Action::Cancel, "cancel", "Stop the run", "Running and requested runs are cancelled, and not retried."),
     (Action::Trigger, "trigger", "Trigger a run", "The leader runs the job once, also while it is paused."),
     (Action::Pause, "pause", "Pause the job", "Due runs are skipped. A run in progress is not stopped."),
@@ -32,24 +32,24 @@ pub(super) fn link(election: &str, job: &str) -> String {
     format!("job?name={}&job={}", encoded(election), encoded(job))
 }
 
-pub(super) fn no_such_job() -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "there is no such job")
+pub(super) fn no_such_job() -> ErrorPage {
+    ErrorPage::new(StatusCode::NOT_FOUND, "there is no such job")
 }
 
-fn asked(query: &Query) -> Result<(Offer, &str), Problem> {
+fn asked(query: &QueryParams) -> Result<(JobActionForm, &str), ErrorPage> {
     let offer = OFFERS.into_iter().find(|(_, word, ..)| query.get("do") == Some(*word));
-    let offer = offer.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "there is no such action"))?;
+    let offer = offer.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))?;
     Ok((offer, query.get("job").ok_or_else(no_such_job)?))
 }
 
 /// What has become of the latest requests for a job.
-pub(super) fn requests(pages: &Pages, election: &str, name: &str) -> Markup {
+pub(super) fn requests(pages: &PageState, election: &str, name: &str) -> Markup {
     let is_of_job = |subject: &Subject| matches!(subject, Subject::Job { job, .. } if job == name);
-    operate::requests(&pages.view.requests.recent(election, is_of_job))
+    election_actions::requests(&pages.view.requests.recent(election, is_of_job))
 }
 
 /// The part of a job's page that leads to the forms.
-pub(super) fn offers(pages: &Pages, election: &str, job: &JobStatus) -> Markup {
+pub(super) fn offers(pages: &PageState, election: &str, job: &JobStatus) -> Markup {
     html! {
         h2 { "Operate" }
         @if pages.access.has_token() {
@@ -68,7 +68,7 @@ pub(super) fn offers(pages: &Pages, election: &str, job: &JobStatus) -> Markup {
     }
 }
 
-pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn form(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (((action, word, button, effect), job), (election, _)) = (asked(&query)?, pages.schedule(&query)?);
     let title = format!("{button}: {job} of {}", election.name);
     let content = html! {
@@ -93,22 +93,22 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
 }
 
 pub(super) async fn submit(
-    State(pages): Shared,
+    State(pages): PageStateExtractor,
     Extension(peer): Extension<Peer>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Redirect, Problem> {
+) -> Result<Redirect, ErrorPage> {
     let form = forms::read(peer, &headers, body).await?;
     let (((action, _, button, _), job), (election, schedule)) = (asked(&form)?, pages.schedule(&form)?);
     pages.access.check_token(form.get("token")).await?;
     let [by, reason] = ["by", "reason"].map(|name| form.get(name).unwrap_or_default().trim());
 
     let request = schedule.ask(action, job, by, reason).await.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput => Problem::new(StatusCode::BAD_REQUEST, &error.to_string()),
-        _ => Problem::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
+        ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
+        _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
     })?;
 
     let subject = Subject::Job { job: job.to_owned(), title: format!("{button}, requested") };
-    pages.view.requests.follow(&election.name, subject, |wait| request.outcome(wait)).map_err(operate::not_followed)?;
+    pages.view.requests.follow(&election.name, subject, |wait| request.outcome(wait)).map_err(election_actions::not_followed)?;
     Ok(Redirect::to(&link(&election.name, job)))
 }

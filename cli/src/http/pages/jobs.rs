@@ -6,9 +6,9 @@ use dynamo_elector::schedule::RunState;
 use maud::{Markup, html};
 
 use super::job_actions::{self, link, no_such_job};
-use super::layout::{Sign, clock, encoded, message, page as layout, sign, time_ago, time_left, time_so_far};
-use super::shared::{Pages, Problem, Shared, respond};
-use crate::http::request::Query;
+use super::layout::{StatusIcon, clock, encoded, message, page as layout, sign, time_ago, time_left, time_so_far};
+use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
+use crate::http::request::QueryParams;
 use crate::output::format_duration;
 use crate::view::Snapshot;
 use crate::view::failure::restart_or_retire;
@@ -20,12 +20,12 @@ const MAX_ROWS: usize = 200;
 const MANY: usize = 15;
 
 /// Leads to the jobs of an election, if it has some.
-pub(super) fn summary(pages: &Pages, election: &Snapshot) -> Option<Markup> {
+pub(super) fn summary(pages: &PageState, election: &Snapshot) -> Option<Markup> {
     let (text, _) = pages.view.schedules.get(&election.name)?.latest().summary(election);
     Some(html! { a href={ "jobs?name=" (encoded(&election.name)) } { (text) } })
 }
 
-pub(super) async fn all(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn all(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
     let (reading, name) = (schedule.fresh().await, &election.name);
     let (mut jobs, (summary, is_trouble)) = (reading.jobs(&election), reading.summary(&election));
@@ -61,7 +61,7 @@ pub(super) async fn all(State(pages): Shared, query: Query) -> Result<Html<Strin
     Ok(live(&pages, name, &summary, &content))
 }
 
-pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn one(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
     let (reading, name) = (schedule.fresh().await, &election.name);
     let job = reading.jobs(&election).into_iter().find(|job| query.get("job") == Some(job.status.name.as_str()));
@@ -110,7 +110,7 @@ pub(super) async fn one(State(pages): Shared, query: Query) -> Result<Html<Strin
     Ok(live(&pages, name, &job.status.name, &content))
 }
 
-fn live(pages: &Pages, election: &str, title: &str, content: &Markup) -> Html<String> {
+fn live(pages: &PageState, election: &str, title: &str, content: &Markup) -> Html<String> {
     let events = format!("events?name={}", encoded(election));
     respond(layout(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
 }
@@ -138,10 +138,10 @@ fn mark(job: Job<'_>) -> Markup {
         | Condition::Silenced
         | Condition::Overdue
         | Condition::Failing
-        | Condition::Behind => Sign::Bad,
-        Condition::Paused => Sign::Paused,
-        Condition::Well => Sign::Good,
-        Condition::Removed => Sign::Free,
+        | Condition::Behind => StatusIcon::Problem,
+        Condition::Paused => StatusIcon::Paused,
+        Condition::Well => StatusIcon::Healthy,
+        Condition::Removed => StatusIcon::Idle,
     })
 }
 

@@ -142,29 +142,29 @@ pub(super) fn percent(share: f64) -> String {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Sign {
-    Bad,
+pub(super) enum StatusIcon {
+    Problem,
     Paused,
-    Good,
-    Free,
+    Healthy,
+    Idle,
 }
 
 pub(super) fn mark(election: &Snapshot) -> Markup {
     sign(match election.state {
-        _ if election.is_trouble() => Sign::Bad,
-        _ if election.pause.is_some() || election.is_taken_out => Sign::Paused,
-        State::Led => Sign::Good,
-        _ => Sign::Free,
+        _ if election.is_trouble() => StatusIcon::Problem,
+        _ if election.pause.is_some() || election.is_taken_out => StatusIcon::Paused,
+        State::Led => StatusIcon::Healthy,
+        _ => StatusIcon::Idle,
     })
 }
 
 /// A shape for each state, so that no one has to tell colours apart.
-pub(super) fn sign(sign: Sign) -> Markup {
+pub(super) fn sign(sign: StatusIcon) -> Markup {
     let (class, shape) = match sign {
-        Sign::Bad => ("bad", "M6 1 11.5 11H.5Z"),
-        Sign::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
-        Sign::Good => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
-        Sign::Free => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),
+        StatusIcon::Problem => ("bad", "M6 1 11.5 11H.5Z"),
+        StatusIcon::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
+        StatusIcon::Healthy => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
+        StatusIcon::Idle => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),
     };
     html! { svg.mark.(class) viewBox="0 0 12 12" aria-hidden="true" { path d=(shape) {} } }
 }

@@ -6,10 +6,10 @@ use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
-use super::layout::{Sign, advertised, checked, encoded, last_heartbeat, lease, mark, message, page as layout, sign};
-use super::shared::{Pages, Shared, respond};
+use super::layout::{StatusIcon, advertised, checked, encoded, last_heartbeat, lease, mark, message, page as layout, sign};
+use super::page_state::{PageState, PageStateExtractor, respond};
 use super::{jobs, shard_actions};
-use crate::http::request::Query;
+use crate::http::request::QueryParams;
 use crate::view::groups::Reading;
 use crate::view::{self, Snapshot};
 
@@ -22,7 +22,7 @@ const MANY: usize = 15;
 /// How long the page waits for the table.
 const MAX_REVIEW: Duration = Duration::from_millis(500);
 
-pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
+pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Html<String> {
     let search = query.get("search").unwrap_or_default().trim();
     pages.view.schedules.review();
     _ = tokio::time::timeout(MAX_REVIEW, futures::future::join(pages.view.review(), pages.view.groups.review())).await;
@@ -43,8 +43,8 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
         @if let Some(error) = pages.view.error() {
             p.problem { "New elections may be missing, because the table can't be listed: " (message(&error)) }
         }
-        (list("troubles", Sign::Bad, troubles(&all, &groups)))
-        (list("troubles paused", Sign::Paused, pauses.chain(paused_shards)))
+        (list("troubles", StatusIcon::Problem, troubles(&all, &groups)))
+        (list("troubles paused", StatusIcon::Paused, pauses.chain(paused_shards)))
         @if has_search {
             form.search role="search" {
                 label for="search" { "Name contains" }
@@ -59,7 +59,7 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
                 @else { "No matches." }
             }
         }
-        (super::groups::overview(&groups, search))
+        (super::shard_groups::overview(&groups, search))
         @if !free.is_empty() {
             details #free open[!search.is_empty() || others.is_empty() && !has_groups] {
                 summary { (free.len()) " not in use" }
@@ -72,10 +72,10 @@ pub(super) async fn page(State(pages): Shared, query: Query) -> Html<String> {
 }
 
 /// A link, its name, and what to say about it.
-type Item<'a> = (String, &'a str, String);
+type AlertListItem<'a> = (String, &'a str, String);
 
 /// All that needs somebody: elections, their jobs, and groups.
-fn troubles<'a>(all: &'a [Snapshot], groups: &'a [(String, Reading)]) -> impl Iterator<Item = Item<'a>> {
+fn troubles<'a>(all: &'a [Snapshot], groups: &'a [(String, Reading)]) -> impl Iterator<Item = AlertListItem<'a>> {
     let elections = all.iter().filter(|it| it.state.is_trouble());
     let elections = elections.filter_map(|it| Some((link(it), it.name.as_str(), cause(it)?)));
     let jobs = all
@@ -94,7 +94,7 @@ fn cause(election: &Snapshot) -> Option<String> {
     Some(election.problems.get(1).map_or_else(|| first.clone(), |second| format!("{first}. {}", second.what)))
 }
 
-fn list<'a>(class: &str, shape: Sign, mut items: impl Iterator<Item = Item<'a>>) -> Markup {
+fn list<'a>(class: &str, shape: StatusIcon, mut items: impl Iterator<Item = AlertListItem<'a>>) -> Markup {
     let (listed, more) = (items.by_ref().take(MAX_LISTED).collect::<Vec<_>>(), items.count());
     html! {
         @if !listed.is_empty() {
@@ -116,7 +116,7 @@ pub(super) fn announced(election: &Snapshot) -> String {
 }
 
 /// Elections first, and then locks.
-fn tables(pages: &Pages, all: &[&Snapshot]) -> Markup {
+fn tables(pages: &PageState, all: &[&Snapshot]) -> Markup {
     let (locks, elections): (Vec<_>, Vec<_>) = all.iter().copied().partition(|snapshot| snapshot.is_lock);
     html! {
         @if !elections.is_empty() { (table(pages, ["Election", "Leader"], &elections)) }
@@ -125,7 +125,7 @@ fn tables(pages: &Pages, all: &[&Snapshot]) -> Markup {
 }
 
 /// The roles are needed because a small screen shows rows as blocks, and then browsers forget that this is a table.
-fn table(pages: &Pages, [kind, role]: [&str; 2], elections: &[&Snapshot]) -> Markup {
+fn table(pages: &PageState, [kind, role]: [&str; 2], elections: &[&Snapshot]) -> Markup {
     let takes_part = elections.iter().any(|election| election.role.is_some());
     html! {
         table.list role="table" {
@@ -143,7 +143,7 @@ fn table(pages: &Pages, [kind, role]: [&str; 2], elections: &[&Snapshot]) -> Mar
     }
 }
 
-fn row(pages: &Pages, election: &Snapshot) -> Markup {
+fn row(pages: &PageState, election: &Snapshot) -> Markup {
     let (leader, role) = (election.leader.as_ref(), if election.is_lock { "Holder" } else { "Leader" });
     html! {
         tr role="row" id={ "row-" (encoded(&election.name)) } data-name=(election.name)

@@ -9,17 +9,17 @@ use maud::{Markup, html};
 
 use super::layout::{clock, message, page as layout};
 use super::shard_actions::{link, offers, requests};
-use super::shared::{Problem, Shared, respond};
-use crate::http::request::Query;
+use super::page_state::{ErrorPage, PageStateExtractor, respond};
+use crate::http::request::QueryParams;
 use crate::view::job::since;
 
-pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (name, admin, group) = pages.group(&query).await?;
     let wanted = query.get("shard").unwrap_or_default();
     // A name that the group does not have may still have a checkpoint, or get one before it is added.
     let shard = group.shards.iter().find(|shard| shard.name == wanted);
     if wanted.is_empty() || shard.is_none() && group.count.is_some() {
-        return Err(Problem::new(StatusCode::NOT_FOUND, "the group has no such shard"));
+        return Err(ErrorPage::new(StatusCode::NOT_FOUND, "the group has no such shard"));
     }
     let title = format!("Shard {wanted} of {name}");
     let checkpoint = checkpoint(&admin, wanted).await;

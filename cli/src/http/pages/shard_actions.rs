@@ -10,16 +10,16 @@ use maud::{Markup, html};
 
 use super::forms;
 use super::layout::{encoded, page as layout};
-use super::operate;
-use super::shared::{Pages, Problem, Shared, respond};
-use crate::http::address::Peer;
-use crate::http::request::Query;
+use super::election_actions;
+use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
+use crate::http::listener::Peer;
+use crate::http::request::QueryParams;
 use crate::view::groups::{Group, Shard};
 use crate::view::requests::Subject;
 use crate::view::requests::shards::GroupChange;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum ShardAction {
     Pause,
     Resume,
     SetCheckpoint,
@@ -28,25 +28,25 @@ enum Action {
 }
 
 /// An action, its word in the address, its title and its effect.
-type Offer = (Action, &'static str, &'static str, &'static str);
+type ShardActionForm = (ShardAction, &'static str, &'static str, &'static str);
 
-const FOR_A_SHARD: &[Offer] = &[
-    (Action::Pause, "pause", "Pause the shard", "Its work stops. Then you can change its checkpoint."),
-    (Action::Resume, "resume", "Resume the shard", "Its work goes on from its checkpoint."),
+const FOR_A_SHARD: &[ShardActionForm] = &[
+    (ShardAction::Pause, "pause", "Pause the shard", "Its work stops. Then you can change its checkpoint."),
+    (ShardAction::Resume, "resume", "Resume the shard", "Its work goes on from its checkpoint."),
     (
-        Action::SetCheckpoint,
+        ShardAction::SetCheckpoint,
         "set-checkpoint",
         "Set the checkpoint",
         "The next owner starts from the value that you give.",
     ),
-    (Action::DeleteCheckpoint, "delete-checkpoint", "Delete the checkpoint", "The next owner starts without one."),
+    (ShardAction::DeleteCheckpoint, "delete-checkpoint", "Delete the checkpoint", "The next owner starts without one."),
 ];
 
-const FOR_A_GROUP: &[Offer] = &[
-    (Action::Pause, "pause", "Pause all shards", "All work of the group stops."),
-    (Action::Resume, "resume", "Resume all shards", "Each paused shard goes on from its checkpoint."),
+const FOR_A_GROUP: &[ShardActionForm] = &[
+    (ShardAction::Pause, "pause", "Pause all shards", "All work of the group stops."),
+    (ShardAction::Resume, "resume", "Resume all shards", "Each paused shard goes on from its checkpoint."),
     (
-        Action::SetCount,
+        ShardAction::SetCount,
         "count",
         "Change the count",
         "Most keys then belong to another shard. Checkpoints stay, and members with the old count end.",
@@ -62,14 +62,14 @@ fn parameters(group: &str, shard: Option<&str>) -> String {
     format!("name={}{}", encoded(group), shard.map(|shard| format!("&shard={}", encoded(shard))).unwrap_or_default())
 }
 
-fn offers_for(shard: Option<&str>) -> impl Iterator<Item = Offer> {
+fn offers_for(shard: Option<&str>) -> impl Iterator<Item = ShardActionForm> {
     if shard.is_some() { FOR_A_SHARD } else { FOR_A_GROUP }.iter().copied()
 }
 
-fn asked(query: &Query) -> Result<(Offer, Option<&str>), Problem> {
+fn asked(query: &QueryParams) -> Result<(ShardActionForm, Option<&str>), ErrorPage> {
     let shard = query.get("shard");
     let offer = offers_for(shard).find(|(_, word, ..)| query.get("do") == Some(*word));
-    Ok((offer.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "there is no such action"))?, shard))
+    Ok((offer.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))?, shard))
 }
 
 /// That shard, or else all of them.
@@ -78,23 +78,23 @@ fn chosen<'a>(group: &'a Group, shard: Option<&'a str>) -> impl Iterator<Item = 
 }
 
 /// Only a hint for the page. The library refuses what is not safe.
-fn fits(action: Action, group: &Group, shard: Option<&str>) -> bool {
+fn fits(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
     let has_stopped = || chosen(group, shard).all(|shard| shard.state == "paused" && shard.slot.is_none());
     match action {
-        Action::Pause => chosen(group, shard).any(|shard| !["paused", "removing"].contains(&shard.state)),
-        Action::Resume => chosen(group, shard).any(|shard| shard.state == "paused"),
-        Action::SetCheckpoint | Action::DeleteCheckpoint => has_stopped(),
-        Action::SetCount => group.count.is_some() && has_stopped(),
+        ShardAction::Pause => chosen(group, shard).any(|shard| !["paused", "removing"].contains(&shard.state)),
+        ShardAction::Resume => chosen(group, shard).any(|shard| shard.state == "paused"),
+        ShardAction::SetCheckpoint | ShardAction::DeleteCheckpoint => has_stopped(),
+        ShardAction::SetCount => group.count.is_some() && has_stopped(),
     }
 }
 
 /// What has become of the latest requests for a group and its shards.
-pub(super) fn requests(pages: &Pages, group: &str) -> Markup {
-    operate::requests(&pages.view.requests.recent(group, |subject| matches!(subject, Subject::Group { .. })))
+pub(super) fn requests(pages: &PageState, group: &str) -> Markup {
+    election_actions::requests(&pages.view.requests.recent(group, |subject| matches!(subject, Subject::Group { .. })))
 }
 
 /// The part of the page of a shard or a group that leads to the forms.
-pub(super) fn offers(pages: &Pages, group: &Group, shard: Option<&str>) -> Markup {
+pub(super) fn offers(pages: &PageState, group: &Group, shard: Option<&str>) -> Markup {
     html! {
         h2 { "Operate" }
         @if pages.access.has_token() {
@@ -112,7 +112,7 @@ pub(super) fn offers(pages: &Pages, group: &Group, shard: Option<&str>) -> Marku
     }
 }
 
-pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn form(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (((action, word, button, effect), shard), (name, ..)) = (asked(&query)?, pages.group(&query).await?);
     let title = format!("{button}: {}{name}", shard.map(|shard| format!("{shard} of ")).unwrap_or_default());
     let content = html! {
@@ -122,12 +122,12 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
             input type="hidden" name="do" value=(word);
             input type="hidden" name="name" value=(name);
             @if let Some(shard) = shard { input type="hidden" name="shard" value=(shard); }
-            @if action == Action::SetCheckpoint {
+            @if action == ShardAction::SetCheckpoint {
                 label for="value" { "Value, as text" }
                 // With `maxlength`, a browser would cut a pasted value without a word.
                 input #value type="text" name="value" autocomplete="off" pattern=".{1,256}" required aria-describedby="limit";
                 p #limit .muted { "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB." }
-            } @else if action == Action::SetCount {
+            } @else if action == ShardAction::SetCount {
                 (forms::text("count", "Number of shards", "off", true))
             }
             input type="text" name="by" autocomplete="username" hidden;
@@ -140,20 +140,20 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
 }
 
 pub(super) async fn submit(
-    State(pages): Shared,
+    State(pages): PageStateExtractor,
     Extension(peer): Extension<Peer>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Redirect, Problem> {
+) -> Result<Redirect, ErrorPage> {
     let form = forms::read(peer, &headers, body).await?;
     let ((action, _, button, _), shard) = asked(&form)?;
     pages.access.check_token(form.get("token")).await?;
     let (name, admin, group) = pages.group(&form).await?;
 
     let request = change(action, &group, &form)?.store(&admin, name).await.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput => Problem::new(StatusCode::BAD_REQUEST, &error.to_string()),
-        ErrorKind::Held => Problem::new(StatusCode::CONFLICT, &error.to_string()),
-        _ => Problem::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
+        ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
+        ErrorKind::Held => ErrorPage::new(StatusCode::CONFLICT, &error.to_string()),
+        _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
     })?;
 
     let title = match shard {
@@ -161,14 +161,14 @@ pub(super) async fn submit(
         None => format!("{button}, requested"),
     };
     let subject = Subject::Group { title };
-    pages.view.requests.follow(name, subject, |wait| request.outcome(wait)).map_err(operate::not_followed)?;
+    pages.view.requests.follow(name, subject, |wait| request.outcome(wait)).map_err(election_actions::not_followed)?;
     Ok(Redirect::to(&link(name, shard)))
 }
 
 /// The change that a form asks for.
-fn change(action: Action, group: &Group, form: &Query) -> Result<GroupChange, Problem> {
+fn change(action: ShardAction, group: &Group, form: &QueryParams) -> Result<GroupChange, ErrorPage> {
     let lacks =
-        |what: &str| Problem::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
+        |what: &str| ErrorPage::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
     let field = |name: &str| form.get(name).map(str::to_owned).ok_or_else(|| lacks(name));
     let shards = match form.get("shard") {
         Some(shard) => vec![shard.to_owned()],
@@ -176,11 +176,11 @@ fn change(action: Action, group: &Group, form: &Query) -> Result<GroupChange, Pr
     };
 
     Ok(match action {
-        Action::Pause => GroupChange::Pause(shards),
-        Action::Resume => GroupChange::Resume(shards),
-        Action::SetCheckpoint => GroupChange::SetCheckpoint { shard: field("shard")?, value: field("value")? },
-        Action::DeleteCheckpoint => GroupChange::DeleteCheckpoint { shard: field("shard")? },
-        Action::SetCount => {
+        ShardAction::Pause => GroupChange::Pause(shards),
+        ShardAction::Resume => GroupChange::Resume(shards),
+        ShardAction::SetCheckpoint => GroupChange::SetCheckpoint { shard: field("shard")?, value: field("value")? },
+        ShardAction::DeleteCheckpoint => GroupChange::DeleteCheckpoint { shard: field("shard")? },
+        ShardAction::SetCount => {
             let count = form.get("count").and_then(|count| count.trim().parse().ok());
             GroupChange::SetCount(count.ok_or_else(|| lacks("whole number of shards"))?)
         }

@@ -6,7 +6,7 @@ use maud::html;
 
 use super::charts::{colours, timeline};
 use super::layout::{advertised, message};
-use super::shared::respond;
+use super::page_state::respond;
 use crate::view::Term;
 
 fn term(owner: &str, began: u64, ended: Option<u64>) -> Term {

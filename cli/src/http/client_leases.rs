@@ -16,11 +16,11 @@ use axum::{Extension, Json, Router};
 use dynamo_elector::ErrorKind;
 use serde_json::json;
 
-use super::address::Peer;
-use super::app::App;
-use super::connection::Open;
+use super::listener::Peer;
+use super::api_state::ApiState;
+use super::connection::DisconnectNotifier;
 use super::election::SCHEMA;
-use super::request::{Query, Refusal, refusal};
+use super::request::{QueryParams, ApiError, refusal};
 use crate::broker::{AcquireError, Broker, GrantedLease, LeaseRequest, ProcessBinding};
 use crate::input;
 use crate::output::{format_duration, millis};
@@ -31,25 +31,25 @@ const WAIT: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
 const TTL: RangeInclusive<Duration> = Duration::from_secs(1)..=HOUR;
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
-pub(super) fn routes() -> Router<Arc<App>> {
+pub(super) fn routes() -> Router<Arc<ApiState>> {
     Router::new()
         .route("/v1/locks", post(lock))
         .route("/v1/terms", post(term))
         .route("/v1/leases/{id}/renew", post(renew))
         .route("/v1/leases/{id}", delete(release))
         .method_not_allowed_fallback(async || {
-            Refusal(StatusCode::METHOD_NOT_ALLOWED, "use POST to take or renew a lease, and DELETE to release it")
+            ApiError(StatusCode::METHOD_NOT_ALLOWED, "use POST to take or renew a lease, and DELETE to release it")
         })
 }
 
 /// The broker, for a request that may use it.
-struct Authorized(Arc<Broker>);
+struct AuthorizedBroker(Arc<Broker>);
 
-impl FromRequestParts<Arc<App>> for Authorized {
-    type Rejection = Refusal;
+impl FromRequestParts<Arc<ApiState>> for AuthorizedBroker {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(request: &mut Parts, app: &Arc<App>) -> Result<Self, Refusal> {
-        let off = Refusal(StatusCode::NOT_FOUND, "there is no such path: only `serve --for-clients` has it");
+    async fn from_request_parts(request: &mut Parts, app: &Arc<ApiState>) -> Result<Self, ApiError> {
+        let off = ApiError(StatusCode::NOT_FOUND, "there is no such path: only `serve --for-clients` has it");
         let broker = app.broker.clone().ok_or(off)?;
         let peer = request.extensions.get().copied().unwrap_or(Peer::Network);
         app.access.authorize(peer, &request.headers).await?;
@@ -58,20 +58,20 @@ impl FromRequestParts<Arc<App>> for Authorized {
 }
 
 /// What is wrong with the parameters of a request.
-struct Wrong(String);
+struct InvalidParameter(String);
 
-impl IntoResponse for Wrong {
+impl IntoResponse for InvalidParameter {
     fn into_response(self) -> Response {
         refusal(StatusCode::BAD_REQUEST, &self.0, json!({}))
     }
 }
 
 async fn lock(
-    Authorized(broker): Authorized,
+    AuthorizedBroker(broker): AuthorizedBroker,
     Extension(peer): Extension<Peer>,
-    Extension(open): Extension<Open>,
-    query: Query,
-) -> Result<Response, Wrong> {
+    Extension(open): Extension<DisconnectNotifier>,
+    query: QueryParams,
+) -> Result<Response, InvalidParameter> {
     let mut wish = wish(&query, peer, &["name", "wait", "ttl", "slots", "settle"])?;
     // A client that names a `ttl` wants to lose the lock after that time, whatever keeps it from renewing.
     let may_hang = query.get("ttl").is_none() && wish.process_binding.is_some() && broker.is_auto_started();
@@ -80,68 +80,68 @@ async fn lock(
 }
 
 async fn term(
-    Authorized(broker): Authorized,
+    AuthorizedBroker(broker): AuthorizedBroker,
     Extension(peer): Extension<Peer>,
-    query: Query,
-) -> Result<Response, Wrong> {
+    query: QueryParams,
+) -> Result<Response, InvalidParameter> {
     let wish = wish(&query, peer, &["name", "wait", "ttl", "settle"])?;
     Ok(answer(&wish.name.clone(), broker.term(wish).await))
 }
 
-async fn renew(Authorized(broker): Authorized, Path(id): Path<String>, query: Query) -> Result<Response, Wrong> {
+async fn renew(AuthorizedBroker(broker): AuthorizedBroker, Path(id): Path<String>, query: QueryParams) -> Result<Response, InvalidParameter> {
     check_names(&query, &[])?;
     Ok(match broker.renew(lease_id(&id)?).await {
         Some(renewed) => {
             let valid_for_ms = millis(renewed.valid_for);
             Json(json!({ "schema": SCHEMA, "valid_for_ms": valid_for_ms, "stop": renewed.must_stop })).into_response()
         }
-        None => Refusal(StatusCode::GONE, "this lease is lost or released: stop its work").into_response(),
+        None => ApiError(StatusCode::GONE, "this lease is lost or released: stop its work").into_response(),
     })
 }
 
-async fn release(Authorized(broker): Authorized, Path(id): Path<String>, query: Query) -> Result<StatusCode, Wrong> {
+async fn release(AuthorizedBroker(broker): AuthorizedBroker, Path(id): Path<String>, query: QueryParams) -> Result<StatusCode, InvalidParameter> {
     check_names(&query, &["failed"])?;
     let has_failed = match query.get("failed").map(str::to_ascii_lowercase).as_deref() {
         None | Some("false" | "0" | "no") => false,
         Some("true" | "1" | "yes" | "") => true,
-        Some(_) => return Err(Wrong("failed must be true or false".to_owned())),
+        Some(_) => return Err(InvalidParameter("failed must be true or false".to_owned())),
     };
     broker.release(lease_id(&id)?, has_failed).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// A release with a garbled id must not look as if it had released something.
-fn lease_id(text: &str) -> Result<uuid::Uuid, Wrong> {
-    text.trim().parse().map_err(|_| Wrong("this is not a lease ID: use the field `id` of the response".to_owned()))
+fn lease_id(text: &str) -> Result<uuid::Uuid, InvalidParameter> {
+    text.trim().parse().map_err(|_| InvalidParameter("this is not a lease ID: use the field `id` of the response".to_owned()))
 }
 
 /// A misspelt parameter would silently get its default.
-fn check_names(query: &Query, known: &[&str]) -> Result<(), Wrong> {
+fn check_names(query: &QueryParams, known: &[&str]) -> Result<(), InvalidParameter> {
     let mut seen = Vec::new();
     for name in query.names() {
         if !known.contains(&name) {
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            return Err(Wrong(format!("there is no parameter {name:.40?}: this path has {known}")));
+            return Err(InvalidParameter(format!("there is no parameter {name:.40?}: this path has {known}")));
         }
         if seen.contains(&name) {
-            return Err(Wrong(format!("the parameter {name} is given twice")));
+            return Err(InvalidParameter(format!("the parameter {name} is given twice")));
         }
         seen.push(name);
     }
     Ok(())
 }
 
-fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<LeaseRequest, Wrong> {
+fn wish(query: &QueryParams, peer: Peer, known: &[&str]) -> Result<LeaseRequest, InvalidParameter> {
     check_names(query, known)?;
     let duration = |name, limits: RangeInclusive<Duration>, default| {
         let Some(text) = query.get(name) else { return Ok(default) };
-        let time = input::duration_without_unit_hint(text).map_err(|why| Wrong(format!("{name}: {why}")))?;
-        let outside = || Wrong(format!("{name} must be from {} to 1 h", format_duration(*limits.start())));
+        let time = input::duration_without_unit_hint(text).map_err(|why| InvalidParameter(format!("{name}: {why}")))?;
+        let outside = || InvalidParameter(format!("{name} must be from {} to 1 h", format_duration(*limits.start())));
         Some(time).filter(|time| limits.contains(time)).ok_or_else(outside)
     };
     let name = query.get("name").filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| {
-        Wrong(
+        InvalidParameter(
             "the name is missing or empty: name the lock or election (over HTTP, add ?name= \
              to the URL; no body is read)"
                 .to_owned(),
@@ -149,7 +149,7 @@ fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<LeaseRequest, Wrong
     })?;
     // Decoding has replaced each invalid byte by this character, so different names would become one.
     if name.contains(char::REPLACEMENT_CHARACTER) {
-        return Err(Wrong("the name is not UTF-8".to_owned()));
+        return Err(InvalidParameter("the name is not UTF-8".to_owned()));
     }
     let process_binding = match (query.get("settle"), peer) {
         (None, _) => None,
@@ -158,14 +158,14 @@ fn wish(query: &Query, peer: Peer, known: &[&str]) -> Result<LeaseRequest, Wrong
         }
         (Some(_), _) => {
             let why = "settle needs a process that the sidecar can see: use a Unix socket, and share the PID namespace";
-            return Err(Wrong(why.to_owned()));
+            return Err(InvalidParameter(why.to_owned()));
         }
     };
     Ok(LeaseRequest {
         process_binding,
         connection: None,
         name: name.to_owned(),
-        slots: query.get("slots").map(input::slots).transpose().map_err(|why| Wrong(format!("slots: {why}")))?,
+        slots: query.get("slots").map(input::slots).transpose().map_err(|why| InvalidParameter(format!("slots: {why}")))?,
         wait: duration("wait", WAIT, Duration::ZERO)?,
         ttl: duration("ttl", TTL, DEFAULT_TTL)?,
     })

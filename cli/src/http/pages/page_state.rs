@@ -11,57 +11,57 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::layout;
-use crate::http::access::Access;
-use crate::http::app::App;
-use crate::http::request::{Query, Refusal};
+use crate::http::authorization::Authorizer;
+use crate::http::api_state::ApiState;
+use crate::http::request::{QueryParams, ApiError};
 use crate::view::groups::Group;
 use crate::view::schedules::Schedule;
 use crate::view::{Snapshot, View};
 
-pub(super) struct Pages {
+pub(super) struct PageState {
     pub(super) view: Arc<View>,
-    pub(super) access: Access,
+    pub(super) access: Authorizer,
     /// The elections that this process takes part in.
-    pub(super) app: Option<Arc<App>>,
+    pub(super) app: Option<Arc<ApiState>>,
     pub(super) streams: Arc<Semaphore>,
     pub(super) closing: CancellationToken,
 }
 
-impl Pages {
-    pub(super) fn election(&self, query: &Query) -> Result<Snapshot, Problem> {
+impl PageState {
+    pub(super) fn election(&self, query: &QueryParams) -> Result<Snapshot, ErrorPage> {
         let election = query.get("name").and_then(|name| self.view.election(name));
-        election.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
+        election.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
     }
 
     /// The name of the group that the query asks for, the way to change it, and its state.
-    pub(super) async fn group<'a>(&self, query: &'a Query) -> Result<(&'a str, ShardAdmin, Arc<Group>), Problem> {
+    pub(super) async fn group<'a>(&self, query: &'a QueryParams) -> Result<(&'a str, ShardAdmin, Arc<Group>), ErrorPage> {
         let (name, groups) = (query.get("name").unwrap_or_default(), &self.view.groups);
         let (admin, reading) = groups.admin(name).zip(groups.read(name).await).ok_or_else(no_such_group)?;
-        let unread = |error| Problem::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"));
+        let unread = |error| ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"));
         Ok((name, admin, reading.map_err(unread)?))
     }
 
-    pub(super) fn schedule(&self, query: &Query) -> Result<(Snapshot, Arc<Schedule>), Problem> {
+    pub(super) fn schedule(&self, query: &QueryParams) -> Result<(Snapshot, Arc<Schedule>), ErrorPage> {
         let election = self.election(query)?;
         let schedule = self.view.schedules.get(&election.name);
-        Ok((election, schedule.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "this election has no jobs"))?))
+        Ok((election, schedule.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "this election has no jobs"))?))
     }
 }
 
-pub(super) fn no_such_group() -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "there is no such group here")
+pub(super) fn no_such_group() -> ErrorPage {
+    ErrorPage::new(StatusCode::NOT_FOUND, "there is no such group here")
 }
 
 /// A page that says why there is no other.
-pub(super) struct Problem(pub(super) StatusCode, pub(super) String);
+pub(super) struct ErrorPage(pub(super) StatusCode, pub(super) String);
 
-impl From<Refusal> for Problem {
-    fn from(Refusal(status, why): Refusal) -> Self {
+impl From<ApiError> for ErrorPage {
+    fn from(ApiError(status, why): ApiError) -> Self {
         Self::new(status, why)
     }
 }
 
-impl Problem {
+impl ErrorPage {
     /// Makes a sentence of an error.
     pub(super) fn new(status: StatusCode, why: &str) -> Self {
         let mut letters = why.chars();
@@ -70,7 +70,7 @@ impl Problem {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
         let content = html! {
             h1 { (self.1) }
@@ -87,4 +87,4 @@ pub(super) fn respond(page: Markup) -> Html<String> {
     Html(page.into_string().replace(turns_text, "\u{fffd}"))
 }
 
-pub(super) type Shared = State<Arc<Pages>>;
+pub(super) type PageStateExtractor = State<Arc<PageState>>;

@@ -16,10 +16,10 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::address::Peer;
-use super::app::App;
+use super::listener::Peer;
+use super::api_state::ApiState;
 use super::election::SCHEMA;
-use super::request::{Query, Refusal, refusal, unavailable};
+use super::request::{QueryParams, ApiError, refusal, unavailable};
 use crate::output::{ErrorText, millis};
 use crate::view::other_kinds::{group_of_record, hint_at_other_kind};
 use crate::view::requests::Outcome;
@@ -28,13 +28,13 @@ use crate::view::{Change, Order, Request, Unacceptable};
 /// How long a response waits for the record.
 const MAX_READ: Duration = Duration::from_secs(5);
 
-pub(super) fn routes() -> Router<Arc<App>> {
+pub(super) fn routes() -> Router<Arc<ApiState>> {
     Router::new().route("/v1/operator/{action}", post(instruct)).route("/v1/operator/requests/{id}", get(request))
 }
 
 /// The document of a request.
 #[derive(Debug, Serialize)]
-struct Report {
+struct OperatorRequestDocument {
     schema: u32,
     id: String,
     name: String,
@@ -50,7 +50,7 @@ struct Report {
     ended_ms_ago: Option<u64>,
 }
 
-impl From<Request> for Report {
+impl From<Request> for OperatorRequestDocument {
     fn from(request: Request) -> Self {
         Self {
             schema: SCHEMA,
@@ -67,16 +67,16 @@ impl From<Request> for Report {
 }
 
 async fn instruct(
-    State(app): State<Arc<App>>,
+    State(app): State<Arc<ApiState>>,
     Extension(peer): Extension<Peer>,
     Path(action): Path<String>,
-    query: Query,
+    query: QueryParams,
     headers: HeaderMap,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     app.access.authorize(peer, &headers).await?;
-    let bad = |why| Refusal(StatusCode::BAD_REQUEST, why);
+    let bad = |why| ApiError(StatusCode::BAD_REQUEST, why);
     let change =
-        Change::named(&action, query.get("to")).ok_or(Refusal(StatusCode::NOT_FOUND, "there is no such path"))?;
+        Change::named(&action, query.get("to")).ok_or(ApiError(StatusCode::NOT_FOUND, "there is no such path"))?;
     let name = query.get("name").ok_or(bad("name the election: add ?name="))?;
     let by = query.get("by").ok_or(bad("the operator's name is missing: add &by="))?.to_owned();
     let needs_leader = change.needs_leader();
@@ -87,7 +87,7 @@ async fn instruct(
             let why = hint.as_deref().unwrap_or("no process has ever led such an election");
             return Ok(refusal(StatusCode::NOT_FOUND, why, json!({})));
         }
-        Ok(Some(false)) if needs_leader => return Err(Refusal(StatusCode::CONFLICT, "no process leads this election")),
+        Ok(Some(false)) if needs_leader => return Err(ApiError(StatusCode::CONFLICT, "no process leads this election")),
         Ok(Some(_)) => {}
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(bad("no election can have this name")),
         Err(_) => return Err(unavailable("the record can't be read")),
@@ -101,11 +101,11 @@ async fn instruct(
         Unacceptable::Busy => unavailable("too many requests are in progress"),
     })?;
     let location = format!("/v1/operator/requests/{}", request.id);
-    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(Report::from(request))).into_response())
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(OperatorRequestDocument::from(request))).into_response())
 }
 
-async fn request(State(app): State<Arc<App>>, Path(id): Path<String>) -> Result<Response, Refusal> {
+async fn request(State(app): State<Arc<ApiState>>, Path(id): Path<String>) -> Result<Response, ApiError> {
     let found = id.parse().ok().and_then(|id| app.view.requests.get(id));
-    let request = found.ok_or(Refusal(StatusCode::NOT_FOUND, "this request is unknown or has expired"))?;
-    Ok(Json(Report::from(request)).into_response())
+    let request = found.ok_or(ApiError(StatusCode::NOT_FOUND, "this request is unknown or has expired"))?;
+    Ok(Json(OperatorRequestDocument::from(request)).into_response())
 }

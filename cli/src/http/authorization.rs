@@ -10,16 +10,16 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 use subtle::ConstantTimeEq;
 
-use super::address::Peer;
-use super::request::Refusal;
+use super::listener::Peer;
+use super::request::ApiError;
 
 /// Whoever knows the token in a file. Without a file, only processes of the same user.
 #[derive(Debug, Clone)]
-pub(super) struct Access {
+pub(super) struct Authorizer {
     api_token_file: Option<PathBuf>,
 }
 
-impl Access {
+impl Authorizer {
     /// # Errors
     ///
     /// The file can't be read, or is empty.
@@ -35,7 +35,7 @@ impl Access {
         self.api_token_file.is_some()
     }
 
-    pub(super) async fn authorize(&self, peer: Peer, headers: &HeaderMap) -> Result<(), Refusal> {
+    pub(super) async fn authorize(&self, peer: Peer, headers: &HeaderMap) -> Result<(), ApiError> {
         match peer {
             Peer::Local { is_same_user: true, .. } => return Ok(()),
             Peer::Network => check_host(headers)?,
@@ -47,7 +47,7 @@ impl Access {
         self.check_token(given.map(|(_, token)| token)).await
     }
 
-    pub(super) async fn check_token(&self, given: Option<&str>) -> Result<(), Refusal> {
+    pub(super) async fn check_token(&self, given: Option<&str>) -> Result<(), ApiError> {
         let Some(file) = &self.api_token_file else {
             return Err(unauthorized("start dynamo-elector with --api-token-file to allow this"));
         };
@@ -61,13 +61,13 @@ impl Access {
     }
 }
 
-const fn unauthorized(why: &'static str) -> Refusal {
-    Refusal(StatusCode::UNAUTHORIZED, why)
+const fn unauthorized(why: &'static str) -> ApiError {
+    ApiError(StatusCode::UNAUTHORIZED, why)
 }
 
-pub(super) fn check_host(headers: &HeaderMap) -> Result<(), Refusal> {
+pub(super) fn check_host(headers: &HeaderMap) -> Result<(), ApiError> {
     let why = "use the IP address of this server, or localhost";
-    if has_trusted_host(headers) { Ok(()) } else { Err(Refusal(StatusCode::MISDIRECTED_REQUEST, why)) }
+    if has_trusted_host(headers) { Ok(()) } else { Err(ApiError(StatusCode::MISDIRECTED_REQUEST, why)) }
 }
 
 /// A web page can let its own DNS name point to this machine, and then send requests with that name as `Host`. It can't

@@ -10,20 +10,20 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
-use super::super::address::Peer;
-use super::super::request::{Query, unavailable};
-use super::super::verbs::{self, Verb};
+use super::super::listener::Peer;
+use super::super::request::{QueryParams, unavailable};
+use super::super::process_actions::{self, ProcessAction};
 use super::forms::{self, text};
 use super::layout::{encoded, page as layout, time_ago};
 use super::overview::link;
-use super::shared::{Pages, Problem, Shared, respond};
+use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
 use crate::view::{Change, Order, Request, Snapshot, Term, Unacceptable};
 
 /// How many requests a page shows.
 const MAX_REQUESTS: usize = 3;
 
 /// Something that an operator can do.
-struct Action {
+struct ElectionAction {
     /// In the address.
     path: &'static str,
     title: &'static str,
@@ -31,71 +31,71 @@ struct Action {
     is_offered: fn(&Snapshot) -> bool,
     /// Nothing happens if another process leads by then.
     depends_on_leader: bool,
-    target: Target,
+    target: ActionTarget,
 }
 
-enum Target {
+enum ActionTarget {
     /// The whole election, whichever process leads it.
     Election,
     /// This process alone. The text says that it was asked.
-    Process(Verb, &'static str),
+    Process(ProcessAction, &'static str),
 }
 
-const ACTIONS: &[Action] = &[
-    Action {
+const ACTIONS: &[ElectionAction] = &[
+    ElectionAction {
         path: "hand-off",
         title: "Hand off",
         effect: "The leader stops its work, and a standby takes over. Without a standby, the work stops for one lease.",
         is_offered: Snapshot::can_hand_off,
         depends_on_leader: true,
-        target: Target::Election,
+        target: ActionTarget::Election,
     },
-    Action {
+    ElectionAction {
         path: "transfer",
         title: "Transfer",
         effect: "A candidate of your choice takes over. If it is not ready, the leader stays.",
         is_offered: Snapshot::can_hand_off,
         depends_on_leader: true,
-        target: Target::Election,
+        target: ActionTarget::Election,
     },
-    Action {
+    ElectionAction {
         path: "pause",
         title: "Pause the election",
         effect: "The leader stops its work. Then no process leads until somebody resumes the election.",
         is_offered: |election| election.pause.is_none(),
         depends_on_leader: false,
-        target: Target::Election,
+        target: ActionTarget::Election,
     },
-    Action {
+    ElectionAction {
         path: "resume",
         title: "Resume the election",
         effect: "A candidate leads again.",
         is_offered: |election| election.pause.is_some(),
         depends_on_leader: false,
-        target: Target::Election,
+        target: ActionTarget::Election,
     },
-    Action {
+    ElectionAction {
         path: "take-out",
         title: "Take this process out",
         effect: "This process hands off if it leads, and does not lead until you bring it back. Others go on.",
         is_offered: |election| !election.is_taken_out,
         depends_on_leader: true,
-        target: Target::Process(
-            Verb::Pause,
+        target: ActionTarget::Process(
+            ProcessAction::Pause,
             "This process was taken out. If it leads, it does so until its work has ended.",
         ),
     },
-    Action {
+    ElectionAction {
         path: "bring-back",
         title: "Bring this process back",
         effect: "This process can lead again.",
         is_offered: |election| election.is_taken_out,
         depends_on_leader: false,
-        target: Target::Process(Verb::Resume, "This process can lead again."),
+        target: ActionTarget::Process(ProcessAction::Resume, "This process can lead again."),
     },
 ];
 
-impl Action {
+impl ElectionAction {
     /// Its title and its effect.
     fn texts(&self, election: &Snapshot) -> (&'static str, &'static str) {
         match self.path {
@@ -109,16 +109,16 @@ impl Action {
     }
 }
 
-fn action(path: Option<&str>) -> Result<&'static Action, Problem> {
+fn action(path: Option<&str>) -> Result<&'static ElectionAction, ErrorPage> {
     let action = ACTIONS.iter().find(|action| Some(action.path) == path);
-    action.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))
+    action.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))
 }
 
 /// What the page of an election says after an action on this process.
 pub(super) fn confirmation(path: &str) -> Option<&'static str> {
     match action(Some(path)).ok()?.target {
-        Target::Process(_, asked) => Some(asked),
-        Target::Election => None,
+        ActionTarget::Process(_, asked) => Some(asked),
+        ActionTarget::Election => None,
     }
 }
 
@@ -137,13 +137,13 @@ pub(super) fn requests(requests: &[Request]) -> Markup {
 }
 
 /// The response if a request is in the table, but this process can't wait for its effect.
-pub(super) fn not_followed(_: Unacceptable) -> Problem {
+pub(super) fn not_followed(_: Unacceptable) -> ErrorPage {
     unavailable("the request is stored, but too many requests are in progress to show its result").into()
 }
 
 /// The part of an election's page that leads to the forms.
-pub(super) fn offers(pages: &Pages, election: &Snapshot) -> Markup {
-    let list = |is_listed: fn(&Target) -> bool| {
+pub(super) fn offers(pages: &PageState, election: &Snapshot) -> Markup {
+    let list = |is_listed: fn(&ActionTarget) -> bool| {
         html! {
             ul.actions {
                 @for action in ACTIONS.iter().filter(|it| is_listed(&it.target) && (it.is_offered)(election)) {
@@ -160,10 +160,10 @@ pub(super) fn offers(pages: &Pages, election: &Snapshot) -> Markup {
     html! {
         h2 { "Operate" }
         @if pages.access.has_token() {
-            (list(|target| matches!(target, Target::Election)))
+            (list(|target| matches!(target, ActionTarget::Election)))
             @if election.role.is_some() {
                 h3 { "This process alone" }
-                (list(|target| matches!(target, Target::Process(..))))
+                (list(|target| matches!(target, ActionTarget::Process(..))))
             }
         } @else {
             p { "Start this program with " code { "--api-token-file" } " to hand off, pause and resume from here." }
@@ -172,12 +172,12 @@ pub(super) fn offers(pages: &Pages, election: &Snapshot) -> Markup {
 }
 
 /// Asks before anything happens.
-pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn form(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (action, election) = (action(query.get("do"))?, pages.election(&query)?);
     let (button, effect) = action.texts(&election);
     let title = format!("{button}: {}", election.name);
     let leader = election.leader.as_ref().map(|leader| &leader.owner);
-    let is_whole = matches!(action.target, Target::Election);
+    let is_whole = matches!(action.target, ActionTarget::Election);
     let content = html! {
         h1 { (title) }
         p { (effect) }
@@ -210,7 +210,7 @@ pub(super) async fn form(State(pages): Shared, query: Query) -> Result<Html<Stri
 }
 
 /// Candidates are written nowhere. Those that have led before are likely to be there.
-fn candidates(pages: &Pages, name: &str, leader: Option<&String>) -> Markup {
+fn candidates(pages: &PageState, name: &str, leader: Option<&String>) -> Markup {
     let others = pages.view.terms(name).into_iter().filter(|term| Some(&term.owner) != leader);
     // A name that the user gave outlasts a restart.
     let given = |term: Term| term.candidate_name.clone().filter(|_| term.title() != term.owner).unwrap_or(term.owner);
@@ -231,17 +231,17 @@ fn term(election: &Snapshot) -> String {
 }
 
 pub(super) async fn submit(
-    State(pages): Shared,
+    State(pages): PageStateExtractor,
     Extension(peer): Extension<Peer>,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Problem> {
+) -> Result<Response, ErrorPage> {
     let form = forms::read(peer, &headers, body).await?;
     let (action, election) = (action(form.get("do"))?, pages.election(&form)?);
     pages.access.check_token(form.get("token")).await?;
     if action.depends_on_leader && form.get("term") != Some(&term(&election)) {
         let why = "The leader has changed since you were asked. Nothing was done.";
-        return Err(Problem(StatusCode::CONFLICT, why.to_owned()));
+        return Err(ErrorPage(StatusCode::CONFLICT, why.to_owned()));
     }
     act(&pages, action, &election, &form)?;
     // The page of the election shows what becomes of a request.
@@ -250,21 +250,21 @@ pub(super) async fn submit(
 }
 
 /// Returns at once: the next leader may need seconds.
-fn act(pages: &Pages, action: &Action, election: &Snapshot, form: &Query) -> Result<(), Problem> {
-    if let Target::Process(verb, _) = action.target {
-        let none = || Problem(StatusCode::NOT_FOUND, "This process takes part in no election.".to_owned());
-        verbs::start(&pages.app.as_ref().ok_or_else(none)?.election(form)?, verb)?;
+fn act(pages: &PageState, action: &ElectionAction, election: &Snapshot, form: &QueryParams) -> Result<(), ErrorPage> {
+    if let ActionTarget::Process(verb, _) = action.target {
+        let none = || ErrorPage(StatusCode::NOT_FOUND, "This process takes part in no election.".to_owned());
+        process_actions::start(&pages.app.as_ref().ok_or_else(none)?.election(form)?, verb)?;
         return Ok(());
     }
     let change = Change::named(action.path, form.get("to"));
-    let change = change.ok_or_else(|| Problem(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))?;
+    let change = change.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))?;
     let text = |name| form.get(name).map(str::trim).unwrap_or_default().to_owned();
     let reason = Some(text("reason")).filter(|reason| !reason.is_empty());
     // What this process knows of the leader may be a poll old, so the write requires the term too.
     let order = Order { change, by: text("by"), reason, term: form.get("term").and_then(|term| term.parse().ok()) };
     match pages.view.instruct(&election.name, order) {
         Ok(_) => Ok(()),
-        Err(Unacceptable::Invalid(error)) => Err(Problem::new(StatusCode::BAD_REQUEST, &error.message)),
+        Err(Unacceptable::Invalid(error)) => Err(ErrorPage::new(StatusCode::BAD_REQUEST, &error.message)),
         Err(Unacceptable::Busy) => Err(unavailable("too many requests are in progress").into()),
     }
 }

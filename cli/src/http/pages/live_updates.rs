@@ -15,9 +15,9 @@ use futures::stream;
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::super::request::{Query, unavailable};
+use super::super::request::{QueryParams, unavailable};
 use super::super::sse;
-use super::shared::{Problem, Shared};
+use super::page_state::{ErrorPage, PageStateExtractor};
 use crate::output::millis;
 use crate::view::Snapshot;
 
@@ -29,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The script takes a stream for broken if it is silent for much longer.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 
-pub(super) async fn events(State(pages): Shared, query: Query) -> Result<Response, Problem> {
+pub(super) async fn events(State(pages): PageStateExtractor, query: QueryParams) -> Result<Response, ErrorPage> {
     let permit = pages.streams.clone().try_acquire_owned().map_err(|_| unavailable("too many pages follow changes"))?;
     let mut changes = pages.view.changes();
     // The page may be older than this stream.

@@ -5,10 +5,10 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
-use super::layout::{Sign, advertised, message, page as layout, percent, problem_box, sign};
+use super::layout::{StatusIcon, advertised, message, page as layout, percent, problem_box, sign};
 use super::shard_actions::{link, offers, requests};
-use super::shared::{Problem, Shared, no_such_group, respond};
-use crate::http::request::Query;
+use super::page_state::{ErrorPage, PageStateExtractor, no_such_group, respond};
+use crate::http::request::QueryParams;
 use crate::view::groups::{Group, Member, Reading, problem};
 
 /// Up to this many shards, each has a tile with its name. Larger maps are drawn as rows.
@@ -39,13 +39,13 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
 
 fn mark(reading: &Reading) -> Markup {
     sign(match reading {
-        _ if problem(reading).is_some() => Sign::Bad,
-        Ok(group) if group.names("paused").is_some() => Sign::Paused,
-        _ => Sign::Good,
+        _ if problem(reading).is_some() => StatusIcon::Problem,
+        Ok(group) if group.names("paused").is_some() => StatusIcon::Paused,
+        _ => StatusIcon::Healthy,
     })
 }
 
-pub(super) async fn page(State(pages): Shared, query: Query) -> Result<Html<String>, Problem> {
+pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
     let reading = pages.view.groups.read(name).await.ok_or_else(no_such_group)?;
     let content = html! {

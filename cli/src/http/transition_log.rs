@@ -21,7 +21,7 @@ const BATCH: usize = 64;
 
 /// One change of one election.
 #[derive(Debug, Clone)]
-pub(super) struct Change {
+pub(super) struct LoggedTransition {
     pub(super) election: usize,
     /// The epoch of this election after the change.
     pub(super) epoch: u64,
@@ -31,60 +31,60 @@ pub(super) struct Change {
 }
 
 /// Which elections a reader is interested in: one, or all.
-pub(super) type Filter = Option<usize>;
+pub(super) type ElectionFilter = Option<usize>;
 
 /// What a reader gets.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct TransitionBatch {
     /// How many changes are no longer here.
     pub(super) missed: u64,
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<LoggedTransition>,
 }
 
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct TransitionLog {
     /// Tells this process apart from an earlier one, whose epochs mean something else.
     process: String,
-    kept: Mutex<Kept>,
+    kept: Mutex<TransitionBuffer>,
     /// Wakes readers. `true`: no further change will come.
     pub(super) changed: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
-struct Kept {
-    changes: VecDeque<Change>,
-    latest: Epochs,
+struct TransitionBuffer {
+    changes: VecDeque<LoggedTransition>,
+    latest: ElectionEpochs,
     /// The epochs of the latest changes that were dropped.
-    dropped: Epochs,
+    dropped: ElectionEpochs,
 }
 
 /// The epoch of each election.
 #[derive(Debug, Clone)]
-struct Epochs(Vec<u64>);
+struct ElectionEpochs(Vec<u64>);
 
-impl Epochs {
+impl ElectionEpochs {
     /// For all elections it is the sum. So with one election both are the same.
-    fn of(&self, filter: Filter) -> u64 {
+    fn of(&self, filter: ElectionFilter) -> u64 {
         filter.map_or_else(|| self.0.iter().sum(), |election| self.0[election])
     }
 }
 
-impl Change {
-    pub(super) fn number(&self, filter: Filter) -> u64 {
+impl LoggedTransition {
+    pub(super) fn number(&self, filter: ElectionFilter) -> u64 {
         if filter.is_some() { self.epoch } else { self.sum }
     }
 }
 
-impl Journal {
+impl TransitionLog {
     pub(super) fn new(elections: usize) -> Self {
-        let epochs = Epochs(vec![0; elections]);
-        let kept = Kept { changes: VecDeque::new(), latest: epochs.clone(), dropped: epochs };
+        let epochs = ElectionEpochs(vec![0; elections]);
+        let kept = TransitionBuffer { changes: VecDeque::new(), latest: epochs.clone(), dropped: epochs };
         // The standard library seeds it at random.
         let process = format!("{:016x}", RandomState::new().hash_one(()));
         Self { process, kept: Mutex::new(kept), changed: watch::Sender::new(false) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, TransitionBuffer> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,7 +96,7 @@ impl Journal {
         };
         kept.latest.0[election] = epoch;
         let sum = kept.latest.of(None);
-        kept.changes.push_back(Change { election, epoch, sum, transition });
+        kept.changes.push_back(LoggedTransition { election, epoch, sum, transition });
         if kept.changes.len() > CAPACITY
             && let Some(oldest) = kept.changes.pop_front()
         {
@@ -107,18 +107,18 @@ impl Journal {
     }
 
     /// The number of the latest change.
-    pub(super) fn latest(&self, filter: Filter) -> u64 {
+    pub(super) fn latest(&self, filter: ElectionFilter) -> u64 {
         self.kept().latest.of(filter)
     }
 
     /// The changes after a number, oldest first.
-    pub(super) fn after(&self, filter: Filter, number: u64) -> Batch {
+    pub(super) fn after(&self, filter: ElectionFilter, number: u64) -> TransitionBatch {
         let kept = self.kept();
         let is_next =
-            |change: &&Change| filter.is_none_or(|only| change.election == only) && change.number(filter) > number;
+            |change: &&LoggedTransition| filter.is_none_or(|only| change.election == only) && change.number(filter) > number;
         // Readers are close to the end, as a rule.
         let start = if filter.is_none() { kept.changes.partition_point(|change| change.sum <= number) } else { 0 };
-        Batch {
+        TransitionBatch {
             missed: kept.dropped.of(filter).saturating_sub(number),
             changes: kept.changes.range(start..).filter(is_next).take(BATCH).cloned().collect(),
         }
@@ -130,7 +130,7 @@ impl Journal {
     }
 
     /// The number in a position. `None` if it belongs to another process, or to nothing.
-    pub(super) fn number(&self, filter: Filter, position: &str) -> Option<u64> {
+    pub(super) fn number(&self, filter: ElectionFilter, position: &str) -> Option<u64> {
         let (number, process) = position.split_once('-').unwrap_or((position, &self.process));
         let number = number.parse().ok()?;
         (process == self.process && number <= self.latest(filter)).then_some(number)
@@ -149,9 +149,9 @@ fn epoch(transition: &Transition) -> Option<u64> {
 }
 
 /// The name of a transition, as in its JSON.
-pub(super) struct Kind<'a>(pub(super) &'a Transition);
+pub(super) struct TransitionName<'a>(pub(super) &'a Transition);
 
-impl fmt::Display for Kind<'_> {
+impl fmt::Display for TransitionName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             Transition::Elected { .. } => "elected",
@@ -170,8 +170,8 @@ mod tests {
     use super::*;
 
     /// Two elections, in turn.
-    fn journal(changes: u64) -> Journal {
-        let journal = Journal::new(2);
+    fn journal(changes: u64) -> TransitionLog {
+        let journal = TransitionLog::new(2);
         for number in 0..changes {
             journal.add((number % 2) as usize, Transition::Missed(1));
         }

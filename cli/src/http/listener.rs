@@ -13,14 +13,14 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
 /// An address of this machine. Other machines reach it only if it is not a loopback address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Address {
+pub(crate) enum ListenAddress {
     Tcp(SocketAddr),
     /// A port for IPv4 and, where the machine has it, IPv6.
     AllInterfaces(u16),
     Unix(PathBuf),
 }
 
-impl FromStr for Address {
+impl FromStr for ListenAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -34,7 +34,7 @@ impl FromStr for Address {
     }
 }
 
-impl Address {
+impl ListenAddress {
     fn tcp(text: &str) -> Option<Self> {
         let text = text.trim_start_matches("http://").trim_end_matches('/');
         Some(match text.rsplit_once(':').unwrap_or(("localhost", text)) {
@@ -45,7 +45,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => write!(f, "http://{address}"),
@@ -67,23 +67,23 @@ pub(super) enum Peer {
     },
 }
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for S {}
 
 #[derive(Debug)]
 pub(super) enum Listener {
     Tcp(TcpListener),
-    Unix(UnixListener, SocketFile),
+    Unix(UnixListener, SocketFileGuard),
     /// Only for processes of the same user.
-    Private(UnixListener, SocketFile),
+    Private(UnixListener, SocketFileGuard),
 }
 
 /// Removes the socket when the server ends.
 #[derive(Debug)]
-pub(super) struct SocketFile(PathBuf);
+pub(super) struct SocketFileGuard(PathBuf);
 
-impl Drop for SocketFile {
+impl Drop for SocketFileGuard {
     fn drop(&mut self) {
         // It may be gone already, or have been replaced.
         let _ = remove_socket(&self.0);
@@ -91,18 +91,18 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    pub(super) async fn bind(address: &Address) -> io::Result<Self> {
+    pub(super) async fn bind(address: &ListenAddress) -> io::Result<Self> {
         match address {
-            Address::Tcp(address) => TcpListener::bind(address).await.map(Self::Tcp),
-            Address::AllInterfaces(port) => match bind_dual_stack(*port) {
+            ListenAddress::Tcp(address) => TcpListener::bind(address).await.map(Self::Tcp),
+            ListenAddress::AllInterfaces(port) => match bind_dual_stack(*port) {
                 Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
                     TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).await.map(Self::Tcp)
                 }
                 bound => bound.map(Self::Tcp),
             },
-            Address::Unix(path) => {
+            ListenAddress::Unix(path) => {
                 remove_stale(path).await?;
-                Ok(Self::Unix(UnixListener::bind(path)?, SocketFile(path.clone())))
+                Ok(Self::Unix(UnixListener::bind(path)?, SocketFileGuard(path.clone())))
             }
         }
     }
@@ -114,7 +114,7 @@ impl Listener {
         // It fills the whole address, because Node.js 20 pads a shorter one with zeros.
         let path =
             if cfg!(target_os = "linux") { format!("\0{name:-<107}").into() } else { std::env::temp_dir().join(name) };
-        Ok((Self::Private(UnixListener::bind(&path)?, SocketFile(path.clone())), path))
+        Ok((Self::Private(UnixListener::bind(&path)?, SocketFileGuard(path.clone())), path))
     }
 
     /// How the URLs for a process of this machine begin. The client of a Unix socket needs its path too.
@@ -124,10 +124,10 @@ impl Listener {
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
-        Ok(Address::Tcp(address).to_string())
+        Ok(ListenAddress::Tcp(address).to_string())
     }
 
-    pub(super) async fn accept(&self) -> io::Result<(Box<dyn Stream>, Peer)> {
+    pub(super) async fn accept(&self) -> io::Result<(Box<dyn PeerStream>, Peer)> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -179,11 +179,11 @@ impl fmt::Display for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(listener) => match listener.local_addr() {
-                Ok(address) => Address::Tcp(address).fmt(f),
+                Ok(address) => ListenAddress::Tcp(address).fmt(f),
                 Err(error) => error.fmt(f),
             },
-            Self::Unix(_, SocketFile(path)) => write!(f, "unix:{}", path.display()),
-            Self::Private(_, SocketFile(path)) => write!(f, "unix:{}", path.to_string_lossy().replace('\0', "@")),
+            Self::Unix(_, SocketFileGuard(path)) => write!(f, "unix:{}", path.display()),
+            Self::Private(_, SocketFileGuard(path)) => write!(f, "unix:{}", path.to_string_lossy().replace('\0', "@")),
         }
     }
 }
