@@ -13,25 +13,25 @@
 //! | What does a member of a group serve? | [`shards`], [`checkpoints`] |
 //! | What do people see? | [`pages`] |
 
-mod authorization;
-mod listener;
 mod api_state;
+mod authorization;
 mod checkpoints;
+mod client_leases;
 mod connection;
 mod election;
 mod events;
-mod transition_log;
-mod client_leases;
+mod listener;
 mod operator_requests;
 mod pages;
+mod probes;
+mod process_actions;
 mod request;
 mod routes;
 mod shards;
 mod sse;
-mod probes;
 #[cfg(test)]
 mod tests;
-mod process_actions;
+mod transition_log;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -45,12 +45,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use api_state::ApiState;
 use authorization::Authorizer;
+pub(crate) use checkpoints::CheckpointApi;
+pub(crate) use election::{PauseCause, ServedElection};
 pub(crate) use listener::ListenAddress;
 use listener::Listener;
-use api_state::ApiState;
-pub(crate) use checkpoints::CheckpointApi;
-pub(crate) use election::{ServedElection, PauseCause};
 use probes::StartupGate;
 
 use crate::broker::{Broker, MAX_LEASES};
@@ -102,7 +102,10 @@ impl BoundServer {
     /// For the processes of this user alone. Returns the name of the socket too.
     pub(crate) async fn bind_private() -> anyhow::Result<(Self, PathBuf)> {
         let (listener, socket) = Listener::bind_private().context("can't listen on a private socket")?;
-        Ok((Self { listener, access: Authorizer::new(None).await?, broker: None, starting: StartupGate::over() }, socket))
+        Ok((
+            Self { listener, access: Authorizer::new(None).await?, broker: None, starting: StartupGate::over() },
+            socket,
+        ))
     }
 
     /// Also serves locks and terms for single clients.
@@ -116,7 +119,12 @@ impl BoundServer {
     }
 
     /// Call this before the elections start, so that no change is missing.
-    pub(crate) fn serve(self, locks: &LockClient, elections: Vec<ServedElection>, metrics: Arc<Metrics>) -> RunningServer {
+    pub(crate) fn serve(
+        self,
+        locks: &LockClient,
+        elections: Vec<ServedElection>,
+        metrics: Arc<Metrics>,
+    ) -> RunningServer {
         inform(format_args!("HTTP on {}", self.listener));
         let (tasks, closing) = (JoinSet::new(), CancellationToken::new());
         let mut server = RunningServer { tasks, closing: closing.clone() };
@@ -152,8 +160,12 @@ impl BoundServer {
         let upkeep = Arc::clone(&metrics);
         tasks.spawn(async move { upkeep.upkeep().await });
         let checkpoints = CheckpointApi::new(self.listener.origin()?);
-        let member =
-            shards::ShardApiState { name: name.to_owned(), shards: shards.clone(), groups: view.groups.clone(), metrics };
+        let member = shards::ShardApiState {
+            name: name.to_owned(),
+            shards: shards.clone(),
+            groups: view.groups.clone(),
+            metrics,
+        };
         let pages = pages::routes(&view, self.access, None, closing.clone());
         let routes = shards::routes(member, &self.starting).merge(checkpoints.routes()).merge(pages);
         tasks.spawn(connection::accept(self.listener, routes, 0, closing.clone()));

@@ -4,29 +4,30 @@
 //! | --- | --- |
 //! | Which elections are there? | [`table`], or the process that takes part in them |
 //! | When are their records read? | [`table_reads`], [`read_schedule`] |
-//! | Does the leader live? | [`verdict`] |
-//! | Who leads, and what is wrong? | [`snapshot`], [`problem`], [`failure`], [`headline`] |
-//! | What has just changed? | [`changes`] |
-//! | How was it before? | [`terms`], [`memory`], [`read_term`], [`recorded`] |
+//! | Does the leader live? | [`liveness`] |
+//! | Who leads, and what is wrong? | [`snapshot`], [`problem`], [`failed_terms`], [`headline`] |
+//! | What has just changed? | [`leader_changes`] |
+//! | How was it before? | [`terms`], [`observed_history`], [`polled_term`], [`read_cache`] |
 //! | Who owns which shard? | [`groups`] |
 //! | What do scheduled jobs do? | [`schedules`], [`job`] |
-//! | Is this name a group or a semaphore? | [`other_kinds`] |
+//! | Is this name a group or a semaphore? | [`non_election_names`] |
 //! | What becomes of an operator's request? | [`requests`] |
 
-pub(crate) mod changes;
-pub(crate) mod failure;
-mod followed;
+pub(crate) mod failed_terms;
 pub(crate) mod groups;
 mod headline;
 pub(crate) mod job;
+pub(crate) mod leader_changes;
 mod lease;
-mod memory;
-pub(crate) mod other_kinds;
+pub(crate) mod liveness;
+pub(crate) mod non_election_names;
+mod observed_history;
+mod polled_term;
 pub(crate) mod problem;
+mod process_title;
+mod read_cache;
 mod read_schedule;
-mod read_term;
 pub(crate) mod record;
-mod recorded;
 pub(crate) mod requests;
 pub(crate) mod scan;
 pub(crate) mod schedules;
@@ -36,8 +37,7 @@ mod table_reads;
 pub(crate) mod terms;
 #[cfg(test)]
 mod tests;
-mod title;
-pub(crate) mod verdict;
+mod tracked_election;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -49,33 +49,33 @@ use futures::stream::{BoxStream, SelectAll};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
-use followed::{Followed, Source};
 pub(crate) use headline::headline;
-pub(crate) use lease::{Lease, Renewal};
-use recorded::{MAX_WAIT, TERMS_AGE};
-pub(crate) use requests::{Change, Order, Request, Unacceptable, default_name};
-use requests::{Requests, Subject};
-pub(crate) use snapshot::{Snapshot, State};
+pub(crate) use lease::{RemainingLease, Renewal};
+use read_cache::{MAX_WAIT, TERMS_AGE};
+pub(crate) use requests::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest, default_operator_name};
+use requests::{RequestSubject, RequestTracker};
+pub(crate) use snapshot::{ElectionSnapshot, ElectionState};
 pub(crate) use table::{TableOptions, TableView};
-pub(crate) use terms::{End, Term};
+pub(crate) use terms::{Term, TermEnd};
+use tracked_election::{StatusSource, TrackedElection};
 
 /// How often leases are looked at. Shorter than the shortest heartbeat, so that none is missed. Costs no request.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
 /// How many elections are reviewed at a time.
 const REVIEWS: usize = 32;
 
-type Events = SelectAll<BoxStream<'static, (Arc<Followed>, Option<Transition>)>>;
+type ElectionEvents = SelectAll<BoxStream<'static, (Arc<TrackedElection>, Option<Transition>)>>;
 
 /// All elections that this process follows.
 #[derive(Debug)]
 pub(crate) struct View {
     /// What they belong to: a process, or a table.
     pub(crate) title: String,
-    elections: Mutex<BTreeMap<String, Arc<Followed>>>,
-    pub(crate) groups: groups::Groups,
-    pub(crate) schedules: schedules::Schedules,
+    elections: Mutex<BTreeMap<String, Arc<TrackedElection>>>,
+    pub(crate) groups: groups::TrackedGroups,
+    pub(crate) schedules: schedules::TrackedSchedules,
     pub(crate) locks: LockClient,
-    pub(crate) requests: Requests,
+    pub(crate) requests: RequestTracker,
     /// Why the table could not be listed.
     error: Mutex<Option<String>>,
     /// How many read units the last scan of the table has consumed, and the time until the next one.
@@ -88,9 +88,9 @@ impl View {
     pub(crate) fn new(title: String, locks: &LockClient) -> Arc<Self> {
         let (elections, error) = (Mutex::default(), Mutex::default());
         let (locks, changed) = (locks.clone(), watch::Sender::new(0));
-        let requests = Requests::new(changed.clone());
-        let groups = groups::Groups::new(changed.clone());
-        let schedules = schedules::Schedules::new(changed.clone());
+        let requests = RequestTracker::new(changed.clone());
+        let groups = groups::TrackedGroups::new(changed.clone());
+        let schedules = schedules::TrackedSchedules::new(changed.clone());
         Arc::new(Self { title, elections, groups, schedules, locks, requests, error, scans: Mutex::default(), changed })
     }
 
@@ -101,9 +101,9 @@ impl View {
         electors: Vec<Elector>,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + use<>) {
         let view = Self::new(format!("process {}", locks.owner()), locks);
-        let mut events = Events::new();
+        let mut events = ElectionEvents::new();
         for elector in electors {
-            let followed = Arc::new(Followed::of_elector(&elector, locks));
+            let followed = Arc::new(TrackedElection::of_elector(&elector, locks));
             events.push(followed.events(elector.transitions(), elector.status()));
             view.lock().insert(elector.name().to_owned(), followed);
         }
@@ -123,18 +123,18 @@ impl View {
     }
 
     /// Sorted by name.
-    pub(crate) fn elections(&self) -> Vec<Snapshot> {
+    pub(crate) fn elections(&self) -> Vec<ElectionSnapshot> {
         let elections: Vec<_> = self.lock().values().cloned().collect();
         elections.iter().map(|election| self.snapshot(election)).collect()
     }
 
-    pub(crate) fn election(&self, name: &str) -> Option<Snapshot> {
+    pub(crate) fn election(&self, name: &str) -> Option<ElectionSnapshot> {
         let election = self.lock().get(name).cloned();
         election.map(|election| self.snapshot(&election))
     }
 
-    fn snapshot(&self, election: &Followed) -> Snapshot {
-        let mut snapshot = Snapshot::new(election);
+    fn snapshot(&self, election: &TrackedElection) -> ElectionSnapshot {
+        let mut snapshot = ElectionSnapshot::new(election);
         snapshot.job_trouble = self.schedules.trouble(&snapshot);
         snapshot
     }
@@ -146,7 +146,7 @@ impl View {
     }
 
     /// The same, and whether some may be missing. Waits for the table if its terms are old.
-    pub(crate) async fn seen_terms(&self, name: &str) -> (Vec<Term>, bool) {
+    pub(crate) async fn fresh_terms(&self, name: &str) -> (Vec<Term>, bool) {
         let Some((election, key)) = self.readable(name) else { return (Vec::new(), false) };
         let (terms, record) = tokio::join!(
             election.recorded.read_terms(&self.locks, &key, TERMS_AGE, MAX_WAIT),
@@ -163,8 +163,8 @@ impl View {
     /// Requests that follow each other cost one read.
     pub(crate) async fn refresh(self: &Arc<Self>, name: &str) {
         let Some((election, key)) = self.readable(name) else { return };
-        self.schedules.get(name).inspect(schedules::Schedule::review);
-        if matches!(election.source, Source::Table { .. }) {
+        self.schedules.get(name).inspect(schedules::TrackedSchedule::review);
+        if matches!(election.source, StatusSource::Table { .. }) {
             let view = Arc::clone(self);
             let reads = tokio::spawn(async move {
                 view.read_record_if_due(&election).await;
@@ -182,10 +182,10 @@ impl View {
     }
 
     /// Reads what is due of all elections, so that their snapshots show failed terms and new leaders.
-    pub(crate) async fn review(&self) {
+    pub(crate) async fn refresh_due(&self) {
         let elections: Vec<_> = self.lock().values().cloned().collect();
-        let review = |election: Arc<Followed>| async move {
-            if matches!(election.source, Source::Table { .. }) {
+        let review = |election: Arc<TrackedElection>| async move {
+            if matches!(election.source, StatusSource::Table { .. }) {
                 let is_lock = election.recorded.record().is_some_and(|record| record::is_lock(&record));
                 if election.is_active() && !is_lock {
                     self.read_terms_if_due(&election).await;
@@ -204,7 +204,7 @@ impl View {
     }
 
     /// `None` for keys that no election can have.
-    fn readable(&self, name: &str) -> Option<(Arc<Followed>, Key)> {
+    fn readable(&self, name: &str) -> Option<(Arc<TrackedElection>, Key)> {
         let election = self.lock().get(name).cloned()?;
         let key = election.key.clone()?;
         Some((election, key))
@@ -244,21 +244,21 @@ impl View {
     }
 
     /// Instructs an election of the table, also one that is not followed here. Returns before that is over.
-    pub(crate) fn instruct(&self, name: &str, order: Order) -> Result<Request, Unacceptable> {
-        let subject = Subject::Election(order.clone());
+    pub(crate) fn instruct(&self, name: &str, order: ElectionRequest) -> Result<TrackedRequest, TrackRequestError> {
+        let subject = RequestSubject::Election(order.clone());
         self.requests.follow(name, subject, |wait| order.carry_out(self.locks.clone(), self.key(name), wait))
     }
 
     /// The requests for an election that people should know of, latest first.
-    pub(crate) fn recent_requests(&self, name: &str) -> Vec<Request> {
-        self.requests.recent(name, |subject| matches!(subject, Subject::Election(_)))
+    pub(crate) fn recent_requests(&self, name: &str) -> Vec<TrackedRequest> {
+        self.requests.recent(name, |subject| matches!(subject, RequestSubject::Election(_)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Followed>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedElection>>> {
         self.elections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, election: &Followed, transition: Option<&Transition>) {
+    fn note(&self, election: &TrackedElection, transition: Option<&Transition>) {
         election.note(transition);
         self.notify();
     }

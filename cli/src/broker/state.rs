@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::limits::{AdmissionLimits, LimitExceeded};
 use super::promise::RenewalReply;
-use crate::view::scan::fits;
+use crate::view::scan::matches_name;
 
 /// Counts what keeps clients from their work. `kind` is `expired` or `refused`.
 pub(super) const FAILURES: &str = "sidecar_client_failures_total";
@@ -200,7 +200,7 @@ impl Broker {
     }
 
     pub(super) fn admit(self: &Arc<Self>, name: &str, keys: &[String]) -> Result<AdmissionPermit, AcquireError> {
-        let is_allowed = |name: &str| self.settings.names.iter().any(|pattern| fits(pattern, name));
+        let is_allowed = |name: &str| self.settings.names.iter().any(|pattern| matches_name(pattern, name));
         if !is_allowed(name) && !keys.iter().all(|key| is_allowed(key)) {
             return Err(AcquireError::Forbidden);
         }

@@ -8,7 +8,7 @@ use dynamo_elector::{Elector, ElectorBuilder, LockClient};
 
 use super::crash_file::CrashFileOptions;
 use crate::connect::StoreOptions;
-use crate::http::{HttpOptions, BoundServer};
+use crate::http::{BoundServer, HttpOptions};
 use crate::metrics::{Metrics, MetricsOptions};
 use crate::supervisor::{HookOptions, LeaderFiles, ReleaseOnCrash, StopOptions};
 

@@ -12,18 +12,18 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::output::{Output, ago, millis};
 use crate::view::Term;
-use crate::view::other_kinds::hint_at_other_kind;
-use crate::view::record::Record;
-use crate::view::terms::{Present, close};
-use crate::view::verdict::{Look, Verdict, Watch};
+use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
+use crate::view::non_election_names::hint_at_other_kind;
+use crate::view::record::RecordView;
+use crate::view::terms::{CurrentLeadership, reconcile};
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
     let (locks, name) = (connect(store).await?, options.name.as_str());
-    let look = find(&locks, options, Watch::IN_DOUBT).await?;
-    let (record, verdict) = (look.record.as_deref(), look.verdict());
+    let look = find(&locks, options, WatchPolicy::IN_DOUBT).await?;
+    let (record, liveness) = (look.record.as_deref(), look.liveness());
     let past = locks.past_terms(name).await?;
     // Elections of old releases name no candidate either, but have a history.
-    let is_lock = past.len() <= 1 && Record::of_look(&look, name).is_lock;
+    let is_lock = past.len() <= 1 && RecordView::from_read(&look, name).is_lock;
     let terms = all_terms(&look, &past);
     if output.json {
         let terms: Value = terms.iter().map(document).collect();
@@ -44,9 +44,9 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
             );
         }
     }
-    Ok(match verdict {
+    Ok(match liveness {
         _ if record.is_none() && terms.is_empty() => exit::NO_SUCH_NAME,
-        Verdict::Unknown => {
+        Liveness::Unknown => {
             output.note(STILL_UNKNOWN);
             exit::UNKNOWN
         }
@@ -55,8 +55,8 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
 }
 
 /// The term in the record, and those before it. The latest one comes first.
-fn all_terms(look: &Look, past: &[PastTerm]) -> Vec<Term> {
-    let (record, verdict) = (look.record.as_deref(), look.verdict());
+fn all_terms(look: &RecordRead, past: &[PastTerm]) -> Vec<Term> {
+    let (record, liveness) = (look.record.as_deref(), look.liveness());
     // The next leader will record it, and may have done so just now.
     let second = |time: Option<&str>| time.and_then(|time| time.get(..19).map(str::to_owned));
     let is_past = |record: &LockRecord| {
@@ -65,10 +65,10 @@ fn all_terms(look: &Look, past: &[PastTerm]) -> Vec<Term> {
         let recent = past.iter().rev().take(if start.0.is_some() { past.len() } else { 1 });
         recent.map(|term| (term.fencing_token, second(term.acquired_at.as_deref()))).any(|known| known == start)
     };
-    let latest = Term::of_look(look).filter(|_| !record.is_some_and(is_past));
+    let latest = Term::from_read(look).filter(|_| !record.is_some_and(is_past));
     let mut terms: Vec<Term> = latest.into_iter().chain(past.iter().rev().map(Term::recorded)).collect();
     let fencing_token = record.and_then(LockRecord::fencing_token);
-    close(&mut terms, Present { verdict, fencing_token, age: Duration::ZERO });
+    reconcile(&mut terms, CurrentLeadership { liveness, fencing_token, age: Duration::ZERO });
     for term in terms.iter_mut().filter(|term| record.is_some_and(|record| record.owner() == term.owner)) {
         term.candidate_name = record.and_then(LockRecord::candidate_name).map(str::to_owned);
     }
@@ -76,7 +76,7 @@ fn all_terms(look: &Look, past: &[PastTerm]) -> Vec<Term> {
 }
 
 fn document(term: &Term) -> Value {
-    let led = if term.is_alive && !term.is_time_doubtful { Some(term.began) } else { term.recorded_length() };
+    let led = if term.is_alive && !term.is_time_doubtful { Some(term.began_ago) } else { term.recorded_length() };
     let (led_ms, no_leader_ms) = (led.map(millis), term.ended_at.as_ref().and(term.gap).map(millis));
     json!({
         "fencing_token": term.fencing_token, "owner": term.owner, "acquired_at": term.acquired_at,
@@ -88,7 +88,7 @@ fn document(term: &Term) -> Value {
 
 fn row(term: &Term, is_lock: bool) -> [String; 6] {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let elected = if term.is_time_doubtful { "unknown".to_owned() } else { ago(term.began) };
+    let elected = if term.is_time_doubtful { "unknown".to_owned() } else { ago(term.began_ago) };
     [
         or_dash(term.fencing_token.map(|token| token.to_string())),
         term.title(),

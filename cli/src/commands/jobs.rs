@@ -14,8 +14,8 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
 use crate::output::Output;
-use crate::view::requests::job::{Action, JobRequest, Stored};
-use crate::view::requests::{Outcome, Status, Wait};
+use crate::view::requests::job::{JobAction, JobRequest, StoredJobAction};
+use crate::view::requests::{OutcomeKind, RequestOutcome, RequestWait};
 use backfill_range::BackfillBound;
 
 #[derive(Debug, Args)]
@@ -130,19 +130,19 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
             return trigger_and_wait(output, &admin, name, job, *timeout).await;
         }
         JobsCommand::Trigger { job, wait: false, .. } => {
-            let request = Action::Trigger.store(&admin, job, "", "").await?;
+            let request = JobAction::Trigger.store(&admin, job, "", "").await?;
             (job, follow(request, Duration::ZERO).await?)
         }
         JobsCommand::Pause { job, reason, by, wait } => {
-            let request = Action::Pause.store(&admin, job, by, reason).await?;
+            let request = JobAction::Pause.store(&admin, job, by, reason).await?;
             (job, follow(request, wait.timeout).await?)
         }
         JobsCommand::Resume { job } => {
-            let request = Action::Resume.store(&admin, job, "", "").await?;
+            let request = JobAction::Resume.store(&admin, job, "", "").await?;
             (job, follow(request, Duration::ZERO).await?)
         }
         JobsCommand::Cancel { job, wait } => {
-            let request = Action::Cancel.store(&admin, job, "", "").await?;
+            let request = JobAction::Cancel.store(&admin, job, "", "").await?;
             (job, follow(request, wait.timeout).await?)
         }
         JobsCommand::Backfill { job, from, until } => {
@@ -151,12 +151,12 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
             let until = SystemTime::try_from(until.latest(&zone)?)?;
             let runs = admin.backfill(job, from, until).await?;
             let message = format!("the leader will run {runs} occurrences");
-            (job, (Outcome::new(Status::Accepted, message), JobCommandDetails::Runs { runs }))
+            (job, (RequestOutcome::new(OutcomeKind::Accepted, message), JobCommandDetails::Runs { runs }))
         }
         JobsCommand::CancelBackfill { job } => {
             admin.cancel_backfill(job).await?;
             let message = "backfills cancelled; runs may start until the leader has seen that, and are not stopped";
-            (job, (Outcome::new(Status::Accepted, message), JobCommandDetails::Runs { runs: 0 }))
+            (job, (RequestOutcome::new(OutcomeKind::Accepted, message), JobCommandDetails::Runs { runs: 0 }))
         }
     };
 
@@ -164,16 +164,16 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
     Ok(outcome.exit_code())
 }
 
-async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(Outcome, JobCommandDetails<'static>)> {
+async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(RequestOutcome, JobCommandDetails<'static>)> {
     let stored = request.stored.clone();
-    let outcome = request.outcome(Wait::silent(limit)).await?;
+    let outcome = request.outcome(RequestWait::silent(limit)).await?;
 
-    let is_confirmed = outcome.status != Status::InProgress;
+    let is_confirmed = outcome.status != OutcomeKind::InProgress;
     let details = match stored {
-        Stored::Trigger { run_id } => JobCommandDetails::Run { run_id },
-        Stored::Pause => JobCommandDetails::Pause { is_paused: true, is_confirmed },
-        Stored::Resume { .. } => JobCommandDetails::Resume { is_paused: false },
-        Stored::Cancel(Cancellation { runs, withdrawn, .. }) => {
+        StoredJobAction::Trigger { run_id } => JobCommandDetails::Run { run_id },
+        StoredJobAction::Pause => JobCommandDetails::Pause { is_paused: true, is_confirmed },
+        StoredJobAction::Resume { .. } => JobCommandDetails::Resume { is_paused: false },
+        StoredJobAction::Cancel(Cancellation { runs, withdrawn, .. }) => {
             JobCommandDetails::Cancel { cancelled: runs, withdrawn, is_confirmed }
         }
     };

@@ -18,7 +18,7 @@ use crate::supervisor::{
     AncestorLeases, CommandOutcome, InterruptibleLease, LeftoverPolicy, StopOptions, StopSignals, Supervisor,
     exit_of_lock,
 };
-use crate::view::verdict::Verdict;
+use crate::view::liveness::Liveness;
 use crate::{exit, input};
 use once::CompletedKeys;
 
@@ -216,7 +216,7 @@ async fn report_wait(locks: &LockClient, name: &str, keys: &[String]) -> std::co
                 since.and_then(ms_since).map(|ms| format!(", for {}", format_duration(Duration::from_millis(ms))));
             // Holders of older releases write no time, which is no reason for doubt.
             let looks_dead = |record: &LockRecord| {
-                record.written_at().is_some() && matches!(Verdict::of(record), Verdict::Unknown | Verdict::Silent)
+                record.written_at().is_some() && matches!(Liveness::of(record), Liveness::Unknown | Liveness::Silent)
             };
             let doubt = record.as_ref().filter(|record| record.pause().is_none() && looks_dead(record));
             let doubt =

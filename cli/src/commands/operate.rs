@@ -10,8 +10,8 @@ use dynamo_elector::LockClient;
 
 use crate::connect::{StoreOptions, connect};
 use crate::output::{InvalidInput, Output, shell_quote};
-use crate::view::Change;
-use crate::view::other_kinds::group_of_record;
+use crate::view::ElectionChange;
+use crate::view::non_election_names::group_of_record;
 use instructions::{InstructionOptions, PauseOptions, StepDownOptions, TransferOptions};
 use repair_retire::{OperatorContext, RecordChangeOptions, RepairOptions};
 use unlock::UnlockOptions;
@@ -65,8 +65,8 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, operation: Operato
 
     let operator = OperatorContext { locks, store, output };
     match operation {
-        OperatorCommand::HandOff(options) => operator.step_down(options, Change::HandOff).await,
-        OperatorCommand::Resign(options) => operator.step_down(options, Change::Resign).await,
+        OperatorCommand::HandOff(options) => operator.step_down(options, ElectionChange::HandOff).await,
+        OperatorCommand::Resign(options) => operator.step_down(options, ElectionChange::Resign).await,
         OperatorCommand::Transfer(options) => operator.transfer(options).await,
         OperatorCommand::Pause(options) => operator.pause(options).await,
         OperatorCommand::Resume(options) => operator.resume(options).await,

@@ -25,7 +25,7 @@ use crate::supervisor::{
     AfterTerm, CheckOptions, CommandOutcome, InterruptibleLease, OnSuccess, ReadinessGate, ReleaseOnCrash, Restart,
     RestartLimit, RestartPolicy, StopSignals, Supervisor, TermRunner, log_waiting,
 };
-use crate::view::failure;
+use crate::view::failed_terms;
 
 const NAME_HELP: &str = "The name of the election, or of the group of shards. All replicas need the same name";
 
@@ -129,7 +129,7 @@ async fn campaign(
 
     let mut campaign = RestartPolicy::new(options.restart, options.on_success, options.restart_limit);
     let (epoch, over) = (Instant::now(), CancellationToken::new());
-    let (failures, recorder) = failure::recorder(store, name);
+    let (failures, recorder) = failed_terms::recorder(store, name);
     let lead = async {
         let (_over, failures) = (over.drop_guard_ref(), failures);
         let work = async |leadership: Leadership| {

@@ -28,7 +28,7 @@ use super::crash_file::CrashFileOptions;
 use crate::broker::{Broker, BrokerSettings};
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::http::{ListenAddress, ServedElection, PauseCause, BoundServer};
+use crate::http::{BoundServer, ListenAddress, PauseCause, ServedElection};
 use crate::metrics::MetricsOptions;
 use crate::supervisor::{
     CheckOptions, GuardOptions, HookOptions, LeaderFiles, StopOptions, StopSignals, Supervisor, TermRunner,
@@ -120,7 +120,9 @@ impl ServeOptions {
             "--crash-file is for one election: give exactly one --name"
         );
         ensure!(
-            self.for_clients.is_empty() || self.api_token_file.is_some() || matches!(self.listen, ListenAddress::Unix(_)),
+            self.for_clients.is_empty()
+                || self.api_token_file.is_some()
+                || matches!(self.listen, ListenAddress::Unix(_)),
             "no client could use --for-clients on a port without an API token: add --api-token-file FILE, or listen on a \
              socket, as with --listen unix:/run/elector.sock"
         );

@@ -14,11 +14,11 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
 use crate::output::{Colour, InvalidInput, Output, ago, millis};
-use crate::view::groups::{Group, Member, unless_all_dead, verified};
+use crate::view::groups::{Group, Member, read_verified, verify_unless_member_alive};
 use crate::view::job::since;
-use crate::view::requests::Wait;
+use crate::view::liveness::WatchPolicy;
+use crate::view::requests::RequestWait;
 use crate::view::requests::shards::GroupChange;
-use crate::view::verdict::Watch;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("name", |name| name.help("The name of the group")))]
@@ -136,20 +136,22 @@ struct StopWaitOptions {
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOptions) -> anyhow::Result<u8> {
     let (name, locks) = (options.name.as_str(), connect(store).await?);
     let admin = ShardAdmin::new(&locks, name)?;
-    let at_a_glance = Watch { needs_heartbeat: false, ..Watch::FOR_HEARTBEAT };
-    let read = async || unless_all_dead(&locks, Group::new(name, &admin.status().await?), at_a_glance).await;
+    let at_a_glance = WatchPolicy { needs_heartbeat: false, ..WatchPolicy::FOR_HEARTBEAT };
+    let read = async || verify_unless_member_alive(&locks, Group::new(name, &admin.status().await?), at_a_glance).await;
     // Processes that all die within a lease of their starts evict none, so the map fills with dead new members.
     let check = async |watch| match admin.status().await? {
         status if status.members.iter().any(|member| member.state == MemberState::New) => {
-            verified(&locks, name, Watch::FOR_HEARTBEAT).await
+            read_verified(&locks, name, WatchPolicy::FOR_HEARTBEAT).await
         }
-        status => unless_all_dead(&locks, Group::new(name, &status), watch).await,
+        status => verify_unless_member_alive(&locks, Group::new(name, &status), watch).await,
     };
     match options.command.unwrap_or(ShardsCommand::Status { verify: false }) {
         ShardsCommand::Status { verify: true } => {
-            show(output, &verified(&locks, name, Watch::TO_BE_CERTAIN).await?, print_members)
+            show(output, &read_verified(&locks, name, WatchPolicy::TO_BE_CERTAIN).await?, print_members)
         }
-        ShardsCommand::Status { verify: false } => show(output, &check(Watch::FOR_HEARTBEAT).await?, print_members),
+        ShardsCommand::Status { verify: false } => {
+            show(output, &check(WatchPolicy::FOR_HEARTBEAT).await?, print_members)
+        }
         ShardsCommand::List { saved: false } => show(output, &check(at_a_glance).await?, print_shards),
         ShardsCommand::List { saved: true } => {
             show(output, &with_ages(&admin, check(at_a_glance).await?).await?, print_saves)
@@ -197,7 +199,7 @@ async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: GroupChan
         GroupChangeCommand::Repair { .. } => (GroupChange::Repair, None),
     };
     let request = change.store(admin, name).await?;
-    let outcome = request.outcome(Wait::printing(output, limit)).await?;
+    let outcome = request.outcome(RequestWait::printing(output, limit)).await?;
 
     if output.json {
         output.document(&json!({ "name": name, "outcome": outcome.status, "message": outcome.message }))?;

@@ -9,10 +9,10 @@ use crate::connect::{self, StoreOptions};
 use crate::exit;
 use crate::input::Name;
 use crate::output::{InvalidInput, Output, shell_quote};
-use crate::view::failure;
-use crate::view::other_kinds::hint_at_other_kind;
-use crate::view::record::{Record, State, title_of};
-use crate::view::verdict::{Look, Verdict, Watch};
+use crate::view::failed_terms;
+use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
+use crate::view::non_election_names::hint_at_other_kind;
+use crate::view::record::{RecordState, RecordView, title_of};
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusOptions {
@@ -32,13 +32,13 @@ struct IsLeaderJson<'a> {
 }
 
 /// `watch` applies without `--verify`.
-pub(super) async fn find(locks: &LockClient, options: &StatusOptions, watch: Watch) -> Result<Look, Error> {
+pub(super) async fn find(locks: &LockClient, options: &StatusOptions, watch: WatchPolicy) -> Result<RecordRead, Error> {
     let key = Key::from(options.name.as_str());
-    let first = Look::take(locks, &key, None).await?;
-    if first.verdict() == Verdict::Unknown {
+    let first = RecordRead::fetch(locks, &key, None).await?;
+    if first.liveness() == Liveness::Unknown {
         announce_watch();
     }
-    first.settle(locks, &key, if options.verify { Watch::TO_BE_CERTAIN } else { watch }).await
+    first.watch_further(locks, &key, if options.verify { WatchPolicy::TO_BE_CERTAIN } else { watch }).await
 }
 
 /// Without this line, the wait looks like a hang.
@@ -55,8 +55,8 @@ pub(super) const STILL_UNKNOWN: &str =
 async fn connect_and_find(
     store: &StoreOptions,
     options: &StatusOptions,
-    watch: Watch,
-) -> anyhow::Result<(LockClient, Look)> {
+    watch: WatchPolicy,
+) -> anyhow::Result<(LockClient, RecordRead)> {
     let locks = connect::build(store, connect::builder(store).await?.check_table_at_start(false)).await?;
     match find(&locks, options, watch).await {
         Ok(look) => Ok((locks, look)),
@@ -66,10 +66,10 @@ async fn connect_and_find(
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
-    let ((locks, look), name) = (connect_and_find(store, options, Watch::IN_DOUBT).await?, options.name.as_str());
-    let mut record = Record::of_look(&look, name);
+    let ((locks, look), name) = (connect_and_find(store, options, WatchPolicy::IN_DOUBT).await?, options.name.as_str());
+    let mut record = RecordView::from_read(&look, name);
     if let Some(found) = &look.record
-        && let Some(failure) = failure::read(&locks, found).await
+        && let Some(failure) = failed_terms::read_problem(&locks, found).await
     {
         // Of an expired or doubted lease, that comes first.
         let first = record.problem.take().filter(|_| !found.is_released());
@@ -79,12 +79,12 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
         output.document(&record)?;
     } else {
         output.table(["", ""], record.details())?;
-        if record.state == State::Absent {
+        if record.state == RecordState::Absent {
             let hint = hint_at_other_kind(&locks, name).await;
             output.note(&hint.unwrap_or_else(|| no_such_name(store, name)));
         }
     }
-    Ok(exit_code(record.verdict(), output))
+    Ok(exit_code(record.liveness(), output))
 }
 
 fn no_such_name(store: &StoreOptions, name: &str) -> String {
@@ -94,11 +94,11 @@ fn no_such_name(store: &StoreOptions, name: &str) -> String {
     )
 }
 
-fn exit_code(verdict: Verdict, output: Output) -> u8 {
-    match verdict {
-        Verdict::Alive => 0,
-        Verdict::Free | Verdict::Silent => exit::NO_LEADER,
-        Verdict::Unknown => {
+fn exit_code(liveness: Liveness, output: Output) -> u8 {
+    match liveness {
+        Liveness::Alive => 0,
+        Liveness::Free | Liveness::Silent => exit::NO_LEADER,
+        Liveness::Unknown => {
             output.note(STILL_UNKNOWN);
             exit::UNKNOWN
         }
@@ -110,10 +110,11 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &St
         InvalidInput("name the process: --owner \"$ELECTION_OWNER\" in a command that dynamo-elector runs".to_owned())
     })?;
     // Scripts stop their work on a "no", so it must not rest on a clock.
-    let (_, look) = connect_and_find(store, options, Watch { needs_silence: true, ..Watch::IN_DOUBT }).await?;
+    let (_, look) =
+        connect_and_find(store, options, WatchPolicy { needs_silence: true, ..WatchPolicy::IN_DOUBT }).await?;
     let is_named = look.record.as_ref().is_some_and(|record| record.owner() == owner);
-    let verdict = if is_named { look.verdict() } else { Verdict::Free };
-    let is_leader = verdict == Verdict::Alive;
+    let liveness = if is_named { look.liveness() } else { Liveness::Free };
+    let is_leader = liveness == Liveness::Alive;
     if output.json {
         output.document(&IsLeaderJson { name: options.name.as_str(), owner, is_leader })?;
     }
@@ -121,7 +122,7 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &St
     // A follower's script gets a "no" all day, so it hears nothing unless it seems to use the wrong name.
     if let Some(record) = &look.record
         && !is_named
-        && !look.verdict().is_vacant()
+        && !look.liveness().is_vacant()
         && (is_other_name_of_holder(record, owner) || std::io::stderr().is_terminal())
     {
         output.note(&format!(
@@ -131,7 +132,7 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &St
             shell_quote(owner)
         ));
     }
-    Ok(exit_code(verdict, output))
+    Ok(exit_code(liveness, output))
 }
 
 /// Whether `name` is the holder's `--id`, its host, its title in `list`, or its owner name in another spelling.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::connect::StoreOptions;
-use crate::http::{ListenAddress, BoundServer};
+use crate::http::{BoundServer, ListenAddress};
 use crate::view::{TableOptions, TableView};
 
 #[derive(Debug, Args)]

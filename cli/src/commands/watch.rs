@@ -20,9 +20,9 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use crate::connect::{StoreOptions, connect};
 use crate::output::{Colour, ErrorText, Output};
 use crate::view::Term;
-use crate::view::changes::{Narrator, Statement};
-use crate::view::record::{Leader, State};
-use crate::view::scan::{FEW, Listed, Scanner, fits, glob};
+use crate::view::leader_changes::{LeaderChangeReporter, LeaderReport};
+use crate::view::record::{Leader, RecordState};
+use crate::view::scan::{MAX_EXTRA_RECORDS, ScannedRecord, Scanner, glob, matches_name};
 
 /// How often all elections are judged. Silence is no event. Costs no request.
 const REVIEW: Duration = Duration::from_millis(250);
@@ -101,7 +101,7 @@ enum ObserverUpdate {
 struct ElectionWatcher {
     locks: LockClient,
     /// By their names, with the last error that was printed.
-    elections: HashMap<String, (Narrator, Option<StoreError>)>,
+    elections: HashMap<String, (LeaderChangeReporter, Option<StoreError>)>,
     news: SelectAll<BoxStream<'static, ObserverUpdate>>,
     /// Reads that verdicts wait for. Each ends with the name of its election.
     looks: FuturesUnordered<BoxFuture<'static, String>>,
@@ -139,7 +139,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOpti
                 if !std::mem::replace(&mut has_scanned, true) && watched.elections.is_empty() {
                     output.note("no record has such a name yet");
                 }
-                let pause = scanner.recheck().unwrap_or(Duration::MAX).min(scanner.pause(every));
+                let pause = scanner.next_recheck().unwrap_or(Duration::MAX).min(scanner.pause(every));
                 next_scan.set(scan_after(pause, scanner, &locks, store, &patterns));
             }
             _ = reviews.tick() => watched.review_all(),
@@ -156,12 +156,12 @@ async fn scan_after(
     patterns: &[GlobMatcher],
 ) -> (anyhow::Result<Vec<Key>>, Scanner) {
     sleep(time).await;
-    let is_wanted = |name: &str| patterns.iter().any(|pattern| fits(pattern, name));
+    let is_wanted = |name: &str| patterns.iter().any(|pattern| matches_name(pattern, name));
     let found = scanner.scan(locks, store, false, is_wanted).await;
     let keys = found.map(|found| {
-        let is_silent = |listed: &Listed| listed.is_in_doubt() || listed.record.state == State::Expired;
+        let is_silent = |listed: &ScannedRecord| listed.is_in_doubt() || listed.record.state == RecordState::Expired;
         let (silent, others): (Vec<_>, Vec<_>) = found.records.into_iter().partition(is_silent);
-        let keys = others.into_iter().chain(silent.into_iter().take(FEW)).filter_map(|listed| listed.key);
+        let keys = others.into_iter().chain(silent.into_iter().take(MAX_EXTRA_RECORDS)).filter_map(|listed| listed.key);
         // Other programs may have written keys that no election can have.
         keys.filter(|key| locks.has_lock(key).is_ok()).collect()
     });
@@ -185,7 +185,7 @@ impl ElectionWatcher {
         for (name, key) in keys {
             let status = observer.status(&name).context("an observer follows the elections that it was started for")?;
             self.news.push(statuses(name.clone(), status.clone()));
-            self.elections.insert(name, (Narrator::new(&self.locks, key, observer.clone(), status), None));
+            self.elections.insert(name, (LeaderChangeReporter::new(&self.locks, key, observer.clone(), status), None));
         }
         Ok(())
     }
@@ -200,7 +200,8 @@ impl ElectionWatcher {
             }
             ObserverUpdate::Transition(ElectionTransition { election, transition, .. }) => {
                 let name = election.as_deref().unwrap_or_default();
-                if let Some(statement) = self.elections.get_mut(name).and_then(|(it, _)| it.note(&transition)) {
+                if let Some(statement) = self.elections.get_mut(name).and_then(|(it, _)| it.on_transition(&transition))
+                {
                     self.tell(name, statement);
                 }
             }
@@ -223,20 +224,20 @@ impl ElectionWatcher {
 
     fn review(&mut self, name: &str) {
         let Some((narrator, _)) = self.elections.get_mut(name) else { return };
-        if let Some(look) = narrator.look(&self.locks) {
+        if let Some(look) = narrator.due_read(&self.locks) {
             let name = name.to_owned();
             self.looks.push(look.map(|()| name).boxed());
         }
-        if let Some(statement) = narrator.review() {
+        if let Some(statement) = narrator.poll() {
             self.tell(name, statement);
         }
     }
 
-    fn tell(&mut self, name: &str, statement: Statement) {
+    fn tell(&mut self, name: &str, statement: LeaderReport) {
         match statement {
-            Statement::Unknown(last_leader) => self.say(Some(name), WatchEventKind::LeaderUnknown { last_leader }),
-            Statement::Unchanged(leader) => self.say(Some(name), WatchEventKind::LeaderUnchanged { leader }),
-            Statement::Changed { leader, before, is_silent } => {
+            LeaderReport::Unknown(last_leader) => self.say(Some(name), WatchEventKind::LeaderUnknown { last_leader }),
+            LeaderReport::Unchanged(leader) => self.say(Some(name), WatchEventKind::LeaderUnchanged { leader }),
+            LeaderReport::Changed { leader, before, is_silent } => {
                 let mut event = WatchEvent::new(Some(name), WatchEventKind::LeaderChanged { leader, previous: None });
                 let (locks, key) = (self.locks.clone(), self.elections.get(name).map(|(it, _)| it.key.clone()));
                 self.events.push_back(Box::pin(async move {
@@ -264,7 +265,7 @@ fn statuses(name: String, watch: StatusWatch) -> BoxStream<'static, ObserverUpda
 
 /// How the term of `leader` has ended, if the table says so in time. Locks have no history.
 async fn read_end(locks: &LockClient, key: &Key, leader: &Leader, is_silent: bool) -> Option<EndedTerm> {
-    let mut term = Term { ended: Some(Duration::ZERO), ..Term::new(&leader.owner, leader.fencing_token, None) };
+    let mut term = Term { ended_ago: Some(Duration::ZERO), ..Term::new(&leader.owner, leader.fencing_token, None) };
     // Only the next leader records a lease that has run out.
     term.release = is_silent.then_some(ReleaseOutcome::Expired);
     while term.release.is_none() {

@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::authorization::Authorizer;
 use super::election::ServedElection;
+use super::request::{ApiError, QueryParams};
 use super::transition_log::{ElectionFilter, TransitionLog};
-use super::request::{QueryParams, ApiError};
 use crate::broker::Broker;
 use crate::metrics::Metrics;
 use crate::view::View;
@@ -66,7 +66,8 @@ impl ApiState {
     }
 
     pub(super) fn all_elections(&self) -> Vec<ServedElection> {
-        let for_clients = |broker| Broker::electors(broker).into_iter().map(move |it| ServedElection::for_broker(&it, broker));
+        let for_clients =
+            |broker| Broker::electors(broker).into_iter().map(move |it| ServedElection::for_broker(&it, broker));
         self.elections.iter().cloned().chain(self.broker.as_deref().into_iter().flat_map(for_clients)).collect()
     }
 

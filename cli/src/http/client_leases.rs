@@ -16,11 +16,11 @@ use axum::{Extension, Json, Router};
 use dynamo_elector::ErrorKind;
 use serde_json::json;
 
-use super::listener::Peer;
 use super::api_state::ApiState;
 use super::connection::DisconnectNotifier;
 use super::election::SCHEMA;
-use super::request::{QueryParams, ApiError, refusal};
+use super::listener::Peer;
+use super::request::{ApiError, QueryParams, refusal};
 use crate::broker::{AcquireError, Broker, GrantedLease, LeaseRequest, ProcessBinding};
 use crate::input;
 use crate::output::{format_duration, millis};
@@ -88,7 +88,11 @@ async fn term(
     Ok(answer(&wish.name.clone(), broker.term(wish).await))
 }
 
-async fn renew(AuthorizedBroker(broker): AuthorizedBroker, Path(id): Path<String>, query: QueryParams) -> Result<Response, InvalidParameter> {
+async fn renew(
+    AuthorizedBroker(broker): AuthorizedBroker,
+    Path(id): Path<String>,
+    query: QueryParams,
+) -> Result<Response, InvalidParameter> {
     check_names(&query, &[])?;
     Ok(match broker.renew(lease_id(&id)?).await {
         Some(renewed) => {
@@ -99,7 +103,11 @@ async fn renew(AuthorizedBroker(broker): AuthorizedBroker, Path(id): Path<String
     })
 }
 
-async fn release(AuthorizedBroker(broker): AuthorizedBroker, Path(id): Path<String>, query: QueryParams) -> Result<StatusCode, InvalidParameter> {
+async fn release(
+    AuthorizedBroker(broker): AuthorizedBroker,
+    Path(id): Path<String>,
+    query: QueryParams,
+) -> Result<StatusCode, InvalidParameter> {
     check_names(&query, &["failed"])?;
     let has_failed = match query.get("failed").map(str::to_ascii_lowercase).as_deref() {
         None | Some("false" | "0" | "no") => false,
@@ -112,7 +120,9 @@ async fn release(AuthorizedBroker(broker): AuthorizedBroker, Path(id): Path<Stri
 
 /// A release with a garbled id must not look as if it had released something.
 fn lease_id(text: &str) -> Result<uuid::Uuid, InvalidParameter> {
-    text.trim().parse().map_err(|_| InvalidParameter("this is not a lease ID: use the field `id` of the response".to_owned()))
+    text.trim()
+        .parse()
+        .map_err(|_| InvalidParameter("this is not a lease ID: use the field `id` of the response".to_owned()))
 }
 
 /// A misspelt parameter would silently get its default.
@@ -165,7 +175,11 @@ fn wish(query: &QueryParams, peer: Peer, known: &[&str]) -> Result<LeaseRequest,
         process_binding,
         connection: None,
         name: name.to_owned(),
-        slots: query.get("slots").map(input::slots).transpose().map_err(|why| InvalidParameter(format!("slots: {why}")))?,
+        slots: query
+            .get("slots")
+            .map(input::slots)
+            .transpose()
+            .map_err(|why| InvalidParameter(format!("slots: {why}")))?,
         wait: duration("wait", WAIT, Duration::ZERO)?,
         ttl: duration("ttl", TTL, DEFAULT_TTL)?,
     })

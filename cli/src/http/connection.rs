@@ -63,7 +63,8 @@ pub(super) async fn accept(listener: Listener, routes: Router, more: usize, clos
         };
         match (accepted, Arc::clone(&permits).try_acquire_owned()) {
             (Ok((mut stream, peer)), Ok(permit)) => {
-                let (routes, closing, open) = (routes.clone(), closing.clone(), DisconnectNotifier(watch::Sender::new(())));
+                let (routes, closing, open) =
+                    (routes.clone(), closing.clone(), DisconnectNotifier(watch::Sender::new(())));
                 connections.spawn(async move {
                     serve(&mut stream, peer, open.clone(), routes, &closing).await;
                     // Only leases watch a connection, and those have a limit of their own.
@@ -80,7 +81,13 @@ pub(super) async fn accept(listener: Listener, routes: Router, more: usize, clos
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve(stream: &mut Box<dyn PeerStream>, peer: Peer, open: DisconnectNotifier, routes: Router, closing: &CancellationToken) {
+async fn serve(
+    stream: &mut Box<dyn PeerStream>,
+    peer: Peer,
+    open: DisconnectNotifier,
+    routes: Router,
+    closing: &CancellationToken,
+) {
     let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(open.clone());
         let routes = routes.clone();

@@ -16,8 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::api_state::ApiState;
 use super::election::SCHEMA;
-use super::transition_log::{TransitionBatch, LoggedTransition, ElectionFilter, TransitionName};
-use super::request::{QueryParams, ApiError, unavailable};
+use super::request::{ApiError, QueryParams, unavailable};
+use super::transition_log::{ElectionFilter, LoggedTransition, TransitionBatch, TransitionName};
 
 /// How long a long poll waits by default, and at most.
 const WAIT: Duration = Duration::from_secs(30);
@@ -105,9 +105,14 @@ enum QueuedEvent {
 }
 
 /// `/v1/events`
-pub(super) async fn events(State(app): State<Arc<ApiState>>, query: QueryParams, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(super) async fn events(
+    State(app): State<Arc<ApiState>>,
+    query: QueryParams,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     let filter = app.filter(&query)?;
-    let mut reader = TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
+    let mut reader =
+        TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
     let mut first = VecDeque::new();
     let position = headers.get("last-event-id").and_then(|position| position.to_str().ok());
     match position.map(|position| app.journal.number(filter, position)) {
@@ -145,7 +150,8 @@ pub(super) async fn changes(State(app): State<Arc<ApiState>>, query: QueryParams
             .map_err(|_| ApiError(StatusCode::BAD_REQUEST, "wait must be a duration such as 30s"))?,
         None => WAIT,
     };
-    let mut reader = TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
+    let mut reader =
+        TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
     let position = query.get("after").map(|position| app.journal.number(filter, position));
     let Some(Some(number)) = position else {
         // A client without a position starts with the present state.

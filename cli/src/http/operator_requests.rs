@@ -16,14 +16,14 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::listener::Peer;
 use super::api_state::ApiState;
 use super::election::SCHEMA;
-use super::request::{QueryParams, ApiError, refusal, unavailable};
+use super::listener::Peer;
+use super::request::{ApiError, QueryParams, refusal, unavailable};
 use crate::output::{ErrorText, millis};
-use crate::view::other_kinds::{group_of_record, hint_at_other_kind};
-use crate::view::requests::Outcome;
-use crate::view::{Change, Order, Request, Unacceptable};
+use crate::view::non_election_names::{group_of_record, hint_at_other_kind};
+use crate::view::requests::RequestOutcome;
+use crate::view::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest};
 
 /// How long a response waits for the record.
 const MAX_READ: Duration = Duration::from_secs(5);
@@ -39,9 +39,9 @@ struct OperatorRequestDocument {
     id: String,
     name: String,
     #[serde(flatten)]
-    order: Option<Order>,
+    order: Option<ElectionRequest>,
     #[serde(flatten)]
-    outcome: Outcome,
+    outcome: RequestOutcome,
     leader: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ErrorText>,
@@ -50,12 +50,12 @@ struct OperatorRequestDocument {
     ended_ms_ago: Option<u64>,
 }
 
-impl From<Request> for OperatorRequestDocument {
-    fn from(request: Request) -> Self {
+impl From<TrackedRequest> for OperatorRequestDocument {
+    fn from(request: TrackedRequest) -> Self {
         Self {
             schema: SCHEMA,
             id: request.id.to_string(),
-            order: request.order().cloned(),
+            order: request.election_request().cloned(),
             leader: request.answer.leader().map(str::to_owned),
             error: request.answer.outcome.error(),
             name: request.name,
@@ -75,33 +75,36 @@ async fn instruct(
 ) -> Result<Response, ApiError> {
     app.access.authorize(peer, &headers).await?;
     let bad = |why| ApiError(StatusCode::BAD_REQUEST, why);
-    let change =
-        Change::named(&action, query.get("to")).ok_or(ApiError(StatusCode::NOT_FOUND, "there is no such path"))?;
+    let change = ElectionChange::named(&action, query.get("to"))
+        .ok_or(ApiError(StatusCode::NOT_FOUND, "there is no such path"))?;
     let name = query.get("name").ok_or(bad("name the election: add ?name="))?;
     let by = query.get("by").ok_or(bad("the operator's name is missing: add &by="))?.to_owned();
     let needs_leader = change.needs_leader();
-    let order = Order { change, by, reason: query.get("reason").map(str::to_owned), term: None };
+    let order = ElectionRequest { change, by, reason: query.get("reason").map(str::to_owned), term: None };
     match timeout(MAX_READ, app.view.is_led(name)).await.map_err(|_| unavailable("the table does not respond"))? {
         Ok(None) => {
             let hint = hint_at_other_kind(&app.view.locks, name).await;
             let why = hint.as_deref().unwrap_or("no process has ever led such an election");
             return Ok(refusal(StatusCode::NOT_FOUND, why, json!({})));
         }
-        Ok(Some(false)) if needs_leader => return Err(ApiError(StatusCode::CONFLICT, "no process leads this election")),
+        Ok(Some(false)) if needs_leader => {
+            return Err(ApiError(StatusCode::CONFLICT, "no process leads this election"));
+        }
         Ok(Some(_)) => {}
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(bad("no election can have this name")),
         Err(_) => return Err(unavailable("the record can't be read")),
     }
     let group = group_of_record(&app.view.locks, name).await.map_err(|_| unavailable("the record can't be read"))?;
-    if group.is_some() && order.change != Change::Resume {
+    if group.is_some() && order.change != ElectionChange::Resume {
         return Err(bad("this record belongs to a group of shards: use the verb `shards`"));
     }
     let request = app.view.instruct(name, order).map_err(|why| match why {
-        Unacceptable::Invalid(_) => bad("a name or reason must be one line of 1 to 256 bytes"),
-        Unacceptable::Busy => unavailable("too many requests are in progress"),
+        TrackRequestError::Invalid(_) => bad("a name or reason must be one line of 1 to 256 bytes"),
+        TrackRequestError::Busy => unavailable("too many requests are in progress"),
     })?;
     let location = format!("/v1/operator/requests/{}", request.id);
-    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(OperatorRequestDocument::from(request))).into_response())
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(OperatorRequestDocument::from(request)))
+        .into_response())
 }
 
 async fn request(State(app): State<Arc<ApiState>>, Path(id): Path<String>) -> Result<Response, ApiError> {

@@ -13,17 +13,17 @@
 
 mod charts;
 mod election;
+mod election_actions;
 mod forms;
-mod shard_groups;
 mod job_actions;
 mod jobs;
 mod layout;
-mod election_actions;
+mod live_updates;
 mod overview;
+mod page_state;
 mod shard;
 mod shard_actions;
-mod page_state;
-mod live_updates;
+mod shard_groups;
 #[cfg(test)]
 mod tests;
 
@@ -36,10 +36,10 @@ use axum::routing::{MethodRouter, get};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::authorization::Authorizer;
 use super::api_state::ApiState;
+use super::authorization::Authorizer;
 use crate::view::View;
-use page_state::{PageState, ErrorPage};
+use page_state::{ErrorPage, PageState};
 
 /// How many pages may follow changes. Others still work, by reloading.
 const MAX_STREAMS: usize = 64;
@@ -47,7 +47,12 @@ const MAX_STREAMS: usize = 64;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-pub(super) fn routes(view: &Arc<View>, access: Authorizer, app: Option<Arc<ApiState>>, closing: CancellationToken) -> Router {
+pub(super) fn routes(
+    view: &Arc<View>,
+    access: Authorizer,
+    app: Option<Arc<ApiState>>,
+    closing: CancellationToken,
+) -> Router {
     let has_other_paths = app.is_some();
     let (view, streams) = (Arc::clone(view), Arc::new(Semaphore::new(MAX_STREAMS)));
     let pages = Arc::new(PageState { view, access, app, streams, closing });

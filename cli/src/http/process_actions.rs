@@ -8,10 +8,10 @@ use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json, Router};
 
-use super::listener::Peer;
 use super::api_state::ApiState;
-use super::election::{ServedElection, PauseCause, StatusDocument};
-use super::request::{QueryParams, ApiError};
+use super::election::{PauseCause, ServedElection, StatusDocument};
+use super::listener::Peer;
+use super::request::{ApiError, QueryParams};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProcessAction {
@@ -32,7 +32,10 @@ pub(super) fn routes() -> Router<Arc<ApiState>> {
 
 fn verb(verb: ProcessAction) -> MethodRouter<Arc<ApiState>> {
     post(
-        async move |State(app): State<Arc<ApiState>>, Extension(peer): Extension<Peer>, query: QueryParams, headers: HeaderMap| {
+        async move |State(app): State<Arc<ApiState>>,
+                    Extension(peer): Extension<Peer>,
+                    query: QueryParams,
+                    headers: HeaderMap| {
             app.access.authorize(peer, &headers).await?;
             let report = start(&app.election(&query)?, verb)?;
             let name: String = form_urlencoded::byte_serialize(report.name.as_bytes()).collect();
@@ -50,10 +53,14 @@ pub(super) fn start(election: &ServedElection, verb: ProcessAction) -> Result<St
         return Err(ApiError(StatusCode::CONFLICT, "this process has left the election"));
     }
     match verb {
-        ProcessAction::HandOff if !report.is_leader => return Err(ApiError(StatusCode::CONFLICT, "this process does not lead")),
+        ProcessAction::HandOff if !report.is_leader => {
+            return Err(ApiError(StatusCode::CONFLICT, "this process does not lead"));
+        }
         // It goes on if the client disconnects.
         ProcessAction::HandOff => _ = tokio::spawn(async move { elector.hand_off().await }),
-        ProcessAction::Pause | ProcessAction::Resume => election.set_paused(PauseCause::Operator, verb == ProcessAction::Pause),
+        ProcessAction::Pause | ProcessAction::Resume => {
+            election.set_paused(PauseCause::Operator, verb == ProcessAction::Pause)
+        }
     }
     Ok(report)
 }

@@ -13,9 +13,9 @@ use dynamo_elector::Health;
 use serde_json::{Map, Value, json};
 
 use super::api_state::ApiState;
-use super::election::{ServedElection, StatusDocument, SCHEMA};
-use super::request::{QueryParams, ApiError, unavailable};
+use super::election::{SCHEMA, ServedElection, StatusDocument};
 use super::probes::{ProbeResponse, StartupGate, unless};
+use super::request::{ApiError, QueryParams, unavailable};
 use super::{client_leases, events, operator_requests, process_actions};
 use crate::metrics::Metrics;
 use crate::output::millis;
@@ -34,7 +34,9 @@ pub(super) fn routes(app: Arc<ApiState>, starting: &StartupGate) -> Router {
         // The store has responded once.
         .route(
             "/startupz",
-            starting.route(|app: &Arc<ApiState>| probe(app, ServedElection::health, |health| health.last_contact.is_some())),
+            starting.route(|app: &Arc<ApiState>| {
+                probe(app, ServedElection::health, |health| health.last_contact.is_some())
+            }),
         )
         .route("/metrics", get(async |State(app): State<Arc<ApiState>>| scrape(&app.metrics)))
         .route("/v1/status", get(status))
@@ -100,11 +102,11 @@ async fn election(State(app): State<Arc<ApiState>>, Path(name): Path<String>) ->
 
 async fn history(State(app): State<Arc<ApiState>>, Path(name): Path<String>) -> Result<Response, ApiError> {
     app.named(&name)?;
-    let (terms, has_gaps) = app.view.seen_terms(&name).await;
+    let (terms, has_gaps) = app.view.fresh_terms(&name).await;
     let terms = terms.iter().map(|term| {
         json!({
             "owner": term.owner, "fencing_token": term.fencing_token, "acquired_at": term.acquired_at,
-            "seen_ms_ago": millis(term.began), "ended_ms_ago": term.ended.map(millis),
+            "seen_ms_ago": millis(term.began_ago), "ended_ms_ago": term.ended_ago.map(millis),
             "is_leader": term.is_alive, "end_reason": term.end_reason, "release": term.release,
         })
     });

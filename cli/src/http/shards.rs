@@ -11,25 +11,28 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::election::SCHEMA;
-use super::request::{QueryParams, ApiError, unavailable};
-use super::routes::scrape;
 use super::probes::{ProbeResponse, StartupGate, unless};
+use super::request::{ApiError, QueryParams, unavailable};
+use super::routes::scrape;
 use crate::metrics::Metrics;
 use crate::supervisor::unkillable_processes;
-use crate::view::groups::{Group, Groups};
+use crate::view::groups::{Group, TrackedGroups};
 
 /// This process, as a member of its group.
 pub(super) struct ShardApiState {
     pub(super) name: String,
     pub(super) shards: Shards,
-    pub(super) groups: Groups,
+    pub(super) groups: TrackedGroups,
     pub(super) metrics: Arc<Metrics>,
 }
 
 pub(super) fn routes(member: ShardApiState, starting: &StartupGate) -> Router {
     Router::new()
         .route("/v1/shards", get(async |State(member): State<Arc<ShardApiState>>| own(&member)))
-        .route("/v1/shards/map", get(async |State(member): State<Arc<ShardApiState>>| member.group().await.map(|group| document(&*group))))
+        .route(
+            "/v1/shards/map",
+            get(async |State(member): State<Arc<ShardApiState>>| member.group().await.map(|group| document(&*group))),
+        )
         .route("/v1/shards/owner", get(owner))
         .route("/livez", get(live))
         .route("/healthz", get(live))

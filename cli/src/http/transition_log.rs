@@ -114,8 +114,9 @@ impl TransitionLog {
     /// The changes after a number, oldest first.
     pub(super) fn after(&self, filter: ElectionFilter, number: u64) -> TransitionBatch {
         let kept = self.kept();
-        let is_next =
-            |change: &&LoggedTransition| filter.is_none_or(|only| change.election == only) && change.number(filter) > number;
+        let is_next = |change: &&LoggedTransition| {
+            filter.is_none_or(|only| change.election == only) && change.number(filter) > number
+        };
         // Readers are close to the end, as a rule.
         let start = if filter.is_none() { kept.changes.partition_point(|change| change.sum <= number) } else { 0 };
         TransitionBatch {

@@ -11,7 +11,7 @@ use ratatui::widgets::{
 
 use super::elections_screen::ElectionsScreen;
 use crate::output::{ago, escape, format_live_duration};
-use crate::view::{Change, Lease, Snapshot, State, Term, groups, headline};
+use crate::view::{ElectionChange, ElectionSnapshot, ElectionState, RemainingLease, Term, groups, headline};
 
 /// The height of the lower part. Low terminals have the table alone.
 const DETAILS: u16 = 9;
@@ -47,9 +47,9 @@ fn footer(screen: &ElectionsScreen) -> Paragraph<'static> {
     let text = match (&screen.question, screen.failure) {
         (Some((name, order)), _) => {
             let what = match order.change {
-                Change::HandOff | Change::Resign | Change::Transfer { .. } => "Hand off",
-                Change::Pause | Change::PauseAfterTerm => "Pause",
-                Change::Resume => "Resume",
+                ElectionChange::HandOff | ElectionChange::Resign | ElectionChange::Transfer { .. } => "Hand off",
+                ElectionChange::Pause | ElectionChange::PauseAfterTerm => "Pause",
+                ElectionChange::Resume => "Resume",
             };
             return Paragraph::new(format!(" {what} {}? y/N", escape(name))).style(late());
         }
@@ -62,7 +62,7 @@ fn footer(screen: &ElectionsScreen) -> Paragraph<'static> {
 }
 
 fn title(screen: &ElectionsScreen, width: u16) -> Paragraph<'static> {
-    let has_trouble = screen.elections.iter().any(Snapshot::is_trouble);
+    let has_trouble = screen.elections.iter().any(ElectionSnapshot::is_trouble);
     let has_trouble = has_trouble || screen.groups.iter().any(|(_, reading)| groups::problem(reading).is_some());
     let headline = headline(&screen.elections, &screen.groups);
     let text =
@@ -99,14 +99,18 @@ fn draw_table(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
     frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(Some(screen.index())));
 }
 
-fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
+fn row(election: &ElectionSnapshot, is_wide: bool) -> Row<'static> {
     let (sign, style) = match election.state {
         _ if election.job_trouble.is_some() => ("▲", bad()),
-        State::Paused => ("‖", late()),
-        State::Led if election.pause.is_some() => ("‖", late()),
-        State::Led => ("●", Style::new().fg(Color::Green)),
-        State::Free | State::Starting => ("○", Style::new().dim()),
-        State::AtRisk | State::NoLeader | State::Failing | State::Unknown | State::Damaged => ("▲", bad()),
+        ElectionState::Paused => ("‖", late()),
+        ElectionState::Led if election.pause.is_some() => ("‖", late()),
+        ElectionState::Led => ("●", Style::new().fg(Color::Green)),
+        ElectionState::Free | ElectionState::Starting => ("○", Style::new().dim()),
+        ElectionState::AtRisk
+        | ElectionState::NoLeader
+        | ElectionState::Failing
+        | ElectionState::Unknown
+        | ElectionState::Damaged => ("▲", bad()),
     };
     let kind = if election.is_lock { " lock" } else { "" };
     let name = Line::from(vec![Span::styled(sign, style), " ".into(), escape(&election.name).into(), kind.dim()]);
@@ -117,11 +121,12 @@ fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
     let left = election.lease.map_or_else(String::new, |lease| format_live_duration(lease.left));
     let cells = if is_wide {
         let token = election.fencing_token.map_or_else(String::new, |token| token.to_string());
-        let read = election.read.map(|age| format!("checked {} ago", format_live_duration(age))).unwrap_or_default();
+        let read =
+            election.read_age.map(|age| format!("checked {} ago", format_live_duration(age))).unwrap_or_default();
         let lease = election
             .lease
             .map_or_else(|| Line::from(read).dim(), |lease| Line::from(vec![bar(lease), format!(" {left}").into()]));
-        let beat = election.lease.map(Lease::age).or(election.last_heartbeat);
+        let beat = election.lease.map(RemainingLease::age).or(election.last_heartbeat);
         let beat = beat.map_or_else(|| "–".to_owned(), |age| format!("{} ago", format_live_duration(age)));
         vec![
             name.into(),
@@ -136,7 +141,7 @@ fn row(election: &Snapshot, is_wide: bool) -> Row<'static> {
     Row::new(cells)
 }
 
-fn bar(lease: Lease) -> Span<'static> {
+fn bar(lease: RemainingLease) -> Span<'static> {
     // From 0 to `BAR`.
     let full = (1..=BAR).filter(|part| lease.share() * BAR as f64 + 0.5 >= *part as f64).count();
     Span::raw(format!("{}{}", "━".repeat(full), "╌".repeat(BAR - full)))
@@ -152,7 +157,7 @@ fn draw_details(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
         election.problems.iter().map(|problem| Line::styled(format!(" {}", escape(&problem.to_string())), bad()));
     let pause = election.pause_text().map(|text| Line::styled(format!(" {}", escape(&text)), late()));
     let request = screen.request.as_ref().map(|request| format!(" {}. {}", request.title(), request.result()));
-    let asked = request.or_else(|| election.asked.as_ref().map(|text| format!(" {text}")));
+    let asked = request.or_else(|| election.operator_request.as_ref().map(|text| format!(" {text}")));
     let asked = asked.map(|text| Line::from(escape(&text)));
     let address = address.map(|text| Line::from(format!(" {text}")));
     let jobs = screen.job_summary.as_ref().map(|(text, is_trouble)| {
@@ -191,7 +196,7 @@ fn term(term: &Term, is_lock: bool) -> Line<'static> {
     let token = term.fencing_token.map(|token| format!(", token {token}")).unwrap_or_default();
     let time = term.length().replace("unknown", "an unknown time");
     let owner = escape(&term.title());
-    match (term.ended, term.end()) {
+    match (term.ended_ago, term.end()) {
         (None, _) if term.is_alive => Line::from(format!(" {owner} {leads} for {time}{token}")),
         (None, _) => Line::from(format!(" {owner} {led} for {time}{token}; since then unknown")),
         (Some(ended), end) => {

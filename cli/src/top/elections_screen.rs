@@ -7,8 +7,11 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use super::jobs_screen::JobsScreen;
 use super::navigation_keys::moved;
-use crate::view::groups::Reading;
-use crate::view::{Change, Order, Renewal, Request, Snapshot, Term, Unacceptable, View, default_name};
+use crate::view::groups::GroupReadResult;
+use crate::view::{
+    ElectionChange, ElectionRequest, ElectionSnapshot, Renewal, Term, TrackRequestError, TrackedRequest, View,
+    default_operator_name,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SortOrder {
@@ -36,9 +39,9 @@ impl SortOrder {
         }
     }
 
-    fn compare(self, one: &Snapshot, other: &Snapshot) -> Ordering {
-        let state = |election: &Snapshot| (!election.is_trouble(), election.is_idle());
-        let left = |election: &Snapshot| (election.lease.is_none(), election.lease.map(|lease| lease.left));
+    fn compare(self, one: &ElectionSnapshot, other: &ElectionSnapshot) -> Ordering {
+        let state = |election: &ElectionSnapshot| (!election.is_trouble(), election.is_idle());
+        let left = |election: &ElectionSnapshot| (election.lease.is_none(), election.lease.map(|lease| lease.left));
         let first = match self {
             Self::State => state(one).cmp(&state(other)),
             Self::Name => Ordering::Equal,
@@ -53,17 +56,17 @@ pub(super) struct ElectionsScreen {
     pub(super) title: String,
     pub(super) error: Option<String>,
     pub(super) sort: SortOrder,
-    pub(super) elections: Vec<Snapshot>,
-    pub(super) groups: Vec<(String, Reading)>,
+    pub(super) elections: Vec<ElectionSnapshot>,
+    pub(super) groups: Vec<(String, GroupReadResult)>,
     /// Shown in place of all else.
     pub(super) jobs: Option<JobsScreen>,
     /// Of the selected election.
     pub(super) job_summary: Option<(String, bool)>,
     pub(super) terms: Vec<Term>,
     pub(super) renewals: Vec<Renewal>,
-    pub(super) request: Option<Request>,
+    pub(super) request: Option<TrackedRequest>,
     /// What is done with an election after a `y`.
-    pub(super) question: Option<(String, Order)>,
+    pub(super) question: Option<(String, ElectionRequest)>,
     /// Why it was not even tried.
     pub(super) failure: Option<&'static str>,
     /// By name, so that it stays selected when the order changes.
@@ -95,9 +98,9 @@ impl ElectionsScreen {
         self.elections = self.view.elections();
         self.elections.sort_by(|one, other| self.sort.compare(one, other));
         self.groups = self.view.groups.latest();
-        self.view.groups.review();
+        self.view.groups.refresh_due();
         self.error = self.view.error();
-        self.view.schedules.review();
+        self.view.schedules.refresh_due();
         self.select(self.index());
         if let Some(mut jobs) = self.jobs.take()
             && let Some(election) = self.view.election(&jobs.election.name)
@@ -145,13 +148,14 @@ impl ElectionsScreen {
                     self.instruct(&name, order);
                 }
             }
-            KeyCode::Char('h') => self.ask(Change::HandOff),
-            KeyCode::Char('p') => self.ask(Change::Pause),
-            KeyCode::Char('r') => self.ask(Change::Resume),
+            KeyCode::Char('h') => self.ask(ElectionChange::HandOff),
+            KeyCode::Char('p') => self.ask(ElectionChange::Pause),
+            KeyCode::Char('r') => self.ask(ElectionChange::Resume),
             KeyCode::Char('q') | KeyCode::Esc => return true,
             KeyCode::Char('s') => self.sort = self.sort.next(),
             KeyCode::Enter | KeyCode::Right => {
-                let open = |it: &Snapshot| Some(JobsScreen::new(it.clone(), self.view.schedules.get(&it.name)?));
+                let open =
+                    |it: &ElectionSnapshot| Some(JobsScreen::new(it.clone(), self.view.schedules.get(&it.name)?));
                 self.jobs = self.elections.get(index).and_then(open);
             }
             code => self.select(moved(index, code).unwrap_or(index)),
@@ -160,22 +164,24 @@ impl ElectionsScreen {
     }
 
     /// Asks about the selected election, if there is something to change.
-    fn ask(&mut self, change: Change) {
+    fn ask(&mut self, change: ElectionChange) {
         let Some(election) = self.elections.get(self.index()) else { return };
         let is_possible = match change {
-            Change::Pause | Change::PauseAfterTerm => election.pause.is_none(),
-            Change::Resume => election.pause.is_some(),
-            Change::HandOff | Change::Resign | Change::Transfer { .. } => election.can_hand_off(),
+            ElectionChange::Pause | ElectionChange::PauseAfterTerm => election.pause.is_none(),
+            ElectionChange::Resume => election.pause.is_some(),
+            ElectionChange::HandOff | ElectionChange::Resign | ElectionChange::Transfer { .. } => {
+                election.can_hand_off()
+            }
         };
         let term = election.leader.as_ref().and_then(|leader| leader.fencing_token);
-        let order = Order { change, by: default_name(), reason: None, term };
+        let order = ElectionRequest { change, by: default_operator_name(), reason: None, term };
         self.question = is_possible.then(|| (election.name.clone(), order));
     }
 
-    fn instruct(&mut self, name: &str, order: Order) {
+    fn instruct(&mut self, name: &str, order: ElectionRequest) {
         self.failure = self.view.instruct(name, order).err().map(|why| match why {
-            Unacceptable::Invalid(_) => "nothing was done: $USER and the name of this machine are too long",
-            Unacceptable::Busy => "nothing was done: too many requests are in progress",
+            TrackRequestError::Invalid(_) => "nothing was done: $USER and the name of this machine are too long",
+            TrackRequestError::Busy => "nothing was done: too many requests are in progress",
         });
     }
 }

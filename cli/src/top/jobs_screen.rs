@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use super::navigation_keys::moved;
 use crate::output::{ago, escape, format_duration};
-use crate::view::job::{Condition, Job, Run};
-use crate::view::requests::job::Action;
-use crate::view::requests::{Outcome, Wait};
-use crate::view::schedules::Schedule;
-use crate::view::{Snapshot, default_name};
+use crate::view::job::{JobHealth, JobView, RunView};
+use crate::view::requests::job::JobAction;
+use crate::view::requests::{RequestOutcome, RequestWait};
+use crate::view::schedules::TrackedSchedule;
+use crate::view::{ElectionSnapshot, default_operator_name};
 
 /// The height of the lower part. Low terminals have the table alone.
 const DETAILS: u16 = 10;
@@ -25,22 +25,22 @@ const MIN_TABLE: u16 = 8;
 const WIDE: u16 = 100;
 
 pub(super) struct JobsScreen {
-    pub(super) election: Snapshot,
-    schedule: Arc<Schedule>,
+    pub(super) election: ElectionSnapshot,
+    schedule: Arc<TrackedSchedule>,
     /// By name, so that it stays selected when the order changes.
     selected: Option<String>,
     /// What is done with a job after a `y`.
-    question: Option<(Action, String)>,
+    question: Option<(JobAction, String)>,
     /// What has become of the last request.
-    outcome: watch::Sender<Option<Outcome>>,
+    outcome: watch::Sender<Option<RequestOutcome>>,
 }
 
 impl JobsScreen {
-    pub(super) fn new(election: Snapshot, schedule: Arc<Schedule>) -> Self {
+    pub(super) fn new(election: ElectionSnapshot, schedule: Arc<TrackedSchedule>) -> Self {
         Self { election, schedule, selected: None, question: None, outcome: watch::Sender::default() }
     }
 
-    fn index(&self, jobs: &[Job<'_>]) -> usize {
+    fn index(&self, jobs: &[JobView<'_>]) -> usize {
         jobs.iter().position(|job| Some(&job.status.name) == self.selected.as_ref()).unwrap_or_default()
     }
 
@@ -57,10 +57,10 @@ impl JobsScreen {
         let jobs = reading.jobs(&self.election);
         let index = self.index(&jobs);
         let (index, action) = match key {
-            KeyCode::Char('t') => (index, Some(Action::Trigger)),
-            KeyCode::Char('p') => (index, Some(Action::Pause)),
-            KeyCode::Char('r') => (index, Some(Action::Resume)),
-            KeyCode::Char('c') => (index, Some(Action::Cancel)),
+            KeyCode::Char('t') => (index, Some(JobAction::Trigger)),
+            KeyCode::Char('p') => (index, Some(JobAction::Pause)),
+            KeyCode::Char('r') => (index, Some(JobAction::Resume)),
+            KeyCode::Char('c') => (index, Some(JobAction::Cancel)),
             _ => match moved(index, key) {
                 Some(index) => (index, None),
                 None => return false,
@@ -68,26 +68,26 @@ impl JobsScreen {
         };
         if let Some(job) = jobs.get(index).or(jobs.last()) {
             self.selected = Some(job.status.name.clone());
-            self.question = action.filter(|action| action.fits(job.status)).zip(self.selected.clone());
+            self.question = action.filter(|action| action.applies_to(job.status)).zip(self.selected.clone());
         }
         true
     }
 
-    fn ask(&self, action: Action, job: String) {
+    fn ask(&self, action: JobAction, job: String) {
         let schedule = Arc::clone(&self.schedule);
         let shown = self.outcome.clone();
         let name = job.clone();
-        let show = move |mut outcome: Outcome| {
+        let show = move |mut outcome: RequestOutcome| {
             outcome.message = format!("{name}: {}", outcome.message);
             shown.send_replace(Some(outcome));
         };
 
         tokio::spawn(async move {
-            let result = match schedule.ask(action, &job, &default_name(), "").await {
-                Ok(request) => request.outcome(Wait::in_background(show.clone())).await,
+            let result = match schedule.send_request(action, &job, &default_operator_name(), "").await {
+                Ok(request) => request.outcome(RequestWait::in_background(show.clone())).await,
                 Err(error) => Err(error.into()),
             };
-            show(result.unwrap_or_else(|error| Outcome::failed(&error)));
+            show(result.unwrap_or_else(|error| RequestOutcome::failed(&error)));
         });
     }
 
@@ -117,10 +117,10 @@ impl JobsScreen {
         match (&self.question, &*self.outcome.borrow()) {
             (Some((action, job)), _) => {
                 let what = match action {
-                    Action::Trigger => "Trigger",
-                    Action::Pause => "Pause",
-                    Action::Resume => "Resume",
-                    Action::Cancel => "Stop the runs of",
+                    JobAction::Trigger => "Trigger",
+                    JobAction::Pause => "Pause",
+                    JobAction::Resume => "Resume",
+                    JobAction::Cancel => "Stop the runs of",
                 };
                 Line::from(format!(" {what} {}? y/N", escape(job))).yellow().bold()
             }
@@ -135,23 +135,23 @@ impl JobsScreen {
     }
 }
 
-fn cells(job: Job<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
-    let sign = match job.condition() {
-        Condition::Damaged
-        | Condition::Stalled
-        | Condition::Silenced
-        | Condition::Overdue
-        | Condition::Failing
-        | Condition::Behind => "▲ ".red().bold(),
-        Condition::Paused => "‖ ".yellow().bold(),
-        Condition::Well => "● ".green(),
-        Condition::Removed => "○ ".dim(),
+fn cells(job: JobView<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
+    let sign = match job.health() {
+        JobHealth::Damaged
+        | JobHealth::Stalled
+        | JobHealth::Silenced
+        | JobHealth::Overdue
+        | JobHealth::Failing
+        | JobHealth::Behind => "▲ ".red().bold(),
+        JobHealth::Paused => "‖ ".yellow().bold(),
+        JobHealth::Healthy => "● ".green(),
+        JobHealth::Removed => "○ ".dim(),
     };
     let name = Line::from(vec![sign, escape(&job.status.name).into()]);
     [name, job.next().into(), job.last_run().into(), escape(&job.report()).into()].into_iter()
 }
 
-fn draw_details(frame: &mut Frame<'_>, job: Job<'_>, area: Rect) {
+fn draw_details(frame: &mut Frame<'_>, job: JobView<'_>, area: Rect) {
     let status = job.status;
     let facts = format!("{}; runs: {}, skipped: {}", status.timetable, status.runs, status.missed);
     let facts = [format!("{facts}; last success: {}", job.last_success()), job.report()]
@@ -163,7 +163,7 @@ fn draw_details(frame: &mut Frame<'_>, job: Job<'_>, area: Rect) {
     frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }).block(block), area);
 }
 
-fn run(run: Run<'_>) -> Line<'static> {
+fn run(run: RunView<'_>) -> Line<'static> {
     let took = run.took().map(|took| format!(" after {}", format_duration(took))).unwrap_or_default();
     let reason = run.reason.map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
     let line = Line::from(format!(" {} {}{took}, {}{reason}", run.status.run, run.state, ago(run.age())));

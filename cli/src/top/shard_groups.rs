@@ -6,13 +6,13 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 
 use crate::output::escape;
-use crate::view::groups::{Group, Reading, problem};
+use crate::view::groups::{Group, GroupReadResult, problem};
 
 const BAR: usize = 20;
 
 /// Draws at the bottom of the area, or at its top if a group needs attention. Returns what is left of it for this number of
 /// elections.
-pub(super) fn draw(frame: &mut Frame<'_>, groups: &[(String, Reading)], elections: usize, area: Rect) -> Rect {
+pub(super) fn draw(frame: &mut Frame<'_>, groups: &[(String, GroupReadResult)], elections: usize, area: Rect) -> Rect {
     if groups.is_empty() {
         return area;
     }
@@ -32,7 +32,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, groups: &[(String, Reading)], election
 }
 
 /// Those that need attention come first. Without `has_bars`, the shares follow the summary.
-fn lines(groups: &[(String, Reading)], has_bars: bool) -> Vec<Line<'static>> {
+fn lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line<'static>> {
     let mut groups: Vec<_> = groups.iter().collect();
     groups.sort_by_key(|(_, reading)| problem(reading).is_none());
     let mut lines = vec![Line::from("  SHARDS").dim()];
@@ -54,7 +54,7 @@ fn lines(groups: &[(String, Reading)], has_bars: bool) -> Vec<Line<'static>> {
 }
 
 /// `top` has no page behind a group, so the advice follows the problem.
-fn advised_problem(reading: &Reading) -> Option<String> {
+fn advised_problem(reading: &GroupReadResult) -> Option<String> {
     match reading {
         Ok(group) => group.problems.first().map(ToString::to_string),
         Err(error) => Some(error.clone()),

@@ -86,7 +86,7 @@ async fn groups_show_shares_and_unowned_shards() {
     starts.recv().await.unwrap();
     let view = View::new("table".to_owned(), &locks);
     view.groups.set(&locks, [("orders".to_owned(), "orders".into())]);
-    view.groups.review().await.unwrap();
+    view.groups.refresh_due().await.unwrap();
     let mut screen = ElectionsScreen::new(view);
     let text = shown(&mut screen, 80, 24);
     for part in ["The shards of orders need attention", "▲ orders  4 shards on 1 member", "━╌╌╌╌╌     3", "web-3"]
@@ -140,7 +140,7 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     press(&mut screen, KeyCode::Char('y'));
     until(&mut screen, "‖ jobs").await;
     until(&mut screen, "none (paused)").await;
-    let by = crate::view::default_name();
+    let by = crate::view::default_operator_name();
     until(&mut screen, &format!("Paused by {by}")).await;
     press(&mut screen, KeyCode::Char('h'));
     assert!(!shown(&mut screen, 120, 30).contains("y/N"), "nobody leads");

@@ -1,9 +1,9 @@
 //! What matters most about everything on a page or a screen, in one sentence.
 
-use super::groups::{Reading, problem};
-use super::snapshot::{Snapshot, State};
+use super::groups::{GroupReadResult, problem};
+use super::snapshot::{ElectionSnapshot, ElectionState};
 
-pub(crate) fn headline(all: &[Snapshot], groups: &[(String, Reading)]) -> String {
+pub(crate) fn headline(all: &[ElectionSnapshot], groups: &[(String, GroupReadResult)]) -> String {
     let (locks, elections): (Vec<_>, Vec<_>) = all.iter().partition(|snapshot| snapshot.is_lock);
     trouble(&elections, &locks, groups).unwrap_or_else(|| match (&elections[..], &locks[..]) {
         ([], _) if !groups.is_empty() => "No shard needs attention".to_owned(),
@@ -14,8 +14,12 @@ pub(crate) fn headline(all: &[Snapshot], groups: &[(String, Reading)]) -> String
     })
 }
 
-fn trouble(elections: &[&Snapshot], locks: &[&Snapshot], groups: &[(String, Reading)]) -> Option<String> {
-    let names = |all: &[&Snapshot], is_named: fn(&Snapshot) -> bool| -> Vec<String> {
+fn trouble(
+    elections: &[&ElectionSnapshot],
+    locks: &[&ElectionSnapshot],
+    groups: &[(String, GroupReadResult)],
+) -> Option<String> {
+    let names = |all: &[&ElectionSnapshot], is_named: fn(&ElectionSnapshot) -> bool| -> Vec<String> {
         all.iter().filter(|it| is_named(it)).map(|it| it.name.clone()).collect()
     };
     let (troubled, stuck) = (names(elections, |it| it.state.is_trouble()), names(locks, |it| it.state.is_trouble()));
@@ -48,15 +52,15 @@ fn trouble(elections: &[&Snapshot], locks: &[&Snapshot], groups: &[(String, Read
     })
 }
 
-fn count(all: &[&Snapshot], state: State) -> usize {
+fn count(all: &[&ElectionSnapshot], state: ElectionState) -> usize {
     all.iter().filter(|snapshot| snapshot.state == state).count()
 }
 
-fn of_elections(all: &[&Snapshot]) -> String {
-    match (all, count(all, State::Led)) {
-        ([only], _) if only.state == State::Paused => format!("{} is paused", only.name),
+fn of_elections(all: &[&ElectionSnapshot]) -> String {
+    match (all, count(all, ElectionState::Led)) {
+        ([only], _) if only.state == ElectionState::Paused => format!("{} is paused", only.name),
         ([only], 1) => format!("{} has a leader", only.name),
-        ([only], _) if only.state == State::Free => format!("{} has no leader", only.name),
+        ([only], _) if only.state == ElectionState::Free => format!("{} has no leader", only.name),
         (_, led) if led == all.len() => format!("All {led} elections have a leader"),
         (_, led) => format!(
             "{led} of {} elections {} a leader{}",
@@ -67,19 +71,20 @@ fn of_elections(all: &[&Snapshot]) -> String {
     }
 }
 
-fn of_locks(all: &[&Snapshot]) -> String {
-    match (all, count(all, State::Led)) {
-        ([only], _) if only.state == State::Paused => format!("{} is paused", only.name),
-        ([only], _) if only.state == State::Free => format!("{} is free", only.name),
+fn of_locks(all: &[&ElectionSnapshot]) -> String {
+    match (all, count(all, ElectionState::Led)) {
+        ([only], _) if only.state == ElectionState::Paused => format!("{} is paused", only.name),
+        ([only], _) if only.state == ElectionState::Free => format!("{} is free", only.name),
         ([only], 1) => format!("{} is held", only.name),
         (_, held) => format!("{held} lock{} held{}", if held == 1 { "" } else { "s" }, others(all, "free")),
     }
 }
 
 /// Such as `, 1 paused, 2 free`.
-fn others(all: &[&Snapshot], free: &str) -> String {
-    let counts = [(State::Paused, "paused"), (State::Free, free), (State::Starting, "not known yet")]
-        .map(|(state, what)| (count(all, state), what));
+fn others(all: &[&ElectionSnapshot], free: &str) -> String {
+    let counts =
+        [(ElectionState::Paused, "paused"), (ElectionState::Free, free), (ElectionState::Starting, "not known yet")]
+            .map(|(state, what)| (count(all, state), what));
     counts
         .iter()
         .filter(|(number, _)| *number > 0)

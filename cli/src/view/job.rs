@@ -11,7 +11,7 @@ const PUNCTUAL: Duration = Duration::from_secs(5);
 
 /// What people need to know first, the most urgent one first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Condition {
+pub(crate) enum JobHealth {
     Damaged,
     /// Its record is from the future.
     Stalled,
@@ -22,11 +22,11 @@ pub(crate) enum Condition {
     /// It has missed an occurrence, and no run has succeeded since.
     Behind,
     Paused,
-    Well,
+    Healthy,
     Removed,
 }
 
-impl Condition {
+impl JobHealth {
     pub(crate) fn is_trouble(self) -> bool {
         self < Self::Paused
     }
@@ -40,26 +40,26 @@ impl Condition {
             Self::Failing => "failing",
             Self::Behind => "behind",
             Self::Paused => "paused",
-            Self::Well => "well",
+            Self::Healthy => "well",
             Self::Removed => "removed",
         }
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Job<'a> {
+pub(crate) struct JobView<'a> {
     pub(crate) status: &'a JobStatus,
     /// How long ago its record was asked for. It may have run since.
     pub(crate) age: Duration,
     /// It is known that no process leads.
-    pub(crate) is_deserted: bool,
+    pub(crate) has_no_leader: bool,
     /// An operator has retired its election, so no run is expected.
     pub(crate) is_retired: bool,
     /// The fencing token of the latest term, if it is known.
     pub(crate) term: Option<u64>,
 }
 
-impl<'a> Job<'a> {
+impl<'a> JobView<'a> {
     pub(crate) fn next_due(self) -> Option<SystemTime> {
         if self.is_retired { None } else { self.status.next }
     }
@@ -95,18 +95,18 @@ impl<'a> Job<'a> {
         }
     }
 
-    pub(crate) fn condition(self) -> Condition {
+    pub(crate) fn health(self) -> JobHealth {
         match self.status {
-            _ if self.is_retired => Condition::Removed,
-            job if job.error.is_some() => Condition::Damaged,
-            _ if self.doubt_about_pause().is_some() => Condition::Silenced,
-            job if job.paused.is_some() => Condition::Paused,
-            job if job.is_removed => Condition::Removed,
-            job if job.ahead_until.is_some() => Condition::Stalled,
-            _ if self.overdue().is_some() => Condition::Overdue,
-            job if job.failures > 0 => Condition::Failing,
-            job if job.is_behind => Condition::Behind,
-            _ => Condition::Well,
+            _ if self.is_retired => JobHealth::Removed,
+            job if job.error.is_some() => JobHealth::Damaged,
+            _ if self.doubt_about_pause().is_some() => JobHealth::Silenced,
+            job if job.paused.is_some() => JobHealth::Paused,
+            job if job.is_removed => JobHealth::Removed,
+            job if job.ahead_until.is_some() => JobHealth::Stalled,
+            _ if self.overdue().is_some() => JobHealth::Overdue,
+            job if job.failures > 0 => JobHealth::Failing,
+            job if job.is_behind => JobHealth::Behind,
+            _ => JobHealth::Healthy,
         }
     }
 
@@ -122,12 +122,12 @@ impl<'a> Job<'a> {
     }
 
     /// The newest one first.
-    pub(crate) fn runs(self) -> impl Iterator<Item = Run<'a>> {
+    pub(crate) fn runs(self) -> impl Iterator<Item = RunView<'a>> {
         // A leader does not look at the record of a job that it does not have.
         let is_left = move |run: &RunStatus| run.fencing_token.zip(self.term).is_some_and(|(own, term)| own < term);
         self.status.past.iter().chain(&self.status.open).rev().map(move |status| {
             let state = match status.state {
-                RunState::Running if self.is_deserted || is_left(status) => RunState::Interrupted,
+                RunState::Running if self.has_no_leader || is_left(status) => RunState::Interrupted,
                 state => state,
             };
             let reason = match state {
@@ -136,7 +136,7 @@ impl<'a> Job<'a> {
                 RunState::Cancelled => status.reason.as_deref().or(Some("a newer run was due")),
                 _ => status.reason.as_deref(),
             };
-            Run { status, state, reason }
+            RunView { status, state, reason }
         })
     }
 
@@ -173,12 +173,12 @@ impl<'a> Job<'a> {
     /// One short line for a list of problems, such as `bill is failing (last success 3 h ago)`.
     pub(super) fn problem(self) -> String {
         let name = &self.status.name;
-        match self.condition() {
-            Condition::Overdue => format!("{name} is {}", self.next()),
-            Condition::Failing if self.status.last_success.is_some() => {
+        match self.health() {
+            JobHealth::Overdue => format!("{name} is {}", self.next()),
+            JobHealth::Failing if self.status.last_success.is_some() => {
                 format!("{name} is failing (last success {})", self.last_success())
             }
-            Condition::Behind => format!("{name} skipped a run"),
+            JobHealth::Behind => format!("{name} skipped a run"),
             condition => format!("{name} is {}", condition.word()),
         }
     }
@@ -206,13 +206,15 @@ impl<'a> Job<'a> {
         let (pause, all) = (job.paused.as_ref(), job.backfill_left + job.backfill_started);
         let details = [
             job.error.clone(),
-            self.is_deserted.then(|| if self.is_retired { "retired" } else { "no leader" }.to_owned()),
+            self.has_no_leader.then(|| if self.is_retired { "retired" } else { "no leader" }.to_owned()),
             job.is_removed.then(|| "removed".to_owned()),
             pause.map(|pause| {
                 let colon = if pause.reason.is_empty() { "" } else { ": " };
                 format!("paused by {} {}{colon}{}", pause.by, ago(since(pause.since)), pause.reason)
             }),
-            pause.filter(|pause| !pause.is_confirmed && !self.is_deserted).map(|_| "waiting for the leader".to_owned()),
+            pause
+                .filter(|pause| !pause.is_confirmed && !self.has_no_leader)
+                .map(|_| "waiting for the leader".to_owned()),
             self.doubt_about_pause(),
             job.ahead_until.map(|end| {
                 format!(
@@ -231,13 +233,13 @@ impl<'a> Job<'a> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Run<'a> {
+pub(crate) struct RunView<'a> {
     pub(crate) status: &'a RunStatus,
     pub(crate) state: RunState,
     pub(crate) reason: Option<&'a str>,
 }
 
-impl Run<'_> {
+impl RunView<'_> {
     /// The time since its end, or since its start until then.
     pub(crate) fn age(self) -> Duration {
         since(self.status.ended.unwrap_or(self.status.started))

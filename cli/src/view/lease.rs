@@ -5,13 +5,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Lease {
+pub(crate) struct RemainingLease {
     pub(crate) left: Duration,
     /// What is left just after a heartbeat.
     pub(crate) full: Duration,
 }
 
-impl Lease {
+impl RemainingLease {
     /// The age of the last heartbeat.
     pub(crate) fn age(self) -> Duration {
         self.full.saturating_sub(self.left)

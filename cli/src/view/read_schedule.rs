@@ -9,7 +9,7 @@ use dynamo_elector::LockRecord;
 use jiff::SignedDuration;
 use tokio::time::Instant;
 
-use super::verdict::{Look, PAUSE};
+use super::liveness::{PAUSE, RecordRead};
 
 /// The period for a record without a live holder. It is the heartbeat period of the default timing.
 pub(super) const VACANT_PERIOD: Duration = Duration::from_millis(2_500);
@@ -22,8 +22,8 @@ pub(super) fn period(record: &LockRecord) -> Duration {
 }
 
 /// When to send the read after this one.
-pub(super) fn next_read(look: &Look) -> Instant {
-    let Some(record) = look.held().filter(|_| !look.verdict().is_vacant()) else {
+pub(super) fn next_read(look: &RecordRead) -> Instant {
+    let Some(record) = look.held().filter(|_| !look.liveness().is_vacant()) else {
         return look.sent + VACANT_PERIOD;
     };
     if !look.is_active() {

@@ -5,16 +5,16 @@ use std::time::Duration;
 use dynamo_elector::{EndReason, Error, ErrorKind, Instruction, Key, LeaderInfo, LockClient, LockRecord};
 use serde::Serialize;
 
-use super::failure;
+use super::failed_terms;
+use super::liveness::{Liveness, RecordRead};
 use super::problem::Problem;
-pub(crate) use super::title::{title, title_of};
-use super::verdict::{Look, Verdict};
+pub(crate) use super::process_title::{title, title_of};
 use crate::connect::StoreOptions;
 use crate::output::{ErrorText, ago, format_duration, millis, ms_since, shell_quote};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum State {
+pub(crate) enum RecordState {
     /// A process leads, and has written within the last lease.
     Held,
     /// The record names a leader, but nothing shows whether that lives.
@@ -30,10 +30,10 @@ pub(crate) enum State {
 
 /// A record, or why there is none.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct Record {
+pub(crate) struct RecordView {
     /// `None` if a damaged record hides it.
     pub(crate) name: Option<String>,
-    pub(crate) state: State,
+    pub(crate) state: RecordState,
     pub(crate) leader: Option<Leader>,
     /// Whose lease has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,7 +76,7 @@ pub(crate) struct Leader {
 
 impl Leader {
     /// `None` if the record is free.
-    pub(super) fn new(look: &Look) -> Option<Self> {
+    pub(super) fn new(look: &RecordRead) -> Option<Self> {
         let record = look.held()?;
         let text = |data: &[u8]| std::str::from_utf8(data).ok().map(str::to_owned);
         Some(Self {
@@ -139,12 +139,12 @@ pub(super) fn stopped(record: &LockRecord) -> Option<Problem> {
         EndReason::ShutDown => "was shut down",
         _ => "stepped down",
     };
-    let what = format!("No leader since {} {verb}{}", title_of(record), failure::when_ended(record));
-    Some(Problem::with_advice(what, failure::restart_or_retire(record.key().partition())))
+    let what = format!("No leader since {} {verb}{}", title_of(record), failed_terms::when_ended(record));
+    Some(Problem::with_advice(what, failed_terms::restart_or_retire(record.key().partition())))
 }
 
 /// What the expired lease of an election means, and what helps.
-pub(super) fn silence(look: &Look) -> Option<Problem> {
+pub(super) fn silence(look: &RecordRead) -> Option<Problem> {
     let record = look.held()?;
     let since = look.written_text().map(|text| format!(" (the last one {text})")).unwrap_or_default();
     let unlock = unlock_command(record.key().partition(), record.owner(), record.fencing_token());
@@ -187,30 +187,30 @@ pub(super) fn asked(record: &LockRecord) -> Option<String> {
     Some(format!("{} has asked {what}{}", author(instruction), reason(instruction)))
 }
 
-impl Record {
+impl RecordView {
     /// For the verbs that change records.
     pub(crate) fn new(record: &LockRecord, store: &StoreOptions) -> Self {
-        Self::judged(record, &name(record, store), Verdict::after_change(record))
+        Self::from_record(record, &name(record, store), Liveness::after_change(record))
     }
 
-    pub(crate) fn of_look(look: &Look, name: &str) -> Self {
-        Self::with_verdict(look, name, look.verdict())
+    pub(crate) fn from_read(look: &RecordRead, name: &str) -> Self {
+        Self::with_verdict(look, name, look.liveness())
     }
 
-    pub(crate) fn judged(record: &LockRecord, name: &str, verdict: Verdict) -> Self {
-        Self::with_verdict(&Look::of(record), name, verdict)
+    pub(crate) fn from_record(record: &LockRecord, name: &str, liveness: Liveness) -> Self {
+        Self::with_verdict(&RecordRead::of(record), name, liveness)
     }
 
-    fn with_verdict(look: &Look, name: &str, verdict: Verdict) -> Self {
+    fn with_verdict(look: &RecordRead, name: &str, liveness: Liveness) -> Self {
         let Some(record) = &look.record else { return Self::absent(name) };
-        let (state, problem) = match verdict {
-            Verdict::Free => (State::Released, failure::find(record, &[])),
-            Verdict::Alive => (State::Held, None),
+        let (state, problem) = match liveness {
+            Liveness::Free => (RecordState::Released, failed_terms::find(record, &[])),
+            Liveness::Alive => (RecordState::Held, None),
             // An expired lock is a free lock, and after a pause nobody is expected to lead.
-            Verdict::Silent if is_lock(record) || record.pause().is_some() => (State::Expired, None),
-            Verdict::Silent => (State::Expired, silence(look)),
-            Verdict::Unknown => (
-                State::Unknown,
+            Liveness::Silent if is_lock(record) || record.pause().is_some() => (RecordState::Expired, None),
+            Liveness::Silent => (RecordState::Expired, silence(look)),
+            Liveness::Unknown => (
+                RecordState::Unknown,
                 Some(Problem::with_advice(format!("No heartbeat of {} was seen", title_of(record)), "It may be dead.")),
             ),
         };
@@ -219,8 +219,8 @@ impl Record {
             problem: problem.map(|problem| problem.to_string()),
             stopped: stopped(record).map(|problem| problem.what),
             is_lock: is_lock(record),
-            leader: Leader::new(look).filter(|_| !verdict.is_vacant()),
-            last_leader: Leader::new(look).filter(|_| verdict == Verdict::Silent),
+            leader: Leader::new(look).filter(|_| !liveness.is_vacant()),
+            last_leader: Leader::new(look).filter(|_| liveness == Liveness::Silent),
             written: look.written_text(),
             fencing_token: record.fencing_token(),
             lease_ms: Some(millis(record.lease())),
@@ -242,15 +242,15 @@ impl Record {
             return None;
         }
         let name = error.key().map(|key| as_given(&key, store).to_string());
-        Some(Self { name, error: Some(error.into()), state: State::Damaged, ..Self::default() })
+        Some(Self { name, error: Some(error.into()), state: RecordState::Damaged, ..Self::default() })
     }
 
-    pub(crate) fn verdict(&self) -> Verdict {
+    pub(crate) fn liveness(&self) -> Liveness {
         match self.state {
-            State::Held => Verdict::Alive,
-            State::Expired => Verdict::Silent,
-            State::Released | State::Absent => Verdict::Free,
-            State::Unknown | State::Damaged => Verdict::Unknown,
+            RecordState::Held => Liveness::Alive,
+            RecordState::Expired => Liveness::Silent,
+            RecordState::Released | RecordState::Absent => Liveness::Free,
+            RecordState::Unknown | RecordState::Damaged => Liveness::Unknown,
         }
     }
 
@@ -261,12 +261,12 @@ impl Record {
 
     pub(crate) fn state_text(&self) -> &'static str {
         match self.state {
-            State::Held => "held",
-            State::Unknown => "unknown",
-            State::Released => "released",
-            State::Expired => "expired",
-            State::Absent => "no record",
-            State::Damaged => "damaged",
+            RecordState::Held => "held",
+            RecordState::Unknown => "unknown",
+            RecordState::Released => "released",
+            RecordState::Expired => "expired",
+            RecordState::Absent => "no record",
+            RecordState::Damaged => "damaged",
         }
     }
 

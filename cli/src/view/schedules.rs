@@ -9,9 +9,9 @@ use dynamo_elector::{Error, Key, LockClient};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::job::{Condition, Job};
-use super::requests::job::{Action, JobRequest};
-use super::snapshot::Snapshot;
+use super::job::{JobHealth, JobView};
+use super::requests::job::{JobAction, JobRequest};
+use super::snapshot::ElectionSnapshot;
 
 /// How long a reading is used: at least, and for each of its jobs. So a schedule costs about 25 reads a second at most.
 const MIN_AGE: Duration = Duration::from_secs(2);
@@ -25,22 +25,22 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// By the names of their elections.
 #[derive(Debug)]
-pub(crate) struct Schedules {
-    all: Mutex<BTreeMap<String, Arc<Schedule>>>,
+pub(crate) struct TrackedSchedules {
+    all: Mutex<BTreeMap<String, Arc<TrackedSchedule>>>,
     changed: watch::Sender<u64>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Schedule {
+pub(crate) struct TrackedSchedule {
     admin: ScheduleAdmin,
-    latest: watch::Sender<Reading>,
+    latest: watch::Sender<JobsSnapshot>,
     /// When the next read may begin. It is locked during a read.
     due: Arc<tokio::sync::Mutex<Instant>>,
     changed: watch::Sender<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Reading {
+pub(crate) struct JobsSnapshot {
     jobs: Arc<[JobStatus]>,
     /// When they were asked for.
     began: Option<Instant>,
@@ -48,7 +48,7 @@ pub(crate) struct Reading {
     pub(crate) error: Option<String>,
 }
 
-impl Schedules {
+impl TrackedSchedules {
     pub(super) fn new(changed: watch::Sender<u64>) -> Self {
         Self { all: Mutex::default(), changed }
     }
@@ -58,41 +58,46 @@ impl Schedules {
         let mut all = self.lock();
         let new = |key| {
             let (admin, due) = (ScheduleAdmin::new(locks, key).ok()?, Arc::new(Instant::now().into()));
-            Some(Arc::new(Schedule { admin, latest: watch::Sender::default(), due, changed: self.changed.clone() }))
+            Some(Arc::new(TrackedSchedule {
+                admin,
+                latest: watch::Sender::default(),
+                due,
+                changed: self.changed.clone(),
+            }))
         };
         let kept = |(name, key): (String, Key)| all.get(&name).cloned().or_else(|| new(key)).map(|it| (name, it));
         *all = elections.into_iter().filter_map(kept).collect();
     }
 
-    pub(crate) fn get(&self, election: &str) -> Option<Arc<Schedule>> {
+    pub(crate) fn get(&self, election: &str) -> Option<Arc<TrackedSchedule>> {
         self.lock().get(election).cloned()
     }
 
     /// Reads in the background what is too old for a list of all elections.
-    pub(crate) fn review(&self) {
+    pub(crate) fn refresh_due(&self) {
         let is_old =
-            |schedule: &&Arc<Schedule>| schedule.latest().began.is_none_or(|began| began.elapsed() > LISTED_AGE);
-        self.lock().values().filter(is_old).for_each(Schedule::review);
+            |schedule: &&Arc<TrackedSchedule>| schedule.latest().began.is_none_or(|began| began.elapsed() > LISTED_AGE);
+        self.lock().values().filter(is_old).for_each(TrackedSchedule::review);
     }
 
     /// The summary of an election's jobs, if one of them needs somebody.
-    pub(super) fn trouble(&self, election: &Snapshot) -> Option<String> {
+    pub(super) fn trouble(&self, election: &ElectionSnapshot) -> Option<String> {
         let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
         is_trouble.then_some(summary)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Schedule>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedSchedule>>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Schedule {
-    pub(crate) fn latest(&self) -> Reading {
+impl TrackedSchedule {
+    pub(crate) fn latest(&self) -> JobsSnapshot {
         self.latest.borrow().clone()
     }
 
     /// Reads the jobs if they are old, and waits a moment for that.
-    pub(crate) async fn fresh(self: &Arc<Self>) -> Reading {
+    pub(crate) async fn fresh_jobs(self: &Arc<Self>) -> JobsSnapshot {
         self.review();
         drop(tokio::time::timeout(MAX_WAIT, self.due.lock()).await);
         self.latest()
@@ -104,8 +109,8 @@ impl Schedule {
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let reading = match this.admin.jobs().await {
-                Ok(jobs) => Reading { jobs: jobs.into(), began: Some(began), error: None },
-                Err(error) => Reading { error: Some(error.to_string()), ..this.latest() },
+                Ok(jobs) => JobsSnapshot { jobs: jobs.into(), began: Some(began), error: None },
+                Err(error) => JobsSnapshot { error: Some(error.to_string()), ..this.latest() },
             };
             *due = Instant::now() + AGE_PER_JOB.mul_f64(reading.jobs.len() as f64).max(MIN_AGE);
             this.latest.send_replace(reading);
@@ -115,33 +120,39 @@ impl Schedule {
     }
 
     /// Returns when the table has the request. The next look shows it.
-    pub(crate) async fn ask(&self, action: Action, job: &str, by: &str, reason: &str) -> Result<JobRequest, Error> {
+    pub(crate) async fn send_request(
+        &self,
+        action: JobAction,
+        job: &str,
+        by: &str,
+        reason: &str,
+    ) -> Result<JobRequest, Error> {
         let result = action.store(&self.admin, job, by, reason).await;
         *self.due.lock().await = Instant::now();
         result
     }
 }
 
-impl Reading {
+impl JobsSnapshot {
     pub(crate) fn is_read(&self) -> bool {
         self.began.is_some()
     }
 
     /// Those that need somebody first, then by name.
-    pub(crate) fn jobs(&self, election: &Snapshot) -> Vec<Job<'_>> {
+    pub(crate) fn jobs(&self, election: &ElectionSnapshot) -> Vec<JobView<'_>> {
         let age = self.began.map(|began| began.elapsed()).unwrap_or_default();
-        let (is_deserted, term) = (election.verdict.is_vacant(), election.fencing_token);
+        let (has_no_leader, term) = (election.liveness.is_vacant(), election.fencing_token);
         let mut jobs: Vec<_> = self
             .jobs
             .iter()
-            .map(|status| Job { status, age, is_deserted, is_retired: election.is_retired, term })
+            .map(|status| JobView { status, age, has_no_leader, is_retired: election.is_retired, term })
             .collect();
-        jobs.sort_by_cached_key(|job| job.condition());
+        jobs.sort_by_cached_key(|job| job.health());
         jobs
     }
 
     /// Such as `12 jobs, 2 paused: bill is failing`, and whether somebody is needed.
-    pub(crate) fn summary(&self, election: &Snapshot) -> (String, bool) {
+    pub(crate) fn summary(&self, election: &ElectionSnapshot) -> (String, bool) {
         if let Some(error) = &self.error {
             return (format!("The jobs can't be read: {error}"), true);
         }
@@ -151,13 +162,13 @@ impl Reading {
 
         let jobs = self.jobs(election);
         let present = self.jobs.iter().filter(|job| !job.is_removed).count();
-        let paused = jobs.iter().filter(|job| job.condition() == Condition::Paused).count();
+        let paused = jobs.iter().filter(|job| job.health() == JobHealth::Paused).count();
         let mut counts = format!("{present} job{}", if present == 1 { "" } else { "s" });
         if paused > 0 {
             counts = format!("{counts}, {paused} paused");
         }
 
-        let troubled: Vec<_> = jobs.into_iter().filter(|job| job.condition().is_trouble()).collect();
+        let troubled: Vec<_> = jobs.into_iter().filter(|job| job.health().is_trouble()).collect();
         if troubled.is_empty() {
             return (counts, false);
         }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use dynamo_elector::{EndReason, ErrorKind, Instruction, LockRecord, Role, Status};
 use tokio::time::Instant;
 
-use super::failure;
-use super::followed::{Followed, Source};
-use super::lease::Lease;
-use super::memory::Memory;
+use super::failed_terms;
+use super::lease::RemainingLease;
+use super::liveness::{Liveness, RecordRead};
+use super::observed_history::ObservedHistory;
 use super::problem::Problem;
 use super::read_schedule::{next_read, period};
 use super::record::{Leader, asked, author, is_lock, is_retired, reason, silence, stopped, title, title_of};
-use super::verdict::{Look, Verdict};
+use super::tracked_election::{StatusSource, TrackedElection};
 use crate::output::{ago, format_live_duration, ms_since};
 
 /// A lease with less than this share left has missed heartbeats. With each profile, more is left before a heartbeat.
@@ -30,7 +30,7 @@ const IDLE: Duration = Duration::from_secs(60);
 
 /// What people need to know first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum ElectionState {
     /// The record has not been read yet, or it is a lock whose holder is in doubt.
     #[default]
     Starting,
@@ -49,22 +49,22 @@ pub(crate) enum State {
     Damaged,
 }
 
-impl State {
+impl ElectionState {
     pub(crate) fn is_trouble(self) -> bool {
         matches!(self, Self::AtRisk | Self::NoLeader | Self::Failing | Self::Unknown | Self::Damaged)
     }
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct ElectionSnapshot {
     pub(crate) name: String,
-    pub(crate) state: State,
-    pub(crate) verdict: Verdict,
+    pub(crate) state: ElectionState,
+    pub(crate) liveness: Liveness,
     /// A plain lock. It has no candidates, no history, and follows no request to stop.
     pub(crate) is_lock: bool,
     /// Only one that lives.
     pub(crate) leader: Option<Leader>,
-    pub(crate) lease: Option<Lease>,
+    pub(crate) lease: Option<RemainingLease>,
     /// Of the latest term.
     pub(crate) fencing_token: Option<u64>,
     /// The age of the last heartbeat of a holder that is not known to be alive.
@@ -81,35 +81,35 @@ pub(crate) struct Snapshot {
     /// Who has paused the whole election. Its last leader may still lead.
     pub(crate) pause: Option<Arc<Instruction>>,
     /// What an operator has asked the leader for, anywhere.
-    pub(crate) asked: Option<String>,
+    pub(crate) operator_request: Option<String>,
     /// What is wrong, and what helps. The first one matters most.
     pub(crate) problems: Vec<Problem>,
     /// The summary of its scheduled jobs, if one of them needs somebody.
     pub(crate) job_trouble: Option<String>,
     /// When the record was read last.
-    pub(crate) read: Option<Duration>,
+    pub(crate) read_age: Option<Duration>,
     /// Rises with each heartbeat that is seen.
-    pub(crate) beats: u64,
+    pub(crate) heartbeat_count: u64,
 }
 
-impl Snapshot {
-    pub(super) fn new(election: &Followed) -> Self {
+impl ElectionSnapshot {
+    pub(super) fn new(election: &TrackedElection) -> Self {
         let memory = &mut *election.memory();
         let status = election.sample(memory);
         let present = election.present(memory);
         let mut snapshot = Self {
             name: election.name.clone(),
-            verdict: present.verdict,
+            liveness: present.liveness,
             fencing_token: present.fencing_token,
-            read: Some(present.age).filter(|age| !age.is_zero()),
-            beats: memory.beats,
+            read_age: Some(present.age).filter(|age| !age.is_zero()),
+            heartbeat_count: memory.beats,
             ..Self::default()
         };
         match &status {
             Some(status) => snapshot.add_status(election, status, memory),
             None => snapshot.add_record(election, memory),
         }
-        if let (Source::Elector { elector, .. }, Some(status)) = (&election.source, &status) {
+        if let (StatusSource::Elector { elector, .. }, Some(status)) = (&election.source, &status) {
             (snapshot.role, snapshot.is_taken_out) = (Some(status.role), status.is_paused);
             if status.role == Role::Leader {
                 snapshot.pause = election.recorded.pause();
@@ -131,45 +131,45 @@ impl Snapshot {
         let record = election.recorded.record();
         let of_leader =
             record.as_deref().filter(|it| snapshot.leader.is_some() && it.fencing_token() == snapshot.fencing_token);
-        snapshot.asked = of_leader.and_then(asked);
+        snapshot.operator_request = of_leader.and_then(asked);
         let is_current = |record: &Arc<LockRecord>| match snapshot.state {
-            State::Led => !record.is_released(),
-            State::Free | State::NoLeader => record.fencing_token() >= snapshot.fencing_token,
+            ElectionState::Led => !record.is_released(),
+            ElectionState::Free | ElectionState::NoLeader => record.fencing_token() >= snapshot.fencing_token,
             _ => false,
         };
         if let Some(failure) =
-            record.filter(is_current).and_then(|record| failure::find(&record, &election.recorded.terms()))
+            record.filter(is_current).and_then(|record| failed_terms::find(&record, &election.recorded.terms()))
         {
-            snapshot.state = State::Failing;
+            snapshot.state = ElectionState::Failing;
             snapshot.problems.push(failure);
         }
         snapshot
     }
 
-    fn add_status(&mut self, election: &Followed, status: &Status, memory: &Memory) {
+    fn add_status(&mut self, election: &TrackedElection, status: &Status, memory: &ObservedHistory) {
         let (seen, look) = (memory.witness.lease.as_ref(), election.recorded.look());
         self.pause.clone_from(&status.election_pause);
         let has_started = matches!(status.role, Role::Follower | Role::Leader);
         let is_damaged = status.last_error.as_ref().is_some_and(|error| error.kind == ErrorKind::MalformedRecord);
-        match (self.verdict, seen, look) {
-            _ if is_damaged => self.set(State::Damaged, "The record is damaged".to_owned()),
-            (Verdict::Alive, Some(seen), _) => {
+        match (self.liveness, seen, look) {
+            _ if is_damaged => self.set(ElectionState::Damaged, "The record is damaged".to_owned()),
+            (Liveness::Alive, Some(seen), _) => {
                 let left = status.leader_expires_in().unwrap_or_default();
                 self.leader = Some(Leader::from(&*seen.leader));
-                self.set_lease(Lease { left, full: election.full(status).max(left) }, seen.is_own);
+                self.set_lease(RemainingLease { left, full: election.full(status).max(left) }, seen.is_own);
             }
-            (Verdict::Free | Verdict::Silent, ..) if self.pause.is_some() => self.state = State::Paused,
-            (Verdict::Silent, _, Some(look)) => self.set_silence(&look),
-            (Verdict::Free, ..) if has_started => {
+            (Liveness::Free | Liveness::Silent, ..) if self.pause.is_some() => self.state = ElectionState::Paused,
+            (Liveness::Silent, _, Some(look)) => self.set_silence(&look),
+            (Liveness::Free, ..) if has_started => {
                 let why = if status.is_paused { ". This process was taken out, and does not take over" } else { "" };
-                self.set(State::NoLeader, format!("No leader{why}"));
+                self.set(ElectionState::NoLeader, format!("No leader{why}"));
             }
-            (Verdict::Free, ..) => self.state = State::Free,
+            (Liveness::Free, ..) => self.state = ElectionState::Free,
             _ if !has_started && status.last_error.is_none() => {}
             (_, Some(seen), look) if memory.witness.has_sight() || status.role == Role::Leader => {
                 let holder = title(&seen.leader.owner, seen.leader.candidate_name.as_deref());
                 if seen.end.is_some() && seen.is_beat_last {
-                    self.set(State::AtRisk, format!("No heartbeat of {holder} was seen for a lease"));
+                    self.set(ElectionState::AtRisk, format!("No heartbeat of {holder} was seen for a lease"));
                 } else if look.is_some() || election.recorded.failure().is_some() {
                     self.set_doubt(&holder);
                 }
@@ -180,10 +180,10 @@ impl Snapshot {
     }
 
     /// For an election that is known only from scans and reads.
-    fn add_record(&mut self, election: &Followed, memory: &Memory) {
+    fn add_record(&mut self, election: &TrackedElection, memory: &ObservedHistory) {
         let Some(look) = &memory.last_read else {
-            if let Source::Table { damage: Some(damage), .. } = &election.source {
-                self.set(State::Damaged, "The record is damaged".to_owned());
+            if let StatusSource::Table { damage: Some(damage), .. } = &election.source {
+                self.set(ElectionState::Damaged, "The record is damaged".to_owned());
                 self.problems.push(Problem::new(damage));
             }
             return;
@@ -193,7 +193,7 @@ impl Snapshot {
 
         if let Some(failure) = election.recorded.failure() {
             if failure.is_damage {
-                self.set(State::Damaged, "The record is damaged".to_owned());
+                self.set(ElectionState::Damaged, "The record is damaged".to_owned());
             } else {
                 self.set_blind();
             }
@@ -201,16 +201,16 @@ impl Snapshot {
             return;
         }
 
-        match (self.verdict, look.held()) {
-            (Verdict::Free | Verdict::Silent, _) if self.pause.is_some() => self.state = State::Paused,
-            (Verdict::Free, _) | (_, None) => self.set_released(look),
-            (Verdict::Silent, _) => self.set_silence(look),
-            (Verdict::Alive | Verdict::Unknown, Some(record)) => self.set_held(look, record),
+        match (self.liveness, look.held()) {
+            (Liveness::Free | Liveness::Silent, _) if self.pause.is_some() => self.state = ElectionState::Paused,
+            (Liveness::Free, _) | (_, None) => self.set_released(look),
+            (Liveness::Silent, _) => self.set_silence(look),
+            (Liveness::Alive | Liveness::Unknown, Some(record)) => self.set_held(look, record),
         }
     }
 
-    fn set_released(&mut self, look: &Look) {
-        self.state = State::Free;
+    fn set_released(&mut self, look: &RecordRead) {
+        self.state = ElectionState::Free;
         let Some(record) = look.record.as_deref() else { return };
         self.is_retired = is_retired(record);
         self.has_finished = record.end_reason() == Some(EndReason::WorkEnded);
@@ -218,22 +218,22 @@ impl Snapshot {
         let released_ago = Duration::from_millis(record.ended_at().and_then(ms_since).unwrap_or_default());
         let vacant_when_read = released_ago.saturating_sub(look.sent.elapsed()).max(look.unchanged_for());
         if vacant_when_read > HANDOFF
-            && failure::find(record, &[]).is_none()
+            && failed_terms::find(record, &[]).is_none()
             && let Some(problem) = stopped(record)
         {
-            self.state = State::NoLeader;
+            self.state = ElectionState::NoLeader;
             self.problems.push(problem);
         }
     }
 
-    fn set_held(&mut self, look: &Look, record: &LockRecord) {
+    fn set_held(&mut self, look: &RecordRead, record: &LockRecord) {
         let age = look.heartbeat_age();
-        let lease = Lease { left: record.lease().saturating_sub(age), full: record.lease() };
+        let lease = RemainingLease { left: record.lease().saturating_sub(age), full: record.lease() };
         // Heartbeats may have come since the read, so only what the read has shown counts as missed.
         let has_missed_heartbeat = age.saturating_sub(look.sent.elapsed()) > period(record) * 3 / 2;
 
-        if self.verdict == Verdict::Alive {
-            self.state = State::Led;
+        if self.liveness == Liveness::Alive {
+            self.state = ElectionState::Led;
             self.leader = Leader::new(look);
             self.lease = Some(lease);
         } else if !look.is_active() {
@@ -244,32 +244,32 @@ impl Snapshot {
         }
 
         if has_missed_heartbeat && lease.share() < LATE {
-            self.set(State::AtRisk, format!("No heartbeat for {}", format_live_duration(age)));
+            self.set(ElectionState::AtRisk, format!("No heartbeat for {}", format_live_duration(age)));
         }
     }
 
-    fn set(&mut self, state: State, problem: String) {
+    fn set(&mut self, state: ElectionState, problem: String) {
         self.state = state;
         self.problems.push(Problem::new(problem));
     }
 
-    fn set_lease(&mut self, lease: Lease, is_own: bool) {
+    fn set_lease(&mut self, lease: RemainingLease, is_own: bool) {
         self.lease = Some(lease);
         if lease.share() >= LATE {
-            self.state = State::Led;
-        } else if is_own || self.read.unwrap_or_default() < ANSWERED.max(lease.age() / 2) {
-            self.set(State::AtRisk, format!("No heartbeat for {}", format_live_duration(lease.age())));
+            self.state = ElectionState::Led;
+        } else if is_own || self.read_age.unwrap_or_default() < ANSWERED.max(lease.age() / 2) {
+            self.set(ElectionState::AtRisk, format!("No heartbeat for {}", format_live_duration(lease.age())));
         } else {
             // The heartbeats may have come.
             self.set_blind();
         }
     }
 
-    fn set_silence(&mut self, look: &Look) {
+    fn set_silence(&mut self, look: &RecordRead) {
         if self.is_lock {
-            self.state = State::Free;
+            self.state = ElectionState::Free;
         } else {
-            self.state = State::NoLeader;
+            self.state = ElectionState::NoLeader;
             self.last_heartbeat = look.written_ago();
             self.problems.extend(silence(look));
         }
@@ -278,13 +278,16 @@ impl Snapshot {
     /// A lock needs no operator, whether its holder lives or not.
     fn set_doubt(&mut self, holder: &str) {
         if !self.is_lock {
-            self.set(State::Unknown, format!("No recent heartbeat from {holder}, which may be dead"));
+            self.set(ElectionState::Unknown, format!("No recent heartbeat from {holder}, which may be dead"));
         }
     }
 
     fn set_blind(&mut self) {
-        let time = self.read.map(|age| format!(" for {}", format_live_duration(age))).unwrap_or_default();
-        self.set(State::Unknown, format!("dynamo-elector could not read the record{time}, so its state is unknown"));
+        let time = self.read_age.map(|age| format!(" for {}", format_live_duration(age))).unwrap_or_default();
+        self.set(
+            ElectionState::Unknown,
+            format!("dynamo-elector could not read the record{time}, so its state is unknown"),
+        );
     }
 
     /// The leader, under the name that its user gave it.
@@ -305,7 +308,7 @@ impl Snapshot {
 
     /// Whether it belongs at the end of a list. A handoff does not move it there.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state == State::Free && !self.is_trouble() && self.changed.is_none_or(|time| time > IDLE)
+        self.state == ElectionState::Free && !self.is_trouble() && self.changed.is_none_or(|time| time > IDLE)
     }
 
     /// What this process does. `None`: it only observes.
@@ -322,12 +325,12 @@ impl Snapshot {
     /// What stands in the place of a leader's name.
     pub(crate) fn without_leader(&self) -> &'static str {
         match self.state {
-            State::Free if self.is_lock => "free",
-            State::Free if self.is_retired => "none (retired)",
-            State::Free if self.has_finished => "none (finished)",
-            State::Paused => "none (paused)",
-            State::Starting => "not known yet",
-            _ if self.state == State::Damaged || !self.verdict.is_vacant() => "unknown",
+            ElectionState::Free if self.is_lock => "free",
+            ElectionState::Free if self.is_retired => "none (retired)",
+            ElectionState::Free if self.has_finished => "none (finished)",
+            ElectionState::Paused => "none (paused)",
+            ElectionState::Starting => "not known yet",
+            _ if self.state == ElectionState::Damaged || !self.liveness.is_vacant() => "unknown",
             _ => "no leader",
         }
     }

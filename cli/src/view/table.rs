@@ -11,8 +11,8 @@ use clap::Args;
 use dynamo_elector::LockClient;
 use futures::stream::{self, BoxStream, StreamExt};
 
-use super::followed::{Followed, Source};
-use super::scan::{self, Listed, Scanner};
+use super::scan::{self, ScannedRecord, Scanner};
+use super::tracked_election::{StatusSource, TrackedElection};
 use super::{View, samples};
 use crate::connect::{self, StoreOptions};
 use crate::output::InvalidInput;
@@ -29,7 +29,7 @@ pub(crate) struct TableOptions {
 }
 
 /// What a listing has found.
-type Listing = anyhow::Result<scan::Found>;
+type Listing = anyhow::Result<scan::ScanResult>;
 
 /// Follows a table.
 pub(crate) struct TableView<'a> {
@@ -50,13 +50,13 @@ impl<'a> TableView<'a> {
         let listings = stream::unfold(start, move |(pause, mut scanner, view, patterns)| async move {
             tokio::time::sleep(pause).await;
             let is_wanted =
-                |name: &str| patterns.is_empty() || patterns.iter().any(|pattern| scan::fits(pattern, name));
+                |name: &str| patterns.is_empty() || patterns.iter().any(|pattern| scan::matches_name(pattern, name));
             let found = scanner.scan(&view.locks, store, false, is_wanted).await;
             let pause = scanner.pause(every);
             if found.is_ok() {
                 *view.scans.lock().unwrap_or_else(PoisonError::into_inner) = Some((scanner.units, pause));
             }
-            Some((found, (scanner.recheck().unwrap_or(pause).min(pause), scanner, view, patterns)))
+            Some((found, (scanner.next_recheck().unwrap_or(pause).min(pause), scanner, view, patterns)))
         });
         let mut table = Self { view, locks, listings: listings.boxed() };
         if let Some(found) = table.listings.next().await {
@@ -76,7 +76,7 @@ impl<'a> TableView<'a> {
             let mut period = samples();
             loop {
                 period.tick().await;
-                view.review().await;
+                view.refresh_due().await;
             }
         });
         let mut samples = samples();
@@ -93,23 +93,23 @@ impl<'a> TableView<'a> {
         }
     }
 
-    pub(super) fn update(&self, found: scan::Found) {
+    pub(super) fn update(&self, found: scan::ScanResult) {
         self.view.groups.set(&self.locks, found.groups);
         self.view.schedules.set(&self.locks, found.schedules);
         let before = self.view.lock().clone();
         let mut elections = BTreeMap::new();
-        for Listed { key, look, record } in found.records {
+        for ScannedRecord { key, read: look, record } in found.records {
             let name = record.name.clone().unwrap_or_else(|| "(unreadable name)".to_owned());
             // The last look at a record says nothing once it is damaged.
             let known = before.get(&name).filter(|_| look.is_some());
             let election = known.cloned().unwrap_or_else(|| {
                 // Other programs may have written keys that no election can have.
                 let key = key.filter(|key| self.locks.has_lock(key).is_ok());
-                let source = Source::Table {
+                let source = StatusSource::Table {
                     damage: record.error.map(|error| error.message),
                     reading: tokio::sync::Mutex::default(),
                 };
-                Arc::new(Followed::new(&name, key, source, self.locks.timing()))
+                Arc::new(TrackedElection::new(&name, key, source, self.locks.timing()))
             });
             if let Some(look) = look {
                 election.recorded.offer(look);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::followed::{Followed, Source};
+use super::read_cache::TERMS_AGE;
 use super::read_schedule::{VACANT_PERIOD, next_read};
 use super::record::is_lock;
-use super::recorded::TERMS_AGE;
+use super::tracked_election::{StatusSource, TrackedElection};
 use super::{SAMPLE_PERIOD, View, scan};
 
 /// No page waits for these reads, so a slow table may take this long.
@@ -33,23 +33,23 @@ impl View {
     }
 
     /// All records with a live holder, and a few that may soon have one.
-    fn worth_reading(&self) -> Vec<Arc<Followed>> {
+    fn worth_reading(&self) -> Vec<Arc<TrackedElection>> {
         let all: Vec<_> = self.lock().values().cloned().collect();
         let (mut chosen, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|election| election.is_active());
 
         let mut awaited: Vec<_> = others.into_iter().filter_map(|it| Some((it.awaited()?, it))).collect();
         // Each read would settle one doubt and make room for the next. A scan settles all of them.
-        if awaited.iter().filter(|((_, is_vacant), _)| !is_vacant).count() > scan::FEW {
+        if awaited.iter().filter(|((_, is_vacant), _)| !is_vacant).count() > scan::MAX_EXTRA_RECORDS {
             awaited.retain(|((_, is_vacant), _)| *is_vacant);
         }
         awaited.sort_by_key(|(rank, _)| *rank);
 
-        chosen.extend(awaited.into_iter().take(scan::FEW).map(|(_, election)| election));
+        chosen.extend(awaited.into_iter().take(scan::MAX_EXTRA_RECORDS).map(|(_, election)| election));
         chosen
     }
 
     /// `None` for a damaged record, which is left to the scans.
-    fn record_due(&self, election: &Followed) -> Option<Instant> {
+    fn record_due(&self, election: &TrackedElection) -> Option<Instant> {
         let look = election.recorded.look()?;
         if let Some(failure) = election.recorded.failure() {
             return Some(failure.at + SHORT_PAUSE);
@@ -62,8 +62,8 @@ impl View {
         Some(next_read(&look))
     }
 
-    pub(super) async fn read_record_if_due(&self, election: &Followed) {
-        let (Source::Table { reading, .. }, Some(key)) = (&election.source, &election.key) else { return };
+    pub(super) async fn read_record_if_due(&self, election: &TrackedElection) {
+        let (StatusSource::Table { reading, .. }, Some(key)) = (&election.source, &election.key) else { return };
         let Ok(_reading) = reading.try_lock() else { return };
         if self.record_due(election).is_none_or(|due| due > Instant::now()) {
             return;
@@ -77,7 +77,7 @@ impl View {
     }
 
     /// The history changes only when a term ends, so it is read once per term.
-    pub(super) async fn read_terms_if_due(&self, election: &Followed) {
+    pub(super) async fn read_terms_if_due(&self, election: &TrackedElection) {
         let Some(key) = &election.key else { return };
         let changed = election.memory().changed;
         if election.recorded.are_terms_read_since(changed) && !lacks_previous_term(election) {
@@ -92,7 +92,7 @@ impl View {
 }
 
 /// Whether the history was read before a new leader had added its predecessor.
-fn lacks_previous_term(election: &Followed) -> bool {
+fn lacks_previous_term(election: &TrackedElection) -> bool {
     let Some(look) = election.recorded.look() else { return false };
     let Some(record) = look.held().filter(|record| !is_lock(record)) else { return false };
     let Some(token) = record.fencing_token().filter(|token| *token > 1) else { return false };

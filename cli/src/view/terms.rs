@@ -5,8 +5,8 @@ use std::time::Duration;
 use dynamo_elector::{EndReason, LeaderInfo, PastTerm, ReleaseOutcome};
 use jiff::Timestamp;
 
+use super::liveness::{Liveness, RecordRead};
 use super::record::title;
-use super::verdict::{Look, Verdict};
 use crate::output::{format_duration, ms_between, ms_since, store_time};
 
 /// How many terms are kept.
@@ -25,15 +25,15 @@ pub(crate) struct Term {
     /// By the wall clocks of leaders.
     pub(crate) acquired_at: Option<String>,
     pub(crate) ended_at: Option<String>,
-    pub(crate) began: Duration,
+    pub(crate) began_ago: Duration,
     /// `None`: it lasts, or nobody knows.
-    pub(crate) ended: Option<Duration>,
+    pub(crate) ended_ago: Option<Duration>,
     /// `false`: it may have ended before `ended`.
     pub(crate) is_end_known: bool,
     /// It lasts for certain.
     pub(crate) is_alive: bool,
     /// The latest heartbeat that this process has seen.
-    pub(crate) alive: Option<Duration>,
+    pub(crate) seen_alive_ago: Option<Duration>,
     /// The last heartbeat of all.
     pub(crate) last_beat: Option<Duration>,
     pub(crate) end_reason: Option<EndReason>,
@@ -48,8 +48,8 @@ pub(crate) struct Term {
 
 /// What is known of an election beside its terms.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Present {
-    pub(crate) verdict: Verdict,
+pub(crate) struct CurrentLeadership {
+    pub(crate) liveness: Liveness,
     /// Of the latest term in the record.
     pub(crate) fencing_token: Option<u64>,
     /// Of this knowledge.
@@ -67,16 +67,16 @@ impl Term {
     }
 
     /// The term in a record that is not released.
-    pub(crate) fn of_look(look: &Look) -> Option<Self> {
+    pub(crate) fn from_read(look: &RecordRead) -> Option<Self> {
         let (record, began) = (look.held()?, look.acquired_ago());
         Some(Self {
             candidate_name: record.candidate_name().map(str::to_owned),
-            began: began.unwrap_or_default(),
+            began_ago: began.unwrap_or_default(),
             is_time_doubtful: began.is_none(),
-            is_alive: look.verdict() == Verdict::Alive,
-            alive: look.written_ago(),
+            is_alive: look.liveness() == Liveness::Alive,
+            seen_alive_ago: look.written_ago(),
             last_beat: look.written_ago(),
-            release: (look.verdict() == Verdict::Silent).then_some(ReleaseOutcome::Expired),
+            release: (look.liveness() == Liveness::Silent).then_some(ReleaseOutcome::Expired),
             ..Self::new(record.owner(), record.fencing_token(), record.acquired_at().map(str::to_owned))
         })
     }
@@ -85,8 +85,8 @@ impl Term {
         let ended = age(past.ended_at.as_deref());
         Self {
             ended_at: past.ended_at.clone(),
-            began: age(past.acquired_at.as_deref()).or(ended).unwrap_or_default(),
-            ended: Some(ended.unwrap_or_default()),
+            began_ago: age(past.acquired_at.as_deref()).or(ended).unwrap_or_default(),
+            ended_ago: Some(ended.unwrap_or_default()),
             is_end_known: past.ended_at.is_some(),
             end_reason: past.end_reason,
             release: Some(if past.is_released { ReleaseOutcome::Released } else { ReleaseOutcome::Expired }),
@@ -106,7 +106,7 @@ impl Term {
         (self.end_reason, self.release) = (self.end_reason.or(past.end_reason), self.release.or(past.release));
         if !self.is_end_known {
             // Whatever the leader's clock says, it was there when its heartbeats were seen.
-            self.ended = past.ended.map(|ended| ended.min(self.alive.unwrap_or(self.began)));
+            self.ended_ago = past.ended_ago.map(|ended| ended.min(self.seen_alive_ago.unwrap_or(self.began_ago)));
             self.is_end_known = past.is_end_known;
         }
         self.ended_at = past.ended_at;
@@ -116,13 +116,13 @@ impl Term {
         title(&self.owner, self.candidate_name.as_deref())
     }
 
-    pub(crate) fn end(&self) -> Option<End> {
-        self.ended.map(|_| match (self.end_reason, self.release) {
-            (Some(reason), _) => End::Reason(reason),
-            (None, Some(ReleaseOutcome::Expired)) => End::Silence,
-            (None, Some(ReleaseOutcome::Released)) => End::ReleasedByAnother,
-            (None, _) if self.is_seen_released => End::Released,
-            (None, _) => End::Unseen,
+    pub(crate) fn end(&self) -> Option<TermEnd> {
+        self.ended_ago.map(|_| match (self.end_reason, self.release) {
+            (Some(reason), _) => TermEnd::Reason(reason),
+            (None, Some(ReleaseOutcome::Expired)) => TermEnd::Silence,
+            (None, Some(ReleaseOutcome::Released)) => TermEnd::ReleasedByAnother,
+            (None, _) if self.is_seen_released => TermEnd::Released,
+            (None, _) => TermEnd::Unseen,
         })
     }
 
@@ -147,13 +147,13 @@ impl Term {
         if self.is_time_doubtful {
             return self.recorded_length().map_or_else(|| "unknown".to_owned(), format_duration);
         }
-        let (bound, until) = match self.ended {
+        let (bound, until) = match self.ended_ago {
             None if self.is_alive => ("", Duration::ZERO),
-            None => ("at least ", self.alive.unwrap_or(self.began)),
+            None => ("at least ", self.seen_alive_ago.unwrap_or(self.began_ago)),
             Some(ended) if !self.is_end_known => ("at most ", ended),
             Some(ended) => (if self.has_fallen_silent() { "at least " } else { "" }, ended),
         };
-        let length = self.began.saturating_sub(until);
+        let length = self.began_ago.saturating_sub(until);
         if bound == "at least " && length < MEANINGFUL {
             return "unknown".to_owned();
         }
@@ -176,7 +176,7 @@ impl Term {
 
     /// Then its end is its last heartbeat. A leader that can't write works on for most of a lease.
     pub(crate) fn has_fallen_silent(&self) -> bool {
-        self.end() == Some(End::Silence)
+        self.end() == Some(TermEnd::Silence)
     }
 }
 
@@ -190,7 +190,7 @@ pub(super) fn age(time: Option<&str>) -> Option<Duration> {
 
 /// Why a term has ended, as far as this process knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum TermEnd {
     Reason(EndReason),
     Released,
     /// By an operator, or by a client that records no reason.
@@ -201,7 +201,7 @@ pub(crate) enum End {
     Unseen,
 }
 
-impl End {
+impl TermEnd {
     /// Whether the leader did not choose it.
     pub(crate) fn is_forced(self) -> bool {
         match self {
@@ -225,7 +225,7 @@ impl End {
 }
 
 /// All terms, latest first. `seen` are those of this process, and `recorded` the ended ones in the table, oldest first.
-pub(super) fn merge(seen: Vec<Term>, recorded: &[PastTerm], present: Present) -> Vec<Term> {
+pub(super) fn merge(seen: Vec<Term>, recorded: &[PastTerm], present: CurrentLeadership) -> Vec<Term> {
     let mut terms: Vec<Term> = seen.into_iter().rev().collect();
     let number_seen = terms.len();
     for past in recorded.iter().rev().map(Term::recorded) {
@@ -236,8 +236,8 @@ pub(super) fn merge(seen: Vec<Term>, recorded: &[PastTerm], present: Present) ->
             None => {}
         }
     }
-    terms.sort_by_key(|term| term.began);
-    close(&mut terms, present);
+    terms.sort_by_key(|term| term.began_ago);
+    reconcile(&mut terms, present);
     terms.truncate(CAPACITY);
     terms
 }
@@ -262,17 +262,17 @@ fn do_clocks_agree(terms: &[Term]) -> bool {
     let times: Vec<_> = std::iter::once(store_time::now()).chain(written).collect();
     let is_in_order = |pair: &[Timestamp]| Duration::from_millis(ms_between(pair[0], pair[1])) <= store_time::TOLERANCE;
     let is_as_seen = |term: &Term| {
-        age(term.acquired_at.as_deref()).is_none_or(|age| age.abs_diff(term.began) <= store_time::TOLERANCE)
+        age(term.acquired_at.as_deref()).is_none_or(|age| age.abs_diff(term.began_ago) <= store_time::TOLERANCE)
     };
     times.windows(2).all(is_in_order) && terms.iter().all(is_as_seen)
 }
 
 /// Orders the terms, ends those that must be over, and finds the times without a leader. The latest term comes first.
-pub(crate) fn close(terms: &mut [Term], present: Present) {
+pub(crate) fn reconcile(terms: &mut [Term], present: CurrentLeadership) {
     order_by_token(terms, present.fencing_token);
     let do_clocks_agree = do_clocks_agree(terms);
     // What followed a term, if it is over: when that began, and the token of the term just before it.
-    let mut next = present.verdict.is_vacant().then_some((present.age, present.fencing_token));
+    let mut next = present.liveness.is_vacant().then_some((present.age, present.fencing_token));
     for index in 0..terms.len() {
         if terms[index].candidate_name.is_none() {
             let mut same_owner = terms.iter().filter(|other| other.owner == terms[index].owner);
@@ -282,24 +282,24 @@ pub(crate) fn close(terms: &mut [Term], present: Present) {
         if let Some(beat) =
             term.last_beat.filter(|_| term.release == Some(ReleaseOutcome::Expired) && !term.is_end_known)
         {
-            (term.ended, term.is_end_known) = (Some(beat.min(term.began)), true);
+            (term.ended_ago, term.is_end_known) = (Some(beat.min(term.began_ago)), true);
         }
         // After a crash, the table has the time at which the successor noticed it. The work had ended before that.
         if term.has_fallen_silent()
             && let Some(beat) = term.last_beat
         {
-            term.ended = term.ended.max(Some(beat.min(term.began)));
+            term.ended_ago = term.ended_ago.max(Some(beat.min(term.began_ago)));
         }
         if let Some((began, token_before)) = next {
-            let known = term.ended.filter(|_| term.is_end_known);
-            term.ended = Some(known.map_or(began, |ended| ended.max(began)));
+            let known = term.ended_ago.filter(|_| term.is_end_known);
+            term.ended_ago = Some(known.map_or(began, |ended| ended.max(began)));
             // Otherwise a term may be missing in between.
             let is_adjacent = term.fencing_token == token_before;
             term.gap = known.filter(|_| is_adjacent && do_clocks_agree).map(|ended| ended.saturating_sub(began));
         }
-        term.is_alive &= term.ended.is_none();
+        term.is_alive &= term.ended_ago.is_none();
         // Nothing tells which of the clocks is wrong.
         term.is_time_doubtful |= !do_clocks_agree && !term.is_alive;
-        next = Some((term.began, term.fencing_token.map(|token| token.saturating_sub(1))));
+        next = Some((term.began_ago, term.fencing_token.map(|token| token.saturating_sub(1))));
     }
 }

@@ -44,7 +44,7 @@ impl Table {
     }
 }
 
-async fn until(view: &View, name: &str, condition: impl Fn(&Snapshot) -> bool) -> Snapshot {
+async fn until(view: &View, name: &str, condition: impl Fn(&ElectionSnapshot) -> bool) -> ElectionSnapshot {
     for _ in 0..2_000 {
         if let Some(election) = view.election(name).filter(&condition) {
             return election;
@@ -54,8 +54,8 @@ async fn until(view: &View, name: &str, condition: impl Fn(&Snapshot) -> bool) -
     panic!("not in time: {:?}", view.election(name));
 }
 
-fn is_led_by(election: &Snapshot, owner: &str) -> bool {
-    election.state == State::Led && election.leader.as_ref().is_some_and(|leader| leader.owner == owner)
+fn is_led_by(election: &ElectionSnapshot, owner: &str) -> bool {
+    election.state == ElectionState::Led && election.leader.as_ref().is_some_and(|leader| leader.owner == owner)
 }
 
 #[tokio::test]
@@ -67,11 +67,11 @@ async fn crash_is_a_forced_end_and_a_gap() {
     tokio::select! {
         () = followed.follow() => unreachable!("it follows for ever"),
         () = async {
-            until(&view, "jobs", |election| is_led_by(election, "a") && election.beats > 2).await;
+            until(&view, "jobs", |election| is_led_by(election, "a") && election.heartbeat_count > 2).await;
             assert!(view.renewals("jobs").iter().all(|renewal| (0.3..=1.0).contains(&renewal.margin)));
 
             locks.fail_keeper();
-            let vacant = until(&view, "jobs", |election| election.state == State::NoLeader).await;
+            let vacant = until(&view, "jobs", |election| election.state == ElectionState::NoLeader).await;
             assert!(vacant.problems[0].what.starts_with("No leader: a sends no more heartbeats"), "{vacant:?}");
             assert_eq!(headline(&view.elections(), &[]), "jobs needs attention");
 
@@ -84,8 +84,8 @@ async fn crash_is_a_forced_end_and_a_gap() {
             let terms = view.terms("jobs");
             let owners: Vec<_> = terms.iter().map(|term| (term.owner.as_str(), term.fencing_token)).collect();
             assert_eq!(owners, [("b", Some(2)), ("a", Some(1))]);
-            assert!(terms[1].end().is_some_and(End::is_forced) && terms[0].end().is_none(), "{terms:?}");
-            assert!(terms[1].ended.unwrap() > terms[0].began, "{terms:?}");
+            assert!(terms[1].end().is_some_and(TermEnd::is_forced) && terms[0].end().is_none(), "{terms:?}");
+            assert!(terms[1].ended_ago.unwrap() > terms[0].began_ago, "{terms:?}");
         } => {}
     }
 }
@@ -101,7 +101,7 @@ async fn release_without_successor_needs_attention_and_new_names_appear() {
         () = async {
             until(&view, "jobs", |election| is_led_by(election, "a")).await;
             first.shutdown().await;
-            let stopped = until(&view, "jobs", |election| election.state == State::NoLeader).await;
+            let stopped = until(&view, "jobs", |election| election.state == ElectionState::NoLeader).await;
             assert!(stopped.problems[0].what.starts_with("No leader since a was shut down"), "{stopped:?}");
             let (_locks, _other) = table.lead("later", "b").await;
             until(&view, "later", |election| is_led_by(election, "b")).await;
@@ -120,12 +120,12 @@ async fn old_listing_does_not_replace_a_later_read() {
     first.shutdown().await;
     until(&view, "jobs", |election| {
         view.refresh_soon("jobs");
-        election.verdict == verdict::Verdict::Free
+        election.liveness == liveness::Liveness::Free
     })
     .await;
 
     followed.update(listing);
-    assert_eq!(view.election("jobs").unwrap().verdict, verdict::Verdict::Free);
+    assert_eq!(view.election("jobs").unwrap().liveness, liveness::Liveness::Free);
     assert_eq!(view.terms("jobs")[0].outcome(false), "shut down");
 }
 
@@ -166,7 +166,7 @@ async fn terms_before_this_process_have_their_reasons() {
             }
             let terms = view.terms("jobs");
             assert_eq!(terms.iter().map(|term| term.owner.as_str()).collect::<Vec<_>>(), ["b", "a"]);
-            assert!(matches!((terms[0].end(), terms[1].end()), (None, Some(End::Reason(_)))), "{terms:?}");
+            assert!(matches!((terms[0].end(), terms[1].end()), (None, Some(TermEnd::Reason(_)))), "{terms:?}");
         } => {}
     }
 }
@@ -182,11 +182,11 @@ async fn paused_election_is_no_trouble_and_is_followed() {
     tokio::select! {
         () = followed.follow() => unreachable!("it follows for ever"),
         () = async {
-            let paused = until(&view, "jobs", |election| election.state == State::Paused).await;
+            let paused = until(&view, "jobs", |election| election.state == ElectionState::Paused).await;
             let text = paused.pause_text().unwrap();
             assert!(text.starts_with("Paused by alice ") && text.ends_with(" ago: new kernel"), "{text}");
             assert_eq!((headline(&view.elections(), &[]).as_str(), paused.problems.len()), ("jobs is paused", 0));
-            let order = Order { change: Change::Resume, by: "bob".to_owned(), reason: None, term: None };
+            let order = ElectionRequest { change: ElectionChange::Resume, by: "bob".to_owned(), reason: None, term: None };
             view.instruct("jobs", order).unwrap();
             until(&view, "jobs", |election| election.pause.is_none()).await;
         } => {}
@@ -204,7 +204,7 @@ async fn free_election_is_followed_as_soon_as_it_is_paused_or_led() {
     let options = TableOptions { names: Vec::new(), scan_every: Duration::from_secs(600) };
     let followed = TableView::new(&table.store, &options).await.unwrap();
     let view = followed.view();
-    let until_shown = async |name, condition: &dyn Fn(&Snapshot) -> bool| {
+    let until_shown = async |name, condition: &dyn Fn(&ElectionSnapshot) -> bool| {
         for _ in 0..1_000 {
             view.refresh(name).await;
             if view.election(name).is_some_and(|election| condition(&election)) {
@@ -221,9 +221,9 @@ async fn free_election_is_followed_as_soon_as_it_is_paused_or_led() {
             tokio::time::sleep(read_schedule::VACANT_PERIOD).await;
             view.refresh("jobs").await;
             let free = view.election("jobs").unwrap();
-            assert!(free.state == State::NoLeader && free.read.unwrap() < Duration::from_secs(1), "{free:?}");
+            assert!(free.state == ElectionState::NoLeader && free.read_age.unwrap() < Duration::from_secs(1), "{free:?}");
             locks.operator("alice").pause("jobs").await.unwrap();
-            until_shown("jobs", &|election| election.state == State::Paused).await;
+            until_shown("jobs", &|election| election.state == ElectionState::Paused).await;
             let (_locks, _other) = table.lead("orders", "b").await;
             until_shown("orders", &|election| is_led_by(election, "b")).await;
         } => {}
@@ -243,7 +243,7 @@ async fn request_of_another_operator_is_shown() {
         () = async {
             loop {
                 view.refresh("jobs").await;
-                if let Some(text) = view.election("jobs").and_then(|election| election.asked) {
+                if let Some(text) = view.election("jobs").and_then(|election| election.operator_request) {
                     assert_eq!(text, "alice has asked nobody to lead next");
                     return;
                 }

@@ -14,7 +14,7 @@ use super::roles::{ProbeResult, ProbeResults};
 use crate::commands::table::policy::{IamAction, IamGrant, IamRole};
 use crate::connect::{Backend, StoreOptions};
 use crate::output::shell_quote;
-use crate::view::scan::SCRATCH;
+use crate::view::scan::SELF_TEST_SUFFIX;
 
 /// No item satisfies this condition. IAM is checked before it, so a refusal proves the permission.
 const NEVER: &str = "attribute_exists(doctorProbe) AND attribute_not_exists(doctorProbe)";
@@ -214,7 +214,7 @@ fn consequence(role: IamRole, grant: &IamGrant) -> &'static str {
     match (role, grant.action, grant.suffix.as_str()) {
         (_, IamAction::ConditionCheckItem, _) => "Fenced transactions fail.",
         (_, IamAction::DeleteItem, _) => "A lock can't be deleted on release.",
-        (_, _, suffix) if suffix.contains(SCRATCH) => "The self-test needs this scratch key.",
+        (_, _, suffix) if suffix.contains(SELF_TEST_SUFFIX) => "The self-test needs this scratch key.",
         (_, _, "#terms") => "Elections go on, without a history of their terms.",
         (IamRole::Candidate, ..) => "A process with this role can't lead.",
         (IamRole::Scheduler, ..) => "A process with this role can't run jobs.",

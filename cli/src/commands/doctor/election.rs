@@ -11,10 +11,10 @@ use super::Findings;
 use crate::connect::StoreOptions;
 use crate::input::{MAX_SLOTS, slot_keys};
 use crate::output::{format_duration, shell_quote};
-use crate::view::job::Job;
-use crate::view::record::{Leader, Record, State, read_is_retired, title_of, unlock_command};
-use crate::view::verdict::{Look, PATIENCE, Verdict, Watch};
-use crate::view::{failure, groups};
+use crate::view::job::JobView;
+use crate::view::liveness::{Liveness, RecordRead, WATCH_TIME_LIMIT, WatchPolicy};
+use crate::view::record::{Leader, RecordState, RecordView, read_is_retired, title_of, unlock_command};
+use crate::view::{failed_terms, groups};
 
 const READS: usize = 20;
 /// The record does not say whether the candidates are `run`, `cron`, `serve` or a program with the library.
@@ -72,21 +72,23 @@ pub(super) async fn check_record(
     may_be_free: bool,
     findings: &mut Findings,
 ) {
-    let found = Look::watch(locks, &name.into(), Watch { needs_heartbeat: true, ..Watch::IN_DOUBT }).await;
-    let record = match found.as_ref().map(|look| (look, look.verdict(), look.record.as_deref())) {
+    let found =
+        RecordRead::watch(locks, &name.into(), WatchPolicy { needs_heartbeat: true, ..WatchPolicy::IN_DOUBT }).await;
+    let record = match found.as_ref().map(|look| (look, look.liveness(), look.record.as_deref())) {
         Ok((.., None)) if has_slots(locks, name).await => {
             return findings.ok("record", format!("{name} is a lock with slots"));
         }
-        Ok((.., None)) => Record::absent(name),
-        Ok((_, Verdict::Unknown, _)) => {
+        Ok((.., None)) => RecordView::absent(name),
+        Ok((_, Liveness::Unknown, _)) => {
             let advice = "`status --verify` waits for its whole lease";
-            let error = anyhow::anyhow!("{name} has had no heartbeat for {}: {advice}", format_duration(PATIENCE));
+            let error =
+                anyhow::anyhow!("{name} has had no heartbeat for {}: {advice}", format_duration(WATCH_TIME_LIMIT));
             return findings.unknown("record", &error);
         }
-        Ok((_, Verdict::Free, Some(record))) if is_lock(record) && record.pause().is_none() => {
+        Ok((_, Liveness::Free, Some(record))) if is_lock(record) && record.pause().is_none() => {
             return findings.ok("record", format!("the lock {name} is free"));
         }
-        Ok((_, Verdict::Silent, Some(record))) if record.pause().is_none() => {
+        Ok((_, Liveness::Silent, Some(record))) if record.pause().is_none() => {
             let holder = title_of(record);
             if record.candidate_name().is_none() {
                 return findings.ok("record", format!("the lock {name} is free: the lease of {holder} has expired"));
@@ -100,18 +102,18 @@ pub(super) async fn check_record(
             );
         }
         Ok((look, _, Some(record))) => {
-            if let Some(what) = failure::read(locks, record).await {
+            if let Some(what) = failed_terms::read_problem(locks, record).await {
                 let fix = findings.command(&format!("history {}", shell_quote(name)));
                 return findings.problem("record", what, "The work does not get done.", fix);
             }
-            Record::of_look(look, name)
+            RecordView::from_read(look, name)
         }
-        Err(error) => match Record::damaged(error, store) {
+        Err(error) => match RecordView::damaged(error, store) {
             Some(record) => record,
             None => return findings.unknown("record", error),
         },
     };
-    if may_be_free && record.leader.is_none() && record.state != State::Damaged && record.pause_text().is_none() {
+    if may_be_free && record.leader.is_none() && record.state != RecordState::Damaged && record.pause_text().is_none() {
         return findings.ok("record", format!("no process leads {name} now"));
     }
     judge_record(&record, name, &locks.timing(), findings);
@@ -127,14 +129,19 @@ pub(super) async fn check_jobs(locks: &LockClient, name: &str, findings: &mut Fi
         Err(error) => return findings.unknown("jobs", &error),
     };
     let is_retired = !jobs.is_empty() && read_is_retired(locks, name).await;
-    let shown =
-        jobs.iter().map(|status| Job { status, age: began.elapsed(), is_deserted: false, is_retired, term: None });
-    let troubles: Vec<_> = shown.filter(|job| job.condition().is_trouble()).collect();
+    let shown = jobs.iter().map(|status| JobView {
+        status,
+        age: began.elapsed(),
+        has_no_leader: false,
+        is_retired,
+        term: None,
+    });
+    let troubles: Vec<_> = shown.filter(|job| job.health().is_trouble()).collect();
     if troubles.is_empty() && !jobs.is_empty() {
         findings.ok("jobs", format!("no job of {name} is failing, behind or overdue"));
     }
     for job in troubles {
-        let what = format!("{} is {}; {}", job.status.name, job.condition().word(), job.report());
+        let what = format!("{} is {}; {}", job.status.name, job.health().word(), job.report());
         let fix = findings.command(&format!("jobs {} list", shell_quote(name)));
         findings.problem(
             "jobs",
@@ -153,7 +160,7 @@ pub(super) async fn check_group(
     may_be_empty: bool,
     findings: &mut Findings,
 ) {
-    let group = match exists.then(|| groups::verified(locks, name, Watch::FOR_HEARTBEAT)) {
+    let group = match exists.then(|| groups::read_verified(locks, name, WatchPolicy::FOR_HEARTBEAT)) {
         Some(group) => match group.await {
             Ok(group) => Some(group),
             Err(error) => return findings.unknown("shards", &error),
@@ -197,10 +204,10 @@ async fn has_slots(locks: &LockClient, name: &str) -> bool {
     false
 }
 
-fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Findings) {
+fn judge_record(record: &RecordView, name: &str, timing: &Timing, findings: &mut Findings) {
     let word = shell_quote(name);
     let (what, why, fix) = match (&record.leader, record.pause_text()) {
-        _ if record.state == State::Damaged => (
+        _ if record.state == RecordState::Damaged => (
             record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default(),
             "No process can lead until it is repaired.",
             findings.command(&format!("repair {word} --above TOKEN")),
@@ -211,7 +218,7 @@ fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Fin
             findings.command(&format!("resume {word}")),
         ),
         (Some(leader), None) => return judge_leader(record, leader, name, timing, findings),
-        (None, None) if record.state == State::Absent => (
+        (None, None) if record.state == RecordState::Absent => (
             format!("no process leads {name} ({})", record.state_text()),
             "The name or the table is wrong, or no process has ever led or locked it.",
             findings.command("list"),
@@ -230,7 +237,7 @@ fn judge_record(record: &Record, name: &str, timing: &Timing, findings: &mut Fin
     findings.problem("record", what, why, fix);
 }
 
-fn judge_leader(record: &Record, leader: &Leader, name: &str, timing: &Timing, findings: &mut Findings) {
+fn judge_leader(record: &RecordView, leader: &Leader, name: &str, timing: &Timing, findings: &mut Findings) {
     let lease = record.lease_ms.map(Duration::from_millis).unwrap_or_default();
     let verb = if record.is_lock { "holds" } else { "leads" };
     let what = format!("{} {verb} {name}, acquired {}", leader.title(), leader.acquired());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::commands::table::policy::IamAction::{GetItem, UpdateItem};
 use crate::commands::table::policy::{IamGrant, IamRole};
-use crate::view::scan::SCRATCH;
+use crate::view::scan::SELF_TEST_SUFFIX;
 
 /// The roles of processes that do work, which `doctor` recognises by itself.
 const WORKERS: [IamRole; 4] = [IamRole::Candidate, IamRole::Scheduler, IamRole::ShardMember, IamRole::LockUser];
@@ -69,9 +69,9 @@ impl ProbePlan<'_> {
     pub(super) fn scratches(&self) -> Vec<(String, BTreeSet<IamGrant>)> {
         let roles = if self.named.is_empty() { WORKERS.to_vec() } else { self.required() };
         let suffixes = roles.into_iter().filter_map(|role| match role {
-            IamRole::Candidate | IamRole::LockUser | IamRole::Admin => Some(SCRATCH.to_owned()),
+            IamRole::Candidate | IamRole::LockUser | IamRole::Admin => Some(SELF_TEST_SUFFIX.to_owned()),
             // It looks like a slot to the policy, and not to the members.
-            IamRole::ShardMember => Some(format!("#member{SCRATCH}")),
+            IamRole::ShardMember => Some(format!("#member{SELF_TEST_SUFFIX}")),
             _ => None,
         });
         let needs = |suffix: String| {
@@ -90,7 +90,7 @@ impl ProbePlan<'_> {
         let is_used = |grant: &IamGrant| {
             matches!(grant.action, GetItem | UpdateItem)
                 && (self.fence_record || !grant.suffix.ends_with("#fence"))
-                && (self.self_test || !grant.suffix.contains(SCRATCH))
+                && (self.self_test || !grant.suffix.contains(SELF_TEST_SUFFIX))
         };
         role.grants().into_iter().filter(|grant| !self.named.is_empty() || is_used(grant)).collect()
     }

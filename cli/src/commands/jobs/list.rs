@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use crate::exit;
 use crate::output::{Output, millis};
-use crate::view::failure::restart_or_retire;
-use crate::view::job::{Job as Shown, since, until};
+use crate::view::failed_terms::restart_or_retire;
+use crate::view::job::{JobView as Shown, since, until};
+use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::record::read_is_retired;
-use crate::view::verdict::{Look, Verdict, Watch};
 
 /// A holder with a longer lease is not watched for a sign of life.
 const MAX_WATCH: Duration = Duration::from_secs(20);
@@ -89,17 +89,17 @@ pub(super) struct RunJson<'a> {
 /// only by its silence, so it is watched if that is in doubt.
 async fn leader(locks: &LockClient, name: &str, is_in_doubt: bool) -> (Option<bool>, Option<u64>) {
     let key = name.into();
-    let Ok(first) = Look::take(locks, &key, None).await else { return (None, None) };
+    let Ok(first) = RecordRead::fetch(locks, &key, None).await else { return (None, None) };
     let is_long = first.record.as_ref().is_some_and(|record| record.lease() > MAX_WATCH);
-    let watch = Watch { needs_heartbeat: is_in_doubt, ..Watch::IN_DOUBT };
-    let Ok(look) = (if is_long { Ok(first) } else { first.settle(locks, &key, watch).await }) else {
+    let watch = WatchPolicy { needs_heartbeat: is_in_doubt, ..WatchPolicy::IN_DOUBT };
+    let Ok(look) = (if is_long { Ok(first) } else { first.watch_further(locks, &key, watch).await }) else {
         return (None, None);
     };
     let term = look.record.as_ref().and_then(|record| record.fencing_token());
-    match look.verdict() {
-        Verdict::Alive => (Some(true), term),
-        Verdict::Free | Verdict::Silent => (Some(false), None),
-        Verdict::Unknown => (None, term),
+    match look.liveness() {
+        Liveness::Alive => (Some(true), term),
+        Liveness::Free | Liveness::Silent => (Some(false), None),
+        Liveness::Unknown => (None, term),
     }
 }
 
@@ -109,16 +109,16 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
     let shown = jobs.iter().map(|status| Shown {
         status,
         age: began.elapsed(),
-        is_deserted: false,
+        has_no_leader: false,
         is_retired: false,
         term: None,
     });
     let is_in_doubt = shown.clone().any(|job| job.overdue().is_some());
     let (has_leader, term) = leader(locks, name, is_in_doubt).await;
-    let is_deserted = has_leader == Some(false);
-    let is_retired = is_deserted && read_is_retired(locks, name).await;
-    let shown = shown.map(|job| Shown { is_deserted, is_retired, term, ..job });
-    let is_trouble = shown.clone().any(|job| job.condition().is_trouble());
+    let has_no_leader = has_leader == Some(false);
+    let is_retired = has_no_leader && read_is_retired(locks, name).await;
+    let shown = shown.map(|job| Shown { has_no_leader, is_retired, term, ..job });
+    let is_trouble = shown.clone().any(|job| job.health().is_trouble());
     if output.json {
         output.document(&JobListJson { name, has_leader, jobs: shown.map(JobJson::new).collect() })?;
     } else if jobs.is_empty() {
@@ -126,7 +126,7 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
     } else {
         let header = ["JOB", "SCHEDULE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
         output.table(header, shown.map(row).collect())?;
-        if is_trouble && is_deserted {
+        if is_trouble && has_no_leader {
             output.note(&format!("{name} has no leader: see `status`. {}", restart_or_retire(name)));
         }
     }
@@ -157,8 +157,8 @@ impl<'a> JobJson<'a> {
         Self {
             name: &job.name,
             timetable: &job.timetable,
-            condition: shown.condition().word(),
-            is_in_trouble: shown.condition().is_trouble(),
+            condition: shown.health().word(),
+            is_in_trouble: shown.health().is_trouble(),
             next_in_ms: job.next.map(|next| millis(until(next))),
             paused: job.paused.as_ref().map(|pause| PauseJson {
                 by: &pause.by,

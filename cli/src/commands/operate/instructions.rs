@@ -9,8 +9,10 @@ use super::confirm::is_confirmed;
 use super::repair_retire::OperatorContext;
 use crate::exit;
 use crate::input::Name;
-use crate::view::record::{self, Record};
-use crate::view::requests::{Answer, Change, Order, Outcome, Wait, default_name};
+use crate::view::record::{self, RecordView};
+use crate::view::requests::{
+    ElectionChange, ElectionRequest, OutcomeWithRecord, RequestOutcome, RequestWait, default_operator_name,
+};
 
 /// Who asks, and why. The record and the leader's log show both.
 #[derive(Debug, Args)]
@@ -62,18 +64,18 @@ pub(crate) struct PauseOptions {
 #[derive(Serialize)]
 struct InstructionOutcomeJson<'a> {
     #[serde(flatten)]
-    outcome: &'a Outcome,
+    outcome: &'a RequestOutcome,
     #[serde(flatten)]
-    record: Option<Record>,
+    record: Option<RecordView>,
 }
 
 impl OperatorContext<'_> {
-    pub(super) async fn step_down(&self, options: StepDownOptions, change: Change) -> anyhow::Result<u8> {
-        self.instruct(options.instruct, change, Wait::silent(options.wait)).await
+    pub(super) async fn step_down(&self, options: StepDownOptions, change: ElectionChange) -> anyhow::Result<u8> {
+        self.instruct(options.instruct, change, RequestWait::silent(options.wait)).await
     }
 
     pub(super) async fn transfer(&self, options: TransferOptions) -> anyhow::Result<u8> {
-        self.step_down(options.step_down, Change::Transfer { to: options.to.trim().to_owned() }).await
+        self.step_down(options.step_down, ElectionChange::Transfer { to: options.to.trim().to_owned() }).await
     }
 
     pub(super) async fn pause(&self, options: PauseOptions) -> anyhow::Result<u8> {
@@ -82,20 +84,31 @@ impl OperatorContext<'_> {
             return Ok(exit::UNCHANGED);
         }
 
-        let change = if options.keep_leader { Change::PauseAfterTerm } else { Change::Pause };
-        self.instruct(options.instruct, change, Wait::printing(self.output, options.wait)).await
+        let change = if options.keep_leader { ElectionChange::PauseAfterTerm } else { ElectionChange::Pause };
+        self.instruct(options.instruct, change, RequestWait::printing(self.output, options.wait)).await
     }
 
     pub(super) async fn resume(&self, options: InstructionOptions) -> anyhow::Result<u8> {
-        self.instruct(options, Change::Resume, Wait::silent(Duration::ZERO)).await
+        self.instruct(options, ElectionChange::Resume, RequestWait::silent(Duration::ZERO)).await
     }
 
-    async fn instruct(&self, options: InstructionOptions, change: Change, wait: Wait) -> anyhow::Result<u8> {
+    async fn instruct(
+        &self,
+        options: InstructionOptions,
+        change: ElectionChange,
+        wait: RequestWait,
+    ) -> anyhow::Result<u8> {
         let name = options.name.as_str();
-        let order = Order { change, by: options.by.unwrap_or_else(default_name), reason: options.reason, term: None };
-        let Answer { mut outcome, record } = order.carry_out(self.locks.clone(), name.into(), wait).await?;
+        let order = ElectionRequest {
+            change,
+            by: options.by.unwrap_or_else(default_operator_name),
+            reason: options.reason,
+            term: None,
+        };
+        let OutcomeWithRecord { mut outcome, record } = order.carry_out(self.locks.clone(), name.into(), wait).await?;
 
-        let record = record.map(|(found, verdict)| Record::judged(&found, &record::name(&found, self.store), verdict));
+        let record = record
+            .map(|(found, liveness)| RecordView::from_record(&found, &record::name(&found, self.store), liveness));
         if record.is_some() {
             outcome.message = format!("{name}: {}", outcome.message);
         }

@@ -8,8 +8,8 @@ use crate::connect::StoreOptions;
 use crate::exit;
 use crate::input::Name;
 use crate::output::{InvalidInput, Output};
-use crate::view::other_kinds::hint_at_other_kind;
-use crate::view::record::{Record, State, unlock_command};
+use crate::view::non_election_names::hint_at_other_kind;
+use crate::view::record::{RecordState, RecordView, unlock_command};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecordChangeOptions {
@@ -39,7 +39,7 @@ struct RecordChangeJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
     #[serde(flatten)]
-    record: Record,
+    record: RecordView,
 }
 
 pub(super) struct OperatorContext<'a> {
@@ -53,10 +53,10 @@ impl OperatorContext<'_> {
         let key = options.change.key.as_str();
         let before = self.read(key).await?;
         // Without a lock record, there may still be a fence record.
-        if before.state == State::Absent && !self.store.fence_record {
+        if before.state == RecordState::Absent && !self.store.fence_record {
             return self.report_absent(key).await;
         }
-        if before.state == State::Damaged && options.above.is_none() {
+        if before.state == RecordState::Damaged && options.above.is_none() {
             let advice = "add --above with the largest fencing token that was ever given out, or 0 if nothing checks \
                           them. If the record has a larger token, that token is kept";
             return Err(InvalidInput(format!("{key} is damaged, and may have lost its fencing token: {advice}")).into());
@@ -75,9 +75,9 @@ impl OperatorContext<'_> {
             repair = repair.newer_format();
         }
         let after = match repair.await {
-            Ok(record) => Record::new(&record, self.store),
+            Ok(record) => RecordView::new(&record, self.store),
             // Its fence record is repaired.
-            Err(error) if error.kind() == ErrorKind::NoRecord => Record::absent(key),
+            Err(error) if error.kind() == ErrorKind::NoRecord => RecordView::absent(key),
             Err(error) => return Err(error.into()),
         };
         self.report(&before, after)
@@ -85,7 +85,7 @@ impl OperatorContext<'_> {
 
     pub(super) async fn retire(&self, options: &RecordChangeOptions) -> anyhow::Result<u8> {
         let before = self.read(options.key.as_str()).await?;
-        if before.state == State::Absent {
+        if before.state == RecordState::Absent {
             return self.report_absent(options.key.as_str()).await;
         }
         if let Some(leader) = before.holder() {
@@ -106,21 +106,21 @@ impl OperatorContext<'_> {
             return Ok(exit::UNCHANGED);
         }
         self.ensure_unchanged(options.key.as_str(), &before).await?;
-        self.report(&before, Record::new(&self.locks.retire(options.key.as_str()).await?, self.store))
+        self.report(&before, RecordView::new(&self.locks.retire(options.key.as_str()).await?, self.store))
     }
 
-    async fn read(&self, key: &str) -> anyhow::Result<Record> {
+    async fn read(&self, key: &str) -> anyhow::Result<RecordView> {
         match self.locks.get(key).await {
-            Ok(Some(record)) => Ok(Record::new(&record, self.store)),
-            Ok(None) => Ok(Record::absent(key)),
-            Err(error) => Ok(Record::damaged(&error, self.store).ok_or(error)?),
+            Ok(Some(record)) => Ok(RecordView::new(&record, self.store)),
+            Ok(None) => Ok(RecordView::absent(key)),
+            Err(error) => Ok(RecordView::damaged(&error, self.store).ok_or(error)?),
         }
     }
 
     fn confirm(
         &self,
         options: &RecordChangeOptions,
-        record: &Record,
+        record: &RecordView,
         breaks: &str,
         question: &str,
     ) -> anyhow::Result<bool> {
@@ -129,7 +129,7 @@ impl OperatorContext<'_> {
         Ok(options.yes || is_confirmed(self.output, question)?)
     }
 
-    pub(super) fn show(&self, record: &Record) {
+    pub(super) fn show(&self, record: &RecordView) {
         for [title, text] in record.details() {
             self.output.note(&format!("{title:14} {text}"));
         }
@@ -139,9 +139,9 @@ impl OperatorContext<'_> {
     }
 
     /// People need time to decide, and another process may lead by then.
-    async fn ensure_unchanged(&self, key: &str, before: &Record) -> anyhow::Result<()> {
+    async fn ensure_unchanged(&self, key: &str, before: &RecordView) -> anyhow::Result<()> {
         let now = self.read(key).await?;
-        let owner = |record: &Record| record.leader.as_ref().map(|leader| leader.owner.clone());
+        let owner = |record: &RecordView| record.leader.as_ref().map(|leader| leader.owner.clone());
         // Heartbeats change the version within a term. Without a holder, a new version shows another term.
         let is_same_term = now.version == before.version
             || (now.leader.is_some() && (now.fencing_token, owner(&now)) == (before.fencing_token, owner(before)));
@@ -156,14 +156,14 @@ impl OperatorContext<'_> {
         if let Some(hint) = hint_at_other_kind(&self.locks, name).await {
             self.output.note(&hint);
         }
-        self.report(&Record::absent(name), Record::absent(name))
+        self.report(&RecordView::absent(name), RecordView::absent(name))
     }
 
     /// Prints what has become of the record.
-    pub(super) fn report(&self, before: &Record, record: Record) -> anyhow::Result<u8> {
-        let code = if record.state == State::Absent { exit::UNCHANGED } else { 0 };
+    pub(super) fn report(&self, before: &RecordView, record: RecordView) -> anyhow::Result<u8> {
+        let code = if record.state == RecordState::Absent { exit::UNCHANGED } else { 0 };
         // A change leaves a released record. The version alone also changes by a heartbeat.
-        let term = |record: &Record| (record.state, record.version.clone());
+        let term = |record: &RecordView| (record.state, record.version.clone());
         let is_record_changed = record.leader.is_none() && term(before) != term(&record);
 
         let mut message = None;

@@ -10,7 +10,7 @@ use super::confirm::{can_ask, is_confirmed};
 use super::repair_retire::{OperatorContext, RecordChangeOptions};
 use crate::exit;
 use crate::output::{ErrorText, InvalidInput, format_duration};
-use crate::view::record::{Record, unlock_command};
+use crate::view::record::{RecordView, unlock_command};
 
 /// How long the question waits for a heartbeat at most. A lease may last for hours.
 const LONGEST_WATCH: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ impl OperatorContext<'_> {
             }
             Err(error) => return Err(error.into()),
         };
-        let before = Record::new(&seen, self.store);
+        let before = RecordView::new(&seen, self.store);
         if seen.is_released() {
             return self.report(&before, before.clone());
         }
@@ -63,9 +63,9 @@ impl OperatorContext<'_> {
             return Ok(exit::UNCHANGED);
         }
         match self.locks.force_release_term(&seen).await? {
-            Some(after) if after.is_released() => self.report(&before, Record::new(&after, self.store)),
+            Some(after) if after.is_released() => self.report(&before, RecordView::new(&after, self.store)),
             Some(later) => self.report_other_term(name, &later),
-            None => self.report(&before, Record::absent(name)),
+            None => self.report(&before, RecordView::absent(name)),
         }
     }
 
@@ -113,7 +113,7 @@ impl OperatorContext<'_> {
             "{} holds {name} in another term than the one that you specified, so nothing was released.",
             other.owner()
         ));
-        let record = Record::new(other, self.store);
+        let record = RecordView::new(other, self.store);
         self.report(&record, record.clone())?;
         Ok(exit::UNCHANGED)
     }

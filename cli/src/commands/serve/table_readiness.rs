@@ -11,7 +11,11 @@ use crate::http::BoundServer;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps the sidecar from being ready until the table has responded once.
-pub(super) async fn await_table(sidecar: BoundServer, store: &StoreOptions, locks: &LockClient) -> anyhow::Result<BoundServer> {
+pub(super) async fn await_table(
+    sidecar: BoundServer,
+    store: &StoreOptions,
+    locks: &LockClient,
+) -> anyhow::Result<BoundServer> {
     if locks.table_was_checked() {
         return Ok(sidecar);
     }

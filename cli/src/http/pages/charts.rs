@@ -36,21 +36,21 @@ pub(super) fn colours(terms: &[Term]) -> Vec<usize> {
 /// Terms on a line: a colour for each owner, a thin line that is red without a leader and grey where that is unknown,
 /// and a mark at each forced end.
 pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
-    let Some(whole) = terms.last().map(|term| term.began).filter(|time| !time.is_zero()) else { return html! {} };
+    let Some(whole) = terms.last().map(|term| term.began_ago).filter(|time| !time.is_zero()) else { return html! {} };
     let at = |ago: Duration| 1.0 - ago.as_secs_f64() / whole.as_secs_f64();
     let forced = terms.iter().filter_map(|term| {
         let end = term.end().filter(|end| end.is_forced())?;
-        Some((at(term.ended?), format!("{}: {}", term.title(), end.text(false))))
+        Some((at(term.ended_ago?), format!("{}: {}", term.title(), end.text(false))))
     });
     html! {
         figure.timeline {
             svg role="img" aria-label="Timeline of the terms in the table below" height="40" {
                 rect.unknown y="16" width="100%" height="4" {}
-                @for (ended, gap) in terms.iter().filter_map(|term| term.ended.zip(term.gap)) {
+                @for (ended, gap) in terms.iter().filter_map(|term| term.ended_ago.zip(term.gap)) {
                     rect.vacant x=(percent(at(ended))) y="16" width=(percent(1.0 - at(gap))) height="4" {}
                 }
                 @for (term, colour) in terms.iter().zip(colours) {
-                    @let (start, end) = (at(term.began), at(known_until(term)));
+                    @let (start, end) = (at(term.began_ago), at(known_until(term)));
                     @let width = percent((end - start).max(0.002));
                     rect.(owner_class(*colour)) x=(percent(start)) y="6" width=(width) height="24" {
                         title { (term.title()) ", " (term.length()) }
@@ -69,10 +69,10 @@ pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
 
 /// How long ago a term is last known to have lasted.
 fn known_until(term: &Term) -> Duration {
-    match term.ended {
+    match term.ended_ago {
         None if term.is_alive => Duration::ZERO,
         Some(ended) if term.is_end_known => ended,
-        _ => term.alive.unwrap_or(term.began),
+        _ => term.seen_alive_ago.unwrap_or(term.began_ago),
     }
 }
 

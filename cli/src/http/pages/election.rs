@@ -16,7 +16,7 @@ use super::page_state::{ErrorPage, PageStateExtractor, respond};
 use super::{election_actions, jobs};
 use crate::http::request::QueryParams;
 use crate::output::format_duration;
-use crate::view::{End, Renewal, Snapshot, Term};
+use crate::view::{ElectionSnapshot, Renewal, Term, TermEnd};
 
 /// How many terms the table has.
 const MAX_TERMS: usize = 50;
@@ -38,7 +38,7 @@ pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -
             @for problem in &election.problems { (problem_box(problem)) }
             (election_actions::requests(&requests))
             // Those from here are shown above.
-            @if let Some(asked) = election.asked.as_ref().filter(|_| requests.iter().all(|request| request.ended.is_some())) {
+            @if let Some(asked) = election.operator_request.as_ref().filter(|_| requests.iter().all(|request| request.ended.is_some())) {
                 p.notice { (asked) }
             }
             (facts(&election, &terms))
@@ -56,7 +56,7 @@ pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -
     Ok(respond(layout(&title, Some(&events), &pages.view.title, &content)))
 }
 
-fn facts(election: &Snapshot, terms: &[Term]) -> Markup {
+fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Markup {
     let leader = election.leader.as_ref();
     html! {
         dl.facts {
@@ -67,7 +67,7 @@ fn facts(election: &Snapshot, terms: &[Term]) -> Markup {
                         Some(leader) => {
                             strong { (election.leader_title().unwrap_or_default()) }
                             @if let Some(term) = terms.first().filter(|term| term.is_alive) {
-                                span.muted { " since " (clock(term.began)) }
+                                span.muted { " since " (clock(term.began_ago)) }
                             }
                             @if let Some(text) = &leader.advertised { span.address { (advertised(text)) } }
                         }
@@ -96,7 +96,7 @@ fn history(terms: &[Term]) -> Markup {
             @if terms.iter().any(|term| term.known_gap().is_none() && !term.is_alive) {
                 "Some gaps between leaders are of unknown length."
             } @else if without.is_zero() {
-                "No gaps since " (clock(oldest.began)) "."
+                "No gaps since " (clock(oldest.began_ago)) "."
             } @else {
                 "Total gaps: " @if terms.iter().any(Term::has_fallen_silent) { "at most " } (format_duration(without)) "."
             }
@@ -118,7 +118,7 @@ fn history(terms: &[Term]) -> Markup {
 }
 
 fn was_released_by_force(term: &Term) -> bool {
-    matches!(term.end(), Some(End::ReleasedByAnother | End::Reason(EndReason::ReleasedByAnother)))
+    matches!(term.end(), Some(TermEnd::ReleasedByAnother | TermEnd::Reason(EndReason::ReleasedByAnother)))
 }
 
 /// A lock is free most of the time, and that is no gap.
@@ -155,11 +155,11 @@ fn row(term: &Term, colour: usize, is_lock: bool) -> Markup {
                 (term.title())
             }
             td.number role="cell" data-title="Fencing token" { @if let Some(token) = term.fencing_token { (token) } @else { "–" } }
-            td role="cell" data-title="Began" { @if term.is_time_doubtful { "unknown" } @else { (clock(term.began)) } }
+            td role="cell" data-title="Began" { @if term.is_time_doubtful { "unknown" } @else { (clock(term.began_ago)) } }
             td.number role="cell" data-title="Lasted" {
-                @if term.is_alive { (time_so_far(term.began)) } @else { (term.length()) }
+                @if term.is_alive { (time_so_far(term.began_ago)) } @else { (term.length()) }
             }
-            td.forced[term.end().is_some_and(End::is_forced)] role="cell" data-title="End" { (term.outcome(is_lock)) }
+            td.forced[term.end().is_some_and(TermEnd::is_forced)] role="cell" data-title="End" { (term.outcome(is_lock)) }
             @if !is_lock {
                 td.number role="cell" data-title="Gap" { @if !term.is_alive { (term.gap_text()) } }
             }

@@ -1,7 +1,7 @@
 //! What operators can do: a page that asks first, and the request that does it.
 //!
 //! The token is typed into the form, or filled in by the browser's password manager. No cookie has it, so no other page
-//! can use it. To add an action: a row in [`ACTIONS`], and for whole elections a name in [`Change::named`].
+//! can use it. To add an action: a row in [`ACTIONS`], and for whole elections a name in [`ElectionChange::named`].
 
 use axum::Extension;
 use axum::body::Body;
@@ -11,13 +11,13 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 
 use super::super::listener::Peer;
-use super::super::request::{QueryParams, unavailable};
 use super::super::process_actions::{self, ProcessAction};
+use super::super::request::{QueryParams, unavailable};
 use super::forms::{self, text};
 use super::layout::{encoded, page as layout, time_ago};
 use super::overview::link;
-use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
-use crate::view::{Change, Order, Request, Snapshot, Term, Unacceptable};
+use super::page_state::{ErrorPage, PageState, PageStateExtractor, respond};
+use crate::view::{ElectionChange, ElectionRequest, ElectionSnapshot, Term, TrackRequestError, TrackedRequest};
 
 /// How many requests a page shows.
 const MAX_REQUESTS: usize = 3;
@@ -28,7 +28,7 @@ struct ElectionAction {
     path: &'static str,
     title: &'static str,
     effect: &'static str,
-    is_offered: fn(&Snapshot) -> bool,
+    is_offered: fn(&ElectionSnapshot) -> bool,
     /// Nothing happens if another process leads by then.
     depends_on_leader: bool,
     target: ActionTarget,
@@ -46,7 +46,7 @@ const ACTIONS: &[ElectionAction] = &[
         path: "hand-off",
         title: "Hand off",
         effect: "The leader stops its work, and a standby takes over. Without a standby, the work stops for one lease.",
-        is_offered: Snapshot::can_hand_off,
+        is_offered: ElectionSnapshot::can_hand_off,
         depends_on_leader: true,
         target: ActionTarget::Election,
     },
@@ -54,7 +54,7 @@ const ACTIONS: &[ElectionAction] = &[
         path: "transfer",
         title: "Transfer",
         effect: "A candidate of your choice takes over. If it is not ready, the leader stays.",
-        is_offered: Snapshot::can_hand_off,
+        is_offered: ElectionSnapshot::can_hand_off,
         depends_on_leader: true,
         target: ActionTarget::Election,
     },
@@ -97,7 +97,7 @@ const ACTIONS: &[ElectionAction] = &[
 
 impl ElectionAction {
     /// Its title and its effect.
-    fn texts(&self, election: &Snapshot) -> (&'static str, &'static str) {
+    fn texts(&self, election: &ElectionSnapshot) -> (&'static str, &'static str) {
         match self.path {
             "pause" if election.is_lock => (
                 "Pause the lock",
@@ -123,12 +123,12 @@ pub(super) fn confirmation(path: &str) -> Option<&'static str> {
 }
 
 /// What operators have asked for here, and what has become of it.
-pub(super) fn requests(requests: &[Request]) -> Markup {
+pub(super) fn requests(requests: &[TrackedRequest]) -> Markup {
     html! {
         @for request in requests.iter().take(MAX_REQUESTS) {
             p.(if request.answer.outcome.is_problem() { "problem" } else { "notice" }) id={ "request-" (request.id) } role="status" {
                 (request.title()) " " (time_ago(request.began.elapsed()))
-                @if let Some(reason) = request.order().and_then(|order| order.reason.as_ref()) { ": " (reason) }
+                @if let Some(reason) = request.election_request().and_then(|order| order.reason.as_ref()) { ": " (reason) }
                 ". "
                 strong { (request.result()) }
             }
@@ -137,12 +137,12 @@ pub(super) fn requests(requests: &[Request]) -> Markup {
 }
 
 /// The response if a request is in the table, but this process can't wait for its effect.
-pub(super) fn not_followed(_: Unacceptable) -> ErrorPage {
+pub(super) fn not_followed(_: TrackRequestError) -> ErrorPage {
     unavailable("the request is stored, but too many requests are in progress to show its result").into()
 }
 
 /// The part of an election's page that leads to the forms.
-pub(super) fn offers(pages: &PageState, election: &Snapshot) -> Markup {
+pub(super) fn offers(pages: &PageState, election: &ElectionSnapshot) -> Markup {
     let list = |is_listed: fn(&ActionTarget) -> bool| {
         html! {
             ul.actions {
@@ -226,7 +226,7 @@ fn candidates(pages: &PageState, name: &str, leader: Option<&String>) -> Markup 
 }
 
 /// Changes when another process leads. People need time to decide.
-fn term(election: &Snapshot) -> String {
+fn term(election: &ElectionSnapshot) -> String {
     election.leader.as_ref().and_then(|leader| leader.fencing_token).unwrap_or_default().to_string()
 }
 
@@ -250,21 +250,27 @@ pub(super) async fn submit(
 }
 
 /// Returns at once: the next leader may need seconds.
-fn act(pages: &PageState, action: &ElectionAction, election: &Snapshot, form: &QueryParams) -> Result<(), ErrorPage> {
+fn act(
+    pages: &PageState,
+    action: &ElectionAction,
+    election: &ElectionSnapshot,
+    form: &QueryParams,
+) -> Result<(), ErrorPage> {
     if let ActionTarget::Process(verb, _) = action.target {
         let none = || ErrorPage(StatusCode::NOT_FOUND, "This process takes part in no election.".to_owned());
         process_actions::start(&pages.app.as_ref().ok_or_else(none)?.election(form)?, verb)?;
         return Ok(());
     }
-    let change = Change::named(action.path, form.get("to"));
+    let change = ElectionChange::named(action.path, form.get("to"));
     let change = change.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))?;
     let text = |name| form.get(name).map(str::trim).unwrap_or_default().to_owned();
     let reason = Some(text("reason")).filter(|reason| !reason.is_empty());
     // What this process knows of the leader may be a poll old, so the write requires the term too.
-    let order = Order { change, by: text("by"), reason, term: form.get("term").and_then(|term| term.parse().ok()) };
+    let order =
+        ElectionRequest { change, by: text("by"), reason, term: form.get("term").and_then(|term| term.parse().ok()) };
     match pages.view.instruct(&election.name, order) {
         Ok(_) => Ok(()),
-        Err(Unacceptable::Invalid(error)) => Err(ErrorPage::new(StatusCode::BAD_REQUEST, &error.message)),
-        Err(Unacceptable::Busy) => Err(unavailable("too many requests are in progress").into()),
+        Err(TrackRequestError::Invalid(error)) => Err(ErrorPage::new(StatusCode::BAD_REQUEST, &error.message)),
+        Err(TrackRequestError::Busy) => Err(unavailable("too many requests are in progress").into()),
     }
 }

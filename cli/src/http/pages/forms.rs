@@ -41,7 +41,9 @@ pub(super) async fn read(peer: Peer, headers: &HeaderMap, body: Body) -> Result<
         return Err(ErrorPage(StatusCode::FORBIDDEN, why.to_owned()));
     }
     let body = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await.ok().and_then(Result::ok);
-    Ok(QueryParams::parse(&body.ok_or_else(|| ErrorPage(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()))?))
+    Ok(QueryParams::parse(
+        &body.ok_or_else(|| ErrorPage(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()))?,
+    ))
 }
 
 /// Browsers say which page has sent a form, and no page can change that.

@@ -9,23 +9,23 @@ use dynamo_elector::ErrorKind;
 use dynamo_elector::schedule::JobStatus;
 use maud::{Markup, html};
 
+use super::election_actions;
 use super::forms::{self, text};
 use super::layout::{encoded, page as layout};
-use super::election_actions;
-use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
+use super::page_state::{ErrorPage, PageState, PageStateExtractor, respond};
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
-use crate::view::requests::Subject;
-use crate::view::requests::job::Action;
+use crate::view::requests::RequestSubject;
+use crate::view::requests::job::JobAction;
 
 /// An action, its word in the address, its title and its effect.
-type JobActionForm = (Action, &'static str, &'static str, &'static str);
+type JobActionForm = (JobAction, &'static str, &'static str, &'static str);
 
 const OFFERS: [JobActionForm; 4] = [
-    (Action::Cancel, "cancel", "Stop the run", "Running and requested runs are cancelled, and not retried."),
-    (Action::Trigger, "trigger", "Trigger a run", "The leader runs the job once, also while it is paused."),
-    (Action::Pause, "pause", "Pause the job", "Due runs are skipped. A run in progress is not stopped."),
-    (Action::Resume, "resume", "Resume the job", "The job runs at its times again."),
+    (JobAction::Cancel, "cancel", "Stop the run", "Running and requested runs are cancelled, and not retried."),
+    (JobAction::Trigger, "trigger", "Trigger a run", "The leader runs the job once, also while it is paused."),
+    (JobAction::Pause, "pause", "Pause the job", "Due runs are skipped. A run in progress is not stopped."),
+    (JobAction::Resume, "resume", "Resume the job", "The job runs at its times again."),
 ];
 
 pub(super) fn link(election: &str, job: &str) -> String {
@@ -44,7 +44,7 @@ fn asked(query: &QueryParams) -> Result<(JobActionForm, &str), ErrorPage> {
 
 /// What has become of the latest requests for a job.
 pub(super) fn requests(pages: &PageState, election: &str, name: &str) -> Markup {
-    let is_of_job = |subject: &Subject| matches!(subject, Subject::Job { job, .. } if job == name);
+    let is_of_job = |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job, .. } if job == name);
     election_actions::requests(&pages.view.requests.recent(election, is_of_job))
 }
 
@@ -54,7 +54,7 @@ pub(super) fn offers(pages: &PageState, election: &str, job: &JobStatus) -> Mark
         h2 { "Operate" }
         @if pages.access.has_token() {
             ul.actions #actions {
-                @for (_, word, title, effect) in OFFERS.iter().filter(|(action, ..)| action.fits(job)) {
+                @for (_, word, title, effect) in OFFERS.iter().filter(|(action, ..)| action.applies_to(job)) {
                     li {
                         @let (name, job) = (encoded(election), encoded(&job.name));
                         a.button href={ "operate-job?do=" (word) "&name=" (name) "&job=" (job) } { (title) "…" }
@@ -78,7 +78,7 @@ pub(super) async fn form(State(pages): PageStateExtractor, query: QueryParams) -
             input type="hidden" name="do" value=(word);
             input type="hidden" name="name" value=(election.name);
             input type="hidden" name="job" value=(job);
-            @if action == Action::Pause {
+            @if action == JobAction::Pause {
                 (text("by", "Your name", "username", true))
                 (text("reason", "Reason, for everybody to see", "off", false))
             } @else {
@@ -103,12 +103,16 @@ pub(super) async fn submit(
     pages.access.check_token(form.get("token")).await?;
     let [by, reason] = ["by", "reason"].map(|name| form.get(name).unwrap_or_default().trim());
 
-    let request = schedule.ask(action, job, by, reason).await.map_err(|error| match error.kind() {
+    let request = schedule.send_request(action, job, by, reason).await.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
         _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
     })?;
 
-    let subject = Subject::Job { job: job.to_owned(), title: format!("{button}, requested") };
-    pages.view.requests.follow(&election.name, subject, |wait| request.outcome(wait)).map_err(election_actions::not_followed)?;
+    let subject = RequestSubject::Job { job: job.to_owned(), title: format!("{button}, requested") };
+    pages
+        .view
+        .requests
+        .follow(&election.name, subject, |wait| request.outcome(wait))
+        .map_err(election_actions::not_followed)?;
     Ok(Redirect::to(&link(&election.name, job)))
 }

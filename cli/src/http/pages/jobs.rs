@@ -7,12 +7,12 @@ use maud::{Markup, html};
 
 use super::job_actions::{self, link, no_such_job};
 use super::layout::{StatusIcon, clock, encoded, message, page as layout, sign, time_ago, time_left, time_so_far};
-use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
+use super::page_state::{ErrorPage, PageState, PageStateExtractor, respond};
 use crate::http::request::QueryParams;
 use crate::output::format_duration;
-use crate::view::Snapshot;
-use crate::view::failure::restart_or_retire;
-use crate::view::job::{Condition, Job, Run, since, until};
+use crate::view::ElectionSnapshot;
+use crate::view::failed_terms::restart_or_retire;
+use crate::view::job::{JobHealth, JobView, RunView, since, until};
 
 /// How many jobs one page has. A search finds the others.
 const MAX_ROWS: usize = 200;
@@ -20,14 +20,14 @@ const MAX_ROWS: usize = 200;
 const MANY: usize = 15;
 
 /// Leads to the jobs of an election, if it has some.
-pub(super) fn summary(pages: &PageState, election: &Snapshot) -> Option<Markup> {
+pub(super) fn summary(pages: &PageState, election: &ElectionSnapshot) -> Option<Markup> {
     let (text, _) = pages.view.schedules.get(&election.name)?.latest().summary(election);
     Some(html! { a href={ "jobs?name=" (encoded(&election.name)) } { (text) } })
 }
 
 pub(super) async fn all(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
-    let (reading, name) = (schedule.fresh().await, &election.name);
+    let (reading, name) = (schedule.fresh_jobs().await, &election.name);
     let (mut jobs, (summary, is_trouble)) = (reading.jobs(&election), reading.summary(&election));
     let search = query.get("search").unwrap_or_default().trim();
     let has_search = jobs.len() > MANY || !search.is_empty();
@@ -36,7 +36,7 @@ pub(super) async fn all(State(pages): PageStateExtractor, query: QueryParams) ->
         h1 { "Jobs of " a href={ "election?name=" (encoded(name)) } { (name) } }
         p.problem[is_trouble] {
             (summary) ". " (leader(&election))
-            @if is_trouble && election.verdict.is_vacant() && election.pause.is_none() {
+            @if is_trouble && election.liveness.is_vacant() && election.pause.is_none() {
                 span.advice { (message(&restart_or_retire(name))) }
             }
         }
@@ -63,7 +63,7 @@ pub(super) async fn all(State(pages): PageStateExtractor, query: QueryParams) ->
 
 pub(super) async fn one(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
-    let (reading, name) = (schedule.fresh().await, &election.name);
+    let (reading, name) = (schedule.fresh_jobs().await, &election.name);
     let job = reading.jobs(&election).into_iter().find(|job| query.get("job") == Some(job.status.name.as_str()));
     let Some(job) = job else {
         let (summary, _) = reading.summary(&election);
@@ -76,8 +76,8 @@ pub(super) async fn one(State(pages): PageStateExtractor, query: QueryParams) ->
         p { "One of the " a href={ "jobs?name=" (encoded(name)) } { "jobs of " (name) } ". " (leader(&election)) }
         @if let Some(error) = &reading.error { p.problem { "Out of date: " (error) } }
         @if !job.details().is_empty() {
-            @let class = match job.condition() {
-                Condition::Paused => "paused",
+            @let class = match job.health() {
+                JobHealth::Paused => "paused",
                 condition if condition.is_trouble() => "problem",
                 _ => "notice",
             };
@@ -115,7 +115,7 @@ fn live(pages: &PageState, election: &str, title: &str, content: &Markup) -> Htm
     respond(layout(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
 }
 
-fn leader(election: &Snapshot) -> Markup {
+fn leader(election: &ElectionSnapshot) -> Markup {
     html! {
         @match (election.leader_title(), election.without_leader()) {
             (Some(leader), _) => { "Leader: " (leader) "." }
@@ -131,21 +131,21 @@ fn header(titles: &[&str]) -> Markup {
     }
 }
 
-fn mark(job: Job<'_>) -> Markup {
-    sign(match job.condition() {
-        Condition::Damaged
-        | Condition::Stalled
-        | Condition::Silenced
-        | Condition::Overdue
-        | Condition::Failing
-        | Condition::Behind => StatusIcon::Problem,
-        Condition::Paused => StatusIcon::Paused,
-        Condition::Well => StatusIcon::Healthy,
-        Condition::Removed => StatusIcon::Idle,
+fn mark(job: JobView<'_>) -> Markup {
+    sign(match job.health() {
+        JobHealth::Damaged
+        | JobHealth::Stalled
+        | JobHealth::Silenced
+        | JobHealth::Overdue
+        | JobHealth::Failing
+        | JobHealth::Behind => StatusIcon::Problem,
+        JobHealth::Paused => StatusIcon::Paused,
+        JobHealth::Healthy => StatusIcon::Healthy,
+        JobHealth::Removed => StatusIcon::Idle,
     })
 }
 
-fn row(election: &str, job: Job<'_>) -> Markup {
+fn row(election: &str, job: JobView<'_>) -> Markup {
     let (name, last) = (&job.status.name, job.runs().next());
     html! {
         tr role="row" id={ "job-" (encoded(name)) } {
@@ -154,7 +154,7 @@ fn row(election: &str, job: Job<'_>) -> Markup {
                 span.address.muted { (job.status.timetable) }
             }
             td.bad[job.overdue().is_some()] role="cell" data-title="Next run" { (next(job)) }
-            td.bad[last.is_some_and(Run::has_failed)] role="cell" data-title="Last run" {
+            td.bad[last.is_some_and(RunView::has_failed)] role="cell" data-title="Last run" {
                 @if let Some(run) = last {
                     (run.state.as_str())
                     @if let Some(took) = run.took() { " after " (format_duration(took)) }
@@ -168,7 +168,7 @@ fn row(election: &str, job: Job<'_>) -> Markup {
     }
 }
 
-fn next(job: Job<'_>) -> Markup {
+fn next(job: JobView<'_>) -> Markup {
     let Some(next) = job.next_due() else { return html! { "–" } };
     let time = jiff::Timestamp::try_from(next).unwrap_or_default();
     html! {
@@ -177,7 +177,7 @@ fn next(job: Job<'_>) -> Markup {
     }
 }
 
-fn details(job: Job<'_>, text: &str) -> Markup {
+fn details(job: JobView<'_>, text: &str) -> Markup {
     let (started, left) = (job.status.backfill_started, job.status.backfill_left);
     html! {
         (text)
@@ -185,7 +185,7 @@ fn details(job: Job<'_>, text: &str) -> Markup {
     }
 }
 
-fn run_row(run: Run<'_>, host: Option<&str>) -> Markup {
+fn run_row(run: RunView<'_>, host: Option<&str>) -> Markup {
     let status = run.status;
     html! {
         tr role="row" {

@@ -8,7 +8,7 @@ use maud::{DOCTYPE, Markup, html};
 
 use crate::output::{format_live_duration, millis, store_time};
 use crate::view::problem::Problem;
-use crate::view::{Lease, Snapshot, State};
+use crate::view::{ElectionSnapshot, ElectionState, RemainingLease};
 
 /// `events` is the stream that keeps the content up to date, if one does.
 pub(super) fn page(title: &str, events: Option<&str>, source: &str, content: &Markup) -> Markup {
@@ -114,18 +114,18 @@ pub(super) fn problem_box(problem: &Problem) -> Markup {
 }
 
 /// The age of the last heartbeat, also of a leader that has died.
-pub(super) fn last_heartbeat(election: &Snapshot) -> Markup {
-    let age = election.lease.map(Lease::age).or(election.last_heartbeat);
+pub(super) fn last_heartbeat(election: &ElectionSnapshot) -> Markup {
+    let age = election.lease.map(RemainingLease::age).or(election.last_heartbeat);
     html! { @if let Some(age) = age { span.beat { (time_ago(age)) } } @else { "–" } }
 }
 
 /// How old the knowledge is that there is no holder. A process may have acquired the record since.
-pub(super) fn checked(election: &Snapshot) -> Markup {
-    html! { @if let Some(age) = election.read { span.address.muted { "checked " (time_ago(age)) } } }
+pub(super) fn checked(election: &ElectionSnapshot) -> Markup {
+    html! { @if let Some(age) = election.read_age { span.address.muted { "checked " (time_ago(age)) } } }
 }
 
 /// A bar that runs down until the next heartbeat. The script moves it.
-pub(super) fn lease(lease: Lease) -> Markup {
+pub(super) fn lease(lease: RemainingLease) -> Markup {
     html! {
         span.lease data-left=(millis(lease.left)) data-full=(millis(lease.full)) {
             svg aria-hidden="true" {
@@ -149,11 +149,11 @@ pub(super) enum StatusIcon {
     Idle,
 }
 
-pub(super) fn mark(election: &Snapshot) -> Markup {
+pub(super) fn mark(election: &ElectionSnapshot) -> Markup {
     sign(match election.state {
         _ if election.is_trouble() => StatusIcon::Problem,
         _ if election.pause.is_some() || election.is_taken_out => StatusIcon::Paused,
-        State::Led => StatusIcon::Healthy,
+        ElectionState::Led => StatusIcon::Healthy,
         _ => StatusIcon::Idle,
     })
 }

@@ -19,7 +19,7 @@ use super::super::request::{QueryParams, unavailable};
 use super::super::sse;
 use super::page_state::{ErrorPage, PageStateExtractor};
 use crate::output::millis;
-use crate::view::Snapshot;
+use crate::view::ElectionSnapshot;
 
 /// How often leases are sent, and how often a page is read again while something is wrong.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -53,8 +53,8 @@ pub(super) async fn events(State(pages): PageStateExtractor, query: QueryParams)
                         if let Some(name) = &only {
                             pages.view.refresh_soon(name);
                         } else {
-                            pages.view.groups.review();
-                            pages.view.schedules.review();
+                            pages.view.groups.refresh_due();
+                            pages.view.schedules.refresh_due();
                         }
                         let elections = match &only {
                             Some(name) => pages.view.election(name).into_iter().collect(),
@@ -62,7 +62,7 @@ pub(super) async fn events(State(pages): PageStateExtractor, query: QueryParams)
                         };
                         // Heartbeats that do not come are no change of the status. The time without a leader changes
                         // all the time.
-                        let is_vacant = |election: &Snapshot| only.is_some() && election.lease.is_none();
+                        let is_vacant = |election: &ElectionSnapshot| only.is_some() && election.lease.is_none();
                         let has_trouble =
                             elections.iter().any(|election| election.state.is_trouble() || is_vacant(election));
                         if std::mem::replace(&mut had_trouble, has_trouble) || has_trouble {
@@ -88,8 +88,10 @@ fn changed_event(number: u64) -> Event {
 }
 
 /// For each lease that was renewed since the last call: the name, what is left, and how long it is in all.
-fn renewed(elections: Vec<Snapshot>, sent: &mut HashMap<String, u64>) -> Vec<(String, u64, u64)> {
-    let is_new = |election: &Snapshot| sent.insert(election.name.clone(), election.beats) != Some(election.beats);
+fn renewed(elections: Vec<ElectionSnapshot>, sent: &mut HashMap<String, u64>) -> Vec<(String, u64, u64)> {
+    let is_new = |election: &ElectionSnapshot| {
+        sent.insert(election.name.clone(), election.heartbeat_count) != Some(election.heartbeat_count)
+    };
     let new = elections.into_iter().filter(is_new);
     new.filter_map(|election| Some((election.lease?, election.name)))
         .map(|(lease, name)| (name, millis(lease.left), millis(lease.full)))

@@ -6,12 +6,14 @@ use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
-use super::layout::{StatusIcon, advertised, checked, encoded, last_heartbeat, lease, mark, message, page as layout, sign};
+use super::layout::{
+    StatusIcon, advertised, checked, encoded, last_heartbeat, lease, mark, message, page as layout, sign,
+};
 use super::page_state::{PageState, PageStateExtractor, respond};
 use super::{jobs, shard_actions};
 use crate::http::request::QueryParams;
-use crate::view::groups::Reading;
-use crate::view::{self, Snapshot};
+use crate::view::groups::GroupReadResult;
+use crate::view::{self, ElectionSnapshot};
 
 /// How many troubles and how many pauses are listed.
 const MAX_LISTED: usize = 50;
@@ -24,8 +26,12 @@ const MAX_REVIEW: Duration = Duration::from_millis(500);
 
 pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Html<String> {
     let search = query.get("search").unwrap_or_default().trim();
-    pages.view.schedules.review();
-    _ = tokio::time::timeout(MAX_REVIEW, futures::future::join(pages.view.review(), pages.view.groups.review())).await;
+    pages.view.schedules.refresh_due();
+    _ = tokio::time::timeout(
+        MAX_REVIEW,
+        futures::future::join(pages.view.refresh_due(), pages.view.groups.refresh_due()),
+    )
+    .await;
     let all = pages.view.elections();
     let groups = pages.view.groups.latest();
     let headline = view::headline(&all, &groups);
@@ -75,7 +81,10 @@ pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -
 type AlertListItem<'a> = (String, &'a str, String);
 
 /// All that needs somebody: elections, their jobs, and groups.
-fn troubles<'a>(all: &'a [Snapshot], groups: &'a [(String, Reading)]) -> impl Iterator<Item = AlertListItem<'a>> {
+fn troubles<'a>(
+    all: &'a [ElectionSnapshot],
+    groups: &'a [(String, GroupReadResult)],
+) -> impl Iterator<Item = AlertListItem<'a>> {
     let elections = all.iter().filter(|it| it.state.is_trouble());
     let elections = elections.filter_map(|it| Some((link(it), it.name.as_str(), cause(it)?)));
     let jobs = all
@@ -89,7 +98,7 @@ fn troubles<'a>(all: &'a [Snapshot], groups: &'a [(String, Reading)]) -> impl It
 }
 
 /// What is wrong, and the error of this process, which often is the cause.
-fn cause(election: &Snapshot) -> Option<String> {
+fn cause(election: &ElectionSnapshot) -> Option<String> {
     let first = &election.problems.first()?.what;
     Some(election.problems.get(1).map_or_else(|| first.clone(), |second| format!("{first}. {}", second.what)))
 }
@@ -106,17 +115,17 @@ fn list<'a>(class: &str, shape: StatusIcon, mut items: impl Iterator<Item = Aler
     }
 }
 
-pub(super) fn link(election: &Snapshot) -> String {
+pub(super) fn link(election: &ElectionSnapshot) -> String {
     format!("election?name={}", encoded(&election.name))
 }
 
 /// Who leads an election without a known leader, for the script's announcements.
-pub(super) fn announced(election: &Snapshot) -> String {
-    if election.verdict.is_vacant() { String::new() } else { "it is unknown who".to_owned() }
+pub(super) fn announced(election: &ElectionSnapshot) -> String {
+    if election.liveness.is_vacant() { String::new() } else { "it is unknown who".to_owned() }
 }
 
 /// Elections first, and then locks.
-fn tables(pages: &PageState, all: &[&Snapshot]) -> Markup {
+fn tables(pages: &PageState, all: &[&ElectionSnapshot]) -> Markup {
     let (locks, elections): (Vec<_>, Vec<_>) = all.iter().copied().partition(|snapshot| snapshot.is_lock);
     html! {
         @if !elections.is_empty() { (table(pages, ["Election", "Leader"], &elections)) }
@@ -125,7 +134,7 @@ fn tables(pages: &PageState, all: &[&Snapshot]) -> Markup {
 }
 
 /// The roles are needed because a small screen shows rows as blocks, and then browsers forget that this is a table.
-fn table(pages: &PageState, [kind, role]: [&str; 2], elections: &[&Snapshot]) -> Markup {
+fn table(pages: &PageState, [kind, role]: [&str; 2], elections: &[&ElectionSnapshot]) -> Markup {
     let takes_part = elections.iter().any(|election| election.role.is_some());
     html! {
         table.list role="table" {
@@ -143,7 +152,7 @@ fn table(pages: &PageState, [kind, role]: [&str; 2], elections: &[&Snapshot]) ->
     }
 }
 
-fn row(pages: &PageState, election: &Snapshot) -> Markup {
+fn row(pages: &PageState, election: &ElectionSnapshot) -> Markup {
     let (leader, role) = (election.leader.as_ref(), if election.is_lock { "Holder" } else { "Leader" });
     html! {
         tr role="row" id={ "row-" (encoded(&election.name)) } data-name=(election.name)

@@ -11,12 +11,12 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::layout;
-use crate::http::authorization::Authorizer;
 use crate::http::api_state::ApiState;
-use crate::http::request::{QueryParams, ApiError};
+use crate::http::authorization::Authorizer;
+use crate::http::request::{ApiError, QueryParams};
 use crate::view::groups::Group;
-use crate::view::schedules::Schedule;
-use crate::view::{Snapshot, View};
+use crate::view::schedules::TrackedSchedule;
+use crate::view::{ElectionSnapshot, View};
 
 pub(super) struct PageState {
     pub(super) view: Arc<View>,
@@ -28,20 +28,23 @@ pub(super) struct PageState {
 }
 
 impl PageState {
-    pub(super) fn election(&self, query: &QueryParams) -> Result<Snapshot, ErrorPage> {
+    pub(super) fn election(&self, query: &QueryParams) -> Result<ElectionSnapshot, ErrorPage> {
         let election = query.get("name").and_then(|name| self.view.election(name));
         election.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
     }
 
     /// The name of the group that the query asks for, the way to change it, and its state.
-    pub(super) async fn group<'a>(&self, query: &'a QueryParams) -> Result<(&'a str, ShardAdmin, Arc<Group>), ErrorPage> {
+    pub(super) async fn group<'a>(
+        &self,
+        query: &'a QueryParams,
+    ) -> Result<(&'a str, ShardAdmin, Arc<Group>), ErrorPage> {
         let (name, groups) = (query.get("name").unwrap_or_default(), &self.view.groups);
         let (admin, reading) = groups.admin(name).zip(groups.read(name).await).ok_or_else(no_such_group)?;
         let unread = |error| ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"));
         Ok((name, admin, reading.map_err(unread)?))
     }
 
-    pub(super) fn schedule(&self, query: &QueryParams) -> Result<(Snapshot, Arc<Schedule>), ErrorPage> {
+    pub(super) fn schedule(&self, query: &QueryParams) -> Result<(ElectionSnapshot, Arc<TrackedSchedule>), ErrorPage> {
         let election = self.election(query)?;
         let schedule = self.view.schedules.get(&election.name);
         Ok((election, schedule.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "this election has no jobs"))?))

@@ -8,8 +8,8 @@ use dynamo_elector::shards::ShardAdmin;
 use maud::{Markup, html};
 
 use super::layout::{clock, message, page as layout};
-use super::shard_actions::{link, offers, requests};
 use super::page_state::{ErrorPage, PageStateExtractor, respond};
+use super::shard_actions::{link, offers, requests};
 use crate::http::request::QueryParams;
 use crate::view::job::since;
 

@@ -8,14 +8,14 @@ use axum::response::{Html, Redirect};
 use dynamo_elector::ErrorKind;
 use maud::{Markup, html};
 
+use super::election_actions;
 use super::forms;
 use super::layout::{encoded, page as layout};
-use super::election_actions;
-use super::page_state::{PageState, ErrorPage, PageStateExtractor, respond};
+use super::page_state::{ErrorPage, PageState, PageStateExtractor, respond};
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
 use crate::view::groups::{Group, Shard};
-use crate::view::requests::Subject;
+use crate::view::requests::RequestSubject;
 use crate::view::requests::shards::GroupChange;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +90,9 @@ fn fits(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
 
 /// What has become of the latest requests for a group and its shards.
 pub(super) fn requests(pages: &PageState, group: &str) -> Markup {
-    election_actions::requests(&pages.view.requests.recent(group, |subject| matches!(subject, Subject::Group { .. })))
+    election_actions::requests(
+        &pages.view.requests.recent(group, |subject| matches!(subject, RequestSubject::Group { .. })),
+    )
 }
 
 /// The part of the page of a shard or a group that leads to the forms.
@@ -160,7 +162,7 @@ pub(super) async fn submit(
         Some(shard) => format!("{button} (shard {shard}), requested"),
         None => format!("{button}, requested"),
     };
-    let subject = Subject::Group { title };
+    let subject = RequestSubject::Group { title };
     pages.view.requests.follow(name, subject, |wait| request.outcome(wait)).map_err(election_actions::not_followed)?;
     Ok(Redirect::to(&link(name, shard)))
 }

@@ -6,10 +6,10 @@ use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
 use super::layout::{StatusIcon, advertised, message, page as layout, percent, problem_box, sign};
-use super::shard_actions::{link, offers, requests};
 use super::page_state::{ErrorPage, PageStateExtractor, no_such_group, respond};
+use super::shard_actions::{link, offers, requests};
 use crate::http::request::QueryParams;
-use crate::view::groups::{Group, Member, Reading, problem};
+use crate::view::groups::{Group, GroupReadResult, Member, problem};
 
 /// Up to this many shards, each has a tile with its name. Larger maps are drawn as rows.
 const MAX_TILES: usize = 256;
@@ -19,7 +19,7 @@ const ROW: usize = 100;
 const SIGNS: [(&str, &str); 5] =
     [("unowned", "○"), ("failing", "▲"), ("moving", "→"), ("paused", "‖"), ("removing", "×")];
 
-pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
+pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &str) -> Markup {
     let found: Vec<_> = groups.iter().filter(|(name, _)| name.contains(search)).collect();
     html! {
         @if !found.is_empty() {
@@ -37,7 +37,7 @@ pub(super) fn overview(groups: &[(String, Reading)], search: &str) -> Markup {
     }
 }
 
-fn mark(reading: &Reading) -> Markup {
+fn mark(reading: &GroupReadResult) -> Markup {
     sign(match reading {
         _ if problem(reading).is_some() => StatusIcon::Problem,
         Ok(group) if group.names("paused").is_some() => StatusIcon::Paused,

@@ -12,7 +12,7 @@ use crate::view::Term;
 fn term(owner: &str, began: u64, ended: Option<u64>) -> Term {
     let (began, ended) = (Duration::from_secs(began), ended.map(Duration::from_secs));
     let (release, is_alive) = (Some(dynamo_elector::ReleaseOutcome::Expired), ended.is_none());
-    Term { began, ended, release, is_alive, is_end_known: true, ..Term::new(owner, None, None) }
+    Term { began_ago: began, ended_ago: ended, release, is_alive, is_end_known: true, ..Term::new(owner, None, None) }
 }
 
 #[test]

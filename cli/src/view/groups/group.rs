@@ -51,7 +51,7 @@ pub(crate) struct Shard {
 
 /// Where a key belongs.
 #[derive(Debug, Serialize)]
-pub(crate) struct Owner<'a> {
+pub(crate) struct KeyOwner<'a> {
     pub(crate) shard: &'a str,
     pub(crate) state: &'static str,
     pub(crate) member: Option<&'a Member>,
@@ -124,10 +124,10 @@ impl Group {
     }
 
     /// In a group of named shards, the key is a name. `None` if there is no such shard.
-    pub(crate) fn owner_of(&self, key: &str) -> Option<Owner<'_>> {
+    pub(crate) fn owner_of(&self, key: &str) -> Option<KeyOwner<'_>> {
         let name = self.count.map_or_else(|| key.to_owned(), |count| shard_of(key, count).to_string());
         let shard = self.shards.iter().find(|shard| shard.name == name)?;
-        Some(Owner { shard: &shard.name, state: shard.state, member: self.member(shard.slot) })
+        Some(KeyOwner { shard: &shard.name, state: shard.state, member: self.member(shard.slot) })
     }
 
     /// Such as `16 shards on 3 members, 1 shard paused`.

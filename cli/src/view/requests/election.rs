@@ -9,14 +9,14 @@ use futures::FutureExt;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
-use super::asked_term::{AskedTerm, Reaction, why_ignored};
-use super::outcome::{Outcome, Status};
-use super::wait::Wait;
+use super::outcome::{OutcomeKind, RequestOutcome};
+use super::step_down::{LeaderReaction, StepDownTracker, why_ignored};
+use super::wait::RequestWait;
 use crate::output::shell_quote;
 use crate::supervisor::AncestorLeases;
-use crate::view::other_kinds::hint_at_other_kind;
+use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
+use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::title_of;
-use crate::view::verdict::{Look, Verdict, Watch};
 
 /// How long the wait for a drain retries a failing read. The library retries the writes of operators for as long.
 const RETRY_READS_FOR: Duration = Duration::from_secs(15);
@@ -24,7 +24,7 @@ const RETRY_READS_FOR: Duration = Duration::from_secs(15);
 /// A change of a whole election, whichever process leads it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
-pub(crate) enum Change {
+pub(crate) enum ElectionChange {
     HandOff,
     Resign,
     Transfer { to: String },
@@ -33,7 +33,7 @@ pub(crate) enum Change {
     Resume,
 }
 
-impl Change {
+impl ElectionChange {
     /// As it is named in addresses. `to` is for `transfer` alone.
     pub(crate) fn named(action: &str, to: Option<&str>) -> Option<Self> {
         Some(match action {
@@ -53,9 +53,9 @@ impl Change {
 
 /// What an operator asks of an election.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Order {
+pub(crate) struct ElectionRequest {
     #[serde(flatten)]
-    pub(crate) change: Change,
+    pub(crate) change: ElectionChange,
     /// Who asks. The record and the leader's log show it.
     pub(crate) by: String,
     pub(crate) reason: Option<String>,
@@ -66,45 +66,50 @@ pub(crate) struct Order {
 
 /// An outcome, and the state of the election that it was decided on.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
-    pub(crate) outcome: Outcome,
+pub(crate) struct OutcomeWithRecord {
+    pub(crate) outcome: RequestOutcome,
     /// `None` if the request has left no trace, or does not concern an election.
-    pub(crate) record: Option<(LockRecord, Verdict)>,
+    pub(crate) record: Option<(LockRecord, Liveness)>,
 }
 
-impl Answer {
+impl OutcomeWithRecord {
     /// For a record whose holder was not watched.
-    fn as_read(outcome: Outcome, record: LockRecord) -> Self {
-        let verdict = Verdict::after_change(&record);
-        Self { outcome, record: Some((record, verdict)) }
+    fn as_read(outcome: RequestOutcome, record: LockRecord) -> Self {
+        let liveness = Liveness::after_change(&record);
+        Self { outcome, record: Some((record, liveness)) }
     }
 
     /// The owner name of the process that led at the end of the request.
     pub(crate) fn leader(&self) -> Option<&str> {
-        let (record, verdict) = self.record.as_ref()?;
-        if verdict.is_vacant() { None } else { Some(record.owner()) }
+        let (record, liveness) = self.record.as_ref()?;
+        if liveness.is_vacant() { None } else { Some(record.owner()) }
     }
 }
 
-impl From<Outcome> for Answer {
-    fn from(outcome: Outcome) -> Self {
+impl From<RequestOutcome> for OutcomeWithRecord {
+    fn from(outcome: RequestOutcome) -> Self {
         Self { outcome, record: None }
     }
 }
 
-impl Order {
+impl ElectionRequest {
     pub(super) fn title(&self) -> String {
         let by = &self.by;
         match &self.change {
-            Change::HandOff | Change::Resign => format!("{by} asked for a handoff"),
-            Change::Transfer { to } => format!("{by} asked {to} to lead"),
-            Change::Pause | Change::PauseAfterTerm => format!("{by} asked for a pause"),
-            Change::Resume => format!("{by} asked to resume"),
+            ElectionChange::HandOff | ElectionChange::Resign => format!("{by} asked for a handoff"),
+            ElectionChange::Transfer { to } => format!("{by} asked {to} to lead"),
+            ElectionChange::Pause | ElectionChange::PauseAfterTerm => format!("{by} asked for a pause"),
+            ElectionChange::Resume => format!("{by} asked to resume"),
         }
     }
 
     /// Writes the request, and waits for its effect. Invalid texts fail in the first poll of the future.
-    pub(crate) async fn carry_out(self, locks: LockClient, key: Key, wait: Wait) -> anyhow::Result<Answer> {
+    pub(crate) async fn carry_out(
+        self,
+        locks: LockClient,
+        key: Key,
+        wait: RequestWait,
+    ) -> anyhow::Result<OutcomeWithRecord> {
         let mut operator = locks.operator(self.by).wait(wait.limit);
         if let Some(reason) = self.reason {
             operator = operator.reason(reason);
@@ -113,7 +118,7 @@ impl Order {
             operator = operator.only_term(term);
         }
 
-        let mut request = ElectionRequest { locks, key, change: self.change, wait };
+        let mut request = ElectionRequestRunner { locks, key, change: self.change, wait };
         match request.send(&operator).await {
             Ok(answer) => Ok(answer),
             Err(error) => request.refusal(error).await,
@@ -121,31 +126,33 @@ impl Order {
     }
 }
 
-struct ElectionRequest {
+struct ElectionRequestRunner {
     locks: LockClient,
     key: Key,
-    change: Change,
-    wait: Wait,
+    change: ElectionChange,
+    wait: RequestWait,
 }
 
-impl ElectionRequest {
-    async fn send(&mut self, operator: &Operator) -> anyhow::Result<Answer> {
+impl ElectionRequestRunner {
+    async fn send(&mut self, operator: &Operator) -> anyhow::Result<OutcomeWithRecord> {
         let key = self.key.clone();
         match self.change.clone() {
-            Change::HandOff => self.move_leadership(operator.hand_off(key)).await,
-            Change::Resign => self.move_leadership(operator.resign(key)).await,
-            Change::Transfer { to } => self.move_leadership(operator.transfer(key, to)).await,
-            Change::Pause => {
+            ElectionChange::HandOff => self.move_leadership(operator.hand_off(key)).await,
+            ElectionChange::Resign => self.move_leadership(operator.resign(key)).await,
+            ElectionChange::Transfer { to } => self.move_leadership(operator.transfer(key, to)).await,
+            ElectionChange::Pause => {
                 let record = operator.pause(key).await?;
                 self.wait_until_stopped(record).await.context("the pause is stored, but the work may not have stopped")
             }
-            Change::PauseAfterTerm => Ok(paused_after_term(operator.pause_after_term(key).await?)),
-            Change::Resume => Ok(Answer::as_read(Outcome::done("not paused"), operator.resume(key).await?)),
+            ElectionChange::PauseAfterTerm => Ok(paused_after_term(operator.pause_after_term(key).await?)),
+            ElectionChange::Resume => {
+                Ok(OutcomeWithRecord::as_read(RequestOutcome::done("not paused"), operator.resume(key).await?))
+            }
         }
     }
 
     /// Turns the errors that have changed nothing into a refusal. Other errors leave that open, and stay errors.
-    async fn refusal(&self, error: anyhow::Error) -> anyhow::Result<Answer> {
+    async fn refusal(&self, error: anyhow::Error) -> anyhow::Result<OutcomeWithRecord> {
         let kind = match error.downcast_ref::<Error>().map(Error::kind) {
             Some(kind @ (ErrorKind::Refused | ErrorKind::NotHeld | ErrorKind::NoRecord)) => kind,
             _ => return Err(error),
@@ -157,47 +164,58 @@ impl ElectionRequest {
         {
             message = hint;
         }
-        Ok(Outcome::refused(kind, message).into())
+        Ok(RequestOutcome::refused(kind, message).into())
     }
 
     /// Waits until the term in a paused record is over. A leader releases its lease only after its work has stopped, and
     /// stops its work before the lease expires.
-    async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<Answer> {
+    async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<OutcomeWithRecord> {
         let paused = paused_text(&record);
         let leader = title_of(&record);
         let is_own_work = AncestorLeases::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
-        let mut term = AskedTerm::new(&record);
+        let mut term = StepDownTracker::new(&record);
 
         let outcome = loop {
             let reaction = term.observe(&record);
-            if record.pause().is_none() || reaction == Reaction::Replaced {
-                break Outcome::new(Status::Overtaken, "somebody has ended the pause, so the work goes on");
+            if record.pause().is_none() || reaction == LeaderReaction::Replaced {
+                break RequestOutcome::new(OutcomeKind::Overtaken, "somebody has ended the pause, so the work goes on");
             }
             let running = match reaction {
-                Reaction::Released if record.step_down_request().is_none() => break Outcome::done(paused),
-                Reaction::Released => break Outcome::done(format!("{paused}; {leader} has stopped its work")),
-                Reaction::Expired => break Outcome::done(format!("{paused}; the lease of {leader} has expired")),
-                Reaction::Ignores => {
-                    break Outcome::refused(ErrorKind::Refused, format!("{paused}, but {}", why_ignored(&record)));
+                LeaderReaction::Released if record.step_down_request().is_none() => break RequestOutcome::done(paused),
+                LeaderReaction::Released => {
+                    break RequestOutcome::done(format!("{paused}; {leader} has stopped its work"));
                 }
-                Reaction::Pending | Reaction::Replaced => format!("the work of {leader} has not stopped yet"),
-                Reaction::Unlocked => {
+                LeaderReaction::Expired => {
+                    break RequestOutcome::done(format!("{paused}; the lease of {leader} has expired"));
+                }
+                LeaderReaction::Ignores => {
+                    break RequestOutcome::refused(
+                        ErrorKind::Refused,
+                        format!("{paused}, but {}", why_ignored(&record)),
+                    );
+                }
+                LeaderReaction::Pending | LeaderReaction::Replaced => {
+                    format!("the work of {leader} has not stopped yet")
+                }
+                LeaderReaction::Unlocked => {
                     format!("{leader} did not release its lease itself, and may work until it expires")
                 }
             };
 
             // The leader waits for this process, so this process must not wait for the leader.
             if is_own_work {
-                break Outcome::in_progress(format!("{paused}, but {running}: this command is part of that work"));
+                break RequestOutcome::in_progress(format!(
+                    "{paused}, but {running}: this command is part of that work"
+                ));
             }
             if self.wait.is_over() {
-                break Outcome::in_progress(format!("{paused}, but {running}"));
+                break RequestOutcome::in_progress(format!("{paused}, but {running}"));
             }
 
             self.wait.report(&running);
             record = self.read_again().await?.context("the record was deleted")?;
         };
-        Ok(Answer::as_read(outcome, record))
+        Ok(OutcomeWithRecord::as_read(outcome, record))
     }
 
     async fn read_again(&self) -> Result<Option<LockRecord>, Error> {
@@ -215,7 +233,7 @@ impl ElectionRequest {
     async fn move_leadership(
         &mut self,
         handoff: impl Future<Output = Result<Handoff, Error>> + Send,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<OutcomeWithRecord> {
         // The first poll checks the texts, and writes nothing.
         let mut handoff = pin!(handoff);
         if let Some(result) = handoff.as_mut().now_or_never() {
@@ -225,7 +243,7 @@ impl ElectionRequest {
         let before = self.locks.get(&self.key).await?;
         let result = tokio::select! { biased;
             result = handoff => result?,
-            why = self.until_ignored() => return Ok(Outcome::refused(ErrorKind::Refused, why).into()),
+            why = self.until_ignored() => return Ok(RequestOutcome::refused(ErrorKind::Refused, why).into()),
         };
         self.answer(result, before.as_ref().map(LockRecord::owner)).await
     }
@@ -241,27 +259,27 @@ impl ElectionRequest {
                 continue;
             }
 
-            let reaction = term.get_or_insert_with(|| AskedTerm::new(&record)).observe(&record);
-            if reaction == Reaction::Ignores {
+            let reaction = term.get_or_insert_with(|| StepDownTracker::new(&record)).observe(&record);
+            if reaction == LeaderReaction::Ignores {
                 return why_ignored(&record);
             }
             self.wait.report(&handoff_progress(&record));
         }
     }
 
-    async fn answer(&self, result: Handoff, former_leader: Option<&str>) -> anyhow::Result<Answer> {
+    async fn answer(&self, result: Handoff, former_leader: Option<&str>) -> anyhow::Result<OutcomeWithRecord> {
         let (outcome, record) = match result {
             Handoff::InProgress(record) => {
-                return Ok(Answer::as_read(Outcome::in_progress(handoff_progress(&record)), record));
+                return Ok(OutcomeWithRecord::as_read(RequestOutcome::in_progress(handoff_progress(&record)), record));
             }
             Handoff::Overtaken(record) => {
                 let leads = leads_text(&title_of(&record), &record);
                 let message = format!("{leads}: it was faster than the candidate that was named");
-                (Outcome::new(Status::Overtaken, message), record)
+                (RequestOutcome::new(OutcomeKind::Overtaken, message), record)
             }
             Handoff::Done(record) => {
                 let is_same_leader = former_leader == Some(record.owner());
-                if is_same_leader && matches!(self.change, Change::Transfer { .. }) {
+                if is_same_leader && matches!(self.change, ElectionChange::Transfer { .. }) {
                     return self.confirm_leader(record).await;
                 }
                 (self.outcome_of_term(&record, is_same_leader), record)
@@ -269,48 +287,52 @@ impl ElectionRequest {
             other => anyhow::bail!("unknown result: {other:?}"),
         };
         // The leader's claim was seen just now.
-        Ok(Answer { outcome, record: Some((record, Verdict::Alive)) })
+        Ok(OutcomeWithRecord { outcome, record: Some((record, Liveness::Alive)) })
     }
 
     /// Answers a transfer to the candidate that the record already names. That candidate may have crashed.
-    async fn confirm_leader(&self, record: LockRecord) -> anyhow::Result<Answer> {
-        let watch = Look::watch(&self.locks, &self.key, Watch::TO_BE_CERTAIN);
+    async fn confirm_leader(&self, record: LockRecord) -> anyhow::Result<OutcomeWithRecord> {
+        let watch = RecordRead::watch(&self.locks, &self.key, WatchPolicy::TO_BE_CERTAIN);
         if let Ok(look) = timeout(self.wait.limit, watch).await
             && let Some(latest) = look?.record
             && latest.is_expired()
         {
-            return Ok(Answer::as_read(Outcome::in_progress(handoff_progress(&latest)), LockRecord::clone(&latest)));
+            return Ok(OutcomeWithRecord::as_read(
+                RequestOutcome::in_progress(handoff_progress(&latest)),
+                LockRecord::clone(&latest),
+            ));
         }
-        Ok(Answer { outcome: self.outcome_of_term(&record, true), record: Some((record, Verdict::Alive)) })
+        Ok(OutcomeWithRecord { outcome: self.outcome_of_term(&record, true), record: Some((record, Liveness::Alive)) })
     }
 
-    fn outcome_of_term(&self, record: &LockRecord, is_same_leader: bool) -> Outcome {
+    fn outcome_of_term(&self, record: &LockRecord, is_same_leader: bool) -> RequestOutcome {
         let leader = title_of(record);
         match &self.change {
-            Change::HandOff if is_same_leader => {
-                Outcome::new(Status::Overtaken, format!("{leader} leads again, since no other candidate took over"))
+            ElectionChange::HandOff if is_same_leader => RequestOutcome::new(
+                OutcomeKind::Overtaken,
+                format!("{leader} leads again, since no other candidate took over"),
+            ),
+            ElectionChange::Transfer { to } if to != record.owner() => {
+                RequestOutcome::done(leads_text(&format!("{to} ({})", record.owner()), record))
             }
-            Change::Transfer { to } if to != record.owner() => {
-                Outcome::done(leads_text(&format!("{to} ({})", record.owner()), record))
-            }
-            _ => Outcome::done(leads_text(&leader, record)),
+            _ => RequestOutcome::done(leads_text(&leader, record)),
         }
     }
 }
 
-fn paused_after_term(record: LockRecord) -> Answer {
+fn paused_after_term(record: LockRecord) -> OutcomeWithRecord {
     let paused = paused_text(&record);
     let leader = title_of(&record);
     let message = if record.is_released() {
         paused
     } else if record.step_down_request().is_some() {
         format!("{paused}; {leader} was already asked to hand off, and its work may not have stopped yet")
-    } else if Verdict::after_change(&record) == Verdict::Alive {
+    } else if Liveness::after_change(&record) == Liveness::Alive {
         format!("{paused}; {leader} leads until its term ends")
     } else {
         format!("{paused}; {leader} keeps its term, if it is still running")
     };
-    Answer::as_read(Outcome::done(message), record)
+    OutcomeWithRecord::as_read(RequestOutcome::done(message), record)
 }
 
 fn paused_text(record: &LockRecord) -> String {

@@ -5,20 +5,20 @@ use dynamo_elector::schedule::{Cancellation, JobStatus, RunState, ScheduleAdmin}
 use dynamo_elector::{Error, ErrorKind};
 use tokio::time::timeout;
 
-use super::outcome::{Outcome, Status};
-use super::wait::Wait;
+use super::outcome::{OutcomeKind, RequestOutcome};
+use super::wait::RequestWait;
 use crate::output::format_duration;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum JobAction {
     Trigger,
     Pause,
     Resume,
     Cancel,
 }
 
-impl Action {
-    pub(crate) fn fits(self, job: &JobStatus) -> bool {
+impl JobAction {
+    pub(crate) fn applies_to(self, job: &JobStatus) -> bool {
         match self {
             Self::Trigger => !job.is_removed,
             Self::Pause => job.paused.is_none(),
@@ -36,20 +36,20 @@ impl Action {
         reason: &str,
     ) -> Result<JobRequest, Error> {
         let stored = match self {
-            Self::Trigger => Stored::Trigger { run_id: admin.trigger(job).await? },
+            Self::Trigger => StoredJobAction::Trigger { run_id: admin.trigger(job).await? },
             Self::Pause => {
                 admin.pause(job, by, reason).await?;
-                Stored::Pause
+                StoredJobAction::Pause
             }
-            Self::Resume => Stored::Resume { was_paused: admin.resume(job).await? },
-            Self::Cancel => Stored::Cancel(admin.cancel(job).await?),
+            Self::Resume => StoredJobAction::Resume { was_paused: admin.resume(job).await? },
+            Self::Cancel => StoredJobAction::Cancel(admin.cancel(job).await?),
         };
         Ok(JobRequest { admin: admin.clone(), job: job.to_owned(), stored })
     }
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Stored {
+pub(crate) enum StoredJobAction {
     Trigger { run_id: String },
     Pause,
     Resume { was_paused: bool },
@@ -60,20 +60,22 @@ pub(crate) enum Stored {
 pub(crate) struct JobRequest {
     admin: ScheduleAdmin,
     job: String,
-    pub(crate) stored: Stored,
+    pub(crate) stored: StoredJobAction,
 }
 
 impl JobRequest {
-    pub(crate) async fn outcome(self, wait: Wait) -> anyhow::Result<Outcome> {
+    pub(crate) async fn outcome(self, wait: RequestWait) -> anyhow::Result<RequestOutcome> {
         match &self.stored {
-            Stored::Trigger { run_id } => Ok(Outcome::new(Status::Accepted, format!("the leader will run {run_id}"))),
-            Stored::Resume { was_paused: true } => Ok(Outcome::done("resumed")),
-            Stored::Resume { was_paused: false } => Ok(Outcome::done("was not paused")),
-            Stored::Pause => confirm(wait, "the pause", "runs may still start", self.until_paused()).await,
-            Stored::Cancel(found) if found.runs.is_empty() && found.withdrawn.is_empty() => {
-                Ok(Outcome::refused(ErrorKind::Refused, "no run or trigger to cancel"))
+            StoredJobAction::Trigger { run_id } => {
+                Ok(RequestOutcome::new(OutcomeKind::Accepted, format!("the leader will run {run_id}")))
             }
-            Stored::Cancel(found) => {
+            StoredJobAction::Resume { was_paused: true } => Ok(RequestOutcome::done("resumed")),
+            StoredJobAction::Resume { was_paused: false } => Ok(RequestOutcome::done("was not paused")),
+            StoredJobAction::Pause => confirm(wait, "the pause", "runs may still start", self.until_paused()).await,
+            StoredJobAction::Cancel(found) if found.runs.is_empty() && found.withdrawn.is_empty() => {
+                Ok(RequestOutcome::refused(ErrorKind::Refused, "no run or trigger to cancel"))
+            }
+            StoredJobAction::Cancel(found) => {
                 confirm(wait, "the cancellation", "the run may still go on", self.until_ended(found)).await
             }
         }
@@ -109,15 +111,17 @@ impl JobRequest {
 
 /// Waits until the leader has carried out `request`. `risk` says what can happen before that.
 async fn confirm(
-    mut wait: Wait,
+    mut wait: RequestWait,
     request: &str,
     risk: &str,
     confirmation: impl Future<Output = Result<String, Error>> + Send,
-) -> anyhow::Result<Outcome> {
+) -> anyhow::Result<RequestOutcome> {
     let unconfirmed = format!("{request} is stored, but no leader has confirmed it");
     wait.report(&format!("{unconfirmed} yet: {risk}"));
     match timeout(wait.limit, confirmation).await {
-        Ok(result) => Ok(Outcome::done(result.with_context(|| format!("{request} was stored, but {risk}"))?)),
-        Err(_) => Ok(Outcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(wait.limit)))),
+        Ok(result) => Ok(RequestOutcome::done(result.with_context(|| format!("{request} was stored, but {risk}"))?)),
+        Err(_) => {
+            Ok(RequestOutcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(wait.limit))))
+        }
     }
 }

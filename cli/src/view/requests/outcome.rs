@@ -8,7 +8,7 @@ use crate::output::ErrorText;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Status {
+pub(crate) enum OutcomeKind {
     /// The effect has happened. For a request that stops work, that work has stopped.
     Done,
     /// The request is stored, and is of a kind that nobody waits for, such as a backfill.
@@ -24,35 +24,35 @@ pub(crate) enum Status {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Outcome {
+pub(crate) struct RequestOutcome {
     #[serde(rename = "outcome")]
-    pub(crate) status: Status,
+    pub(crate) status: OutcomeKind,
     pub(crate) message: String,
     /// The kind of the error behind a refusal or a failure.
     #[serde(skip)]
     error_kind: Option<&'static str>,
 }
 
-impl Outcome {
-    pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
+impl RequestOutcome {
+    pub(crate) fn new(status: OutcomeKind, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), error_kind: None }
     }
 
     pub(super) fn done(message: impl Into<String>) -> Self {
-        Self::new(Status::Done, message)
+        Self::new(OutcomeKind::Done, message)
     }
 
     pub(super) fn in_progress(message: impl Into<String>) -> Self {
-        Self::new(Status::InProgress, message)
+        Self::new(OutcomeKind::InProgress, message)
     }
 
     pub(super) fn refused(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { status: Status::Refused, message: message.into(), error_kind: Some(kind.as_str()) }
+        Self { status: OutcomeKind::Refused, message: message.into(), error_kind: Some(kind.as_str()) }
     }
 
     pub(crate) fn failed(error: &anyhow::Error) -> Self {
         let ErrorText { kind, message } = error.into();
-        Self { status: Status::Failed, message, error_kind: Some(kind) }
+        Self { status: OutcomeKind::Failed, message, error_kind: Some(kind) }
     }
 
     pub(crate) fn error(&self) -> Option<ErrorText> {
@@ -60,26 +60,26 @@ impl Outcome {
     }
 
     pub(crate) fn is_problem(&self) -> bool {
-        matches!(self.status, Status::Overtaken | Status::Refused | Status::Failed)
+        matches!(self.status, OutcomeKind::Overtaken | OutcomeKind::Refused | OutcomeKind::Failed)
     }
 
     pub(crate) fn exit_code(&self) -> u8 {
         match self.status {
-            Status::Done | Status::Accepted => 0,
-            Status::Overtaken | Status::Refused => exit::UNCHANGED,
-            Status::InProgress | Status::Failed => exit::UNKNOWN,
+            OutcomeKind::Done | OutcomeKind::Accepted => 0,
+            OutcomeKind::Overtaken | OutcomeKind::Refused => exit::UNCHANGED,
+            OutcomeKind::InProgress | OutcomeKind::Failed => exit::UNKNOWN,
         }
     }
 
     /// The status and the message, for the pages and `top`.
     pub(crate) fn text(&self) -> String {
         let status = match self.status {
-            Status::Done => "Done",
-            Status::Accepted => "Accepted",
-            Status::InProgress => "In progress",
-            Status::Overtaken => "Not done",
-            Status::Refused => "Refused",
-            Status::Failed => "Failed",
+            OutcomeKind::Done => "Done",
+            OutcomeKind::Accepted => "Accepted",
+            OutcomeKind::InProgress => "In progress",
+            OutcomeKind::Overtaken => "Not done",
+            OutcomeKind::Refused => "Refused",
+            OutcomeKind::Failed => "Failed",
         };
         format!("{status}: {}", self.message)
     }

@@ -4,8 +4,8 @@ use anyhow::Context;
 use dynamo_elector::Error;
 use dynamo_elector::shards::{GroupStatus, MemberState, MemberStatus, ShardAdmin, ShardState, ShardStatus};
 
-use super::outcome::{Outcome, Status};
-use super::wait::Wait;
+use super::outcome::{OutcomeKind, RequestOutcome};
+use super::wait::RequestWait;
 use crate::supervisor::AncestorLeases;
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub(crate) struct GroupRequest {
 }
 
 impl GroupRequest {
-    pub(crate) async fn outcome(self, wait: Wait) -> anyhow::Result<Outcome> {
+    pub(crate) async fn outcome(self, wait: RequestWait) -> anyhow::Result<RequestOutcome> {
         match &self.change {
             GroupChange::Remove(shards) => {
                 self.until_stopped(wait, "removed", |group| marked_shards(group, shards, ShardState::Removing)).await
@@ -59,13 +59,13 @@ impl GroupRequest {
             GroupChange::Drain { member } => {
                 self.until_stopped(wait, "drained", |group| shards_of_drained(group, member)).await
             }
-            GroupChange::Add(_) => Ok(Outcome::done("added")),
-            GroupChange::Resume(_) => Ok(Outcome::done("resumed")),
-            GroupChange::SetCheckpoint { .. } => Ok(Outcome::done("the checkpoint is set")),
-            GroupChange::DeleteCheckpoint { .. } => Ok(Outcome::done("the checkpoint is deleted")),
-            GroupChange::SetCount(_) => Ok(Outcome::done("start members with the new count")),
-            GroupChange::Undrain { .. } => Ok(Outcome::done("the member takes shards again")),
-            GroupChange::Repair => Ok(Outcome::done("repaired")),
+            GroupChange::Add(_) => Ok(RequestOutcome::done("added")),
+            GroupChange::Resume(_) => Ok(RequestOutcome::done("resumed")),
+            GroupChange::SetCheckpoint { .. } => Ok(RequestOutcome::done("the checkpoint is set")),
+            GroupChange::DeleteCheckpoint { .. } => Ok(RequestOutcome::done("the checkpoint is deleted")),
+            GroupChange::SetCount(_) => Ok(RequestOutcome::done("start members with the new count")),
+            GroupChange::Undrain { .. } => Ok(RequestOutcome::done("the member takes shards again")),
+            GroupChange::Repair => Ok(RequestOutcome::done("repaired")),
         }
     }
 
@@ -73,22 +73,25 @@ impl GroupRequest {
     /// its work has stopped. `must_stop` returns `None` if the change was undone.
     async fn until_stopped(
         &self,
-        mut wait: Wait,
+        mut wait: RequestWait,
         changed: &str,
         must_stop: impl Fn(&GroupStatus) -> Option<Vec<ShardStatus>> + Send + Sync,
-    ) -> anyhow::Result<Outcome> {
+    ) -> anyhow::Result<RequestOutcome> {
         let mut were_all_expired = false;
         loop {
             let group = self.admin.status().await.context("the change is stored, but the work may not have stopped")?;
             let Some(shards) = must_stop(&group) else {
-                return Ok(Outcome::new(Status::Overtaken, format!("no longer {changed}, so the work goes on")));
+                return Ok(RequestOutcome::new(
+                    OutcomeKind::Overtaken,
+                    format!("no longer {changed}, so the work goes on"),
+                ));
             };
             let owned: Vec<_> = shards.iter().filter_map(|shard| Some((shard, owner_of(&group, shard)?))).collect();
 
             // Expiry takes a second read, because this process may have been suspended while old responses waited for it.
             let are_all_expired = owned.iter().all(|(_, member)| member.is_expired);
             if owned.is_empty() || (are_all_expired && were_all_expired) {
-                return Ok(Outcome::done(format!("{changed}; the work has stopped")));
+                return Ok(RequestOutcome::done(format!("{changed}; the work has stopped")));
             }
             were_all_expired = are_all_expired;
 
@@ -97,12 +100,12 @@ impl GroupRequest {
                 several => format!("the work of {} shards has not stopped yet", several.len()),
             };
             if owned.iter().any(|(shard, member)| self.is_own_work(shard, member)) {
-                return Ok(Outcome::in_progress(format!(
+                return Ok(RequestOutcome::in_progress(format!(
                     "{changed}, but {running}: this command is part of that work"
                 )));
             }
             if wait.is_over() {
-                return Ok(Outcome::in_progress(format!("{changed}, but {running}")));
+                return Ok(RequestOutcome::in_progress(format!("{changed}, but {running}")));
             }
 
             wait.report(&running);

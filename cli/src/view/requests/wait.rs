@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::outcome::Outcome;
+use super::outcome::RequestOutcome;
 use crate::output::Output;
 
 /// The time between two reads grows with the wait, so that a drain of an hour costs few reads.
@@ -14,15 +14,15 @@ const LONGEST_POLL: Duration = Duration::from_secs(2);
 const BACKGROUND_LIMIT: Duration = Duration::from_secs(300);
 
 /// The time limit of a request, and the listener that learns what the request is waiting for.
-pub(crate) struct Wait {
+pub(crate) struct RequestWait {
     began: Instant,
     pub(super) limit: Duration,
-    on_progress: Box<dyn Fn(Outcome) + Send + Sync>,
+    on_progress: Box<dyn Fn(RequestOutcome) + Send + Sync>,
     last_message: String,
 }
 
-impl Wait {
-    fn new(limit: Duration, on_progress: impl Fn(Outcome) + Send + Sync + 'static) -> Self {
+impl RequestWait {
+    fn new(limit: Duration, on_progress: impl Fn(RequestOutcome) + Send + Sync + 'static) -> Self {
         Self { began: Instant::now(), limit, on_progress: Box::new(on_progress), last_message: String::new() }
     }
 
@@ -37,7 +37,7 @@ impl Wait {
         })
     }
 
-    pub(crate) fn in_background(on_progress: impl Fn(Outcome) + Send + Sync + 'static) -> Self {
+    pub(crate) fn in_background(on_progress: impl Fn(RequestOutcome) + Send + Sync + 'static) -> Self {
         Self::new(BACKGROUND_LIMIT, on_progress)
     }
 
@@ -48,7 +48,7 @@ impl Wait {
     pub(super) fn report(&mut self, message: &str) {
         if message != self.last_message {
             self.last_message = message.to_owned();
-            (self.on_progress)(Outcome::in_progress(message));
+            (self.on_progress)(RequestOutcome::in_progress(message));
         }
     }
 

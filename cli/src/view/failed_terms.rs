@@ -7,7 +7,7 @@ use dynamo_elector::{EndReason, LockClient, LockRecord, PastTerm};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::problem::Problem;
-use super::title::title_of;
+use super::process_title::title_of;
 use crate::connect::StoreOptions;
 use crate::output::{ago, format_duration, millis, ms_since, shell_quote};
 
@@ -81,7 +81,7 @@ pub(crate) fn restart_or_retire(name: &str) -> String {
 }
 
 /// The same with the history in the table. Locks have none, and a role need not have access to it.
-pub(crate) async fn read(locks: &LockClient, record: &LockRecord) -> Option<String> {
+pub(crate) async fn read_problem(locks: &LockClient, record: &LockRecord) -> Option<String> {
     record.candidate_name()?;
     // Recent failures came before the present term. So a leader that is old enough, or one of the first, needs no read.
     let is_old = record.acquired_at().and_then(ms_since).is_some_and(|age| age >= millis(RECENT));

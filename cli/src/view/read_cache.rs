@@ -7,8 +7,8 @@ use std::time::Duration;
 use dynamo_elector::{Error, ErrorKind, Instruction, Key, LockClient, LockRecord, PastTerm};
 use tokio::time::{Instant, timeout};
 
+use super::liveness::RecordRead;
 use super::record::asked;
-use super::verdict::Look;
 use crate::output::ErrorText;
 
 /// How long an answer of the table is used. Requests in between cost nothing.
@@ -22,12 +22,12 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// The latest answers of the table about one election.
 #[derive(Debug, Default)]
-pub(super) struct Recorded {
-    terms: Cached<Arc<[PastTerm]>>,
-    record: Cached<Option<Look>>,
+pub(super) struct ReadCache {
+    terms: CachedRead<Arc<[PastTerm]>>,
+    record: CachedRead<Option<RecordRead>>,
 }
 
-impl Recorded {
+impl ReadCache {
     /// The ended terms, the newest one last. Without an answer in time, those of the last one.
     pub(super) fn terms(&self) -> Arc<[PastTerm]> {
         self.terms.latest()
@@ -44,12 +44,12 @@ impl Recorded {
     }
 
     /// The last read of the record that got an answer.
-    pub(super) fn look(&self) -> Option<Look> {
+    pub(super) fn look(&self) -> Option<RecordRead> {
         self.record.latest()
     }
 
     /// Takes the record from a scan, unless a later read is known.
-    pub(super) fn offer(&self, look: Look) {
+    pub(super) fn offer(&self, look: RecordRead) {
         let mut latest = self.record.lock();
         if latest.0.is_none_or(|received| received < look.sent) {
             *latest = (Some(look.sent), Some(look.after(latest.1.as_ref())));
@@ -77,19 +77,21 @@ impl Recorded {
     }
 
     /// Reads the terms if they are older than `age`. Returns whether they have changed.
-    pub(super) async fn read_terms(&self, locks: &LockClient, key: &Key, age: Duration, patience: Duration) -> bool {
-        self.terms.read(age, patience, async { Ok(locks.past_terms(key).await?.into()) }).await
+    pub(super) async fn read_terms(&self, locks: &LockClient, key: &Key, age: Duration, time_limit: Duration) -> bool {
+        self.terms.read(age, time_limit, async { Ok(locks.past_terms(key).await?.into()) }).await
     }
 
     /// Reads the record if it is older than `age`. Returns whether more than a heartbeat has changed.
-    pub(super) async fn read_record(&self, locks: &LockClient, key: &Key, age: Duration, patience: Duration) -> bool {
+    pub(super) async fn read_record(&self, locks: &LockClient, key: &Key, age: Duration, time_limit: Duration) -> bool {
         let shown = || {
             let record = self.record().map(|it| (asked(&it), it.pause().cloned(), it.fencing_token()));
             let holder = self.record().map(|it| (it.owner().to_owned(), it.data().map(<[u8]>::to_vec)));
-            (record, holder, self.look().map(|look| look.verdict()), self.failure().is_some())
+            (record, holder, self.look().map(|look| look.liveness()), self.failure().is_some())
         };
         let before = shown();
-        self.record.read(age, patience, async { Look::take(locks, key, self.look().as_ref()).await.map(Some) }).await;
+        self.record
+            .read(age, time_limit, async { RecordRead::fetch(locks, key, self.look().as_ref()).await.map(Some) })
+            .await;
         shown() != before
     }
 
@@ -122,13 +124,13 @@ impl ReadFailure {
 }
 
 #[derive(Debug, Default)]
-struct Cached<T> {
+struct CachedRead<T> {
     latest: Mutex<(Option<Instant>, T)>,
     read: tokio::sync::Mutex<Option<Instant>>,
     failure: Mutex<Option<ReadFailure>>,
 }
 
-impl<T: Clone + PartialEq> Cached<T> {
+impl<T: Clone + PartialEq> CachedRead<T> {
     fn latest(&self) -> T {
         self.lock().1.clone()
     }
@@ -144,7 +146,7 @@ impl<T: Clone + PartialEq> Cached<T> {
     async fn read(
         &self,
         max_age: Duration,
-        patience: Duration,
+        time_limit: Duration,
         answer: impl Future<Output = Result<T, Error>>,
     ) -> bool {
         // One request reads, and the others wait for it.
@@ -153,7 +155,7 @@ impl<T: Clone + PartialEq> Cached<T> {
             return false;
         }
 
-        let answer = timeout(patience, answer).await;
+        let answer = timeout(time_limit, answer).await;
         *read = Some(Instant::now());
         *self.failure() = match &answer {
             Ok(Ok(_)) => None,
@@ -184,14 +186,14 @@ mod tests {
         let locks = locks.build().await.unwrap();
         let elector = Elector::builder(&locks, "jobs").build().unwrap();
         elector.campaign().await.unwrap().resign().await;
-        let (recorded, from, key) = (Recorded::default(), faults.calls().len(), Key::new("jobs"));
+        let (recorded, from, key) = (ReadCache::default(), faults.calls().len(), Key::new("jobs"));
         for _ in 0..100 {
             recorded.read(&locks, &key).await;
             assert_eq!(recorded.terms().len(), 1);
         }
         assert_eq!(faults.calls().len() - from, 3, "the record of the election, twice, and its history");
         faults.set(|_| Fault::LoseRequest);
-        let unknown = Recorded::default();
+        let unknown = ReadCache::default();
         unknown.read(&locks, &key).await;
         for _ in 0..100 {
             let read = tokio::task::unconstrained(unknown.read(&locks, &key));

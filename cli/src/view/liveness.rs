@@ -1,11 +1,11 @@
 //! Does the holder of a record live? Every view takes its answer from here.
 //!
 //! A record names its holder long after that process has died, and a viewer that was cut off or suspended has missed what
-//! happened meanwhile. So life and death both need evidence, and without it the answer is [`Verdict::Unknown`].
+//! happened meanwhile. So life and death both need evidence, and without it the answer is [`Liveness::Unknown`].
 //!
-//! A [`Look`] judges reads of the record. A [`Witness`] extends that to an election that an observer or an elector follows.
+//! A [`RecordRead`] judges reads of the record. A [`StatusTracker`] extends that to an election that an observer or an elector follows.
 
-mod witness;
+mod status_tracker;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use dynamo_elector::{Error, Key, LockClient, LockRecord};
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
 
-pub(super) use witness::{Ending, Seen, Witness};
+pub(super) use status_tracker::{LeaseEnd, ObservedLease, StatusTracker};
 
 use crate::output::{ago, store_time};
 
 /// The usual time between the reads of a record that is watched.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 /// How long a query watches a record: longer than the lease of any `--timing`, also with a third-party holder.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+pub(crate) const WATCH_TIME_LIMIT: Duration = Duration::from_secs(40);
 /// AWS refuses the requests of a machine whose clock is further off, so no holder that writes has a larger error.
 const CLOCK_ERROR: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Liveness {
     /// The record is released, or there is none.
     Free,
     /// Its holder has written within the last lease.
@@ -37,10 +37,10 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-impl Verdict {
+impl Liveness {
     /// What one record shows by itself.
     pub(crate) fn of(record: &LockRecord) -> Self {
-        Look::of(record).verdict()
+        RecordRead::of(record).liveness()
     }
 
     /// The same for the verbs that change a record and print it without watching it. Scripts rely on `held` there for
@@ -48,7 +48,7 @@ impl Verdict {
     pub(crate) fn after_change(record: &LockRecord) -> Self {
         match Self::of(record) {
             Self::Unknown if record.written_at().is_none() => Self::Alive,
-            verdict => verdict,
+            liveness => liveness,
         }
     }
 
@@ -60,7 +60,7 @@ impl Verdict {
 
 /// One strongly consistent read of a record, and what it adds to the reads before it.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Look {
+pub(crate) struct RecordRead {
     pub(crate) record: Option<Arc<LockRecord>>,
     pub(super) sent: Instant,
     /// When this version was first received.
@@ -75,26 +75,28 @@ pub(crate) struct Look {
     was_recent: bool,
 }
 
-/// How long [`Look::settle`] reads on.
+/// How long [`RecordRead::settle`] reads on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Watch {
+pub(crate) struct WatchPolicy {
     /// A recent time in the record does not count as a sign of life.
     pub(crate) needs_heartbeat: bool,
     /// An old time in the record does not count as a sign of death.
     pub(crate) needs_silence: bool,
-    pub(crate) patience: Duration,
+    pub(crate) time_limit: Duration,
 }
 
-impl Watch {
+impl WatchPolicy {
     /// One read, if the time in the record is recent or very old.
-    pub(crate) const IN_DOUBT: Self = Self { needs_heartbeat: false, needs_silence: false, patience: PATIENCE };
+    pub(crate) const IN_DOUBT: Self =
+        Self { needs_heartbeat: false, needs_silence: false, time_limit: WATCH_TIME_LIMIT };
     /// Until a heartbeat or the end of the lease, however long that takes.
-    pub(crate) const TO_BE_CERTAIN: Self = Self { needs_heartbeat: true, needs_silence: true, patience: Duration::MAX };
+    pub(crate) const TO_BE_CERTAIN: Self =
+        Self { needs_heartbeat: true, needs_silence: true, time_limit: Duration::MAX };
     /// The same, unless the time in the record is very old.
     pub(crate) const FOR_HEARTBEAT: Self = Self { needs_silence: false, ..Self::TO_BE_CERTAIN };
 }
 
-impl Look {
+impl RecordRead {
     /// The time since `sent` proves no silence: this process may have been suspended while an old answer waited for it.
     pub(super) fn new(record: Option<LockRecord>, sent: Instant) -> Self {
         let (received, unchanged) = (Instant::now(), record.as_ref().map(LockRecord::unchanged_for));
@@ -108,7 +110,7 @@ impl Look {
         let record = record.map(Arc::new);
         let mut look =
             Self { record, sent, known_since, changed_after: None, recorded_age, sent_after_write, was_recent: false };
-        look.was_recent = look.verdict() == Verdict::Alive;
+        look.was_recent = look.liveness() == Liveness::Alive;
         look
     }
 
@@ -129,45 +131,50 @@ impl Look {
         self
     }
 
-    pub(crate) async fn take(locks: &LockClient, key: &Key, before: Option<&Self>) -> Result<Self, Error> {
+    pub(crate) async fn fetch(locks: &LockClient, key: &Key, before: Option<&Self>) -> Result<Self, Error> {
         let sent = Instant::now();
         Ok(Self::new(locks.get(key).await?, sent).after(before))
     }
 
     /// Reads a record until its verdict is known, or the patience is over.
-    pub(crate) async fn watch(locks: &LockClient, key: &Key, watch: Watch) -> Result<Self, Error> {
-        Self::take(locks, key, None).await?.settle(locks, key, watch).await
+    pub(crate) async fn watch(locks: &LockClient, key: &Key, watch: WatchPolicy) -> Result<Self, Error> {
+        Self::fetch(locks, key, None).await?.watch_further(locks, key, watch).await
     }
 
     /// The same after a first read.
-    pub(crate) async fn settle(mut self, locks: &LockClient, key: &Key, watch: Watch) -> Result<Self, Error> {
+    pub(crate) async fn watch_further(
+        mut self,
+        locks: &LockClient,
+        key: &Key,
+        watch: WatchPolicy,
+    ) -> Result<Self, Error> {
         let began = self.sent;
         loop {
             self.recorded_age = self.recorded_age.filter(|_| !watch.needs_silence);
-            let is_settled = match self.verdict() {
-                Verdict::Free | Verdict::Silent => true,
-                Verdict::Alive => !watch.needs_heartbeat || self.has_changed(),
-                Verdict::Unknown => false,
+            let is_settled = match self.liveness() {
+                Liveness::Free | Liveness::Silent => true,
+                Liveness::Alive => !watch.needs_heartbeat || self.has_changed(),
+                Liveness::Unknown => false,
             };
-            if is_settled || self.sent.duration_since(began) >= watch.patience {
+            if is_settled || self.sent.duration_since(began) >= watch.time_limit {
                 return Ok(self);
             }
             tokio::time::sleep(PAUSE).await;
-            self = Self::take(locks, key, Some(&self)).await?;
+            self = Self::fetch(locks, key, Some(&self)).await?;
         }
     }
 
     /// `Free` and `Silent` are as old as the read. `Alive` turns into `Unknown` with time.
-    pub(crate) fn verdict(&self) -> Verdict {
-        let Some(record) = self.held() else { return Verdict::Free };
+    pub(crate) fn liveness(&self) -> Liveness {
+        let Some(record) = self.held() else { return Liveness::Free };
         // A time shortly ahead counts too, because even good clocks differ by more than the age of a fresh heartbeat.
         let is_near = |time: Timestamp, now: Timestamp| now.duration_since(time).unsigned_abs() < record.lease();
         let is_recent = |time| is_near(time, Timestamp::now()) && is_near(time, store_time::now());
         let was_seen_writing = self.changed_after.is_some_and(|time| time.elapsed() < record.lease());
         match self.overdue() {
-            Some(_) => Verdict::Silent,
-            None if was_seen_writing || written_at(record).is_some_and(is_recent) => Verdict::Alive,
-            None => Verdict::Unknown,
+            Some(_) => Liveness::Silent,
+            None if was_seen_writing || written_at(record).is_some_and(is_recent) => Liveness::Alive,
+            None => Liveness::Unknown,
         }
     }
 
@@ -183,7 +190,7 @@ impl Look {
 
     /// Whether the holder has shown a sign of life, and no read has found its lease expired since.
     pub(super) fn is_active(&self) -> bool {
-        !self.verdict().is_vacant() && (self.was_recent || self.has_changed())
+        !self.liveness().is_vacant() && (self.was_recent || self.has_changed())
     }
 
     /// For how long the reads prove that nothing was written.

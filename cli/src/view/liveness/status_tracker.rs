@@ -2,7 +2,7 @@
 //!
 //! A status is made for candidates, which must assume the worst. It shows a leader for a lease from the first sight of any
 //! version, however old that is. And it shows none as soon as that time has passed, even if the table was not read
-//! meanwhile. So a witness believes a status only while the table keeps answering, and otherwise needs a [`Look`].
+//! meanwhile. So a witness believes a status only while the table keeps answering, and otherwise needs a [`RecordRead`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use dynamo_elector::{EndReason, LeaderInfo, ReleaseOutcome, Role, Status};
 use tokio::time::Instant;
 
-use super::{Look, Verdict};
+use super::{Liveness, RecordRead};
 
 /// Two times that are this close may be the same: clocks are read one after the other.
 const JITTER: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const SLACK: Duration = Duration::from_secs(2);
 
 /// The lease of one term, as it was seen.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedLease {
     pub(crate) leader: Arc<LeaderInfo>,
     pub(crate) first_seen: Instant,
     /// The term began at most this long before that. `None`: this process did not see the time before.
@@ -35,12 +35,12 @@ pub(crate) struct Seen {
     /// That is the last one in the record, as far as anybody could have seen.
     pub(crate) is_beat_last: bool,
     pub(crate) is_own: bool,
-    pub(crate) end: Option<(Ending, Instant)>,
+    pub(crate) end: Option<(LeaseEnd, Instant)>,
 }
 
 /// Why a status shows a lease no more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum LeaseEnd {
     Released,
     /// A read has shown that it ran out. With the time of its last write, if the record has one.
     Expired(Option<Instant>),
@@ -48,37 +48,37 @@ pub(crate) enum Ending {
     Unknown,
 }
 
-impl Seen {
+impl ObservedLease {
     pub(crate) fn is_term(&self, owner: &str, fencing_token: Option<u64>) -> bool {
         (self.leader.owner.as_str(), self.leader.fencing_token) == (owner, fencing_token)
     }
 
-    pub(crate) fn is_in(&self, look: &Look) -> bool {
+    pub(crate) fn is_in(&self, look: &RecordRead) -> bool {
         look.record.as_ref().is_some_and(|record| self.is_term(record.owner(), record.fencing_token()))
     }
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Witness {
+pub(crate) struct StatusTracker {
     /// How often a free record is read.
     poll: Duration,
     before: Option<Arc<Status>>,
     /// The latest lease, also when it is over.
-    pub(crate) lease: Option<Seen>,
+    pub(crate) lease: Option<ObservedLease>,
     /// When the table had last been silent for longer than a lease.
     blind: Option<Instant>,
     /// Since when the status proves nothing. Only a later look does.
     doubt: Option<Instant>,
 }
 
-impl Witness {
+impl StatusTracker {
     pub(crate) fn new(poll: Duration) -> Self {
         Self { poll, before: None, lease: None, blind: None, doubt: None }
     }
 
     /// Takes the next status. `full` is what is left of a lease just after a heartbeat. Returns the lease that another
     /// term has replaced.
-    pub(crate) fn sample(&mut self, status: &Arc<Status>, full: Duration) -> Option<Seen> {
+    pub(crate) fn sample(&mut self, status: &Arc<Status>, full: Duration) -> Option<ObservedLease> {
         // A status reads the library's clock, which also counts the time in which this machine slept.
         let before = self.before.replace(Arc::clone(status));
         // The first answer sets the time of the contact a moment before the role and the leader.
@@ -108,14 +108,22 @@ impl Witness {
             return None;
         };
         // Third-party clients have no fencing tokens, so only a release separates two terms of one owner.
-        let goes_on = is_latest(&leader).is_some_and(|lease| !matches!(lease.end, Some((Ending::Released, _))));
+        let goes_on = is_latest(&leader).is_some_and(|lease| !matches!(lease.end, Some((LeaseEnd::Released, _))));
         let (until, is_fresh) = (now + left, is_own || news_age.is_some());
         let beat = until.checked_sub(full.max(left)).filter(|_| is_fresh);
         let Some(lease) = self.lease.as_mut().filter(|_| goes_on) else {
             self.doubt = (!is_fresh).then_some(now);
             let (first_seen, began_within) = (now, news_age);
-            let seen =
-                Seen { leader, first_seen, began_within, until, beat, is_beat_last: is_fresh, is_own, end: None };
+            let seen = ObservedLease {
+                leader,
+                first_seen,
+                began_within,
+                until,
+                beat,
+                is_beat_last: is_fresh,
+                is_own,
+                end: None,
+            };
             return self.lease.replace(seen);
         };
         // All statuses of an own term share its deadline.
@@ -138,47 +146,50 @@ impl Witness {
             // Only an answer of the table ends a lease early. A damaged record does so too, with an error.
             status.role == Role::Follower && status.last_error.is_none() && !is_blind && lease.until > now + JITTER
         };
-        lease.end = Some((if is_released { Ending::Released } else { Ending::Unknown }, now));
+        lease.end = Some((if is_released { LeaseEnd::Released } else { LeaseEnd::Unknown }, now));
         self.doubt = (!is_released).then_some(now);
     }
 
     /// Takes the latest read of the record.
-    pub(crate) fn note(&mut self, look: &Look) {
+    pub(crate) fn note(&mut self, look: &RecordRead) {
         if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_in(look))
-            && let Some((ending @ Ending::Unknown, _)) = &mut lease.end
-            && look.verdict() == Verdict::Silent
+            && let Some((ending @ LeaseEnd::Unknown, _)) = &mut lease.end
+            && look.liveness() == Liveness::Silent
         {
-            *ending = Ending::Expired(look.written_ago().and_then(|age| Instant::now().checked_sub(age)));
+            *ending = LeaseEnd::Expired(look.written_ago().and_then(|age| Instant::now().checked_sub(age)));
         }
     }
 
     /// By the latest sample and the latest look.
-    pub(crate) fn verdict(&self, look: Option<&Look>) -> Verdict {
+    pub(crate) fn liveness(&self, look: Option<&RecordRead>) -> Liveness {
         let contact = self.before.as_ref().and_then(|status| status.last_contact());
         let has_answered = |period: Duration| contact.is_some_and(|age| age < period + SLACK);
         if let Some(lease) = self.lease.as_ref().filter(|lease| lease.end.is_none()) {
             let look = look.filter(|look| lease.is_in(look));
             // A long lease outlasts an outage, in which it may have been released.
             let is_followed = has_answered(self.poll.max(SLOWEST));
-            return match look.map(|look| (look.verdict(), Some(look.sent) >= self.doubt)) {
-                _ if lease.is_own || is_followed && lease.is_beat_last => Verdict::Alive,
-                Some((Verdict::Alive, _)) if is_followed => Verdict::Alive,
-                Some((Verdict::Silent, true)) if is_followed => Verdict::Silent,
-                _ => Verdict::Unknown,
+            return match look.map(|look| (look.liveness(), Some(look.sent) >= self.doubt)) {
+                _ if lease.is_own || is_followed && lease.is_beat_last => Liveness::Alive,
+                Some((Liveness::Alive, _)) if is_followed => Liveness::Alive,
+                Some((Liveness::Silent, true)) if is_followed => Liveness::Silent,
+                _ => Liveness::Unknown,
             };
         }
         let is_following = self.before.as_ref().is_some_and(|status| status.role == Role::Follower);
         let is_followed = is_following && has_answered(self.poll);
         if is_followed && self.doubt.is_none() {
-            return Verdict::Free;
+            return Liveness::Free;
         }
         let ended = self.lease.as_ref().and_then(|lease| lease.end).map(|(_, at)| at);
-        let is_current = |look: &&Look| {
+        let is_current = |look: &&RecordRead| {
             let is_recent = look.sent.elapsed() < SLACK + IN_FLIGHT && Some(look.sent) >= ended;
             // The status would have shown a leader that came after the look.
             is_recent || is_followed && Some(look.sent) >= self.doubt
         };
-        look.filter(is_current).map(Look::verdict).filter(|verdict| verdict.is_vacant()).unwrap_or(Verdict::Unknown)
+        look.filter(is_current)
+            .map(RecordRead::liveness)
+            .filter(|liveness| liveness.is_vacant())
+            .unwrap_or(Liveness::Unknown)
     }
 
     /// For how long only a look could have helped.

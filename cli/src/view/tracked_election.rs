@@ -7,12 +7,12 @@ use dynamo_elector::{Elector, Key, LockClient, Observer, Role, Status, StatusWat
 use futures::stream::{BoxStream, select};
 use futures::{Stream, StreamExt};
 
-use super::failure;
-use super::memory::Memory;
+use super::failed_terms;
+use super::liveness::{Liveness, PAUSE};
+use super::observed_history::ObservedHistory;
+use super::read_cache::{ASKED_AGE, MAX_WAIT, ReadCache};
 use super::record::{is_lock, stop_reason};
-use super::recorded::{ASKED_AGE, MAX_WAIT, Recorded};
-use super::terms::{Present, Term};
-use super::verdict::{PAUSE, Verdict};
+use super::terms::{CurrentLeadership, Term};
 
 /// The table has the end of a term this long after it.
 const RECORDING: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const RECENT: Duration = Duration::from_secs(600);
 
 /// Where the status comes from.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum StatusSource {
     /// This process takes part.
     Elector { elector: Elector, owner: String },
     /// `watch` follows the election as closely as a candidate does.
@@ -35,25 +35,25 @@ pub(super) enum Source {
 }
 
 #[derive(Debug)]
-pub(super) struct Followed {
+pub(super) struct TrackedElection {
     pub(super) name: String,
     /// `None` if no election can have it.
     pub(super) key: Option<Key>,
-    pub(super) source: Source,
+    pub(super) source: StatusSource,
     /// Of this process.
     timing: Timing,
-    memory: Mutex<Memory>,
-    pub(super) recorded: Recorded,
+    memory: Mutex<ObservedHistory>,
+    pub(super) recorded: ReadCache,
 }
 
-impl Followed {
-    pub(super) fn new(name: &str, key: Option<Key>, source: Source, timing: Timing) -> Self {
-        let memory = Mutex::new(Memory::new(timing.poll()));
-        Self { name: name.to_owned(), key, source, timing, memory, recorded: Recorded::default() }
+impl TrackedElection {
+    pub(super) fn new(name: &str, key: Option<Key>, source: StatusSource, timing: Timing) -> Self {
+        let memory = Mutex::new(ObservedHistory::new(timing.poll()));
+        Self { name: name.to_owned(), key, source, timing, memory, recorded: ReadCache::default() }
     }
 
     pub(super) fn of_elector(elector: &Elector, locks: &LockClient) -> Self {
-        let source = Source::Elector { elector: elector.clone(), owner: locks.owner().to_owned() };
+        let source = StatusSource::Elector { elector: elector.clone(), owner: locks.owner().to_owned() };
         Self::new(elector.name(), Some(Key::new(elector.name())), source, locks.timing())
     }
 
@@ -71,14 +71,14 @@ impl Followed {
     pub(super) fn note(&self, transition: Option<&Transition>) {
         let mut memory = self.memory();
         if let Some(transition) = transition {
-            memory.add(if let Source::Elector { owner, .. } = &self.source { owner } else { "" }, transition);
+            memory.add(if let StatusSource::Elector { owner, .. } = &self.source { owner } else { "" }, transition);
         }
         self.sample(&mut memory);
     }
 
     /// Brings the memory up to the status, which is ahead of the events, and returns that status. The memory is locked
     /// first, so that no older status follows a newer one.
-    pub(super) fn sample(&self, memory: &mut Memory) -> Option<Arc<Status>> {
+    pub(super) fn sample(&self, memory: &mut ObservedHistory) -> Option<Arc<Status>> {
         let status = self.status().inspect(|status| memory.sample(status, self.full(status)));
         match self.recorded.look() {
             Some(look) if status.is_some() => memory.witness.note(&look),
@@ -89,24 +89,28 @@ impl Followed {
     }
 
     /// The verdict, after a [sample](Self::sample).
-    pub(super) fn present(&self, memory: &Memory) -> Present {
+    pub(super) fn present(&self, memory: &ObservedHistory) -> CurrentLeadership {
         let look = memory.last_read.clone().or_else(|| self.recorded.look());
-        let verdict = match (&self.source, &look) {
-            (Source::Table { .. }, Some(look)) if self.recorded.failure().is_none() => look.verdict(),
-            (Source::Table { .. }, _) => Verdict::Unknown,
-            _ => memory.witness.verdict(look.as_ref()),
+        let liveness = match (&self.source, &look) {
+            (StatusSource::Table { .. }, Some(look)) if self.recorded.failure().is_none() => look.liveness(),
+            (StatusSource::Table { .. }, _) => Liveness::Unknown,
+            _ => memory.witness.liveness(look.as_ref()),
         };
         let seen = memory.witness.lease.as_ref().and_then(|lease| lease.leader.fencing_token);
         let read = look.as_ref().and_then(|look| look.record.as_ref()?.fencing_token());
         let contact = self.status().and_then(|status| status.last_contact());
         let age = contact.into_iter().chain(look.map(|look| look.sent.elapsed())).min().unwrap_or_default();
-        Present { verdict, fencing_token: if verdict == Verdict::Alive { seen.or(read) } else { seen.max(read) }, age }
+        CurrentLeadership {
+            liveness,
+            fencing_token: if liveness == Liveness::Alive { seen.or(read) } else { seen.max(read) },
+            age,
+        }
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn liveness(&self) -> Liveness {
         let mut memory = self.memory();
         self.sample(&mut memory);
-        self.present(&memory).verdict
+        self.present(&memory).liveness
     }
 
     /// What is left of the lease just after a heartbeat. A leader gives up earlier than others wait.
@@ -124,14 +128,14 @@ impl Followed {
 
     /// How old the last look may be, if only a look can tell who leads.
     pub(super) fn look_due(&self) -> Option<Duration> {
-        let is_unknown = self.verdict() == Verdict::Unknown;
+        let is_unknown = self.liveness() == Liveness::Unknown;
         let witness = &self.memory().witness;
         let is_of_use = match &self.source {
             // A candidate whose claims fail may read rarely.
-            Source::Elector { elector, .. } => elector.status().latest().role == Role::Follower,
+            StatusSource::Elector { elector, .. } => elector.status().latest().role == Role::Follower,
             // While the table is silent, the observer's own reads find out when that ends.
-            Source::Observer { .. } => witness.has_sight() && witness.in_doubt_for().is_some(),
-            Source::Table { .. } => false,
+            StatusSource::Observer { .. } => witness.has_sight() && witness.in_doubt_for().is_some(),
+            StatusSource::Table { .. } => false,
         };
         let doubt = witness.in_doubt_for().filter(|_| witness.has_sight());
         (is_unknown && is_of_use).then(|| doubt.map_or(ASKED_AGE, |time| time.clamp(PAUSE, ASKED_AGE)))
@@ -147,9 +151,9 @@ impl Followed {
     /// and then a holder in doubt.
     pub(super) fn awaited(&self) -> Option<(Duration, bool)> {
         let look = self.recorded.look()?;
-        let (record, is_vacant) = (look.record.as_deref()?, look.verdict().is_vacant());
+        let (record, is_vacant) = (look.record.as_deref()?, look.liveness().is_vacant());
         let changed = self.memory().changed.map_or(RECENT, |changed| changed.elapsed().min(RECENT));
-        let has_stopped = stop_reason(record).is_some() || failure::find(record, &[]).is_some();
+        let has_stopped = stop_reason(record).is_some() || failed_terms::find(record, &[]).is_some();
         let lacks_leader = !is_lock(record) && (!record.is_released() || has_stopped);
         (changed < RECENT || !is_vacant || lacks_leader || record.pause().is_some()).then_some((changed, is_vacant))
     }
@@ -171,13 +175,13 @@ impl Followed {
 
     pub(super) fn status(&self) -> Option<Arc<Status>> {
         match &self.source {
-            Source::Elector { elector, .. } => Some(elector.status().latest()),
-            Source::Observer { status, .. } => Some(status.latest()),
-            Source::Table { .. } => None,
+            StatusSource::Elector { elector, .. } => Some(elector.status().latest()),
+            StatusSource::Observer { status, .. } => Some(status.latest()),
+            StatusSource::Table { .. } => None,
         }
     }
 
-    pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
+    pub(super) fn memory(&self) -> MutexGuard<'_, ObservedHistory> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,31 +7,31 @@ use std::time::Duration;
 use dynamo_elector::{LockRecord, PastTerm, ReleaseOutcome, Status, Transition};
 use tokio::time::Instant;
 
-use super::lease::{Lease, Renewal};
-use super::read_term::ReadTerm;
-use super::terms::{self, CAPACITY, Present, Term, age};
-use super::verdict::{Ending, Look, Seen, Verdict, Witness};
+use super::lease::{RemainingLease, Renewal};
+use super::liveness::{LeaseEnd, Liveness, ObservedLease, RecordRead, StatusTracker};
+use super::polled_term::PolledTerm;
+use super::terms::{self, CAPACITY, CurrentLeadership, Term, age};
 
 /// How many heartbeats are kept: ten minutes of the default timing.
 const MAX_RENEWALS: usize = 240;
 
 /// A term as the transitions have it. They know how own terms ended, and have terms that were too short for a sample.
 #[derive(Debug, Clone)]
-struct Told {
+struct TransitionTerm {
     term: Term,
     began: Instant,
     demoted: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Memory {
-    pub(super) witness: Witness,
+pub(super) struct ObservedHistory {
+    pub(super) witness: StatusTracker,
     /// The leases before that of the witness, oldest first.
-    earlier: VecDeque<Seen>,
-    told: VecDeque<Told>,
+    earlier: VecDeque<ObservedLease>,
+    told: VecDeque<TransitionTerm>,
     /// For an election without a status: the terms that reads have shown, oldest first, and the last of those reads.
-    read_terms: VecDeque<ReadTerm>,
-    pub(super) last_read: Option<Look>,
+    read_terms: VecDeque<PolledTerm>,
+    pub(super) last_read: Option<RecordRead>,
     renewals: VecDeque<Renewal>,
     /// How many heartbeats and changes of leaders were seen.
     pub(super) beats: u64,
@@ -41,11 +41,11 @@ pub(super) struct Memory {
     pub(super) has_gaps: bool,
 }
 
-impl Memory {
+impl ObservedHistory {
     /// `poll`: how often a free record is read.
     pub(super) fn new(poll: Duration) -> Self {
         Self {
-            witness: Witness::new(poll),
+            witness: StatusTracker::new(poll),
             earlier: VecDeque::new(),
             told: VecDeque::new(),
             read_terms: VecDeque::new(),
@@ -77,7 +77,7 @@ impl Memory {
     fn tell(&mut self, term: Term) {
         // A leader is reported again if it changes what it advertises, and after a blind time.
         if term.fencing_token.is_some() && !self.told.iter().any(|told| told.term.is_same(&term)) {
-            keep(&mut self.told, Told { term, began: Instant::now(), demoted: None }, CAPACITY);
+            keep(&mut self.told, TransitionTerm { term, began: Instant::now(), demoted: None }, CAPACITY);
         }
     }
 
@@ -92,7 +92,7 @@ impl Memory {
                 self.beats += 1;
                 // After a heartbeat that was not seen coming, nobody knows how much was left.
                 if let Some(at) = lease.beat.filter(|_| before.is_beat_last) {
-                    let margin = Lease { left: before.until.saturating_duration_since(at), full }.share();
+                    let margin = RemainingLease { left: before.until.saturating_duration_since(at), full }.share();
                     keep(&mut self.renewals, Renewal { at, margin }, MAX_RENEWALS);
                 }
             }
@@ -104,7 +104,7 @@ impl Memory {
     }
 
     /// Takes the latest read of an election that has no status.
-    pub(super) fn note_read(&mut self, look: &Look) {
+    pub(super) fn note_read(&mut self, look: &RecordRead) {
         if self.last_read.as_ref().is_some_and(|last| last.sent >= look.sent) {
             return;
         }
@@ -123,8 +123,8 @@ impl Memory {
         {
             keep(&mut self.renewals, renewal, MAX_RENEWALS);
         }
-        if !self.read_terms.back().is_some_and(ReadTerm::is_open)
-            && let Some(term) = ReadTerm::new(look)
+        if !self.read_terms.back().is_some_and(PolledTerm::is_open)
+            && let Some(term) = PolledTerm::new(look)
         {
             keep(&mut self.read_terms, term, CAPACITY);
         }
@@ -136,33 +136,38 @@ impl Memory {
     }
 
     /// Latest first. `recorded`: the ended terms in the table.
-    pub(super) fn terms(&self, recorded: &[PastTerm], look: Option<&Look>, present: Present) -> Vec<Term> {
+    pub(super) fn terms(
+        &self,
+        recorded: &[PastTerm],
+        look: Option<&RecordRead>,
+        present: CurrentLeadership,
+    ) -> Vec<Term> {
         if self.last_read.is_some() {
-            let seen = self.read_terms.iter().filter_map(|term| term.term(present.verdict));
+            let seen = self.read_terms.iter().filter_map(|term| term.term(present.liveness));
             return terms::merge(seen.collect(), recorded, present);
         }
 
         let leases = self.earlier.iter().chain(&self.witness.lease);
         let mut seen: Vec<Term> = leases.clone().map(|lease| term_of(lease, look)).collect();
         let leader = self.witness.lease.as_ref().filter(|lease| lease.end.is_none());
-        if let Some(latest) = seen.last_mut().filter(|_| leader.is_some() && present.verdict == Verdict::Alive) {
+        if let Some(latest) = seen.last_mut().filter(|_| leader.is_some() && present.liveness == Liveness::Alive) {
             latest.is_alive = true;
         }
         for told in &self.told {
             if !seen.iter().any(|term| term.is_same(&told.term)) {
                 let began = told.began.elapsed().max(age(told.term.acquired_at.as_deref()).unwrap_or_default());
-                seen.push(Term { began, ..told.term.clone() });
+                seen.push(Term { began_ago: began, ..told.term.clone() });
             }
             if let Some((term, demoted)) = seen.iter_mut().find(|term| term.is_same(&told.term)).zip(told.demoted) {
                 // A process that was suspended learns of its end late.
-                term.ended = term.ended.max(Some(demoted.elapsed()));
+                term.ended_ago = term.ended_ago.max(Some(demoted.elapsed()));
                 (term.end_reason, term.release, term.is_end_known) = (told.term.end_reason, told.term.release, true);
             }
         }
         // No observer has seen the end of a holder that was dead from the start.
-        let is_unseen = |look: &&Look| !leases.clone().any(|lease| lease.is_in(look) && lease.end.is_some());
+        let is_unseen = |look: &&RecordRead| !leases.clone().any(|lease| lease.is_in(look) && lease.end.is_some());
         if let Some(dead) =
-            look.filter(is_unseen).and_then(Term::of_look).filter(|_| present.verdict == Verdict::Silent)
+            look.filter(is_unseen).and_then(Term::from_read).filter(|_| present.liveness == Liveness::Silent)
         {
             seen.retain(|term| (&term.owner, term.fencing_token) != (&dead.owner, dead.fencing_token));
             seen.push(dead);
@@ -172,29 +177,31 @@ impl Memory {
 }
 
 /// The owner and fencing token of the latest term, and whether it was released.
-fn term_in(look: &Look) -> Option<(&str, Option<u64>, bool)> {
+fn term_in(look: &RecordRead) -> Option<(&str, Option<u64>, bool)> {
     let record = look.record.as_deref()?;
     Some((record.owner(), record.fencing_token(), record.is_released()))
 }
 
-fn term_of(lease: &Seen, look: Option<&Look>) -> Term {
+fn term_of(lease: &ObservedLease, look: Option<&RecordRead>) -> Term {
     let (mut term, seen) = (Term::of_leader(&lease.leader), lease.first_seen.elapsed());
     // The leader's clock is more exact than our reads, but counts only as far as they allow.
     let earliest = lease.began_within.map_or(Duration::MAX, |time| seen + time);
-    let read = look.filter(|look| lease.is_in(look)).and_then(Look::acquired_ago);
-    term.began = read.or_else(|| age(term.acquired_at.as_deref())).map_or(seen, |age| age.clamp(seen, earliest));
-    term.alive = lease.beat.map(|beat| beat.elapsed());
-    term.last_beat = term.alive.filter(|_| lease.is_beat_last);
+    let read = look.filter(|look| lease.is_in(look)).and_then(RecordRead::acquired_ago);
+    term.began_ago = read.or_else(|| age(term.acquired_at.as_deref())).map_or(seen, |age| age.clamp(seen, earliest));
+    term.seen_alive_ago = lease.beat.map(|beat| beat.elapsed());
+    term.last_beat = term.seen_alive_ago.filter(|_| lease.is_beat_last);
     match lease.end {
-        Some((_, at)) if lease.is_own => (term.ended, term.is_end_known) = (Some(at.min(lease.until).elapsed()), true),
-        Some((Ending::Released, at)) => {
-            (term.ended, term.is_end_known, term.is_seen_released) = (Some(at.elapsed()), true, true);
+        Some((_, at)) if lease.is_own => {
+            (term.ended_ago, term.is_end_known) = (Some(at.min(lease.until).elapsed()), true)
         }
-        Some((Ending::Expired(written), _)) => {
+        Some((LeaseEnd::Released, at)) => {
+            (term.ended_ago, term.is_end_known, term.is_seen_released) = (Some(at.elapsed()), true, true);
+        }
+        Some((LeaseEnd::Expired(written), _)) => {
             term.release = Some(ReleaseOutcome::Expired);
             term.last_beat = term.last_beat.or_else(|| written.map(|at| at.elapsed()));
         }
-        Some((Ending::Unknown, _)) | None => {}
+        Some((LeaseEnd::Unknown, _)) | None => {}
     }
     term
 }

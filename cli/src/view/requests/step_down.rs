@@ -5,11 +5,11 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 
 use crate::output::store_time;
+use crate::view::liveness::Liveness;
 use crate::view::record::title_of;
-use crate::view::verdict::Verdict;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reaction {
+pub(super) enum LeaderReaction {
     /// The leader has not seen the request yet, or its work is draining.
     Pending,
     Released,
@@ -22,7 +22,7 @@ pub(super) enum Reaction {
 }
 
 /// The term that was asked to end.
-pub(super) struct AskedTerm {
+pub(super) struct StepDownTracker {
     fencing_token: Option<u64>,
     version: String,
     heartbeats: usize,
@@ -30,18 +30,18 @@ pub(super) struct AskedTerm {
     released_since: Option<Instant>,
 }
 
-impl AskedTerm {
+impl StepDownTracker {
     pub(super) fn new(record: &LockRecord) -> Self {
         let version = record.version().to_owned();
         Self { fencing_token: record.fencing_token(), version, heartbeats: 0, was_expired: false, released_since: None }
     }
 
-    pub(super) fn observe(&mut self, record: &LockRecord) -> Reaction {
+    pub(super) fn observe(&mut self, record: &LockRecord) -> LeaderReaction {
         if record.is_released() {
             return self.after_release(record);
         }
         if record.fencing_token() != self.fencing_token {
-            return Reaction::Replaced;
+            return LeaderReaction::Replaced;
         }
 
         if record.version() != self.version {
@@ -54,25 +54,25 @@ impl AskedTerm {
 
         // Expiry takes a second read, because this process may have been suspended while an old response waited for it.
         if self.was_expired {
-            return Reaction::Expired;
+            return LeaderReaction::Expired;
         }
         self.was_expired = record.is_expired();
 
-        if self.is_ignoring(record) { Reaction::Ignores } else { Reaction::Pending }
+        if self.is_ignoring(record) { LeaderReaction::Ignores } else { LeaderReaction::Pending }
     }
 
     /// A leader that releases its own term records when its work ended. `unlock` records no such time, and stops no work.
-    fn after_release(&mut self, record: &LockRecord) -> Reaction {
+    fn after_release(&mut self, record: &LockRecord) -> LeaderReaction {
         if record.ended_at().is_some() || record.candidate_name().is_none() {
-            return Reaction::Released;
+            return LeaderReaction::Released;
         }
         let Some(heartbeat) = record.written_at().and_then(|time| Timestamp::try_from(time).ok()) else {
-            return Reaction::Released;
+            return LeaderReaction::Released;
         };
 
         let watched = self.released_since.get_or_insert_with(Instant::now).elapsed();
         let silence = store_time::age(heartbeat).unwrap_or_default().max(watched);
-        if silence < record.lease() { Reaction::Unlocked } else { Reaction::Expired }
+        if silence < record.lease() { LeaderReaction::Unlocked } else { LeaderReaction::Expired }
     }
 
     fn is_ignoring(&self, record: &LockRecord) -> bool {
@@ -82,14 +82,14 @@ impl AskedTerm {
         }
         // The holder of a plain lock reads no requests, so only its death would end its work.
         if record.candidate_name().is_none() {
-            return self.heartbeats > 0 || Verdict::of(record) == Verdict::Alive;
+            return self.heartbeats > 0 || Liveness::of(record) == Liveness::Alive;
         }
         // A leader announces its end with a heartbeat (R15). One other heartbeat may come before that announcement.
         record.ending().is_none() && self.heartbeats > 1
     }
 }
 
-/// Explains [`Reaction::Ignores`].
+/// Explains [`LeaderReaction::Ignores`].
 pub(super) fn why_ignored(record: &LockRecord) -> String {
     let holder = title_of(record);
     if record.fencing_token().is_none() {

@@ -8,9 +8,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::followed::{Followed, Source};
+use super::liveness::Liveness;
 use super::record::Leader;
-use super::verdict::Verdict;
+use super::tracked_election::{StatusSource, TrackedElection};
 
 /// A doubt is told when it has lasted this long. Most are over after one read.
 const DOUBT: Duration = Duration::from_secs(1);
@@ -18,7 +18,7 @@ const DOUBT: Duration = Duration::from_secs(1);
 const FIRST_DOUBT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
-pub(crate) enum Statement {
+pub(crate) enum LeaderReport {
     /// `before` has led until then.
     Changed { leader: Option<Leader>, before: Option<Leader>, is_silent: bool },
     /// With the holder that the record has named last.
@@ -29,9 +29,9 @@ pub(crate) enum Statement {
 
 /// An election, and what was said about it.
 #[derive(Debug)]
-pub(crate) struct Narrator {
+pub(crate) struct LeaderChangeReporter {
     pub(crate) key: Key,
-    election: Arc<Followed>,
+    election: Arc<TrackedElection>,
     has_spoken: bool,
     leader: Option<Leader>,
     /// Of the last leader that was told.
@@ -41,11 +41,11 @@ pub(crate) struct Narrator {
     looked: Option<Instant>,
 }
 
-impl Narrator {
+impl LeaderChangeReporter {
     pub(crate) fn new(locks: &LockClient, key: Key, observer: Observer, status: StatusWatch) -> Self {
         let name = key.to_string();
-        let source = Source::Observer { status, _observer: observer };
-        let election = Arc::new(Followed::new(&name, Some(key.clone()), source, locks.timing()));
+        let source = StatusSource::Observer { status, _observer: observer };
+        let election = Arc::new(TrackedElection::new(&name, Some(key.clone()), source, locks.timing()));
         Self {
             key,
             election,
@@ -59,7 +59,7 @@ impl Narrator {
     }
 
     /// The read that the verdict needs now, if any. Call [`review`](Self::review) after it.
-    pub(crate) fn look(&mut self, locks: &LockClient) -> Option<BoxFuture<'static, ()>> {
+    pub(crate) fn due_read(&mut self, locks: &LockClient) -> Option<BoxFuture<'static, ()>> {
         self.election.look_due().filter(|age| self.looked.is_none_or(|looked| looked.elapsed() >= *age))?;
         self.looked = Some(Instant::now());
         let (election, locks) = (Arc::clone(&self.election), locks.clone());
@@ -67,7 +67,7 @@ impl Narrator {
     }
 
     /// Tells of a leader whose term was over before it could be reviewed.
-    pub(crate) fn note(&mut self, transition: &Transition) -> Option<Statement> {
+    pub(crate) fn on_transition(&mut self, transition: &Transition) -> Option<LeaderReport> {
         let Transition::LeaderChanged { leader: Some(leader), epoch, .. } = transition else { return None };
         self.election.note(None);
         let is_over = self.election.status().is_some_and(|status| status.epoch > *epoch);
@@ -77,13 +77,13 @@ impl Narrator {
     }
 
     /// What has changed since the last statement.
-    pub(crate) fn review(&mut self) -> Option<Statement> {
-        let verdict = self.election.verdict();
+    pub(crate) fn poll(&mut self) -> Option<LeaderReport> {
+        let liveness = self.election.liveness();
         let holder = self.election.memory().witness.lease.as_ref().map(|lease| Leader::from(&*lease.leader));
-        match verdict {
-            Verdict::Alive => self.tell(holder, false),
-            Verdict::Free => self.tell(None, false),
-            Verdict::Silent => {
+        match liveness {
+            Liveness::Alive => self.tell(holder, false),
+            Liveness::Free => self.tell(None, false),
+            Liveness::Silent => {
                 // It may have died before this process started, or have come and gone in a blind time.
                 let dead = self.election.recorded.look().as_ref().and_then(Leader::new);
                 if !self.has_spoken || self.leader.is_some() {
@@ -91,15 +91,15 @@ impl Narrator {
                 }
                 self.tell(None, true)
             }
-            Verdict::Unknown => {
-                let patience = if self.has_spoken { DOUBT } else { FIRST_DOUBT };
-                let is_due = self.unknown_since.get_or_insert_with(Instant::now).elapsed() >= patience;
-                (is_due && !std::mem::replace(&mut self.has_told_doubt, true)).then_some(Statement::Unknown(holder))
+            Liveness::Unknown => {
+                let time_limit = if self.has_spoken { DOUBT } else { FIRST_DOUBT };
+                let is_due = self.unknown_since.get_or_insert_with(Instant::now).elapsed() >= time_limit;
+                (is_due && !std::mem::replace(&mut self.has_told_doubt, true)).then_some(LeaderReport::Unknown(holder))
             }
         }
     }
 
-    fn tell(&mut self, leader: Option<Leader>, is_silent: bool) -> Option<Statement> {
+    fn tell(&mut self, leader: Option<Leader>, is_silent: bool) -> Option<LeaderReport> {
         self.unknown_since = None;
         self.fencing_token = leader.as_ref().map_or(self.fencing_token, |leader| leader.fencing_token);
         let (had_doubt, had_spoken) =
@@ -109,8 +109,8 @@ impl Narrator {
         let before = std::mem::replace(&mut self.leader, leader.clone());
         let is_same_term = term(&before) == term(&leader);
         if had_spoken && is_same_term && address(&before) == address(&leader) {
-            return had_doubt.then_some(Statement::Unchanged(leader));
+            return had_doubt.then_some(LeaderReport::Unchanged(leader));
         }
-        Some(Statement::Changed { leader, before: before.filter(|_| !is_same_term), is_silent })
+        Some(LeaderReport::Changed { leader, before: before.filter(|_| !is_same_term), is_silent })
     }
 }
