@@ -1,4 +1,7 @@
-//! What operators ask for, as the control record of a schedule keeps it. The leader reads it again and again.
+//! The control record of a schedule, which lists the jobs and stores operators' requests: pauses, triggers, backfills
+//! and cancellations. The leader polls this record.
+//!
+//! The id of a request is a timestamp, so ids put all requests of a schedule in one order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,56 +11,62 @@ use serde::{Deserialize, Serialize};
 use super::job_rename::{JobIdentity, JobRename, RenameSource, stem};
 use super::occurrence::Occurrence;
 
-/// How many removed jobs the record remembers.
+/// How many removed jobs the control record remembers.
 const MAX_REMOVED: usize = 100;
-/// How many changes by operators it remembers. So many may come between a write and its repetition.
+/// How many change ids the control record remembers. A retried write is only recognised as a duplicate if fewer changes
+/// than this were made since its first attempt.
 const MAX_CHANGES: usize = 16;
 
-/// The control record of a schedule.
+/// The contents of a schedule's control record.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Control {
-    /// The jobs of the present leader.
+    /// The names of the current leader's jobs.
     pub(crate) jobs: BTreeSet<String>,
-    /// What the leader calls this version of its jobs.
+    /// The leader's label for this version of its job definitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<String>,
-    /// Paused jobs. They stay paused if a leader does not know them, as during a rollout.
+    /// The paused jobs. A job stays paused even if the leader does not have that job, as can happen during a rollout.
     pub(crate) paused: BTreeMap<String, Pause>,
-    /// The id of the request that ended the last pause of each job. Perhaps nobody has led during that pause.
+    /// For each job, the id of the latest request to resume it. A leader can tell from this id that the job was paused,
+    /// even if no leader was running during the pause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) resumed: BTreeMap<String, Timestamp>,
-    /// The pauses that are over and that no leader has followed yet: when each began, and the id of its end.
+    /// For each job, the finished pauses that no leader has applied to the job's record yet. Each entry holds the start
+    /// of the pause and the id of the request that ended it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) pauses: BTreeMap<String, Vec<(Timestamp, Timestamp)>>,
-    /// The id of the request that last cancelled the backfills of each job.
+    /// For each job, the id of the latest request to cancel its backfills.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) cancelled: BTreeMap<String, Timestamp>,
-    /// The latest request of each job to stop its runs.
+    /// For each job, the latest request to stop its runs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) aborted: BTreeMap<String, Abort>,
-    /// The former names of each job whose records may not have moved yet, the oldest first.
+    /// For each renamed job, the former names under which its record may still be stored, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replaced: BTreeMap<String, Vec<String>>,
-    /// Those of the former names that were guessed.
+    /// The former names in `replaced` for which the leader has only guessed the rename.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) guessed: BTreeSet<String>,
-    /// Random marks of the latest changes by operators. A write whose response was lost is recognised by its mark.
+    /// Random ids of the latest changes by operators. If the response to a write is lost, the writer looks for its id
+    /// here to learn whether the write was applied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) changes: Vec<String>,
-    /// Jobs that leaders no longer have, and since when, the latest first.
+    /// The names of removed jobs with the time of their removal, latest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<(String, Timestamp)>,
-    /// When jobs came back. Only earlier releases add to it, and may not have applied it to the records of those jobs yet.
+    /// When removed jobs were restored. Only older releases add entries. This release still reads them, because the
+    /// older leader may not have reset the records of those jobs yet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) returned: BTreeMap<String, Timestamp>,
-    /// Requests that the leader may not have served yet, in order.
+    /// The triggers and backfills that the leader may not have served yet, oldest first.
     pub(crate) requests: Vec<Request>,
-    /// The id of the latest request. Ids increase, whatever the clocks of the operators show.
+    /// The id of the latest request. It is stored so that ids increase even if the clocks of operators disagree.
     #[serde(rename = "lastRequest")]
     pub(crate) last_request: Timestamp,
 }
 
-/// A request to stop runs. It names them, so that it hits no later run, however late a leader reads it.
+/// An operator's request to stop runs. The request lists the runs, so that a leader that reads it late does not stop a
+/// later run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Abort {
     pub(crate) id: Timestamp,
@@ -65,12 +74,13 @@ pub(crate) struct Abort {
 }
 
 impl Abort {
-    /// Whether this run must stop. `served` is the last request that its job has served.
-    pub(crate) fn hits(&self, run: Occurrence, served: Timestamp) -> bool {
+    /// Whether `run` must stop. `served` is the id of the latest request that the run's job has served.
+    pub(crate) fn applies_to(&self, run: Occurrence, served: Timestamp) -> bool {
         match run {
-            // A leader may have started it before it saw that the trigger is withdrawn.
+            // All earlier triggers are stopped, even if they are not listed, because a leader may have started one
+            // before it saw that the abort had withdrawn it.
             Occurrence::Triggered(id) => id < self.id,
-            // A later backfill may have the same occurrence.
+            // A backfill that was requested after the abort may include the same occurrence, and must not be stopped.
             Occurrence::Backfilled(_) => served < self.id && self.runs.contains(&run),
             Occurrence::Scheduled(_) => self.runs.contains(&run),
         }
@@ -83,21 +93,23 @@ pub(crate) struct Pause {
     pub(crate) by: String,
     pub(crate) reason: String,
     pub(crate) since: Timestamp,
-    /// The job that was paused, if this one has its pause only by a guess.
+    /// The name of the job that the operator paused, if the pause was passed on through a guessed rename.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited: Option<String>,
-    /// The timetable that the job had when it was paused, if its name is derived. See [`Control::pauses_needing_timetable`].
+    /// The timetable that the job had when it was paused. It is only set for jobs with derived names: see
+    /// [`Control::pauses_needing_timetable`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timetable: Option<String>,
 }
 
+/// An operator's request to run a job: a trigger or a backfill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
-    /// When it was made, in milliseconds. No two requests of a schedule have the same.
+    /// The time of the request in milliseconds, raised if necessary to be unique within the schedule.
     pub(crate) id: Timestamp,
     pub(crate) job: String,
     pub(crate) kind: RequestKind,
-    /// The timetable by which the occurrences of a backfill were counted.
+    /// For a backfill, the job's timetable at the time of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timetable: Option<String>,
 }
@@ -105,22 +117,24 @@ pub(crate) struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RequestKind {
-    /// Run the job once, as soon as no other run is in its way.
+    /// Run the job once, as soon as its overlap policy allows another run.
     Trigger,
-    /// Run all occurrences from the first time until the second one.
+    /// Run all occurrences between the two times, both inclusive.
     Backfill(Timestamp, Timestamp),
 }
 
-/// What operators ask of one job.
+/// The part of the control record that concerns one job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct JobControl {
     pub(crate) is_paused: bool,
-    /// The id of the request that ended the last pause.
+    /// The id of the latest request to resume the job.
     pub(crate) resumed: Timestamp,
+    /// The finished pauses of the job, as in [`Control::pauses`].
     pub(crate) pauses: Vec<(Timestamp, Timestamp)>,
+    /// The id of the latest request to cancel the job's backfills.
     pub(crate) cancelled: Timestamp,
     pub(crate) abort: Abort,
-    /// In the order of their ids.
+    /// The job's triggers and backfills, sorted by id.
     pub(crate) requests: Vec<Request>,
 }
 
@@ -137,130 +151,148 @@ impl Control {
         }
     }
 
+    /// Pauses a job. If the job is already paused, the pause keeps its original start time.
     pub(crate) fn pause(&mut self, job: &str, by: &str, reason: &str, since: Timestamp) {
         let since = self.paused.get(job).map_or(since, |pause| pause.since);
-        let (by, reason) = (by.to_owned(), reason.to_owned());
-        self.paused.insert(job.to_owned(), Pause { by, reason, since, inherited: None, timetable: None });
+        let pause = Pause { by: by.to_owned(), reason: reason.to_owned(), since, inherited: None, timetable: None };
+        self.paused.insert(job.to_owned(), pause);
     }
 
-    /// `false` if the job was not paused.
+    /// Ends the pause of a job. Returns `false` if the job was not paused.
     pub(crate) fn resume(&mut self, job: &str, now: Timestamp) -> bool {
         let Some(pause) = self.paused.remove(job) else { return false };
+
         let id = self.next_id(now);
         self.resumed.insert(job.to_owned(), id);
         self.pauses.entry(job.to_owned()).or_default().push((pause.since, id));
         true
     }
 
-    /// The leader has these jobs now.
+    /// Replaces the list of jobs. Jobs that are no longer listed are remembered as removed.
     pub(crate) fn set_jobs(&mut self, jobs: BTreeSet<String>, now: Timestamp) {
-        let earlier = std::mem::replace(&mut self.jobs, jobs).into_iter().map(|job| (job, now));
-        let earlier = earlier.chain(self.removed.drain(..));
-        self.removed = earlier.filter(|(job, _)| !self.jobs.contains(job)).take(MAX_REMOVED).collect();
+        let previous_jobs = std::mem::replace(&mut self.jobs, jobs);
+        let candidates = previous_jobs.into_iter().map(|job| (job, now)).chain(self.removed.drain(..));
+        self.removed = candidates.filter(|(job, _)| !self.jobs.contains(job)).take(MAX_REMOVED).collect();
+
         self.replaced.retain(|job, _| self.jobs.contains(job));
         self.guessed.retain(|name| self.replaced.values().any(|former| former.contains(name)));
         self.aborted.retain(|job, _| self.jobs.contains(job) || self.removed.iter().any(|(name, _)| name == job));
     }
 
-    /// The jobs whose records, if they have any, must [start afresh](super::reset_restored_job), and from when.
+    /// Returns the jobs that may have been removed and restored, each with the time of its return. If such a job has a
+    /// record, the caller must [reset it](super::reset_restored_job).
     pub(crate) fn take_restored_jobs(
         &mut self,
         added: &[JobIdentity<'_>],
         now: Timestamp,
     ) -> BTreeMap<String, Timestamp> {
-        let mut returns = std::mem::take(&mut self.returned);
-        // A time in the future would stop the job until then.
-        returns.retain(|_, at| *at <= now);
+        let mut restored = std::mem::take(&mut self.returned);
+        // Resetting a job to a time in the future would stop the job until that time.
+        restored.retain(|_, at| *at <= now);
+
         let is_first_start = self.jobs.is_empty() && self.removed.is_empty();
-        // Such a job has not been away: its record still serves a successor.
-        let is_moving = |name: &str| self.replaced.values().flatten().any(|former| former == name);
-        let added = added.iter().filter(|job| job.is_derived && !is_first_start && !is_moving(job.name));
-        returns.extend(added.map(|job| (job.name.to_owned(), now)));
-        returns
+        if is_first_start {
+            return restored;
+        }
+
+        for job in added.iter().filter(|job| job.is_derived) {
+            // A job whose rename is still pending was never absent, because its record was in use under the new name.
+            let has_pending_rename = self.replaced.values().flatten().any(|former| former == job.name);
+            if !has_pending_rename {
+                restored.insert(job.name.to_owned(), now);
+            }
+        }
+        restored
     }
 
-    /// The paused jobs whose [`Pause::timetable`] the leader with these `jobs` has to fill in. An edit can give a derived
-    /// name to another line, or the line another name, and the timetable lets operators see that.
+    /// Returns the paused jobs with derived names whose [`Pause::timetable`] the leader has yet to fill in.
+    ///
+    /// An edit of the crontab can move a derived name to another line. Operators can notice that by comparing the
+    /// timetable in the pause with the job's current timetable.
     pub(crate) fn pauses_needing_timetable(&self, jobs: &[JobIdentity<'_>]) -> Vec<String> {
         let is_derived = |name: &str| match jobs.iter().find(|job| job.name == name) {
             Some(job) => job.is_derived,
+            // The job is being removed and its definition is gone, so judge by the form of its name.
             None => stem(name).is_some() && jobs.iter().any(|job| job.is_derived),
         };
-        let unpinned = self.paused.iter().filter(|(_, pause)| pause.timetable.is_none()).map(|(name, _)| name);
-        unpinned.filter(|name| self.jobs.contains(*name) && is_derived(name)).cloned().collect()
+        let names = self.paused.iter().filter(|(_, pause)| pause.timetable.is_none()).map(|(name, _)| name);
+        names.filter(|name| self.jobs.contains(*name) && is_derived(name)).cloned().collect()
     }
 
-    /// The former names of a job whose records may not have moved yet, the oldest first.
+    /// The former names under which the record of `job` may still be stored, oldest first.
     pub(crate) fn former_names(&self, job: &str) -> &[String] {
         self.replaced.get(job).map_or(&[], Vec::as_slice)
     }
 
-    /// Why the job with this former name was taken for its successor.
+    /// Whether the rename of the job that was called `former` was declared or guessed.
     pub(crate) fn rename_source(&self, former: &str) -> RenameSource {
         if self.guessed.contains(former) { RenameSource::Guessed } else { RenameSource::Declared }
     }
 
-    /// A job has a new name. What operators have asked of it goes along, except that no guess passes on a request to run
-    /// it (S9). Call it before [`set_jobs`](Self::set_jobs).
+    /// Moves a job's pauses and requests to its new name. Call this before [`set_jobs`](Self::set_jobs).
+    ///
+    /// If the rename is only guessed, triggers and backfills are dropped, because they could run the wrong job (S9).
     pub(crate) fn rename(&mut self, JobRename { old, new, source }: &JobRename) {
-        fn carry<T>(map: &mut BTreeMap<String, T>, old: &str, new: &str) {
-            if let Some(value) = map.remove(old) {
-                map.insert(new.to_owned(), value);
-            }
-        }
         self.guessed.remove(old);
         if *source == RenameSource::Guessed {
             self.guessed.insert(old.clone());
             self.requests.retain(|request| request.job != *old);
             if let Some(pause) = self.paused.get_mut(old) {
-                // If the job that was paused has returned, the pause is its own again.
-                let paused = pause.inherited.take().unwrap_or_else(|| old.clone());
-                pause.inherited = Some(paused).filter(|paused| paused != new);
+                // The pause no longer counts as inherited if the job gets back the name under which it was paused.
+                let paused_as = pause.inherited.take().unwrap_or_else(|| old.clone());
+                if paused_as != *new {
+                    pause.inherited = Some(paused_as);
+                }
             }
         }
-        carry(&mut self.paused, old, new);
-        carry(&mut self.resumed, old, new);
-        carry(&mut self.pauses, old, new);
-        carry(&mut self.cancelled, old, new);
-        carry(&mut self.aborted, old, new);
-        self.requests
-            .iter_mut()
-            .filter(|request| request.job == *old)
-            .for_each(|request| new.clone_into(&mut request.job));
-        let mut former = self.replaced.remove(old).unwrap_or_default();
-        former.retain(|name| name != new);
-        former.push(old.to_owned());
-        self.replaced.insert(new.to_owned(), former);
+
+        rename_key(&mut self.paused, old, new);
+        rename_key(&mut self.resumed, old, new);
+        rename_key(&mut self.pauses, old, new);
+        rename_key(&mut self.cancelled, old, new);
+        rename_key(&mut self.aborted, old, new);
+        for request in self.requests.iter_mut().filter(|request| request.job == *old) {
+            request.job.clone_from(new);
+        }
+
+        let mut former_names = self.replaced.remove(old).unwrap_or_default();
+        former_names.retain(|name| name != new);
+        former_names.push(old.to_owned());
+        self.replaced.insert(new.to_owned(), former_names);
         self.jobs.remove(old);
     }
 
-    /// Stops these runs of a job, and withdraws its triggers. Returns the ids of those.
+    /// Asks the leader to stop `runs`, and withdraws the job's pending triggers. Returns the ids of these triggers.
     pub(crate) fn abort(&mut self, job: &str, runs: Vec<Occurrence>, now: Timestamp) -> Vec<Timestamp> {
         let id = self.next_id(now);
         self.aborted.insert(job.to_owned(), Abort { id, runs });
+
         let is_trigger = |request: &mut Request| request.job == job && request.kind == RequestKind::Trigger;
         self.requests.extract_if(.., is_trigger).map(|request| request.id).collect()
     }
 
-    /// Notes the mark of a change by an operator.
-    pub(crate) fn record_change_id(&mut self, change: &str) {
-        self.changes.push(change.to_owned());
-        self.changes.drain(..self.changes.len().saturating_sub(MAX_CHANGES));
+    /// Adds the id of an operator's change to [`changes`](Self::changes), and drops the oldest ids beyond the limit.
+    pub(crate) fn record_change_id(&mut self, id: &str) {
+        self.changes.push(id.to_owned());
+        let excess = self.changes.len().saturating_sub(MAX_CHANGES);
+        self.changes.drain(..excess);
     }
 
-    /// All jobs of which the record knows.
+    /// The names of all jobs that are current, removed or paused, or that have pending requests.
     pub(crate) fn known_jobs(&self) -> BTreeSet<String> {
         let requested = self.requests.iter().map(|request| &request.job);
         let removed = self.removed.iter().map(|(job, _)| job);
         self.jobs.iter().chain(removed).chain(self.paused.keys()).chain(requested).cloned().collect()
     }
 
-    /// Asks for the occurrences that this timetable has from the first time until the second one.
+    /// Requests a backfill of the occurrences of `timetable` from `from` to `until`, both inclusive.
     pub(crate) fn backfill(&mut self, job: &str, timetable: &str, from: Timestamp, until: Timestamp, now: Timestamp) {
-        let (id, kind) = (self.next_id(now), RequestKind::Backfill(from, until));
+        let id = self.next_id(now);
+        let kind = RequestKind::Backfill(from, until);
         self.requests.push(Request { id, job: job.to_owned(), kind, timetable: Some(timetable.to_owned()) });
     }
 
+    /// Withdraws the job's pending backfills, and asks the leader to drop the backfills that it has already accepted.
     pub(crate) fn cancel_backfills(&mut self, job: &str, now: Timestamp) {
         self.requests.retain(|request| request.job != job || request.kind == RequestKind::Trigger);
         let id = self.next_id(now);
@@ -280,15 +312,22 @@ impl Control {
         self.last_request
     }
 
-    /// Removes the pauses of a job if its record shows the end of the last one.
+    /// Forgets the finished pauses of a job once the leader has applied them all. `resumed` is the id of the latest
+    /// resume that the job's record shows.
     pub(crate) fn remove_applied_pauses(&mut self, job: &str, resumed: Timestamp) {
         if self.resumed.get(job).is_some_and(|last| *last <= resumed) {
             self.pauses.remove(job);
         }
     }
 
-    /// Removes the requests that jobs have served: for each job, all until this id.
+    /// Removes the requests that have been served. `served` maps each job to the id of its latest served request.
     pub(crate) fn remove_served(&mut self, served: &BTreeMap<String, Timestamp>) {
         self.requests.retain(|request| served.get(&request.job).is_none_or(|last| request.id > *last));
+    }
+}
+
+fn rename_key<T>(map: &mut BTreeMap<String, T>, old: &str, new: &str) {
+    if let Some(value) = map.remove(old) {
+        map.insert(new.to_owned(), value);
     }
 }

@@ -1,8 +1,9 @@
-//! Unnamed lines that share a timetable and were edited together, as by a deploy that changes a path in all of them.
+//! Handles unnamed crontab lines that share a timetable and were edited together, for example by a deploy that changes
+//! a path in all of them.
 //!
-//! Nobody can tell which new line is which old one, so no record moves. But that is not needed to see what is due: an
-//! occurrence that none of the old lines has started is due for each new line. An occurrence that only some have started
-//! is reported as missed for the others, because running it could repeat it (S2).
+//! The leader can't tell which new line was which old line, so no record is moved. It can still tell what is due: an
+//! occurrence that none of the old lines has started is due for each new line. An occurrence that only some old lines
+//! have started is reported as missed for the remaining lines, because running it could repeat a run (S2).
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use super::job_state::{JobState, MissReason};
 use super::planner::MAX_MISSED;
 use super::timetable::Timetable;
 
-/// The lines of one timetable that one change has removed and added, and that no guess has paired.
+/// The crontab lines with one timetable that an edit has removed and added, and that could not be paired as renames.
 #[derive(Debug, Clone)]
 pub(crate) struct EditedGroup {
     pub(crate) timetable: String,
@@ -24,13 +25,15 @@ pub(crate) struct EditedGroup {
 }
 
 impl EditedGroup {
-    /// The groups among unpaired jobs. Each job that is `gone` comes with the timetable of its record.
-    pub(crate) fn find(added: &[JobIdentity<'_>], gone: &[(String, String)]) -> Vec<Self> {
+    /// Groups the added and removed jobs with derived names by timetable. `removed` holds the name of each removed job
+    /// and the timetable in its record.
+    pub(crate) fn find(added: &[JobIdentity<'_>], removed: &[(String, String)]) -> Vec<Self> {
         let mut groups = BTreeMap::new();
-        for (name, timetable) in gone.iter().filter(|(name, _)| stem(name).is_some()) {
+        for (name, timetable) in removed.iter().filter(|(name, _)| stem(name).is_some()) {
             let empty = || Self { timetable: timetable.clone(), old: Vec::new(), new: Vec::new() };
             groups.entry(timetable.as_str()).or_insert_with(empty).old.push(name.clone());
         }
+
         for job in added.iter().filter(|job| job.is_derived) {
             if let Some(group) = groups.get_mut(job.timetable) {
                 group.new.push(job.name.to_owned());
@@ -39,26 +42,28 @@ impl EditedGroup {
         groups.into_values().filter(|group| !group.new.is_empty()).collect()
     }
 
-    /// Whether at least one new line is no edit of an old line of the group.
+    /// Whether the group has gained lines, so that at least one new line is not an edit of one of its old lines.
     pub(super) fn has_grown(&self) -> bool {
         self.new.len() > self.old.len()
     }
 
-    /// Whether at least one old line was removed, or has got another timetable.
+    /// Whether the group has lost lines, so that at least one old line was deleted or got another timetable.
     pub(super) fn has_shrunk(&self) -> bool {
         self.new.len() < self.old.len()
     }
 
-    /// Where the new lines begin, given the records of the `old` ones. No write of those may still be on its way.
+    /// Decides from which time the new lines run, given the records of the `old` lines. The caller must ensure that no
+    /// write to these records is still in flight.
     pub(crate) fn start(&self, old: &BTreeMap<String, JobState>, control: &Control, now: Timestamp) -> GroupStart {
         let has_pause = old.iter().any(|(name, state)| {
-            let asked = control.for_job(name);
-            asked.is_paused || asked.resumed > state.resumed
+            let job_control = control.for_job(name);
+            job_control.is_paused || job_control.resumed > state.resumed
         });
         let has_gaps = old.values().any(|state| !state.gaps.is_empty());
 
         let mut after = old.values().map(|state| state.decided).max().unwrap_or(now);
-        // S5, S9: one of the new lines must not run for the time before now, and nobody knows which.
+        // A line that is really new, or that was paused, must not catch up (S5, S9). The leader can't tell which line
+        // that is, so no line of the group catches up.
         if self.has_grown() || has_pause || has_gaps {
             after = after.max(now);
         }
@@ -66,60 +71,62 @@ impl EditedGroup {
         let mut missed = Vec::new();
         for (name, state) in old {
             let active_until = control.paused.get(name).map_or(now, |pause| pause.since.min(now));
-            if let Some(report) = missed_until(state, after.min(active_until)) {
+            if let Some(report) = report_missed_until(state, after.min(active_until)) {
                 missed.push((name.clone(), report));
             }
         }
+
         let drain = old.values().filter_map(|state| state.drain).max();
         GroupStart { timetable: self.timetable.clone(), after, drain, missed }
     }
 }
 
-/// The occurrences until this time about which the job has not decided.
-fn missed_until(state: &JobState, until: Timestamp) -> Option<FailureReport> {
+/// Builds a report of the occurrences up to `until` that the job has neither started nor skipped, if there are any.
+fn report_missed_until(state: &JobState, until: Timestamp) -> Option<FailureReport> {
     let timetable = state.timetable.parse::<Timetable>().ok()?.without_gaps(&state.gaps);
     let last = timetable.latest(state.decided, until, 1).pop()?;
-    let number = timetable.between(state.decided, until).take(MAX_MISSED).count();
+    let count = timetable.between(state.decided, until).take(MAX_MISSED).count();
 
     let mut counted = state.clone();
-    counted.miss(MissReason::Late, number as u64, last);
+    counted.count_missed(MissReason::Late, count as u64, last);
     FailureReport::between(state, &counted).pop()
 }
 
-/// What the new lines of a group get from the old ones.
+/// The starting point that the new lines of an edited group inherit from its old lines.
 #[derive(Debug)]
 pub(crate) struct GroupStart {
     timetable: String,
-    /// The new lines get the occurrences after this time.
+    /// The new lines run the occurrences after this time.
     pub(crate) after: Timestamp,
-    /// S6: the wait for the last leader's drain makes no occurrence late.
+    /// When the previous leader was draining. That period does not count towards the lateness of an occurrence (S6).
     drain: Option<(Timestamp, Timestamp)>,
-    /// What old lines have not started, and new lines do not get. Users must hear of it (S10).
+    /// For each old line, the occurrences that neither it nor a new line runs. The caller must report them (S10).
     pub(crate) missed: Vec<(String, FailureReport)>,
 }
 
 impl GroupStart {
-    /// The record of a new line, for the leader with this fencing token. `own` is the record from an earlier use of its
-    /// name. `None` if a later leader is there.
+    /// Returns the record with which a new line starts, or `None` if a leader with a fencing token above `token` has
+    /// taken over. `existing` is the record that is left from an earlier use of the line's name.
     ///
-    /// The leader stores it before it lists the line, so after a crash the next leader finds the same group.
-    pub(crate) fn initial_record(&self, own: Option<&JobState>, token: u64, now: Timestamp) -> Option<JobState> {
-        let mut state = match own {
-            Some(own) if own.token > token => return None,
-            Some(own) => {
-                let own = JobState { has_moved: false, ..own.clone() };
-                let decided = own.decided.max(self.after);
-                JobState { decided, ..reset_restored_job(&own, token, now).unwrap_or(own) }
+    /// The leader stores this record before it lists the line in the control record, so that after a crash the next
+    /// leader finds the same group.
+    pub(crate) fn initial_record(&self, existing: Option<&JobState>, token: u64, now: Timestamp) -> Option<JobState> {
+        let mut state = match existing {
+            Some(existing) if existing.token > token => return None,
+            Some(existing) => {
+                let existing = JobState { has_moved: false, ..existing.clone() };
+                let decided = existing.decided.max(self.after);
+                JobState { decided, ..reset_restored_job(&existing, token, now).unwrap_or(existing) }
             }
             None => JobState::new(self.timetable.clone(), self.after),
         };
         state.drain = self.drain;
 
-        // Any new line may be the one that has missed a run, so each counts as behind until it succeeds.
+        // Any of the new lines may be the line that has missed a run, so each counts as behind until it succeeds.
         if let Some(last) = self.missed.iter().map(|(_, report)| report.occurrence.time()).max()
             && state.last_missed(MissReason::Late) < Some(last)
         {
-            state.miss(MissReason::Late, 1, last);
+            state.count_missed(MissReason::Late, 1, last);
         }
         Some(state)
     }

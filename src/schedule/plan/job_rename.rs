@@ -1,16 +1,17 @@
-//! A job that takes the place of another under a new name, such as a line of a crontab whose command was edited.
+//! Detects renamed jobs, and moves their records. For example, an unnamed crontab line gets a new name whenever its
+//! command is edited, because its name is derived from the command.
 //!
-//! The record moves to the new name, so the job keeps its open runs, its backlog and its history. That takes two writes:
-//! the copy, and then the mark on the old record. Nothing starts under the new name before the second one is stored, so a
-//! leader that finds no mark may begin again with the first.
+//! The record moves to the new name, so that the job keeps its open runs, its backlog and its history. A move takes two
+//! writes: a copy under the new name, and then a tombstone under the old name. No run starts under the new name before
+//! the tombstone is stored, so a leader that finds no tombstone can safely repeat the copy.
 //!
-//! Nobody says which job an edited line was, so that is a guess, and only between jobs with the same times. If it is
-//! wrong, an unrelated job has inherited from a removed one, which the leader's log tells:
+//! An edited line does not declare its former name, so the leader guesses it among the removed jobs with the same
+//! timetable, and logs the guess. After a wrong guess, an unrelated job inherits the following from the removed job:
 //!
-//! - It makes up for, or tries again, occurrences of its own timetable from before it was added. It runs for no other
-//!   time, and for no trigger or backfill of the removed job.
+//! - It catches up on, or retries, occurrences of its own timetable from before it was added. It never runs for other
+//!   times, or for a trigger or a backfill of the removed job.
 //! - Its overlap policy applies to the removed job's last runs.
-//! - It is paused. That counts as trouble until an operator confirms or ends the pause.
+//! - It is paused if the removed job was. Its status shows a problem until an operator confirms or ends the pause.
 
 use jiff::Timestamp;
 
@@ -18,22 +19,24 @@ use super::job_state::JobState;
 use super::occurrence::Occurrence;
 use super::timetable::{Timetable, just_before};
 
-/// What a job's definition says about its identity.
+/// The parts of a job's definition that are used to match it with a removed job.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JobIdentity<'a> {
     pub(crate) name: &'a str,
     pub(crate) timetable: &'a str,
-    /// Its former name, if its author knows that.
+    /// The job's former name, if its author has declared one.
     pub(crate) replaces: Option<&'a str>,
-    /// Its name changes with its work, so its former name is guessed.
+    /// Whether the name is derived from the job's command. An edit then changes the name, and the leader has to guess
+    /// the former name.
     pub(crate) is_derived: bool,
 }
 
-/// Why one job is taken for another.
+/// How the leader knows that a job was renamed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RenameSource {
-    /// Its author says so.
+    /// The job's definition states its former name.
     Declared,
+    /// The job was added in the same change that removed a job with the same timetable.
     Guessed,
 }
 
@@ -44,99 +47,144 @@ pub(crate) struct JobRename {
     pub(crate) source: RenameSource,
 }
 
-/// The part of a derived name before its hash.
+/// Returns the part of a derived name before its hash, or `None` if the name does not end with a hash.
 pub(super) fn stem(name: &str) -> Option<&str> {
     let (stem, hash) = name.rsplit_once('-')?;
-    (hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(stem)
+    let is_hash = hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_hash { Some(stem) } else { None }
 }
 
-/// Which of the `added` jobs replace which of those that are `gone` in the same change. Each of those comes with the
-/// timetable of its record.
+/// Pairs the jobs that one change has added with the jobs that it has removed. `removed` holds the name of each removed
+/// job and the timetable in its record.
 ///
-/// The best evidence is used first, and where it fits several jobs, none is chosen. The stem only chooses among jobs
-/// with the same times, because most lines begin with a word such as `cd` or `php`.
-pub(crate) fn find_renames(added: &[JobIdentity<'_>], gone: &[(String, String)]) -> Vec<JobRename> {
-    type Rule = fn(&JobIdentity<'_>, &(String, String)) -> bool;
-    const SAME_TIMES: Rule = |new, (old, times)| new.is_derived && stem(old).is_some() && new.timetable == times;
-    let rules: [(Rule, RenameSource); 3] = [
-        (|new, (old, _)| new.replaces == Some(old), RenameSource::Declared),
-        (|new, old| SAME_TIMES(new, old) && stem(&old.0) == stem(new.name), RenameSource::Guessed),
-        (SAME_TIMES, RenameSource::Guessed),
+/// The most reliable rule is tried first, and a rule only pairs two jobs if neither has another match. The stem only
+/// chooses among jobs with the same timetable, because many unrelated commands begin with a word such as `cd` or `php`.
+pub(crate) fn find_renames(added: &[JobIdentity<'_>], removed: &[(String, String)]) -> Vec<JobRename> {
+    type MatchRule = fn(&JobIdentity<'_>, &(String, String)) -> bool;
+    let rules: [(MatchRule, RenameSource); 3] = [
+        (declares_former_name, RenameSource::Declared),
+        (has_same_timetable_and_stem, RenameSource::Guessed),
+        (has_same_timetable, RenameSource::Guessed),
     ];
-    let (mut added, mut gone, mut pairs) = (added.to_vec(), gone.to_vec(), Vec::new());
-    for (fits, source) in rules {
-        let found = added.iter().filter_map(|new| {
-            let old = only(gone.iter().filter(|old| fits(new, old)))?;
-            let new = only(added.iter().filter(|new| fits(new, old)))?;
-            Some(JobRename { old: old.0.clone(), new: new.name.to_owned(), source })
-        });
-        pairs.extend(found);
-        added.retain(|job| pairs.iter().all(|pair| pair.new != job.name));
-        gone.retain(|(job, _)| pairs.iter().all(|pair| pair.old != *job));
+
+    let mut added = added.to_vec();
+    let mut removed = removed.to_vec();
+    let mut renames = Vec::new();
+    for (is_match, source) in rules {
+        for new in &added {
+            if let Some(old) = exactly_one(removed.iter().filter(|old| is_match(new, old)))
+                && let Some(new) = exactly_one(added.iter().filter(|new| is_match(new, old)))
+            {
+                let (old_name, _) = old;
+                renames.push(JobRename { old: old_name.clone(), new: new.name.to_owned(), source });
+            }
+        }
+
+        added.retain(|job| renames.iter().all(|rename| rename.new != job.name));
+        removed.retain(|(name, _)| renames.iter().all(|rename| rename.old != *name));
     }
-    pairs
+    renames
 }
 
-fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
-    items.next().filter(|_| items.next().is_none())
+fn declares_former_name(new: &JobIdentity<'_>, (old_name, _): &(String, String)) -> bool {
+    new.replaces == Some(old_name)
 }
 
-/// The writes that move a record, in their order.
+fn has_same_timetable_and_stem(new: &JobIdentity<'_>, old @ (old_name, _): &(String, String)) -> bool {
+    has_same_timetable(new, old) && stem(old_name) == stem(new.name)
+}
+
+/// Whether both jobs have derived names and the same timetable.
+fn has_same_timetable(new: &JobIdentity<'_>, (old_name, old_timetable): &(String, String)) -> bool {
+    new.is_derived && stem(old_name).is_some() && new.timetable == old_timetable
+}
+
+fn exactly_one<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    if items.next().is_none() { Some(first) } else { None }
+}
+
+/// The two writes that move a job's record to its new name. The copy must be written first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecordMove {
-    /// For the new name. `None` if its record is the more recent one.
+    /// The state to store under the new name. `None` if the new name already has a more recent record.
     pub(crate) copy: Option<JobState>,
-    /// For the old name. It still knows what has run, in case an earlier version of the jobs returns.
+    /// The state to leave under the old name. It keeps track of the occurrences that have run, in case a rollback
+    /// brings the old name back.
     pub(crate) tombstone: JobState,
 }
 
-/// What the leader with this fencing token writes. `None` if the record has moved already, or a later leader is there.
+/// Returns the writes with which the leader with the fencing token `token` moves the record `old` to a new name, whose
+/// current record is `new`. Returns `None` if the record has already moved, or if a later leader has taken over.
 pub(crate) fn plan_record_move(
     old: &JobState,
     new: Option<&JobState>,
     token: u64,
     source: RenameSource,
 ) -> Option<RecordMove> {
-    if old.has_moved || old.token > token || new.is_some_and(|new| new.token > token) {
+    let is_superseded = old.token > token || new.is_some_and(|new| new.token > token);
+    if old.has_moved || is_superseded {
         return None;
     }
-    let copy = new.is_none_or(|new| new.has_moved || new.token <= old.token).then(|| {
-        // S2: the new name may have had runs of its own, when it was in use before.
-        let decided = new.map_or(old.decided, |new| new.decided.max(old.decided));
-        let served = new.map_or(old.served, |new| new.served.max(old.served));
-        let mut copy = JobState { token, decided, served, ..old.clone() };
-        if source == RenameSource::Guessed {
-            keep_to_timetable(&mut copy);
-        }
-        copy
-    });
-    let (served, resumed, gaps) = (old.served, old.resumed, old.gaps.clone());
-    let blank = JobState::new(old.timetable.clone(), old.decided);
-    Some(RecordMove { copy, tombstone: JobState { token, served, resumed, gaps, has_moved: true, ..blank } })
+
+    let needs_copy = new.is_none_or(|new| new.has_moved || new.token <= old.token);
+    let copy = if needs_copy { Some(copy_record(old, new, token, source)) } else { None };
+    let tombstone = JobState {
+        token,
+        served: old.served,
+        resumed: old.resumed,
+        gaps: old.gaps.clone(),
+        has_moved: true,
+        ..JobState::new(old.timetable.clone(), old.decided)
+    };
+    Some(RecordMove { copy, tombstone })
 }
 
-/// S9: the new job may be another one, so it works only for times that its own timetable has.
-fn keep_to_timetable(state: &mut JobState) {
+fn copy_record(old: &JobState, new: Option<&JobState>, token: u64, source: RenameSource) -> JobState {
+    let mut copy = JobState { token, ..old.clone() };
+    if let Some(new) = new {
+        // The new name has been in use before, and the runs from that time must not be repeated (S2).
+        copy.decided = copy.decided.max(new.decided);
+        copy.served = copy.served.max(new.served);
+    }
+    if source == RenameSource::Guessed {
+        restrict_to_timetable(&mut copy);
+    }
+    copy
+}
+
+/// Drops the backfills, and forbids retries of runs that are not occurrences of the timetable. After a guessed rename
+/// the new job may be unrelated to the old job, so it may only run for its own scheduled times (S9).
+fn restrict_to_timetable(state: &mut JobState) {
     let timetable = state.timetable.parse::<Timetable>().ok();
-    let is_due = |at| timetable.as_ref().is_some_and(|timetable| timetable.next_after(just_before(at)) == Some(at));
+    let is_in_timetable =
+        |at| timetable.as_ref().is_some_and(|timetable| timetable.next_after(just_before(at)) == Some(at));
+
     for run in &mut state.open {
-        run.is_last_attempt |= !matches!(run.occurrence, Occurrence::Scheduled(at) if is_due(at));
+        let is_regular_run = matches!(run.occurrence, Occurrence::Scheduled(at) if is_in_timetable(at));
+        if !is_regular_run {
+            run.is_last_attempt = true;
+        }
     }
     state.backfills.clear();
 }
 
-/// S9: the record of a job with a derived name that returns at this time, for the leader with this fencing token. `None` if
-/// it needs no change.
+/// Returns the new record for a job with a derived name that was removed, and is restored at the time `at`. Returns
+/// `None` if the leader with the fencing token `token` should leave the record as it is.
 ///
-/// The job starts from then, like a new one: cron would not make up for a line that was commented out, and an edited
-/// version of the line may have done the work. The leader stores this before it lists the job, so no crash skips it.
+/// The job does not catch up on its absence (S9): cron would not catch up on a line that was commented out, and an
+/// edited version of the line may have done the work. The leader stores this record before it lists the job in the
+/// control record, so that a crash can't skip the reset.
 pub(crate) fn reset_restored_job(state: &JobState, token: u64, at: Timestamp) -> Option<JobState> {
-    // The planner deals with a record that has moved, unless it moves back.
+    // A tombstone needs no reset here: either the record moves back and replaces it, or the planner resets it.
     if state.has_moved || state.token > token || state.decided >= at {
         return None;
     }
-    let mut fresh = JobState { decided: at, ..state.clone() };
-    // When the job was removed, users were told that these runs get no further attempt.
-    state.open.iter().filter(|run| run.token != Some(token)).for_each(|run| fresh.give_up(run, at));
-    Some(fresh)
+
+    let mut reset = JobState { decided: at, ..state.clone() };
+    // End the runs that were left open. At the job's removal, users were told that these runs would not be retried.
+    for run in state.open.iter().filter(|run| run.token != Some(token)) {
+        reset.abandon(run, at);
+    }
+    Some(reset)
 }

@@ -1,4 +1,4 @@
-//! The state of one job, as its record in the table keeps it, and how runs change it.
+//! The contents of a job's record in the table, and the changes that runs make to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,78 +8,93 @@ use serde::{Deserialize, Serialize};
 
 use super::backfill::Backfill;
 use super::occurrence::Occurrence;
-use super::policy::PUNCTUAL;
-use super::policy::Retries;
+use super::policy::{ON_TIME_TOLERANCE, Retries};
 use super::timetable::{Gap, Timetable};
 
-/// How many finished runs a record keeps. With more, each write would use more than one capacity unit.
-const HISTORY: usize = 5;
-/// How many characters of its reason the last failure keeps. It stays in the record however well the job runs later.
-const KEPT_REASON: usize = 60;
-
-/// Of how many runs a record keeps the background work, so that it stays small.
+/// How many finished runs a record keeps. With more runs, each write would use more than one capacity unit.
+const MAX_PAST_RUNS: usize = 5;
+/// How many characters of an error message [`LastFailure`] keeps. The limit is low because the last failure stays in
+/// the record even after the job has recovered.
+const MAX_LAST_FAILURE_CHARS: usize = 60;
+/// The maximum number of runs whose background work a record tracks. The limit keeps the record small.
 const MAX_BACKGROUND: usize = 100;
-/// The reason of a run that has succeeded, and whose background work has not finished.
+/// The failure message for a run that has succeeded, but whose background work was stopped before it finished.
 pub(crate) const BACKGROUND_STOPPED: &str = "its background work was stopped";
 
-/// A run that has started and has no final result yet.
+/// A run that has started and has no final result yet. It is either in progress or waiting for its next attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct OpenRun {
     #[serde(rename = "run")]
     pub(crate) occurrence: Occurrence,
-    /// Counts from 1. A repeated run has the next number.
+    /// The number of the latest attempt, counting from 1.
     pub(crate) attempt: u32,
-    /// The fencing token of the leader that runs it. `None` while it waits for its next attempt.
+    /// The fencing token of the leader that executes the run. `None` while the run waits for its next attempt.
     pub(crate) token: Option<u64>,
-    /// When this attempt started, or when the next one may.
+    /// When the current attempt started, or when the next attempt may start.
     pub(crate) at: Timestamp,
-    /// Whether the leader that runs it would repeat it after an interruption. Later versions of the job may decide
-    /// otherwise.
+    /// Whether the job allowed repeating an interrupted run when this attempt started. It is stored because a later
+    /// version of the job may have another delivery policy.
     #[serde(rename = "repeatable", default, skip_serializing_if = "is_default")]
     pub(crate) is_repeatable: bool,
-    /// An earlier attempt was interrupted. It may have had its effect.
+    /// Whether an earlier attempt was interrupted. That attempt may already have done the work.
     #[serde(rename = "interrupted", default, skip_serializing_if = "is_default")]
     pub(crate) was_interrupted: bool,
-    /// Its leader has lived to see the end of its term, so this attempt has not crashed it.
+    /// Whether the leader was still alive when its term began to end. The attempt has then not crashed the leader, so
+    /// the next leader can repeat the run without a backoff.
     #[serde(rename = "draining", default, skip_serializing_if = "is_default")]
     pub(crate) is_draining: bool,
-    /// It was a run of another job, perhaps, so this one must not try it again (S9).
+    /// Whether retries are forbidden, because the run came from a guessed rename and may belong to another job (S9).
     #[serde(rename = "last", default, skip_serializing_if = "is_default")]
     pub(crate) is_last_attempt: bool,
 }
-
-/// A run that has succeeded while work of it goes on in the background: its attempts, and the fencing token of its leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Background(pub(crate) Occurrence, pub(crate) u32, pub(crate) u64);
 
 impl OpenRun {
     pub(crate) fn is_in_progress(&self) -> bool {
         self.token.is_some()
     }
 
-    /// When it is tried again, if it is not in progress.
+    /// When the next attempt may start. `None` while an attempt is in progress.
     pub(crate) fn retry_at(&self) -> Option<Timestamp> {
-        self.token.is_none().then_some(self.at)
+        if self.is_in_progress() { None } else { Some(self.at) }
     }
 }
 
-/// How a run ended.
+/// Work that a successful run has left in the background. The fields are the run's occurrence, its number of attempts,
+/// and the fencing token of its leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Background(pub(crate) Occurrence, pub(crate) u32, pub(crate) u64);
+
+impl Background {
+    pub(super) fn occurrence(&self) -> Occurrence {
+        self.0
+    }
+
+    pub(super) fn attempts(&self) -> u32 {
+        self.1
+    }
+
+    pub(super) fn token(&self) -> u64 {
+        self.2
+    }
+}
+
+/// The final result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RunOutcome {
     Succeeded,
-    /// It returned an error, panicked, or took too long.
+    /// The run returned an error, panicked, or timed out.
     Failed,
-    /// An operator has cancelled it, or the next occurrence was due and the job prefers the newer one.
+    /// The run was cancelled by an operator, or by the overlap policy in favour of a newer occurrence.
     Cancelled,
-    /// Its leader has crashed or lost its lease. Whether it had an effect is unknown.
+    /// The run's leader crashed or lost its lease, so it is unknown whether the run did its work.
     Interrupted,
 }
 
 impl RunOutcome {
     pub(crate) const ALL: [Self; 4] = [Self::Succeeded, Self::Failed, Self::Cancelled, Self::Interrupted];
 
-    /// The label in metrics, and the text in records.
+    /// The name of the outcome in metrics and in records.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Succeeded => "succeeded",
@@ -90,14 +105,14 @@ impl RunOutcome {
     }
 }
 
-/// A run that is over. Records have a list of its fields, without their names, so that a write uses one capacity unit.
+/// A finished run. It is stored as an array without field names, so that the record fits in one capacity unit.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "PastRunFields", from = "PastRunFields")]
 pub(crate) struct PastRun {
     pub(crate) occurrence: Occurrence,
     pub(crate) outcome: RunOutcome,
     pub(crate) attempts: u32,
-    /// When its last attempt started.
+    /// When the run's last attempt started.
     pub(crate) started: Timestamp,
     pub(crate) ended: Timestamp,
 }
@@ -116,27 +131,28 @@ impl From<PastRunFields> for PastRun {
     }
 }
 
-/// The latest run that has failed or was interrupted: when it ended in seconds since 1970, on which host, and why.
+/// The latest run that failed or was interrupted. The fields are its end time in Unix seconds, its host, and its error
+/// message.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct LastFailure(pub(crate) i64, pub(crate) Option<String>, pub(crate) Option<String>);
 
-/// Why occurrences never run.
+/// Why an occurrence was skipped instead of run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum MissReason {
     /// An earlier run of the job was in progress.
     Overlap,
-    /// They could not start in time: nobody led, or a backfilled run was in progress.
+    /// The occurrence could not start in time, because there was no leader or a backfilled run was in progress.
     Late,
     /// An operator had paused the job.
     Paused,
-    /// The job got another timetable before they could start.
+    /// The job got another timetable before the occurrence could start.
     Rescheduled,
 }
 
 impl MissReason {
     pub(crate) const ALL: [Self; 4] = [Self::Overlap, Self::Late, Self::Paused, Self::Rescheduled];
 
-    /// The label in metrics, and the name in records.
+    /// The name of the reason in metrics and in records.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Overlap => "overlap",
@@ -147,14 +163,15 @@ impl MissReason {
     }
 }
 
-/// What has become of all occurrences of a job. The record keeps it, so that no crash hides any (S3).
+/// Counts a job's runs by outcome, and its missed occurrences by reason. The counters are part of the record, so that
+/// no occurrence goes uncounted when a leader crashes (S3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Totals {
-    /// Occurrences of the timetable that were started. Repetitions do not count.
+    /// How many occurrences of the timetable were started. Further attempts of a run are not counted.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) scheduled: u64,
-    /// Runs that operators have asked for.
+    /// How many triggered or backfilled runs were started.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) requested: u64,
     #[serde(skip_serializing_if = "is_default")]
@@ -165,7 +182,7 @@ pub(crate) struct Totals {
     pub(crate) cancelled: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) interrupted: u64,
-    /// Occurrences that never run, by reason.
+    // The remaining fields count missed occurrences, one field for each `MissReason`.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) overlap: u64,
     #[serde(skip_serializing_if = "is_default")]
@@ -177,17 +194,17 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// Runs with this outcome.
+    /// How many runs have ended with this outcome.
     pub(crate) fn ended(mut self, outcome: RunOutcome) -> u64 {
-        *self.of_outcome(outcome)
+        *self.ended_mut(outcome)
     }
 
-    /// Occurrences that never run for this reason.
-    pub(crate) fn missed(mut self, why: MissReason) -> u64 {
-        *self.of_reason(why)
+    /// How many occurrences were missed for this reason.
+    pub(crate) fn missed(mut self, reason: MissReason) -> u64 {
+        *self.missed_mut(reason)
     }
 
-    fn of_outcome(&mut self, outcome: RunOutcome) -> &mut u64 {
+    fn ended_mut(&mut self, outcome: RunOutcome) -> &mut u64 {
         match outcome {
             RunOutcome::Succeeded => &mut self.succeeded,
             RunOutcome::Failed => &mut self.failed,
@@ -196,8 +213,8 @@ impl Totals {
         }
     }
 
-    fn of_reason(&mut self, why: MissReason) -> &mut u64 {
-        match why {
+    fn missed_mut(&mut self, reason: MissReason) -> &mut u64 {
+        match reason {
             MissReason::Overlap => &mut self.overlap,
             MissReason::Late => &mut self.late,
             MissReason::Paused => &mut self.paused,
@@ -206,80 +223,86 @@ impl Totals {
     }
 }
 
+/// The contents of one job's record.
+///
+/// Some fields refer to a finished run by its *sequence number*: its position among all finished runs of the job,
+/// counting from 1.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct JobState {
-    /// The fencing token of the leader that has written it.
+    /// The fencing token of the leader that wrote this state.
     pub(crate) token: u64,
-    /// The timetable as text.
+    /// The job's timetable, in the form of [`Timetable::as_str`].
     pub(crate) timetable: String,
-    /// Every occurrence of the timetable until here was started or left out.
+    /// All occurrences up to and including this time have been started or skipped.
     pub(crate) decided: Timestamp,
-    /// Occurrences until here were due when runs could start again after a gap. They wait for their turn, whatever is in
-    /// progress. Later ones follow the overlap policy.
+    /// The end of the backlog: the occurrences that became due while no run could start, such as during a failover.
+    /// They queue behind the runs in progress. The overlap policy only applies to occurrences after this time.
     pub(crate) backlog: Timestamp,
     pub(crate) open: Vec<OpenRun>,
-    /// The latest runs, the newest last.
+    /// The latest finished runs, oldest first.
     pub(crate) past: Vec<PastRun>,
-    /// Runs in a row that have not succeeded.
+    /// How many consecutive runs have not succeeded.
     pub(crate) failures: u32,
     pub(crate) totals: Totals,
-    /// Whether a leader has seen that the job is paused.
+    /// Whether a leader has confirmed that the job is paused.
     #[serde(rename = "paused", default, skip_serializing_if = "is_default")]
     pub(crate) is_paused: bool,
-    /// The id of the request that ended the last pause, if a leader has followed it.
+    /// The id of the latest resume request that a leader has applied to this record.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) resumed: Timestamp,
-    /// The id of the last request of an operator that was served.
+    /// The id of the latest trigger or backfill request that a leader has served.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) served: Timestamp,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) backfills: Vec<Backfill>,
-    /// What was dropped, and counted, after `decided`.
+    /// Periods after `decided` whose occurrences have already been dropped and counted as missed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) gaps: Vec<Gap>,
-    /// Between these times only a backfill, or the run of a removed job, kept occurrences from starting.
+    /// A period in which occurrences had to wait only because of a backfill, or because of the run of a removed job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) held: Option<(Timestamp, Timestamp)>,
-    /// Why the last failed attempt has failed, until a run succeeds.
+    /// The error message of the latest failed attempt. It is cleared when a run succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) failure: Option<String>,
-    /// Earlier values of `failure` that runs in `past` need, each with the number of runs that had ended when it changed.
+    /// Earlier values of `failure`, which explain the failed runs in `past`. Each message is paired with the sequence
+    /// number of the last run to which it applies.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) reasons: Vec<(u64, Option<String>)>,
-    /// Where the runs in progress are.
+    /// The host that executes the runs in progress.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) host: Option<String>,
-    /// When the last successful run ended, in seconds since 1970, if `past` has none.
+    /// The end time, in Unix seconds, of the latest successful run that has dropped out of `past`. It is only kept
+    /// while `past` may have no other success.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) succeeded: Option<i64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) failed: Option<LastFailure>,
-    /// For each reason the latest occurrence that was missed, in seconds since 1970.
+    /// The time of the latest missed occurrence for each [`MissReason`], in Unix seconds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) missed: BTreeMap<String, i64>,
-    /// The numbers of the runs in `past` that an operator has cancelled.
+    /// The sequence numbers of the runs in `past` that an operator has cancelled.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) aborted: Vec<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) background: Vec<Background>,
-    /// The numbers of the runs in `past` whose background work was stopped.
+    /// The sequence numbers of the runs in `past` whose background work was stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) stopped: Vec<u64>,
-    /// Between these times a leader was draining, and no other one could start the job.
+    /// A period in which a leader was draining, so that no other process could start the job.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) drain: Option<(Timestamp, Timestamp)>,
-    /// The job goes on under another name.
+    /// Whether this record is a tombstone, because the job was renamed and its state has moved to the new name.
     #[serde(rename = "moved", default, skip_serializing_if = "is_default")]
     pub(crate) has_moved: bool,
 }
 
-/// Such values are left out of the record, so that a write uses one capacity unit.
+/// Default values are left out of the stored record, so that it fits in one capacity unit.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 impl JobState {
-    /// The state of a new job: nothing before `now` is due.
+    /// Creates the state of a new job, for which only occurrences after `now` become due.
     pub(crate) fn new(timetable: String, now: Timestamp) -> Self {
         Self {
             token: 0,
@@ -310,114 +333,139 @@ impl JobState {
         }
     }
 
-    /// When the last successful run ended.
+    /// When the latest successful run ended.
     pub(crate) fn last_success(&self) -> Option<Timestamp> {
-        let listed = self.past.iter().rfind(|run| run.outcome == RunOutcome::Succeeded).map(|run| run.ended);
-        listed.or_else(|| Timestamp::from_second(self.succeeded?).ok())
+        match self.past.iter().rfind(|run| run.outcome == RunOutcome::Succeeded) {
+            Some(run) => Some(run.ended),
+            None => Timestamp::from_second(self.succeeded?).ok(),
+        }
     }
 
-    /// The latest occurrence that was missed for this reason.
-    pub(crate) fn last_missed(&self, why: MissReason) -> Option<Timestamp> {
-        Timestamp::from_second(*self.missed.get(why.as_str())?).ok()
+    /// The time of the latest occurrence that was missed for this reason.
+    pub(crate) fn last_missed(&self, reason: MissReason) -> Option<Timestamp> {
+        let second = self.missed.get(reason.as_str())?;
+        Timestamp::from_second(*second).ok()
     }
 
-    /// Whether an occurrence was missed against the will of operators, and no run has succeeded since.
+    /// Whether an occurrence was missed because of lateness or overlap, and no run has succeeded since.
     pub(crate) fn is_behind(&self) -> bool {
         self.last_missed(MissReason::Late).max(self.last_missed(MissReason::Overlap)) > self.last_success()
     }
 
-    /// Until when the job stands still, if a leader whose clock was ahead has decided about occurrences that are still
-    /// to come. Nobody can tell which of them have run, so they stay decided (S2).
+    /// If a leader with a fast clock has started or skipped future occurrences, returns the time until which the job
+    /// will not run. The record does not tell which of those occurrences have run, so none of them may run again (S2).
     pub(crate) fn ahead_until(&self, timetable: &Timetable, now: Timestamp) -> Option<Timestamp> {
         let until = self.gaps.iter().map(|gap| gap.until).fold(self.decided, Timestamp::max);
-        let soon = now.checked_add(PUNCTUAL).ok().filter(|soon| *soon < until)?;
-        timetable.next_after(soon).filter(|next| *next <= until).map(|_| until)
+        let soon = now.checked_add(ON_TIME_TOLERANCE).ok()?;
+        let has_decided_future = soon < until && timetable.next_after(soon).is_some_and(|next| next <= until);
+        if has_decided_future { Some(until) } else { None }
     }
 
-    /// S6: how long an occurrence has waited, without the time for which a backfill or a drain has held it back.
+    /// How late the occurrence at `at` is, not counting the time that it had to wait for a backfill or a drain (S6).
     pub(super) fn lateness(&self, at: Timestamp, now: Timestamp) -> SignedDuration {
         let since = self.held_until(at).unwrap_or(at);
-        let drained = self.drain.map(|(from, until)| until.min(now).duration_since(from.max(since)));
-        now.duration_since(since) - drained.unwrap_or_default().max(SignedDuration::ZERO)
+        let drain_wait = self.drain.map(|(from, until)| until.min(now).duration_since(from.max(since)));
+        now.duration_since(since) - drain_wait.unwrap_or_default().max(SignedDuration::ZERO)
     }
 
-    /// The run for this occurrence, if it has started and has no final result yet.
     pub(super) fn open_run(&self, occurrence: Occurrence) -> Option<&OpenRun> {
         self.open.iter().find(|run| run.occurrence == occurrence)
     }
 
-    /// When the next run after `now` is tried again. Earlier ones wait for others to end.
+    /// The time of the next retry after `now`. Overdue retries need no timer, because they wait for another run to end.
     pub(super) fn next_retry(&self, now: Timestamp) -> Option<Timestamp> {
         self.open.iter().filter_map(OpenRun::retry_at).filter(|at| *at > now).min()
     }
 
-    /// Until when a backfill has kept this occurrence waiting, if it has.
+    /// Returns the end of the [`held`](Self::held) period, if the occurrence at `at` became due within that period.
     pub(super) fn held_until(&self, at: Timestamp) -> Option<Timestamp> {
-        self.held.filter(|(from, until)| (*from..=*until).contains(&at)).map(|(_, until)| until)
+        let (from, until) = self.held?;
+        if (from..=until).contains(&at) { Some(until) } else { None }
     }
 
-    /// By how much a backfill has delayed this regular run, if it has.
+    /// How late `run` started, if it is the first attempt of a scheduled run that a backfill has delayed.
     pub(crate) fn delay(&self, run: &OpenRun) -> Option<SignedDuration> {
         let Occurrence::Scheduled(at) = run.occurrence else { return None };
-        self.held_until(at).filter(|_| run.attempt == 1 && run.is_in_progress()).map(|_| run.at.duration_since(at))
+        let is_first_attempt = run.attempt == 1 && run.is_in_progress();
+        if is_first_attempt && self.held_until(at).is_some() { Some(run.at.duration_since(at)) } else { None }
     }
 
-    /// An attempt of this leader has ended. Notes for how long the job would have been free without a backfill.
-    pub(super) fn note_held(&mut self, occurrence: Occurrence, now: Timestamp) {
+    /// Updates [`held`](Self::held) at the end of an attempt, to the period in which the job would have been idle
+    /// without a backfill. That is the whole of a backfilled run, or the last part of a run that a backfill delayed.
+    pub(super) fn update_held(&mut self, occurrence: Occurrence, now: Timestamp) {
         let Some(run) = self.open_run(occurrence) else { return };
         let from = match occurrence {
             Occurrence::Backfilled(_) => Some(run.at),
             _ => self.delay(run).and_then(|delay| now.checked_sub(delay).ok()),
         };
-        self.held = from.map(|from| (from, now)).or(self.held.filter(|(_, until)| *until > self.decided));
+
+        self.held = match from {
+            Some(from) => Some((from, now)),
+            None => self.held.filter(|(_, until)| *until > self.decided),
+        };
     }
 
-    /// All runs that have ended.
+    /// How many runs have ended, which is also the sequence number of the latest finished run.
     pub(crate) fn ended_runs(&self) -> u64 {
         RunOutcome::ALL.into_iter().map(|outcome| self.totals.ended(outcome)).sum()
     }
 
-    /// The latest runs, each with its number among all that have ended, from 1.
-    fn numbered(&self) -> impl Iterator<Item = (u64, &PastRun)> {
-        (self.ended_runs().saturating_sub(self.past.len() as u64) + 1..).zip(&self.past)
+    /// Returns the runs in `past` with their sequence numbers.
+    fn numbered_past(&self) -> impl Iterator<Item = (u64, &PastRun)> {
+        let first = self.ended_runs().saturating_sub(self.past.len() as u64) + 1;
+        (first..).zip(&self.past)
     }
 
-    /// The latest runs, each with the reason if it has failed, an operator has cancelled it, or its background work was
-    /// stopped.
+    /// Returns the runs in `past`. A run comes with an explanation if it failed, an operator cancelled it, or its
+    /// background work was stopped.
     pub(crate) fn past_with_reasons(&self) -> impl Iterator<Item = (&PastRun, Option<&str>)> {
-        self.numbered().map(|(number, run)| {
-            let why = self.reasons.iter().find(|(last, _)| number <= *last).map_or(&self.failure, |(_, why)| why);
-            let aborted = self.aborted.contains(&number).then_some("an operator cancelled it");
-            let stopped = self.stopped.contains(&number).then_some(BACKGROUND_STOPPED);
-            (run, why.as_deref().filter(|_| run.outcome == RunOutcome::Failed).or(aborted).or(stopped))
-        })
+        self.numbered_past().map(|(number, run)| (run, self.reason_of(number, run)))
     }
 
-    /// An attempt has failed for this reason, or has succeeded. A reason that repeats is stored once.
-    pub(super) fn note_failure(&mut self, why: Option<String>) {
-        let earlier = std::mem::replace(&mut self.failure, why);
-        let failed =
-            self.numbered().filter(|(_, run)| run.outcome == RunOutcome::Failed).map(|(number, _)| number).last();
-        if earlier != self.failure && failed > self.reasons.last().map(|(last, _)| *last) {
-            self.reasons.pop_if(|(_, why)| *why == earlier);
-            self.reasons.push((self.ended_runs(), earlier));
+    fn reason_of(&self, number: u64, run: &PastRun) -> Option<&str> {
+        let earlier = self.reasons.iter().find(|(last, _)| number <= *last);
+        let error = earlier.map_or(&self.failure, |(_, error)| error);
+
+        if run.outcome == RunOutcome::Failed && error.is_some() {
+            error.as_deref()
+        } else if self.aborted.contains(&number) {
+            Some("an operator cancelled it")
+        } else if self.stopped.contains(&number) {
+            Some(BACKGROUND_STOPPED)
+        } else {
+            None
         }
     }
 
-    /// Counts occurrences that never run. `last` is the time of the latest one.
-    pub(super) fn miss(&mut self, why: MissReason, number: u64, last: Timestamp) {
-        if number > 0 {
-            self.missed.insert(why.as_str().to_owned(), last.as_second());
+    /// Sets the error message of the latest attempt, or clears it after a success. The previous message moves to
+    /// `reasons` if a failed run in `past` still needs it.
+    pub(super) fn set_failure(&mut self, error: Option<String>) {
+        let previous = std::mem::replace(&mut self.failure, error);
+
+        let failed_runs = self.numbered_past().filter(|(_, run)| run.outcome == RunOutcome::Failed);
+        let last_failed = failed_runs.map(|(number, _)| number).last();
+        let last_explained = self.reasons.last().map(|(last, _)| *last);
+        if previous != self.failure && last_failed > last_explained {
+            // Consecutive failures with the same message share one entry.
+            self.reasons.pop_if(|(_, error)| *error == previous);
+            self.reasons.push((self.ended_runs(), previous));
         }
-        let total = self.totals.of_reason(why);
-        *total = total.saturating_add(number);
     }
 
-    /// A run begins, for the first time or again.
+    /// Counts `count` occurrences as missed. `last` is the time of the latest of them.
+    pub(super) fn count_missed(&mut self, reason: MissReason, count: u64, last: Timestamp) {
+        if count > 0 {
+            self.missed.insert(reason.as_str().to_owned(), last.as_second());
+        }
+        let total = self.totals.missed_mut(reason);
+        *total = total.saturating_add(count);
+    }
+
+    /// Records the start of a run's first or next attempt.
     pub(super) fn start(&mut self, occurrence: Occurrence, token: u64, is_repeatable: bool, now: Timestamp) {
-        let earlier =
-            self.open.iter().position(|run| run.occurrence == occurrence).map(|place| self.open.remove(place));
-        if earlier.is_none() {
+        let index = self.open.iter().position(|run| run.occurrence == occurrence);
+        let previous = index.map(|index| self.open.remove(index));
+        if previous.is_none() {
             match occurrence {
                 Occurrence::Scheduled(at) => {
                     self.decided = at;
@@ -426,127 +474,162 @@ impl JobState {
                 Occurrence::Backfilled(_) | Occurrence::Triggered(_) => self.totals.requested += 1,
             }
         }
-        let attempt = earlier.as_ref().map_or(1, |run| run.attempt.saturating_add(1));
-        let was_interrupted = earlier.is_some_and(|run| run.was_interrupted);
+
         self.open.push(OpenRun {
             occurrence,
-            attempt,
+            attempt: previous.as_ref().map_or(1, |run| run.attempt.saturating_add(1)),
             token: Some(token),
             at: now,
             is_repeatable,
-            was_interrupted,
+            was_interrupted: previous.is_some_and(|run| run.was_interrupted),
             is_draining: false,
             is_last_attempt: false,
         });
     }
 
-    /// The leader of this run has crashed or lost its lease, and the run may be repeated from this time on.
-    pub(super) fn repeat(&mut self, occurrence: Occurrence, at: Timestamp) {
+    /// Marks a run as interrupted by the crash or the lost lease of its leader, and schedules its next attempt at `at`.
+    pub(super) fn requeue_interrupted(&mut self, occurrence: Occurrence, at: Timestamp) {
         if let Some(run) = self.open.iter_mut().find(|run| run.occurrence == occurrence) {
-            (run.token, run.at, run.was_interrupted) = (None, at, true);
+            run.token = None;
+            run.at = at;
+            run.was_interrupted = true;
         }
     }
 
-    /// A run that has started waits for its next attempt, which may begin at this time.
-    pub(super) fn try_again(&mut self, occurrence: Occurrence, at: Timestamp) {
+    /// Marks an open run as no longer in progress, and schedules its next attempt at `at`.
+    pub(super) fn requeue(&mut self, occurrence: Occurrence, at: Timestamp) {
         if let Some(run) = self.open.iter_mut().find(|run| run.occurrence == occurrence) {
-            (run.token, run.at) = (None, at);
+            run.token = None;
+            run.at = at;
         }
     }
 
-    /// A run that an operator has cancelled has ended.
+    /// Ends a run that an operator has cancelled.
     pub(super) fn abort(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
-        self.stop_waiting(occurrence, now);
+        self.reset_start_if_waiting(occurrence, now);
         self.end(occurrence, RunOutcome::Cancelled, retries, now);
         self.aborted.push(self.ended_runs());
     }
 
-    /// Ends a run that is not in progress here, and that gets no further attempt.
-    pub(super) fn give_up(&mut self, run: &OpenRun, now: Timestamp) {
+    /// Ends a run without a further attempt. The run must not be in progress in this process.
+    pub(super) fn abandon(&mut self, run: &OpenRun, now: Timestamp) {
         let outcome = if self.has_failed(run) { RunOutcome::Failed } else { RunOutcome::Interrupted };
-        self.stop_waiting(run.occurrence, now);
-        self.end(run.occurrence, outcome, Retries { at_most: 0, pause: Duration::ZERO }, now);
+        let no_retries = Retries { at_most: 0, pause: Duration::ZERO };
+        self.reset_start_if_waiting(run.occurrence, now);
+        self.end(run.occurrence, outcome, no_retries, now);
     }
 
-    /// Whether this open run waits for a retry, and not because it was interrupted.
+    /// Whether `run` waits for its next attempt because it has failed, and not because it was interrupted.
     pub(super) fn has_failed(&self, run: &OpenRun) -> bool {
         !run.is_in_progress() && !run.was_interrupted && self.failure.is_some()
     }
 
-    /// A run that only waited was in nobody's way, however long ago its next attempt was due.
-    fn stop_waiting(&mut self, occurrence: Occurrence, now: Timestamp) {
-        let waiting = self.open.iter_mut().filter(|run| run.occurrence == occurrence && !run.is_in_progress());
-        waiting.for_each(|run| run.at = now);
+    /// Makes a run that is waiting for a retry enter `past` with a duration of zero. Otherwise the time since its retry
+    /// was due would count as running time, and occurrences in that time as overlapping.
+    fn reset_start_if_waiting(&mut self, occurrence: Occurrence, now: Timestamp) {
+        for run in &mut self.open {
+            if run.occurrence == occurrence && !run.is_in_progress() {
+                run.at = now;
+            }
+        }
     }
 
     pub(super) fn has_background(&self, occurrence: Occurrence) -> bool {
-        self.background.iter().any(|work| work.0 == occurrence)
+        self.background.iter().any(|work| work.occurrence() == occurrence)
     }
 
-    /// A run has succeeded, and has left work in the background. Earlier failures count until that work has finished too.
-    /// Otherwise a job whose background work is always stopped would be well at the start of each period.
+    /// Ends a successful run that has left work in the background.
     pub(super) fn end_with_background(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
-        let failures = self.failures;
         let work = self.open_run(occurrence).and_then(|run| Some(Background(occurrence, run.attempt, run.token?)));
         if self.background.len() < MAX_BACKGROUND && !self.has_background(occurrence) {
             self.background.extend(work);
         }
+
+        // Keep the count of consecutive failures until the background work has finished too. Otherwise a job whose
+        // background work is always stopped would look healthy after each run.
+        let failures = self.failures;
         self.end(occurrence, RunOutcome::Succeeded, retries, now);
         self.failures = failures;
     }
 
-    /// The background work of a run has finished.
+    /// Records that the background work of a run has finished successfully.
     pub(super) fn finish_background(&mut self, occurrence: Occurrence) {
-        self.background.retain(|work| work.0 != occurrence);
+        self.background.retain(|work| work.occurrence() != occurrence);
         if self.past.last().is_some_and(|latest| latest.outcome == RunOutcome::Succeeded) {
             self.failures = 0;
-            self.note_failure(None);
+            self.set_failure(None);
         }
     }
 
-    /// The background work of a run was stopped, so the run has not succeeded after all. It is not repeated.
-    pub(super) fn stop_background(&mut self, occurrence: Occurrence, why: &str, now: Timestamp) {
-        self.background.retain(|work| work.0 != occurrence);
-        let is_it = |run: &PastRun| run.occurrence == occurrence && run.outcome == RunOutcome::Succeeded;
-        if let Some(place) = self.past.iter().rposition(is_it) {
-            let number = self.numbered().nth(place).map(|(number, _)| number);
+    /// Records that the background work of a run was stopped. The run's outcome changes from succeeded to interrupted,
+    /// but the run is not repeated.
+    pub(super) fn stop_background(&mut self, occurrence: Occurrence, error: &str, now: Timestamp) {
+        self.background.retain(|work| work.occurrence() != occurrence);
+
+        let is_this_run = |run: &PastRun| run.occurrence == occurrence && run.outcome == RunOutcome::Succeeded;
+        if let Some(index) = self.past.iter().rposition(is_this_run) {
+            let number = self.numbered_past().nth(index).map(|(number, _)| number);
             self.stopped.extend(number);
-            self.past[place].outcome = RunOutcome::Interrupted;
+            self.past[index].outcome = RunOutcome::Interrupted;
         }
         self.totals.succeeded = self.totals.succeeded.saturating_sub(1);
         self.totals.interrupted += 1;
+
         self.failures = self.failures.saturating_add(1);
-        self.note_failure(Some(why.to_owned()));
-        let why = why.chars().take(KEPT_REASON).collect();
-        self.failed = Some(LastFailure(now.as_second(), self.host.clone(), Some(why)));
+        self.set_failure(Some(error.to_owned()));
+        self.failed = Some(self.new_last_failure(Some(error), now));
     }
 
-    /// A run has ended. If it failed and may be tried again, it stays open.
+    /// Records the end of an attempt. If the attempt has failed and a retry is allowed, the run stays open.
     pub(super) fn end(&mut self, occurrence: Occurrence, outcome: RunOutcome, retries: Retries, now: Timestamp) {
-        let Some(place) = self.open.iter().position(|run| run.occurrence == occurrence) else { return };
-        let run = &mut self.open[place];
-        let pause = retries.pause_after(run.attempt).filter(|_| outcome == RunOutcome::Failed && !run.is_last_attempt);
-        if let Some(at) = pause.and_then(|pause| now.checked_add(pause).ok()) {
-            (run.token, run.at) = (None, at);
+        let Some(index) = self.open.iter().position(|run| run.occurrence == occurrence) else { return };
+
+        let run = &mut self.open[index];
+        if outcome == RunOutcome::Failed
+            && !run.is_last_attempt
+            && let Some(backoff) = retries.pause_after(run.attempt)
+            && let Ok(retry_at) = now.checked_add(backoff)
+        {
+            run.token = None;
+            run.at = retry_at;
             return;
         }
-        let OpenRun { attempt: attempts, at: started, .. } = self.open.remove(place);
-        *self.totals.of_outcome(outcome) += 1;
+
+        let run = self.open.remove(index);
+        self.past.push(PastRun { occurrence, outcome, attempts: run.attempt, started: run.at, ended: now });
+        *self.totals.ended_mut(outcome) += 1;
         self.failures = if outcome == RunOutcome::Succeeded { 0 } else { self.failures.saturating_add(1) };
-        self.past.push(PastRun { occurrence, outcome, attempts, started, ended: now });
-        if matches!(outcome, RunOutcome::Failed | RunOutcome::Interrupted) {
-            let why = if outcome == RunOutcome::Failed { self.failure.as_deref() } else { Some(outcome.as_str()) };
-            let why = why.map(|why| why.chars().take(KEPT_REASON).collect());
-            self.failed = Some(LastFailure(now.as_second(), self.host.clone(), why));
+        match outcome {
+            RunOutcome::Failed => self.failed = Some(self.new_last_failure(self.failure.as_deref(), now)),
+            RunOutcome::Interrupted => self.failed = Some(self.new_last_failure(Some(outcome.as_str()), now)),
+            RunOutcome::Succeeded | RunOutcome::Cancelled => {}
         }
+
+        self.trim_past();
+    }
+
+    fn new_last_failure(&self, error: Option<&str>, now: Timestamp) -> LastFailure {
+        let error = error.map(|error| error.chars().take(MAX_LAST_FAILURE_CHARS).collect());
+        LastFailure(now.as_second(), self.host.clone(), error)
+    }
+
+    /// Drops the oldest runs from `past`, along with the entries that refer to them.
+    fn trim_past(&mut self) {
         let is_success = |run: &PastRun| run.outcome == RunOutcome::Succeeded;
-        let dropped = self.past.drain(..self.past.len().saturating_sub(HISTORY)).rfind(is_success);
-        // A success whose background work goes on may still turn out to be none.
-        let is_needed = !self.background.is_empty() || !self.past.iter().any(is_success);
-        self.succeeded = dropped.map(|run| run.ended.as_second()).or(self.succeeded).filter(|_| is_needed);
-        let forgotten = self.ended_runs().saturating_sub(HISTORY as u64);
-        self.reasons.retain(|(last, _)| *last > forgotten);
-        self.aborted.retain(|number| *number > forgotten);
-        self.stopped.retain(|number| *number > forgotten);
+        let excess = self.past.len().saturating_sub(MAX_PAST_RUNS);
+        let dropped_success = self.past.drain(..excess).rfind(is_success);
+
+        // A success in `past` is not final while background work is in progress, because that work may be stopped.
+        let has_final_success = self.background.is_empty() && self.past.iter().any(is_success);
+        if has_final_success {
+            self.succeeded = None;
+        } else if let Some(run) = dropped_success {
+            self.succeeded = Some(run.ended.as_second());
+        }
+
+        let last_dropped = self.ended_runs().saturating_sub(MAX_PAST_RUNS as u64);
+        self.reasons.retain(|(last, _)| *last > last_dropped);
+        self.aborted.retain(|number| *number > last_dropped);
+        self.stopped.retain(|number| *number > last_dropped);
     }
 }

@@ -1,4 +1,5 @@
-//! One job while one process leads: compares the record with the runs in progress, and returns the next step.
+//! The state machine of one job during one leader's term. It compares the job's record with the runs in this process,
+//! and returns the next step for the driver to execute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,99 +7,103 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::control_record::JobControl;
-use super::job_state::{JobState, OpenRun, RunOutcome};
+use super::job_state::{Background, JobState, OpenRun, RunOutcome};
 use super::occurrence::Occurrence;
 use super::planner::{JobPlan, Planner};
 use super::policy::{Overlap, Policy};
 use super::timetable::Timetable;
 use crate::protocol::invariant;
 
-/// What the leader has to do.
+/// The next action that the driver must take for a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JobStep {
-    /// Read the record, and report it to [`JobTerm::on_record`].
+    /// Read the job's record, and pass it to [`JobTerm::on_record`].
     Read,
-    /// Replace the record that was reported last. Report the new one, or the one that another write has left.
+    /// Write this state, on the condition that the record has not changed. Then pass the stored state to
+    /// [`JobTerm::on_record`], whether it comes from this write or from a conflicting write.
     Write(Box<JobState>),
     Start(OpenRun),
-    /// Tell this run to stop, because a newer one is due.
+    /// Tell this run to stop, because a newer occurrence is due.
     Cancel(Occurrence),
-    /// Tell this run to stop, because an operator asks for that. Drop it if it does not.
+    /// Tell this run to stop, because an operator has cancelled it. Drop the run if it does not stop in time.
     Abort(Occurrence),
-    /// Nothing before this time, before a run ends, or before the control record changes.
+    /// Wait until this time, until a run ends, or until the control record changes.
     Wait(Option<Timestamp>),
-    /// The term ends, and nothing is left to do.
+    /// The term is ending, and the job has nothing left to do.
     Done,
-    /// The job was removed, and the record shows the end of all its runs. If it returns, a new `JobTerm` may lead it.
+    /// The job was removed, and the results of all its runs are recorded. If the job is added again, a new `JobTerm`
+    /// may take over.
     Retire,
 }
 
-/// How an attempt has ended, with the reason of a failure.
+/// How an attempt has ended. The strings are error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RunEnd {
     Succeeded,
-    /// It has succeeded, and work of it goes on until [`JobTerm::on_background_end`].
+    /// The attempt has succeeded, and has left work that continues until [`JobTerm::on_background_end`].
     LeftBackgroundWork,
-    /// Without success, and perhaps only because it was told to stop.
+    /// The attempt has not succeeded, perhaps only because it was told to stop.
     Stopped(Option<String>),
-    /// With an error, and without having heard of any end of the term. The shutdown of its process may still be the cause.
+    /// The attempt has returned an error without having noticed that the term is ending. The shutdown of the process
+    /// may still have caused the error.
     AmbiguousError(String),
-    /// For a reason of its own, whatever becomes of the term.
+    /// The attempt has failed for a reason that is unrelated to the end of the term.
     Failed(String),
 }
 
-/// A run that this process has started.
+/// The state of a run that this process has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LocalRun {
     InProgress,
-    /// It was told to stop because of a newer occurrence.
+    /// The run was told to stop because a newer occurrence is due.
     Cancelled,
-    /// It was told to stop because of an operator.
+    /// The run was told to stop because an operator has cancelled it.
     Aborted,
-    /// It was told to stop because the term ends.
+    /// The run was told to stop because the term is ending.
     Draining,
-    /// The record does not show its end yet. The time is known from the next step on.
+    /// The run has ended, but the record does not show that yet. The next step fills in the end time.
     Ended(RunOutcome, Option<Timestamp>),
-    /// It stopped because the term ended. The next leader repeats it.
+    /// The run has stopped because the term is ending. It stays open in the record, so that the next leader repeats it.
     Interrupted,
 }
 
-/// The work that a successful run of this process has left in the background.
+/// The state of the work that a successful run of this process has left in the background.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum LocalBackground {
+enum LocalBackgroundWork {
     InProgress,
     Finished,
     Stopped(String),
 }
 
+/// The state of one job in the leader's memory, for the duration of one term.
 #[derive(Debug, Clone)]
 pub(crate) struct JobTerm {
     planner: Planner,
-    /// `None`: unknown, or a write may or may not have been applied.
+    /// The latest known state of the record. `None` if the record must be read, as after a write without a response.
     record: Option<JobState>,
     runs: BTreeMap<Occurrence, LocalRun>,
-    /// Until the record shows its end.
-    background: BTreeMap<Occurrence, LocalBackground>,
-    /// The name of this process for people.
+    /// The background work of this process. An entry stays until the record shows that the work has ended.
+    background: BTreeMap<Occurrence, LocalBackgroundWork>,
+    /// The human-readable name of this process.
     host: Option<String>,
     is_ending: bool,
-    /// Since when the term has been ending in order, while runs of any job keep other processes from leading.
+    /// When the leader began to drain. While it waits for the runs of any of its jobs, no other process can lead.
     draining_since: Option<Timestamp>,
-    /// The time in which new runs may finish although the term ends.
-    overtime: Option<Duration>,
-    /// The longest time that an attempt is given.
+    /// If runs may still start although the term is ending, the time that they have to finish.
+    drain_time_left: Option<Duration>,
+    /// The job's timeout for one attempt.
     timeout: Option<Duration>,
-    /// Why the latest attempts have failed, until the record shows it.
-    failures: BTreeMap<Occurrence, String>,
-    /// Whether it has ever seen the record. Until then it has written nothing.
+    /// The error messages of failed attempts that the record does not show yet.
+    errors: BTreeMap<Occurrence, String>,
+    /// Whether the record has been read in this term. If not, this term has not written it either.
     has_read: bool,
     is_removed: bool,
-    /// When the job was added to the term, until the record shows that as the end of its backlog.
-    added: Option<Timestamp>,
-    /// Since when it waits for the runs of removed jobs, and until when at most.
-    standing_by: Option<(Timestamp, Timestamp)>,
-    /// When that wait began and ended, until the record shows it.
-    stood_by: Option<(Timestamp, Timestamp)>,
+    /// When the job became able to run in this term. It is kept until the record shows it as the end of the backlog.
+    backlog_until: Option<Timestamp>,
+    /// The start and the deadline of the current wait for the runs of removed jobs.
+    removed_jobs_wait: Option<(Timestamp, Timestamp)>,
+    /// The start and the end of a finished wait for removed jobs. It is kept until the record shows it in `held`.
+    finished_wait: Option<(Timestamp, Timestamp)>,
 }
 
 impl JobTerm {
@@ -111,53 +116,65 @@ impl JobTerm {
             host: None,
             is_ending: false,
             draining_since: None,
-            overtime: None,
+            drain_time_left: None,
             timeout: None,
-            failures: BTreeMap::new(),
+            errors: BTreeMap::new(),
             has_read: false,
             is_removed: false,
-            added: None,
-            standing_by: None,
-            stood_by: None,
+            backlog_until: None,
+            removed_jobs_wait: None,
+            finished_wait: None,
         }
     }
 
-    /// The job had no leader until this time, even if its record is of this term.
+    /// Sets the time at which the job was added to the term. Occurrences up to that time are backlog, even if this
+    /// leader has already had the job earlier in the term.
     pub(crate) fn added_at(self, now: Timestamp) -> Self {
-        Self { added: Some(now), ..self }
+        Self { backlog_until: Some(now), ..self }
     }
 
-    /// The record names this host as that of the runs.
+    /// Sets the host name that the record shows for the runs of this process.
     pub(crate) fn on_host(self, host: String) -> Self {
         Self { host: Some(host), ..self }
     }
 
-    /// Whether the term ends in order, and waits for the run of some job.
+    /// Sets whether the leader is draining: its term is ending voluntarily, but a run of some job is still in progress.
     pub(crate) fn set_draining(&mut self, is_draining: bool, now: Timestamp) {
-        self.draining_since = is_draining.then(|| self.draining_since.unwrap_or(now));
+        if !is_draining {
+            self.draining_since = None;
+        } else if self.draining_since.is_none() {
+            self.draining_since = Some(now);
+        }
     }
 
-    /// No run starts before `until`, because a removed job still runs that may be this one before an edit. `None`: there
-    /// is no such run any more. The wait makes no occurrence late (S6).
+    /// Keeps runs from starting before `until`, because a removed job that may be an earlier version of this job is
+    /// still running. `None` ends the wait. The wait does not count towards the lateness of an occurrence (S6).
     pub(crate) fn wait_for_removed_jobs(&mut self, until: Option<Timestamp>, now: Timestamp) {
-        let since = self.standing_by.map(|(since, _)| since);
-        self.standing_by = until.filter(|until| *until > now).map(|until| (since.unwrap_or(now), until));
-        if let (Some(since), None) = (since, self.standing_by) {
-            self.stood_by = Some((since, now));
-            self.added = Some(now);
+        if let Some(until) = until.filter(|until| *until > now) {
+            let since = self.removed_jobs_wait.map_or(now, |(since, _)| since);
+            self.removed_jobs_wait = Some((since, until));
+        } else if let Some((since, _)) = self.removed_jobs_wait.take() {
+            self.finished_wait = Some((since, now));
+            self.backlog_until = Some(now);
+            // Force a read, because `on_record` is what applies these two times to the state.
             self.record = None;
         }
     }
 
-    /// The job has these settings from now on, and runs in progress go on. If it was removed, it reads its record again.
+    /// Updates the job's settings, without affecting runs in progress. A removed job is added again, and rereads its
+    /// record.
     pub(crate) fn set_definition(&mut self, timetable: Timetable, policy: Policy, timeout: Option<Duration>) {
-        (self.planner.timetable, self.planner.policy, self.timeout) = (timetable, policy, timeout);
-        if std::mem::take(&mut self.is_removed) {
+        self.planner.timetable = timetable;
+        self.planner.policy = policy;
+        self.timeout = timeout;
+
+        if self.is_removed {
+            self.is_removed = false;
             self.record = None;
         }
     }
 
-    /// Nothing is planned any more. Runs that the record shows as started go on, and their results are recorded.
+    /// Stops planning new runs. Runs that the record shows as started continue, and their results are recorded.
     pub(crate) fn remove(&mut self) {
         self.is_removed = true;
     }
@@ -170,33 +187,37 @@ impl JobTerm {
         self.has_stopped() && self.background.is_empty()
     }
 
-    /// Whether the job was removed, has no run in progress, and starts none any more.
+    /// Whether the job was removed, has no run in progress, and will not start another run.
     ///
-    /// S2: a later `JobTerm` would start each run again that the record shows under this fencing token.
+    /// The record must also show no run under this leader's fencing token. If the job were added again, its new
+    /// `JobTerm` would start such a run a second time (S2).
     pub(crate) fn has_stopped(&self) -> bool {
-        let is_settled = |state: &JobState| state.open.iter().all(|run| run.token != Some(self.planner.token));
-        self.is_removed && self.runs.is_empty() && self.record.as_ref().map_or(!self.has_read, is_settled)
+        let has_no_own_runs = |state: &JobState| state.open.iter().all(|run| run.token != Some(self.planner.token));
+        self.is_removed && self.runs.is_empty() && self.record.as_ref().map_or(!self.has_read, has_no_own_runs)
     }
 
-    /// S2, S4: whether this start was decided under a policy that allowed more, or promised something else.
+    /// Whether a run that is recorded as started must not begin, because the job has changed since that write. For
+    /// example, the job may now have another delivery policy (S2), or allow fewer concurrent runs (S4).
     fn is_outdated(&self, run: &OpenRun) -> bool {
-        let in_progress = self.runs.values().filter(|run| !matches!(run, LocalRun::Ended(..))).count();
-        if run.is_last_attempt || self.standing_by.is_some() {
-            // It was decided for the job that this one has replaced.
+        if run.is_last_attempt || self.removed_jobs_wait.is_some() {
+            // The start was recorded for the job that this job has replaced.
             return true;
         }
-        run.is_repeatable != self.planner.repeats() || in_progress >= self.planner.policy.most_runs()
+
+        let in_progress = self.runs.values().filter(|run| !matches!(run, LocalRun::Ended(..))).count();
+        let has_free_slot = in_progress < self.planner.policy.max_concurrent_runs();
+        run.is_repeatable != self.planner.repeats_interrupted_runs() || !has_free_slot
     }
 
-    /// The next step. Call it again after each step, until it returns [`JobStep::Done`] or [`JobStep::Retire`].
+    /// Returns the next step. Call this again after each step, until it returns [`JobStep::Done`] or
+    /// [`JobStep::Retire`].
     pub(crate) fn next(&mut self, control: &JobControl, now: Timestamp) -> JobStep {
         let step = self.next_step(control, now);
-        self.check(&step);
+        self.check_invariants(&step);
         step
     }
 
-    /// What is true of each step.
-    fn check(&self, step: &JobStep) {
+    fn check_invariants(&self, step: &JobStep) {
         let token = self.planner.token;
         match step {
             JobStep::Start(run) => {
@@ -206,7 +227,7 @@ impl JobTerm {
                     "S1: the record shows a run before it starts"
                 );
                 invariant!(run.token == Some(token), "S1: a leader starts only its own runs");
-                invariant!(!self.is_ending || self.overtime.is_some(), "S5: no run starts while the term ends");
+                invariant!(!self.is_ending || self.drain_time_left.is_some(), "S5: no run starts while the term ends");
             }
             JobStep::Write(next) => {
                 invariant!(next.token == token, "S1: a write carries this leader's token");
@@ -230,35 +251,37 @@ impl JobTerm {
         let token = self.planner.token;
         let Some(state) = &self.record else { return JobStep::Read };
         if state.token > token {
-            // Another process leads. The elector of this one notices soon, and drops the runs.
+            // Another process has become the leader. This process's elector will soon notice that, and drop the runs.
             return JobStep::Done;
         }
-        let is_aborted = |occurrence| control.abort.hits(occurrence, state.served);
-        let is_ending = self.is_ending && !self.fits_overtime(state, now);
-        // S1: the record decides which runs start. So a start whose response was lost begins exactly once.
-        let is_own = |run: &&OpenRun| run.token == Some(token);
-        if let Some(run) = state.open.iter().filter(is_own).find(|run| !self.runs.contains_key(&run.occurrence)) {
+
+        let is_aborted = |occurrence| control.abort.applies_to(occurrence, state.served);
+        let is_ending = self.is_ending && !self.may_start_during_drain(state, now);
+
+        // Start the runs that the record shows as started by this leader (S1). Going by the record means that a run
+        // starts exactly once, even if the response to its write was lost.
+        let is_pending = |run: &&OpenRun| run.token == Some(token) && !self.runs.contains_key(&run.occurrence);
+        if let Some(run) = state.open.iter().find(is_pending) {
             if is_ending || self.is_outdated(run) || is_aborted(run.occurrence) {
-                // It has never begun, so it may start later under either policy.
-                let mut state = state.clone();
-                state.try_again(run.occurrence, now);
-                return self.write(state);
+                // The run has never begun, so even an at-most-once job may start it later.
+                let mut next = state.clone();
+                next.requeue(run.occurrence, now);
+                return self.write(next);
             }
             self.runs.insert(run.occurrence, LocalRun::InProgress);
             return JobStep::Start(run.clone());
         }
-        // The store may fail for long, and the record must not show the run as in progress meanwhile.
-        let ended = self.runs.iter_mut().filter_map(|(occurrence, run)| match run {
-            LocalRun::Ended(outcome, at) => Some((*occurrence, *outcome, *at.get_or_insert(now))),
-            _ => None,
-        });
-        if let Some((occurrence, outcome, at)) = ended.min_by_key(|(.., at)| *at) {
+
+        // Record the results of runs and of background work, one per write.
+        if let Some((occurrence, outcome, at)) = earliest_ended_run(&mut self.runs, now) {
             return self.record_end(state, control, occurrence, outcome, at);
         }
-        if let Some(state) = self.with_background_end(state, now) {
-            return self.write(state);
+        if let Some(next) = self.with_background_end(state, now) {
+            return self.write(next);
         }
-        // S8: also while the term ends or the job is removed, since a run that hangs may be the reason for either.
+
+        // Stop the runs that an operator has cancelled (S8). This also happens while the term is ending or the job is
+        // removed, because a hanging run may be the reason for the shutdown or the removal.
         for run in state.open.iter().filter(|run| is_aborted(run.occurrence)) {
             match self.runs.get_mut(&run.occurrence) {
                 Some(local @ (LocalRun::InProgress | LocalRun::Cancelled | LocalRun::Draining)) => {
@@ -270,27 +293,29 @@ impl JobTerm {
                     return self.next_step(control, now);
                 }
                 None if !run.is_in_progress() => {
-                    let mut state = state.clone();
-                    state.abort(run.occurrence, self.planner.policy.retries, now);
-                    return self.write(state);
+                    let mut next = state.clone();
+                    next.abort(run.occurrence, self.planner.policy.retries, now);
+                    return self.write(next);
                 }
                 Some(LocalRun::Aborted | LocalRun::Ended(..)) | None => {}
             }
         }
+
         if is_ending {
-            return self.while_ending(state, control, now);
+            return self.step_while_ending(state, control, now);
         }
-        // If somebody has deleted the record, the job begins anew after these runs (S4).
-        let is_open = |occurrence| state.open_run(occurrence).is_some();
-        if self.is_removed || !self.runs.keys().copied().all(is_open) {
+        // A local run can be missing from the record if the record was deleted. New runs wait for that run to end (S4).
+        let has_unrecorded_run = self.runs.keys().any(|occurrence| state.open_run(*occurrence).is_none());
+        if self.is_removed || has_unrecorded_run {
             return JobStep::Wait(None);
         }
-        if let Some((_, until)) = self.standing_by {
-            let next = self.planner.stand_by(state, control, now);
+        if let Some((_, until)) = self.removed_jobs_wait {
+            let next = self.planner.sync_record(state, control, now);
             return next.map_or(JobStep::Wait(Some(until)), |next| self.write(next));
         }
+
         match self.planner.plan(state, control, now) {
-            JobPlan::Write(state) => self.write(*state),
+            JobPlan::Write(next) => self.write(*next),
             JobPlan::Wait(until) => JobStep::Wait(until),
             JobPlan::Cancel(occurrence) => match self.runs.get_mut(&occurrence) {
                 Some(run @ LocalRun::InProgress) => {
@@ -302,6 +327,7 @@ impl JobTerm {
         }
     }
 
+    /// Returns the write that records the end of an attempt at the time `at`.
     fn record_end(
         &self,
         state: &JobState,
@@ -310,180 +336,246 @@ impl JobTerm {
         outcome: RunOutcome,
         at: Timestamp,
     ) -> JobStep {
-        let mut state = state.clone();
-        state.note_held(occurrence, at);
-        if state.open_run(occurrence).and_then(|run| self.planner.in_time_until(run)).is_some_and(|until| at <= until) {
-            // What has become due during this run has waited only because the run was late.
-            state.backlog = state.backlog.max(at);
+        let retries = self.planner.policy.retries;
+        let mut next = state.clone();
+
+        next.update_held(occurrence, at);
+        let catch_up_deadline = next.open_run(occurrence).and_then(|run| self.planner.catch_up_deadline(run));
+        if catch_up_deadline.is_some_and(|deadline| at <= deadline) {
+            // Occurrences that became due during this run only had to wait because the run started late, so they join
+            // the backlog instead of being skipped.
+            next.backlog = next.backlog.max(at);
         }
+
         if outcome == RunOutcome::Succeeded && self.background.contains_key(&occurrence) {
-            state.end_with_background(occurrence, self.planner.policy.retries, at);
-            return self.write(state);
+            next.end_with_background(occurrence, retries, at);
+            return self.write(next);
         }
+
         if matches!(outcome, RunOutcome::Succeeded | RunOutcome::Failed) {
-            state.note_failure(self.failures.get(&occurrence).cloned());
+            next.set_failure(self.errors.get(&occurrence).cloned());
         }
-        if outcome == RunOutcome::Cancelled && control.abort.hits(occurrence, state.served) {
-            state.abort(occurrence, self.planner.policy.retries, at);
+        if outcome == RunOutcome::Cancelled && control.abort.applies_to(occurrence, next.served) {
+            next.abort(occurrence, retries, at);
         } else {
-            state.end(occurrence, outcome, self.planner.policy.retries, at);
+            next.end(occurrence, outcome, retries, at);
         }
-        self.write(state)
+        self.write(next)
     }
 
-    /// The record with the end of one run's background work, if it lacks any.
+    /// Returns a state that records the end of one run's background work, or `None` if all such ends are recorded.
     fn with_background_end(&self, state: &JobState, now: Timestamp) -> Option<JobState> {
-        let mut ended = self.background.iter().filter(|(_, work)| **work != LocalBackground::InProgress);
+        let mut ended = self.background.iter().filter(|(_, work)| **work != LocalBackgroundWork::InProgress);
         let (occurrence, work) = ended.find(|(occurrence, _)| state.has_background(**occurrence))?;
-        let mut state = state.clone();
+
+        let mut next = state.clone();
         match work {
-            LocalBackground::Stopped(why) => state.stop_background(*occurrence, why, now),
-            LocalBackground::Finished | LocalBackground::InProgress => state.finish_background(*occurrence),
+            LocalBackgroundWork::Stopped(error) => next.stop_background(*occurrence, error, now),
+            LocalBackgroundWork::Finished | LocalBackgroundWork::InProgress => next.finish_background(*occurrence),
         }
-        Some(state)
+        Some(next)
     }
 
-    /// The next step if no run may start.
-    fn while_ending(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobStep {
-        let is_own = |run: &&OpenRun| run.token == Some(self.planner.token);
-        // Now, since the runs may be dropped without another step. A first attempt is repeated at once anyway.
-        let would_wait = |run: &OpenRun| is_own(&run) && run.is_repeatable && run.attempt > 1 && !run.is_draining;
-        if state.open.iter().any(would_wait) {
-            let mut state = state.clone();
-            state.open.iter_mut().for_each(|run| run.is_draining |= would_wait(run));
-            return self.write(state);
+    /// Returns the next step while the term is ending and no run may start.
+    fn step_while_ending(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobStep {
+        // Mark runs as draining, so that the next leader repeats them without a backoff. This is done first, because
+        // the runs may be dropped before another step. A first attempt needs no mark, because it gets no backoff.
+        let needs_mark = |run: &OpenRun| {
+            run.token == Some(self.planner.token) && run.is_repeatable && run.attempt > 1 && !run.is_draining
+        };
+        if state.open.iter().any(needs_mark) {
+            let mut next = state.clone();
+            for run in next.open.iter_mut().filter(|run| needs_mark(run)) {
+                run.is_draining = true;
+            }
+            return self.write(next);
         }
-        if let Some(since) = self.draining_since.filter(|_| !self.is_removed) {
-            match self.planner.hold_back(state, control, since, now) {
-                JobPlan::Write(state) => return self.write(*state),
+
+        if !self.is_removed
+            && let Some(since) = self.draining_since
+        {
+            match self.planner.plan_during_drain(state, control, since, now) {
+                JobPlan::Write(next) => return self.write(*next),
                 JobPlan::Wait(until) => return JobStep::Wait(until),
                 JobPlan::Cancel(_) => {}
             }
         }
-        let is_over = self.runs.values().all(|run| *run == LocalRun::Interrupted) && self.background.is_empty();
-        if is_over { JobStep::Done } else { JobStep::Wait(None) }
+
+        let is_done = self.runs.values().all(|run| *run == LocalRun::Interrupted) && self.background.is_empty();
+        if is_done { JobStep::Done } else { JobStep::Wait(None) }
     }
 
+    /// Returns the step that writes `state`, after setting its fencing token and its host.
     fn write(&self, mut state: JobState) -> JobStep {
         let token = self.planner.token;
-        // The runs of an earlier leader keep their host until they are settled.
-        let of_background = state.background.iter().map(|work| work.2);
-        let mut tokens = state.open.iter().filter_map(|run| run.token).chain(of_background).peekable();
+
+        // The record keeps an earlier leader's host until the results of that leader's runs are recorded, because
+        // failure reports name the host.
+        let background_tokens = state.background.iter().map(Background::token);
+        let mut tokens = state.open.iter().filter_map(|run| run.token).chain(background_tokens).peekable();
         if tokens.peek().is_none() {
             state.host = None;
         } else if tokens.all(|other| other == token) {
             state.host.clone_from(&self.host);
         }
+
         JobStep::Write(Box::new(JobState { token, ..state }))
     }
 
-    /// The record was read or written. `None`: there is none, so the job is new.
+    /// Takes the state that a read or a write has returned. `None` means that the job is new and has no record yet.
     pub(crate) fn on_record(&mut self, state: Option<JobState>, now: Timestamp) {
         let mut state = state.unwrap_or_else(|| JobState::new(String::new(), now));
         self.has_read = true;
-        self.added = self.added.filter(|added| state.backlog < *added && *added <= now);
-        self.stood_by = self.stood_by.filter(|_| self.added.is_some());
-        state.held = self.stood_by.or(state.held);
-        state.backlog = self.added.unwrap_or(state.backlog);
+
+        // Apply the times that the record does not show yet. They are stored with the next write.
+        self.backlog_until = self.backlog_until.filter(|until| state.backlog < *until && *until <= now);
+        if self.backlog_until.is_none() {
+            self.finished_wait = None;
+        }
+        state.held = self.finished_wait.or(state.held);
+        state.backlog = self.backlog_until.unwrap_or(state.backlog);
         if state.token != self.planner.token {
-            // Nobody could start runs until now.
+            // The leader has changed, so no run could start until now.
             state.backlog = now;
         }
+
+        // Forget the local results that the record now shows.
         let is_running =
             |occurrence| state.open_run(occurrence).is_some_and(|run| run.token == Some(self.planner.token));
-        // Results that the record shows are no longer needed.
         self.runs.retain(|occurrence, run| !matches!(run, LocalRun::Ended(..)) || is_running(*occurrence));
-        self.failures.retain(|occurrence, _| self.runs.contains_key(occurrence));
+        self.errors.retain(|occurrence, _| self.runs.contains_key(occurrence));
         self.background.retain(|occurrence, work| {
-            *work == LocalBackground::InProgress
+            *work == LocalBackgroundWork::InProgress
                 || self.runs.contains_key(occurrence)
                 || state.has_background(*occurrence)
         });
+
         self.record = Some(state);
     }
 
-    /// A request had no response: a write may or may not have been applied.
+    /// Makes the next step read the record again. This is needed after a failed write, which may have been applied.
     pub(crate) fn forget_record(&mut self) {
         self.record = None;
     }
 
-    /// A run has returned, or was dropped because of its timeout.
+    /// Takes the result of an attempt that has returned, or that was dropped because of its timeout.
     pub(crate) fn on_run_end(&mut self, occurrence: Occurrence, end: RunEnd) {
         if self.record.as_ref().is_some_and(|state| state.open_run(occurrence).is_none()) {
-            // The record was deleted during the run.
+            // The record was deleted during the run, so the result can't be recorded.
             self.runs.remove(&occurrence);
         }
         let Some(run) = self.runs.get_mut(&occurrence) else { return };
+
+        if end == RunEnd::LeftBackgroundWork {
+            self.background.insert(occurrence, LocalBackgroundWork::InProgress);
+        }
+
         let open = self.record.as_ref().and_then(|state| state.open_run(occurrence));
-        // Without the record, the next leader decides.
+        // If the record is unknown, treat the run as repeatable. It then stays open, and the next leader decides.
         let is_repeatable = open.is_none_or(|run| run.is_repeatable);
         let has_retry = open.is_some_and(|run| self.planner.policy.retries.pause_after(run.attempt).is_some());
         let ended = |outcome| LocalRun::Ended(outcome, None);
-        if end == RunEnd::LeftBackgroundWork {
-            self.background.insert(occurrence, LocalBackground::InProgress);
-        }
         *run = match (*run, &end) {
             (_, RunEnd::Succeeded | RunEnd::LeftBackgroundWork) => ended(RunOutcome::Succeeded),
             (LocalRun::Cancelled | LocalRun::Aborted, _) => ended(RunOutcome::Cancelled),
-            // If the shutdown has caused the error, a run that must happen at least once would be lost.
+            // The shutdown may have caused the error. Recording a final failure would then lose an at-least-once run.
             (LocalRun::Draining, RunEnd::AmbiguousError(_)) if is_repeatable && !has_retry => LocalRun::Interrupted,
             (LocalRun::Draining, RunEnd::Stopped(_)) if is_repeatable => LocalRun::Interrupted,
-            // Only this process knows what the run has reported, so it does not leave the result to the next leader.
+            // This leader records the interruption itself, because only this process knows what the run has reported.
             (LocalRun::Draining, RunEnd::Stopped(_)) => ended(RunOutcome::Interrupted),
-            // S7
+            // A run that fails by itself is recorded as failed, even while the term is ending (S7).
             _ => ended(RunOutcome::Failed),
         };
-        if let RunEnd::Stopped(Some(why)) | RunEnd::AmbiguousError(why) | RunEnd::Failed(why) = end {
-            self.failures.insert(occurrence, why);
+
+        if let RunEnd::Stopped(Some(error)) | RunEnd::AmbiguousError(error) | RunEnd::Failed(error) = end {
+            self.errors.insert(occurrence, error);
         }
     }
 
-    /// The background work of a run is over. `stopped`: why it could not finish.
-    pub(crate) fn on_background_end(&mut self, occurrence: Occurrence, stopped: Option<String>) {
-        let is_recorded = self.record.as_ref().is_none_or(|state| state.has_background(occurrence));
-        if !is_recorded && !self.runs.contains_key(&occurrence) {
-            // The record was deleted, or had no room for it.
+    /// Takes the result of a run's background work. `error` is set if the work could not finish.
+    pub(crate) fn on_background_end(&mut self, occurrence: Occurrence, error: Option<String>) {
+        let may_be_recorded = self.record.as_ref().is_none_or(|state| state.has_background(occurrence));
+        if !may_be_recorded && !self.runs.contains_key(&occurrence) {
+            // The record does not track this work, because the record was deleted or its list was full.
             self.background.remove(&occurrence);
         } else if let Some(work) = self.background.get_mut(&occurrence) {
-            *work = stopped.map_or(LocalBackground::Finished, LocalBackground::Stopped);
+            *work = error.map_or(LocalBackgroundWork::Finished, LocalBackgroundWork::Stopped);
         }
     }
 
-    /// The term is over. The remaining steps only record what this process knows of its runs.
+    /// Notes that the term is over. The remaining steps only record the results that this process already has.
     pub(crate) fn on_term_over(&mut self) {
         self.on_term_ending();
         self.draining_since = None;
     }
 
-    /// The term ends: no run starts any more, and those in progress may finish.
+    /// Notes that the term is ending. No new run starts, but runs in progress may finish.
     pub(crate) fn on_term_ending(&mut self) {
-        (self.is_ending, self.overtime) = (true, None);
-        let running = self.runs.values_mut().filter(|run| matches!(run, LocalRun::InProgress | LocalRun::Cancelled));
-        running.for_each(|run| *run = LocalRun::Draining);
+        self.is_ending = true;
+        self.drain_time_left = None;
+        for run in self.runs.values_mut() {
+            if matches!(run, LocalRun::InProgress | LocalRun::Cancelled) {
+                *run = LocalRun::Draining;
+            }
+        }
     }
 
-    /// The term ends, but waits for the run of some job, and no other process can lead meanwhile. Until the next
-    /// [`end`](Self::on_term_ending), runs start that should finish within `left`.
-    pub(crate) fn allow_runs_within(&mut self, left: Duration) {
+    /// Lets runs start during a drain if they are expected to finish within `time_left`, because no other process can
+    /// run the job meanwhile. This lasts until the next call of [`on_term_ending`](Self::on_term_ending).
+    pub(crate) fn allow_runs_within(&mut self, time_left: Duration) {
         if !self.is_ending {
             self.on_term_ending();
         }
-        self.overtime = Some(left);
+        self.drain_time_left = Some(time_left);
     }
 
-    /// A run that might be cut off is better left to the next leader, and so is a job whose run was told to stop.
-    fn fits_overtime(&self, state: &JobState, now: Timestamp) -> bool {
-        let Some(left) = self.overtime else { return false };
-        let finished = state.past.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-        let usual = finished.map(|run| run.ended.duration_since(run.started).unsigned_abs().saturating_mul(2)).max();
-        let period = || {
-            let next = self.planner.timetable.next_after(now)?;
-            Some(self.planner.timetable.next_after(next)?.duration_since(next).unsigned_abs())
+    /// Whether a run may start although the term is ending. The job is left to the next leader if the new run might not
+    /// finish in time, or if a run of the job was told to stop.
+    fn may_start_during_drain(&self, state: &JobState, now: Timestamp) -> bool {
+        let Some(time_left) = self.drain_time_left else { return false };
+
+        // Expect a run to take twice as long as the longest recent success, or a whole period of the timetable if there
+        // is no such success. It can't take longer than its timeout.
+        let successes = state.past.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
+        let longest = successes.map(|run| run.ended.duration_since(run.started).unsigned_abs()).max();
+        let estimate = match longest {
+            Some(longest) => Some(longest.saturating_mul(2)),
+            None => self.next_period(now),
         };
-        let needed = usual.or_else(period).into_iter().chain(self.timeout).min();
-        let runs_beside = matches!(self.planner.policy.overlap, Overlap::Allow { .. });
-        let was_stopped =
-            self.runs.values().any(|run| *run == LocalRun::Interrupted || (*run == LocalRun::Draining && !runs_beside));
-        !was_stopped && needed.is_some_and(|needed| needed < left)
+        let time_needed = estimate.into_iter().chain(self.timeout).min();
+
+        let allows_overlap = matches!(self.planner.policy.overlap, Overlap::Allow { .. });
+        let is_blocking = |run: &LocalRun| match run {
+            LocalRun::Interrupted => true,
+            LocalRun::Draining => !allows_overlap,
+            _ => false,
+        };
+        !self.runs.values().any(is_blocking) && time_needed.is_some_and(|needed| needed < time_left)
     }
+
+    /// The time between the next two occurrences.
+    fn next_period(&self, now: Timestamp) -> Option<Duration> {
+        let first = self.planner.timetable.next_after(now)?;
+        let second = self.planner.timetable.next_after(first)?;
+        Some(second.duration_since(first).unsigned_abs())
+    }
+}
+
+/// Returns the run that ended first among the runs whose end is not recorded yet, with its outcome and its end time.
+///
+/// Each newly ended run gets `now` as its end time. That time is kept if the write has to be retried, so that an outage
+/// of the table does not make the run look longer than it was.
+fn earliest_ended_run(
+    runs: &mut BTreeMap<Occurrence, LocalRun>,
+    now: Timestamp,
+) -> Option<(Occurrence, RunOutcome, Timestamp)> {
+    let mut earliest = None;
+    for (occurrence, run) in runs {
+        let LocalRun::Ended(outcome, at) = run else { continue };
+        let at = *at.get_or_insert(now);
+        if earliest.is_none_or(|(_, _, earliest_at)| at < earliest_at) {
+            earliest = Some((*occurrence, *outcome, at));
+        }
+    }
+    earliest
 }

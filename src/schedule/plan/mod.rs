@@ -1,4 +1,4 @@
-//! Decides when jobs run, without I/O: time is an argument, and there is no async, no network and no clock.
+//! Decides when jobs run. This module does no I/O and reads no clock: the current time is always an argument.
 //!
 //! ```text
 //! record of the job ─┐                      ┌─▶ Write   the new state of the record
@@ -11,26 +11,28 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | When are the occurrences of a job? | [`Timetable`] |
-//! | Which of them start, and which are left out? | [`Planner::plan`] |
+//! | Which occurrences start, and which are skipped? | [`Planner::plan`] |
 //! | What does the leader do next? | [`JobTerm::next`] |
-//! | What do operators ask for? | [`Control`] |
-//! | Which job takes the place of which? | [`find_renames`], [`EditedGroup`] |
-//! | Who tells users of a failure? | [`FailureTracker`] |
+//! | What has run so far? | [`JobState`] |
+//! | What have operators requested? | [`Control`] |
+//! | Which added job is a removed job under a new name? | [`find_renames`], [`EditedGroup`] |
+//! | Which new jobs wait for the runs of removed jobs? | [`RemovedJobs`] |
+//! | Which leader reports a failure to the user? | [`FailureTracker`] |
 //!
-//! Invariants, which the simulator tests:
+//! The simulator tests these invariants, which `docs/internals/rules.md` states in full:
 //!
-//! - S1 a run starts only after the record shows it as started under the fencing token of this leader
-//! - S2 an occurrence starts once, unless it is repeated under the policy of its job, and then with a larger attempt
-//! - S3 each occurrence is either started or counted as left out, with its reason
-//! - S4 runs overlap only as the policy of their job allows
-//! - S5 no run starts while its job is paused, except on request
-//! - S6 an occurrence runs unless it was due in a pause, has left the timetable, or a policy of its job drops it. The
-//!   wait for an orderly drain does not make it late, and a job that replaces another is the same job
-//! - S7 a run that fails by itself is recorded as failed, also while the term ends
-//! - S8 a run that an operator has cancelled is told to stop, and gets no further attempt
-//! - S9 a job runs only for times of its own timetable, and for what operators have asked of this very job. With a
-//!   derived name, it does not run for times at which a leader had neither it nor a job that it replaces
-//! - S10 users are told of each occurrence that does not succeed, within the limits that the manual lists
+//! - S1: A run starts only after the record shows it as started under this leader's fencing token.
+//! - S2: An occurrence starts once, unless the job's policy allows a repetition, which has a larger attempt number.
+//! - S3: Each occurrence is either started, or counted as missed with a reason.
+//! - S4: Runs of a job overlap only as its policy allows.
+//! - S5: No run starts while its job is paused, unless an operator triggers it.
+//! - S6: An occurrence runs unless it was due in a pause, is no longer in the timetable, or is dropped by the job's
+//!   policy. Waiting for an orderly drain does not make it late, and a renamed job counts as the same job.
+//! - S7: A run that fails by itself is recorded as failed, even while the term is ending.
+//! - S8: A run that an operator has cancelled is told to stop, and gets no further attempt.
+//! - S9: A job runs only for the times of its own timetable, and for requests that operators have made for this very
+//!   job. A job with a derived name does not catch up on times when the leader had neither it nor a job it replaces.
+//! - S10: Users are told of each occurrence that does not succeed, within the limits that the manual lists.
 
 mod backfill;
 mod control_record;

@@ -1,31 +1,31 @@
-//! What a run is for, and its name.
+//! Identifies a run within its job, by the scheduled time or the operator's request that caused the run.
 
 use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// What a run is for. The text is its name in records and in ids.
+/// The scheduled time or request that a run serves. Its text form names the run in records and in run ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub(crate) enum Occurrence {
-    /// The timetable has this time.
+    /// A regular run for this time of the job's timetable.
     Scheduled(Timestamp),
-    /// An operator has asked for the occurrence of this time.
+    /// A run for this time of the timetable, which an operator has requested in a backfill.
     Backfilled(Timestamp),
-    /// An operator has asked for a run, by the request with this id.
+    /// A run that an operator has triggered. The timestamp is the id of the request.
     Triggered(Timestamp),
 }
 
-const BACKFILL: &str = "backfill-";
-const TRIGGER: &str = "trigger-";
+const BACKFILL_PREFIX: &str = "backfill-";
+const TRIGGER_PREFIX: &str = "trigger-";
 
 impl fmt::Display for Occurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Scheduled(at) => at.fmt(f),
-            Self::Backfilled(at) => write!(f, "{BACKFILL}{at}"),
-            Self::Triggered(id) => write!(f, "{TRIGGER}{id}"),
+            Self::Backfilled(at) => write!(f, "{BACKFILL_PREFIX}{at}"),
+            Self::Triggered(id) => write!(f, "{TRIGGER_PREFIX}{id}"),
         }
     }
 }
@@ -35,19 +35,20 @@ impl Occurrence {
         matches!(self, Self::Backfilled(_))
     }
 
-    /// When it is due, or when an operator has asked for it.
+    /// The scheduled time, or the time of the request for a triggered run.
     pub(crate) fn time(self) -> Timestamp {
         let (Self::Scheduled(at) | Self::Backfilled(at) | Self::Triggered(at)) = self;
         at
     }
 
-    /// Reads what [`Display`](fmt::Display) has written.
+    /// Parses the text that [`Display`](fmt::Display) produces.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let prefixed = |prefix: &str| text.strip_prefix(prefix).map(str::parse);
-        match (prefixed(BACKFILL), prefixed(TRIGGER)) {
-            (Some(at), _) => at.ok().map(Self::Backfilled),
-            (_, Some(id)) => id.ok().map(Self::Triggered),
-            (None, None) => text.parse().ok().map(Self::Scheduled),
+        if let Some(at) = text.strip_prefix(BACKFILL_PREFIX) {
+            at.parse().ok().map(Self::Backfilled)
+        } else if let Some(id) = text.strip_prefix(TRIGGER_PREFIX) {
+            id.parse().ok().map(Self::Triggered)
+        } else {
+            text.parse().ok().map(Self::Scheduled)
         }
     }
 }

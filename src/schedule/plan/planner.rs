@@ -1,4 +1,4 @@
-//! What the leader does next with one job, given its record, its policy and the time.
+//! Decides which occurrences of a job start and which are skipped, given the job's record, its policy and the time.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -13,46 +13,60 @@ use super::policy::{CatchUp, Delivery, Overlap, Policy};
 use super::timetable::{Gap, Timetable, just_before};
 use crate::protocol::invariant;
 
-/// One decision leaves out at most this many occurrences, so that it takes milliseconds even after a long outage. The
-/// next one continues.
+/// One plan skips at most this many occurrences, so that planning takes milliseconds even after a long outage. The next
+/// plan skips the next batch.
 pub(super) const MAX_MISSED: usize = 10_000;
-/// How far ahead a leader notes that it drains. It can't know the end, and may be killed before it could note that.
-const DRAIN_AHEAD: Duration = Duration::from_secs(60);
-/// So short a wait for a drain makes no occurrence late, and is not worth a write.
-const DRAIN_UNNOTED: Duration = Duration::from_secs(1);
+/// How far into the future a draining leader extends the drain period in the record. The leader can't know when the
+/// drain will end, and may be killed before it can record the real end.
+const DRAIN_LOOKAHEAD: Duration = Duration::from_secs(60);
+/// A drain is only recorded once it has delayed an occurrence by this long. A shorter delay can't make the occurrence
+/// late, so it is not worth a write.
+const MIN_DRAIN_DELAY: Duration = Duration::from_secs(1);
 
-/// What to do now.
+/// The planner's decision about what a job does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JobPlan {
-    /// Replace the record by this state. Runs that are new in it start once it is stored.
+    /// Replace the record with this state. A run that the state adds starts once the write has succeeded.
     Write(Box<JobState>),
     /// Tell this run to stop.
     Cancel(Occurrence),
-    /// Nothing before this time, before a run ends, or before an operator asks for something.
+    /// Wait until this time, until a run ends, or until an operator makes a request.
     Wait(Option<Timestamp>),
 }
 
-/// Occurrences in a row that are not decided yet.
+impl JobPlan {
+    /// Creates a plan that writes `next`, without the gaps that no longer affect any undecided occurrence.
+    fn write(mut next: JobState) -> Self {
+        next.gaps.retain(|gap| gap.until > next.decided);
+        Self::Write(Box::new(next))
+    }
+}
+
+/// Up to [`MAX_MISSED`] consecutive occurrences that are about to be counted as missed.
 #[derive(Debug, Clone, Copy)]
-struct Undecided {
-    number: u64,
-    /// The time of the last one, or the Unix epoch if there is none.
+struct MissedBatch {
+    count: u64,
+    /// The time of the last occurrence, or the Unix epoch if the batch is empty.
     last: Timestamp,
 }
 
-impl Undecided {
-    fn of(occurrences: impl Iterator<Item = Timestamp>) -> Self {
-        let none = Self { number: 0, last: Timestamp::UNIX_EPOCH };
-        occurrences.take(MAX_MISSED).fold(none, |Self { number, .. }, last| Self { number: number + 1, last })
+impl MissedBatch {
+    fn new(occurrences: impl Iterator<Item = Timestamp>) -> Self {
+        let mut batch = Self { count: 0, last: Timestamp::UNIX_EPOCH };
+        for at in occurrences.take(MAX_MISSED) {
+            batch.count += 1;
+            batch.last = at;
+        }
+        batch
     }
 
-    /// There may be more.
-    fn is_part(self) -> bool {
-        self.number == MAX_MISSED as u64
+    /// Whether the batch has reached its size limit, so that more missed occurrences may follow.
+    fn is_full(self) -> bool {
+        self.count == MAX_MISSED as u64
     }
 }
 
-/// One job, as its leader plans it.
+/// Applies a job's timetable and policy to its record, to decide what the job does next.
 #[derive(Debug, Clone)]
 pub(crate) struct Planner {
     pub(crate) timetable: Timetable,
@@ -62,66 +76,76 @@ pub(crate) struct Planner {
 }
 
 impl Planner {
-    /// The next thing to do. Call it again after each plan, until it returns [`JobPlan::Wait`].
+    /// Returns the next action for the job. Call this again after each action, until it returns [`JobPlan::Wait`].
     pub(crate) fn plan(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
         let plan = self.without_gaps(state).decide(state, control, now);
         if let JobPlan::Write(next) = &plan {
-            self.check(state, next, control);
+            self.check_invariants(state, next, control);
         }
         plan
     }
 
-    /// What is true of each plan that replaces `state` by `next`. It assumes nothing of `state`, which the table holds.
-    fn check(&self, state: &JobState, next: &JobState, control: &JobControl) {
+    /// Checks the change from `state` to `next`. Nothing is asserted about `state` itself, because it comes from the
+    /// table and may have any contents.
+    fn check_invariants(&self, state: &JobState, next: &JobState, control: &JobControl) {
         let was_in_progress = |run: &OpenRun| state.open.iter().any(|old| old.is_in_progress() && old == run);
         let started = || next.open.iter().filter(|run| run.is_in_progress() && !was_in_progress(run));
         let is_requested = |run: &OpenRun| matches!(run.occurrence, Occurrence::Triggered(_));
+
         invariant!(started().all(|run| run.token == Some(self.token)), "S1: a run starts under this leader's token");
         invariant!(started().count() <= 1, "S2: a plan starts one run at most");
         invariant!(
-            started().count() == 0 || self.may_run(state),
+            started().count() == 0 || self.has_slot_for_attempt(state),
             "S4: a run starts only if the policy has room for it"
         );
         invariant!(!control.is_paused || started().all(is_requested), "S5: a paused job runs only on request");
         invariant!(next.served >= state.served, "S2: a request that was served stays so");
     }
 
-    /// What a leader does that starts no runs of the job, because it has been draining since this time. No other process
-    /// can lead meanwhile. So it still confirms a pause, and tells the next leader why an occurrence has waited (S6).
-    pub(super) fn hold_back(
+    /// Plans for a leader that has been draining since `since`, and starts no more runs of this job.
+    ///
+    /// No other process can lead during the drain, so this leader still confirms pauses. It also records the period of
+    /// the drain, so that the next leader does not count that wait as lateness (S6).
+    pub(super) fn plan_during_drain(
         &self,
         state: &JobState,
         control: &JobControl,
         since: Timestamp,
         now: Timestamp,
     ) -> JobPlan {
-        let this = self.without_gaps(state);
-        if let Some(plan) = this.follow_settings(state, control, now) {
+        let planner = self.without_gaps(state);
+        if let Some(plan) = planner.apply_settings(state, control, now) {
             return plan;
         }
-        let due = this.timetable.next_after(state.decided).filter(|_| !control.is_paused);
-        let Some(due) = due else { return JobPlan::Wait(None) };
-        // The drain of the previous leader counts too, if this one has followed it without a break.
-        let noted = state.drain.filter(|(_, until)| *until >= since);
-        let renewal = noted.and_then(|(_, until)| until.checked_sub(DRAIN_AHEAD / 2).ok());
-        let at = due.checked_add(DRAIN_UNNOTED).ok().max(renewal);
-        match now.checked_add(DRAIN_AHEAD) {
-            Ok(until) if at.is_some_and(|at| at <= now) => {
-                let from = noted.map_or(since, |(from, _)| from.min(since));
-                changed(state, |state| state.drain = Some((from, until)))
-            }
-            _ => JobPlan::Wait(at.filter(|at| *at > now)),
+        if control.is_paused {
+            return JobPlan::Wait(None);
         }
+        let Some(due) = planner.timetable.next_after(state.decided) else { return JobPlan::Wait(None) };
+
+        // If a recorded drain period reaches into this drain, it is extended. It may come from the previous leader.
+        let recorded = state.drain.filter(|(_, until)| *until >= since);
+        let renew_at = recorded.and_then(|(_, until)| until.checked_sub(DRAIN_LOOKAHEAD / 2).ok());
+        let write_at = due.checked_add(MIN_DRAIN_DELAY).ok().max(renew_at);
+
+        if write_at.is_some_and(|at| at <= now)
+            && let Ok(until) = now.checked_add(DRAIN_LOOKAHEAD)
+        {
+            let from = recorded.map_or(since, |(from, _)| from.min(since));
+            return JobPlan::write(JobState { drain: Some((from, until)), ..state.clone() });
+        }
+        JobPlan::Wait(write_at.filter(|at| *at > now))
     }
 
-    /// What a leader does while the job waits for the runs of removed ones: it starts nothing, but keeps the record.
-    pub(super) fn stand_by(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobState> {
-        match self.without_gaps(state).follow_settings(state, control, now)? {
-            JobPlan::Write(state) => Some(*state),
+    /// Returns the next state if the record lags behind the job's settings, but never starts a run. This keeps the
+    /// record up to date while the job waits for the runs of removed jobs.
+    pub(super) fn sync_record(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobState> {
+        match self.without_gaps(state).apply_settings(state, control, now)? {
+            JobPlan::Write(next) => Some(*next),
             JobPlan::Cancel(_) | JobPlan::Wait(_) => None,
         }
     }
 
+    /// Returns a planner whose timetable leaves out the occurrences in the record's gaps.
     fn without_gaps(&self, state: &JobState) -> Cow<'_, Self> {
         if state.gaps.is_empty() {
             return Cow::Borrowed(self);
@@ -130,317 +154,401 @@ impl Planner {
     }
 
     fn decide(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
-        self.follow_settings(state, control, now)
-            .or_else(|| self.finish_inherited(state, now))
-            .or_else(|| self.finish_interrupted(state, now))
-            .or_else(|| self.finish_background(state, now))
-            .or_else(|| self.start_triggered(state, control, now))
-            .unwrap_or_else(|| match control.is_paused {
-                // S5: neither retries nor repetitions, since an operator pauses a job to keep it from doing harm.
-                true => JobPlan::Wait(None),
-                false => self.start_due(state, now),
-            })
+        let urgent = self
+            .apply_settings(state, control, now)
+            .or_else(|| self.abandon_inherited_run(state, now))
+            .or_else(|| self.resolve_interrupted_run(state, now))
+            .or_else(|| self.stop_orphaned_background(state, now))
+            .or_else(|| self.start_triggered(state, control, now));
+        if let Some(plan) = urgent {
+            return plan;
+        }
+
+        // A pause also holds back retries, because an operator pauses a job to keep it from doing harm (S5).
+        if control.is_paused {
+            return JobPlan::Wait(None);
+        }
+        self.start_due(state, now)
     }
 
-    /// The first change of the timetable, of a pause, or of backfills that the record does not show yet.
-    fn follow_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
+    /// Applies the first change to the job's timetable, pause or backfills that the record does not show yet.
+    fn apply_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
         if state.has_moved {
-            // S2: the name is in use again. What was due meanwhile was its successor's, which may have run it.
-            return Some(changed(state, |state| (state.has_moved, state.decided) = (false, state.decided.max(now))));
+            // The record is a tombstone, and its name is in use again. The occurrences since the rename belonged to the
+            // renamed job, which may have run them, so they are skipped (S2).
+            let next = JobState { has_moved: false, decided: state.decided.max(now), ..state.clone() };
+            return Some(JobPlan::write(next));
         }
-        // Before any later request is served, so that only earlier backfills are in the record.
+
+        // Cancel backfills before serving any later request, so that only the earlier backfills are cleared.
         if control.cancelled > state.served && !state.backfills.is_empty() {
-            return Some(changed(state, |state| state.backfills.clear()));
+            let mut next = state.clone();
+            next.backfills.clear();
+            return Some(JobPlan::write(next));
         }
         if let Some(request) = control.requests.iter().find(|request| request.id > state.served)
             && let RequestKind::Backfill(from, until) = request.kind
         {
-            return Some(changed(state, |state| {
-                state.served = request.id;
-                state.backfills.push(Backfill::new(from, until, request.timetable.clone()));
-            }));
+            let mut next = state.clone();
+            next.served = request.id;
+            next.backfills.push(Backfill::new(from, until, request.timetable.clone()));
+            return Some(JobPlan::write(next));
         }
+
         if state.timetable != self.timetable.as_str() {
             return Some(self.reschedule(state, now));
         }
         if control.resumed > state.resumed {
             return Some(self.resume(state, control, now));
         }
-        (control.is_paused != state.is_paused).then(|| changed(state, |state| state.is_paused = control.is_paused))
-    }
-
-    /// S6: of the occurrences until now, those stay that both timetables have. The time of a one-time job stays
-    /// too: no later occurrence would make up for it.
-    fn reschedule(&self, state: &JobState, now: Timestamp) -> JobPlan {
-        let earlier = state.timetable.parse::<Timetable>().ok().map(|earlier| earlier.without_gaps(&state.gaps));
-        let until = state.gaps.iter().map(|gap| gap.until).fold(now, Timestamp::max);
-        let due = || earlier.iter().flat_map(|earlier| earlier.between(state.decided, until));
-        let before = due().take(2 * MAX_MISSED).count();
-        if before == 2 * MAX_MISSED {
-            return self.leave_out(state, Undecided::of(due()), MissReason::Rescheduled);
+        if control.is_paused != state.is_paused {
+            return Some(JobPlan::write(JobState { is_paused: control.is_paused, ..state.clone() }));
         }
-        changed(state, |state| {
-            let earlier = std::mem::replace(&mut state.timetable, self.timetable.to_string());
-            for range in &mut state.backfills {
-                range.timetable.get_or_insert_with(|| earlier.clone());
-            }
-            let once = self.timetable.one_time();
-            if let Some(at) = once.filter(|_| earlier.is_empty()) {
-                // S2: only a new record proves that it has not run.
-                state.decided = state.decided.min(just_before(at));
-            }
-            let earlier = if once.is_some() { state.timetable.clone() } else { earlier };
-            let gap = Gap { after: state.decided, until, except: Some(earlier) };
-            self.add_gap(state, gap);
-            let kept = self.timetable.without_gaps(&state.gaps).between(state.decided, until).count();
-            let kept = if once.is_some_and(|once| due().all(|at| at != once)) { 0 } else { kept };
-            state.miss(MissReason::Rescheduled, before.saturating_sub(kept) as u64, due().last().unwrap_or(now));
-        })
+        None
     }
 
-    /// S5, S6: drops what was due in the next pause that is over, even if nobody has led during it.
+    /// Switches the record to the job's new timetable.
+    ///
+    /// An occurrence that is already due is only kept if both timetables have it (S6). The occurrence of a one-time job
+    /// is always kept, because no later occurrence would make up for it.
+    fn reschedule(&self, state: &JobState, now: Timestamp) -> JobPlan {
+        let old_timetable = state.timetable.parse::<Timetable>().ok().map(|old| old.without_gaps(&state.gaps));
+        let until = state.gaps.iter().map(|gap| gap.until).fold(now, Timestamp::max);
+        let old_due = || old_timetable.iter().flat_map(|old| old.between(state.decided, until));
+
+        // If too many occurrences are due to compare them in one plan, drop the oldest batch first.
+        let old_count = old_due().take(2 * MAX_MISSED).count();
+        if old_count == 2 * MAX_MISSED {
+            return skip(state, MissedBatch::new(old_due()), MissReason::Rescheduled);
+        }
+
+        let mut next = state.clone();
+        let old_text = std::mem::replace(&mut next.timetable, self.timetable.to_string());
+        for backfill in &mut next.backfills {
+            backfill.timetable.get_or_insert_with(|| old_text.clone());
+        }
+
+        let one_time = self.timetable.one_time();
+        let is_new_record = old_text.is_empty();
+        if is_new_record && let Some(at) = one_time {
+            // Let a one-time job run even if its time has passed. Only a new record proves that it has not run (S2).
+            next.decided = next.decided.min(just_before(at));
+        }
+
+        let kept_timetable = if one_time.is_some() { next.timetable.clone() } else { old_text };
+        let gap = Gap { after: next.decided, until, except: Some(kept_timetable) };
+        self.add_gap(&mut next, gap);
+
+        // Count the old timetable's due occurrences that the new timetable does not keep.
+        let is_new_time = one_time.is_some_and(|time| old_due().all(|at| at != time));
+        let kept_count =
+            if is_new_time { 0 } else { self.timetable.without_gaps(&next.gaps).between(next.decided, until).count() };
+        let dropped_count = old_count.saturating_sub(kept_count) as u64;
+        next.count_missed(MissReason::Rescheduled, dropped_count, old_due().last().unwrap_or(now));
+        JobPlan::write(next)
+    }
+
+    /// Drops the occurrences of the oldest finished pause that the record does not show yet. This also covers a pause
+    /// during which there was no leader (S5, S6).
     fn resume(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
-        // Earlier releases do not keep when a pause began.
+        // Older releases do not store the start of a pause. Such a pause is taken to cover all undecided occurrences.
         let pause = control.pauses.iter().copied().find(|(_, id)| *id > state.resumed);
-        let (since, id) = pause.unwrap_or((state.decided, control.resumed));
-        // The operator's clock may be ahead.
-        let (after, until) = (just_before(since).max(state.decided), just_before(id).min(now));
-        let missed = Undecided::of(self.timetable.between(after, until));
-        changed(state, |state| {
-            state.miss(MissReason::Paused, missed.number, missed.last);
-            if missed.number > 0 {
-                self.add_gap(state, Gap { after, until: missed.last, except: None });
-            }
-            if !missed.is_part() {
-                (state.is_paused, state.resumed) = (control.is_paused, id);
-            }
-            if !state.gaps.is_empty() {
-                // What has waited since before the pause must not push out what is due since.
-                state.backlog = now;
-            }
-        })
+        let (since, resume_id) = pause.unwrap_or((state.decided, control.resumed));
+
+        let after = just_before(since).max(state.decided);
+        // The end of the pause is capped at `now`, because the operator's clock may be ahead.
+        let until = just_before(resume_id).min(now);
+        let missed = MissedBatch::new(self.timetable.between(after, until));
+
+        let mut next = state.clone();
+        next.count_missed(MissReason::Paused, missed.count, missed.last);
+        if missed.count > 0 {
+            self.add_gap(&mut next, Gap { after, until: missed.last, except: None });
+        }
+        if !missed.is_full() {
+            next.is_paused = control.is_paused;
+            next.resumed = resume_id;
+        }
+        if !next.gaps.is_empty() {
+            // Occurrences from before the pause are still waiting. Extend the backlog, so that their runs do not cause
+            // the occurrences since the pause to be skipped as overlapping.
+            next.backlog = now;
+        }
+        JobPlan::write(next)
     }
 
-    /// The record keeps a gap only while an occurrence before its end may run.
+    /// Drops the occurrences in `gap`. The gap is only stored if an occurrence before its end may still run. Otherwise
+    /// it is enough to advance `decided`.
     fn add_gap(&self, state: &mut JobState, gap: Gap) {
         let until = gap.until;
-        // A long pause is dropped in parts.
-        state.gaps.retain(|part| (part.after, &part.except) != (gap.after, &gap.except) || part.until > until);
+
+        // A long pause is dropped in batches, and the gap of each batch replaces the shorter gap of the previous batch.
+        let is_covered = |old: &Gap| old.after == gap.after && old.except == gap.except && old.until <= until;
+        state.gaps.retain(|old| !is_covered(old));
         state.gaps.push(gap);
+
         if self.timetable.without_gaps(&state.gaps).between(state.decided, until).next().is_none() {
             state.decided = state.decided.max(until);
         }
         state.gaps.retain(|gap| gap.until > state.decided);
     }
 
-    /// S9: runs that only a guess has brought to this job, and that would need another attempt.
-    fn finish_inherited(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
+    /// Ends a run that came from a guessed rename and would need another attempt, which it must not get (S9).
+    fn abandon_inherited_run(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
         let run = state.open.iter().find(|run| run.is_last_attempt && run.token != Some(self.token))?;
-        Some(changed(state, |state| state.give_up(run, now)))
+
+        let mut next = state.clone();
+        next.abandon(run, now);
+        Some(JobPlan::write(next))
     }
 
-    /// Background work does not outlive the term of its leader.
-    fn finish_background(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
-        let work = state.background.iter().find(|work| work.2 != self.token)?;
-        Some(changed(state, |state| state.stop_background(work.0, BACKGROUND_STOPPED, now)))
+    /// Records an earlier leader's background work as stopped, because such work does not outlive its leader's term.
+    fn stop_orphaned_background(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
+        let work = state.background.iter().find(|work| work.token() != self.token)?;
+
+        let mut next = state.clone();
+        next.stop_background(work.occurrence(), BACKGROUND_STOPPED, now);
+        Some(JobPlan::write(next))
     }
 
-    /// Runs that an earlier leader has started, and that have no result.
-    fn finish_interrupted(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
-        let is_left = |run: &OpenRun| run.token.is_some_and(|token| token != self.token);
-        let is_unwanted = |run: &OpenRun| !run.is_in_progress() && run.was_interrupted && !self.repeats();
-        let run = state.open.iter().find(|run| is_left(run) || is_unwanted(run))?;
-        let occurrence = run.occurrence;
-        // S2: it may have had its effect. Another version of the job may have started it, with another promise.
-        if !self.repeats() || !run.is_repeatable {
-            return Some(self.end(state, occurrence, RunOutcome::Interrupted, now));
+    /// Handles a run that an earlier leader has left without a result: the run is either queued for another attempt, or
+    /// ended as interrupted.
+    fn resolve_interrupted_run(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
+        let repeats = self.repeats_interrupted_runs();
+        let is_orphaned = |run: &OpenRun| run.token.is_some_and(|token| token != self.token);
+        let is_unwanted_repeat = |run: &OpenRun| !run.is_in_progress() && run.was_interrupted && !repeats;
+        let run = state.open.iter().find(|run| is_orphaned(run) || is_unwanted_repeat(run))?;
+
+        // The run may have done its work. It is only repeated if both the current version of the job and the version
+        // that started the run allow that (S2).
+        if !repeats || !run.is_repeatable {
+            return Some(self.end_run(state, run.occurrence, RunOutcome::Interrupted, now));
         }
-        let pause =
+
+        let backoff =
             if run.is_draining { Duration::ZERO } else { self.policy.retries.pause_after_interruption(run.attempt) };
-        let at = now.checked_add(pause).unwrap_or(now);
-        Some(changed(state, |state| state.repeat(occurrence, at)))
+        let mut next = state.clone();
+        next.requeue_interrupted(run.occurrence, now.checked_add(backoff).unwrap_or(now));
+        Some(JobPlan::write(next))
     }
 
-    pub(super) fn repeats(&self) -> bool {
+    pub(super) fn repeats_interrupted_runs(&self) -> bool {
         self.policy.delivery == Delivery::AtLeastOnce
     }
 
-    /// Operators may trigger a job that is paused.
+    /// Starts the run for the oldest unserved trigger, even if the job is paused.
     fn start_triggered(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
-        let id = control.requests.iter().map(|request| &request.id).find(|id| **id > state.served)?;
-        // A run that waits for its next attempt may wait until the end of the pause.
-        self.may_run(state).then(|| {
-            changed(state, |state| {
-                state.served = *id;
-                self.begin(state, Occurrence::Triggered(*id), now);
-            })
-        })
+        let id = control.requests.iter().map(|request| request.id).find(|id| *id > state.served)?;
+        // A run that waits for a retry does not block the trigger, because in a pause that retry could wait forever.
+        if !self.has_slot_for_attempt(state) {
+            return None;
+        }
+
+        let mut next = state.clone();
+        next.served = id;
+        self.start_run(&mut next, Occurrence::Triggered(id), now);
+        Some(JobPlan::write(next))
     }
 
-    /// Starts what is due, the runs that were started earlier first.
+    /// Starts the next run that is due. Retries go first, then scheduled occurrences, and then backfills.
     fn start_due(&self, state: &JobState, now: Timestamp) -> JobPlan {
-        // Occurrences after the backlog do not take its place.
-        let until = match self.policy.overlap {
-            Overlap::Queue => now,
-            _ if self.has_backlog(state) => now.min(state.backlog),
-            _ => now,
-        };
-        let due = self.timetable.latest(state.decided, until, self.candidates());
-        // A run that waits for its next attempt keeps its place among the runs of the job, unless it is backfilled.
-        let gives_way = |run: &OpenRun| run.occurrence.is_backfilled() && !due.is_empty() && self.has_place(state);
-        let retry = state.open.iter().find(|run| run.retry_at().is_some_and(|at| at <= now) && !gives_way(run));
+        // While there is a backlog, later occurrences are ignored, so that they do not displace the backlog.
+        let is_limited_to_backlog = self.policy.overlap != Overlap::Queue && self.has_backlog(state);
+        let until = if is_limited_to_backlog { now.min(state.backlog) } else { now };
+        let due = self.timetable.latest(state.decided, until, self.max_catch_up_runs());
+
+        // A retry goes before the due occurrences, with two exceptions: the retry of a backfilled run yields to them,
+        // and under `Overlap::Cancel` they replace the run.
+        let yields =
+            |run: &OpenRun| run.occurrence.is_backfilled() && !due.is_empty() && self.has_slot_for_occurrence(state);
+        let retry = state.open.iter().find(|run| run.retry_at().is_some_and(|at| at <= now) && !yields(run));
         let is_replaced = self.policy.overlap == Overlap::Cancel && !due.is_empty() && !self.has_backlog(state);
-        if let Some(run) = retry.filter(|_| !is_replaced && self.may_run(state)) {
-            return changed(state, |state| self.begin(state, run.occurrence, now));
+        if let Some(run) = retry
+            && !is_replaced
+            && self.has_slot_for_attempt(state)
+        {
+            let mut next = state.clone();
+            self.start_run(&mut next, run.occurrence, now);
+            return JobPlan::write(next);
         }
+
         match due.last() {
-            Some(latest) if !self.has_place(state) => self.wait_for_run(state, *latest, now),
+            Some(latest) if !self.has_slot_for_occurrence(state) => self.resolve_overlap(state, *latest, now),
             Some(latest) => self.start_scheduled(state, &due, *latest, now),
             None => self.start_backfilled(state, now),
         }
     }
 
-    /// An occurrence is due while as many runs are open as the policy allows (S4).
-    fn wait_for_run(&self, state: &JobState, latest: Timestamp, now: Timestamp) -> JobPlan {
-        // A run that a backfill has delayed is in the way only if it would have been without that delay.
+    /// Applies the overlap policy to due occurrences that find the maximum number of runs already open (S4).
+    fn resolve_overlap(&self, state: &JobState, latest_due: Timestamp, now: Timestamp) -> JobPlan {
+        // A run that started late, because of a backfill or because it is catching up, only counts as overlapping once
+        // it would also have overlapped after starting on time.
         let delay = state.open.iter().filter_map(|run| state.delay(run)).max();
-        let patience = delay.and_then(|delay| self.timetable.next_after(state.decided)?.checked_add(delay).ok());
-        // The same holds for a run that catches up.
-        let patience = patience.max(state.open.iter().filter_map(|run| self.in_time_until(run)).max());
-        if let Some(until) = patience.filter(|until| *until > now) {
-            return JobPlan::Wait(state.next_retry(now).into_iter().chain([until]).min());
+        let delay_deadline = delay.and_then(|delay| self.timetable.next_after(state.decided)?.checked_add(delay).ok());
+        let catch_up_deadline = state.open.iter().filter_map(|run| self.catch_up_deadline(run)).max();
+        if let Some(deadline) = delay_deadline.max(catch_up_deadline)
+            && deadline > now
+        {
+            let wake_at = state.next_retry(now).map_or(deadline, |retry_at| retry_at.min(deadline));
+            return JobPlan::Wait(Some(wake_at));
         }
-        match (self.policy.overlap, state.open.iter().min_by_key(|run| run.occurrence.is_backfilled())) {
-            _ if self.has_backlog(state) => JobPlan::Wait(state.next_retry(now)),
-            // Else a long range would push out what is due meanwhile.
-            _ if state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled()) => {
-                JobPlan::Wait(state.next_retry(now))
-            }
+
+        // The backlog is exempt from the overlap policy. Occurrences also wait for a backfilled run, because otherwise
+        // a long backfill would cause all regular occurrences in that time to be skipped.
+        let is_backfilling = state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled());
+        if self.has_backlog(state) || is_backfilling {
+            return JobPlan::Wait(state.next_retry(now));
+        }
+
+        let blocking_run = state.open.iter().min_by_key(|run| run.occurrence.is_backfilled());
+        match (self.policy.overlap, blocking_run) {
             (Overlap::Cancel, Some(run)) if run.is_in_progress() => JobPlan::Cancel(run.occurrence),
-            (Overlap::Cancel, Some(run)) => self.end(state, run.occurrence, RunOutcome::Cancelled, now),
+            (Overlap::Cancel, Some(run)) => self.end_run(state, run.occurrence, RunOutcome::Cancelled, now),
             (Overlap::Skip | Overlap::Allow { .. }, Some(_)) => {
-                self.leave_out(state, Undecided::of(self.timetable.between(state.decided, latest)), MissReason::Overlap)
+                let missed = MissedBatch::new(self.timetable.between(state.decided, latest_due));
+                skip(state, missed, MissReason::Overlap)
             }
             _ => JobPlan::Wait(state.next_retry(now)),
         }
     }
 
-    /// Until when an attempt may go on without being the reason that an occurrence is left out, if the job wants all of
-    /// them. It has as long as it would have had if it had started in time.
+    /// For a job with [`CatchUp::All`], returns the time until which `run` may continue without causing an occurrence
+    /// to be skipped. The run gets as much time as it would have had if it had started on time.
     ///
-    /// For example, a job of each 5 s catches up on 10:00:00 at 10:00:34. If that run ends by 10:00:39, the occurrence of
-    /// 10:00:35 joins the backlog. A job whose runs take longer would never catch up, so its overlap policy applies.
-    pub(super) fn in_time_until(&self, run: &OpenRun) -> Option<Timestamp> {
+    /// For example, a job that runs every 5 s catches up on 10:00:00 at 10:00:34. If that run ends by 10:00:39, the
+    /// occurrence of 10:00:35 joins the backlog. A job with longer runs would never catch up, so its overlap policy
+    /// applies.
+    pub(super) fn catch_up_deadline(&self, run: &OpenRun) -> Option<Timestamp> {
         let Occurrence::Scheduled(due) = run.occurrence else { return None };
         let is_retry = run.attempt > 1 && !run.was_interrupted;
-        if !self.wants_all() || !run.is_in_progress() || is_retry {
+        if !self.catches_up_all() || !run.is_in_progress() || is_retry {
             return None;
         }
-        let mut later = self.timetable.between(due, Timestamp::MAX);
-        let needs_its_place = later.nth(self.policy.most_runs().min(MAX_MISSED) - 1)?;
-        run.at.checked_add(needs_its_place.duration_since(due)).ok()
+
+        let slots = self.policy.max_concurrent_runs().min(MAX_MISSED);
+        let first_blocked = self.timetable.between(due, Timestamp::MAX).nth(slots - 1)?;
+        run.at.checked_add(first_blocked.duration_since(due)).ok()
     }
 
-    fn wants_all(&self) -> bool {
+    fn catches_up_all(&self) -> bool {
         matches!(self.policy.catch_up, CatchUp::All { .. })
     }
 
-    fn start_scheduled(&self, state: &JobState, due: &[Timestamp], latest: Timestamp, now: Timestamp) -> JobPlan {
-        let age = |at: Timestamp| Duration::try_from(state.lateness(at, now)).unwrap_or_default();
-        let why = |at: Timestamp| {
-            let has_its_turn = state.held_until(at).is_some() || (self.wants_all() && at <= state.backlog);
-            if self.was_busy(state, at) && !has_its_turn { MissReason::Overlap } else { MissReason::Late }
+    /// Starts the first occurrence in `due` that may still run, and counts the earlier occurrences as missed.
+    fn start_scheduled(&self, state: &JobState, due: &[Timestamp], latest_due: Timestamp, now: Timestamp) -> JobPlan {
+        let reason_if_missed = |at: Timestamp| {
+            let is_queued = state.held_until(at).is_some() || (self.catches_up_all() && at <= state.backlog);
+            if self.was_busy(state, at) && !is_queued { MissReason::Overlap } else { MissReason::Late }
         };
-        let is_skipped =
-            |at| !matches!(self.policy.overlap, Overlap::Queue | Overlap::Cancel) && why(at) == MissReason::Overlap;
-        let next = due.iter().copied().find(|at| age(*at) <= self.policy.max_lateness() && !is_skipped(*at));
-        // Those before it with the same reason. If others follow, the next plan continues.
-        let reason = self.timetable.next_after(state.decided).map_or(MissReason::Late, why);
-        let missed = self.timetable.between(state.decided, latest);
-        let missed = Undecided::of(missed.take_while(|at| Some(*at) != next && why(*at) == reason));
-        match next {
-            Some(next) if self.timetable.next_after(state.decided.max(missed.last)) == Some(next) => {
-                changed(state, |state| {
-                    state.miss(reason, missed.number, missed.last);
-                    self.begin(state, Occurrence::Scheduled(next), now);
-                })
-            }
-            _ => self.leave_out(state, missed, reason),
+        let skips_overlaps = !matches!(self.policy.overlap, Overlap::Queue | Overlap::Cancel);
+        let may_run = |at: Timestamp| {
+            let lateness = Duration::try_from(state.lateness(at, now)).unwrap_or_default();
+            lateness <= self.policy.max_lateness() && !(skips_overlaps && reason_if_missed(at) == MissReason::Overlap)
+        };
+        let runnable = due.iter().copied().find(|at| may_run(*at));
+
+        // One write counts missed occurrences for only one reason. If the reason changes, the next plan continues.
+        let reason = self.timetable.next_after(state.decided).map_or(MissReason::Late, reason_if_missed);
+        let undecided = self.timetable.between(state.decided, latest_due);
+        let missed = undecided.take_while(|at| Some(*at) != runnable && reason_if_missed(*at) == reason);
+        let missed = MissedBatch::new(missed);
+
+        // The run can start in the same write if the batch covers all occurrences before it.
+        if let Some(at) = runnable
+            && self.timetable.next_after(state.decided.max(missed.last)) == Some(at)
+        {
+            let mut next = state.clone();
+            next.count_missed(reason, missed.count, missed.last);
+            self.start_run(&mut next, Occurrence::Scheduled(at), now);
+            return JobPlan::write(next);
         }
+        skip(state, missed, reason)
     }
 
-    /// The next occurrence of a range that an operator has asked for.
+    /// Starts the next occurrence of the oldest backfill. Without a backfill, waits for the next occurrence or retry.
     fn start_backfilled(&self, state: &JobState, now: Timestamp) -> JobPlan {
-        // After the clock went back, everything until `decided` has its decision already.
-        let next_due = || self.timetable.next_after(state.decided.max(now));
-        let wait = || JobPlan::Wait(next_due().into_iter().chain(state.next_retry(now)).min());
-        let Some(range) = state.backfills.first() else { return wait() };
-        let promised = range.timetable.as_ref().and_then(|text| text.parse().ok());
-        let next = promised
-            .unwrap_or_else(|| self.timetable.without_gaps(&[]))
-            .next_after(range.after)
-            .filter(|at| *at <= range.until);
-        let Some(at) = next else { return changed(state, |state| _ = state.backfills.remove(0)) };
-        // Both would have the same id.
-        let is_open = [Occurrence::Scheduled(at), Occurrence::Backfilled(at)].map(|run| state.open_run(run).is_some());
-        if is_open.contains(&true) || state.open.len() >= self.policy.most_runs() {
+        let wait = || {
+            // `decided` is later than `now` if the clock went back. The occurrences in between must not be due again.
+            let next_due = self.timetable.next_after(state.decided.max(now));
+            JobPlan::Wait(next_due.into_iter().chain(state.next_retry(now)).min())
+        };
+        let Some(backfill) = state.backfills.first() else { return wait() };
+
+        let requested_timetable = backfill.timetable.as_ref().and_then(|text| text.parse().ok());
+        let timetable = requested_timetable.unwrap_or_else(|| self.timetable.without_gaps(&[]));
+        let Some(at) = timetable.next_after(backfill.after).filter(|at| *at <= backfill.until) else {
+            let mut next = state.clone();
+            next.backfills.remove(0);
+            return JobPlan::write(next);
+        };
+
+        // Wait for an open run of the same scheduled time, because both runs would have the same run id.
+        let is_open =
+            state.open_run(Occurrence::Scheduled(at)).is_some() || state.open_run(Occurrence::Backfilled(at)).is_some();
+        if is_open || state.open.len() >= self.policy.max_concurrent_runs() {
             return wait();
         }
-        changed(state, |state| {
-            state.backfills[0].after = at;
-            state.backfills[0].started = range.started.saturating_add(1);
-            self.begin(state, Occurrence::Backfilled(at), now);
-        })
+
+        let mut next = state.clone();
+        next.backfills[0].after = at;
+        next.backfills[0].started = backfill.started.saturating_add(1);
+        self.start_run(&mut next, Occurrence::Backfilled(at), now);
+        JobPlan::write(next)
     }
 
-    /// All runs begin here.
-    fn begin(&self, state: &mut JobState, occurrence: Occurrence, now: Timestamp) {
-        // What is due at this moment was kept from starting by a gap, and not by the run that begins.
+    /// Records the start of an attempt in `state`. Every kind of run starts through this function.
+    fn start_run(&self, state: &mut JobState, occurrence: Occurrence, now: Timestamp) {
+        // Occurrences that are already due were not delayed by the new run, so they join the backlog and do not count
+        // as overlapping with that run.
         if !self.has_backlog(state) {
             state.backlog = now;
         }
-        state.start(occurrence, self.token, self.repeats(), now);
-        state.drain.take_if(|(_, until)| self.timetable.next_after(state.decided).is_none_or(|next| next > *until));
+        state.start(occurrence, self.token, self.repeats_interrupted_runs(), now);
+
+        // Forget the drain period once no undecided occurrence is early enough to have waited for it.
+        if let Some((_, until)) = state.drain
+            && self.timetable.next_after(state.decided).is_none_or(|next| next > until)
+        {
+            state.drain = None;
+        }
     }
 
     fn has_backlog(&self, state: &JobState) -> bool {
         self.timetable.next_after(state.decided).is_some_and(|first| first <= state.backlog)
     }
 
-    fn end(&self, state: &JobState, occurrence: Occurrence, outcome: RunOutcome, now: Timestamp) -> JobPlan {
-        changed(state, |state| state.end(occurrence, outcome, self.policy.retries, now))
+    fn end_run(&self, state: &JobState, occurrence: Occurrence, outcome: RunOutcome, now: Timestamp) -> JobPlan {
+        let mut next = state.clone();
+        next.end(occurrence, outcome, self.policy.retries, now);
+        JobPlan::write(next)
     }
 
-    fn leave_out(&self, state: &JobState, missed: Undecided, why: MissReason) -> JobPlan {
-        changed(state, |state| {
-            state.miss(why, missed.number, missed.last);
-            state.decided = state.decided.max(missed.last);
-        })
+    /// Whether the overlap policy allows a due occurrence to start (S4). A run that waits for a retry keeps its slot,
+    /// unless it is backfilled.
+    fn has_slot_for_occurrence(&self, state: &JobState) -> bool {
+        let occupying = state.open.iter().filter(|run| run.is_in_progress() || !run.occurrence.is_backfilled());
+        occupying.count() < self.policy.max_concurrent_runs()
     }
 
-    /// Whether an occurrence that is due may start (S4).
-    fn has_place(&self, state: &JobState) -> bool {
-        let in_the_way = state.open.iter().filter(|run| run.is_in_progress() || !run.occurrence.is_backfilled());
-        in_the_way.count() < self.policy.most_runs()
+    /// Whether the overlap policy allows a retry or a triggered run to start. Only runs in progress count, because the
+    /// open runs can exceed the limit after a pause, or after a new version of the job has lowered the limit.
+    fn has_slot_for_attempt(&self, state: &JobState) -> bool {
+        state.open.iter().filter(|run| run.is_in_progress()).count() < self.policy.max_concurrent_runs()
     }
 
-    /// Whether a run may start beside those in progress. There may be more open ones, after a pause or if a new version
-    /// of the job allows fewer.
-    fn may_run(&self, state: &JobState) -> bool {
-        state.open.iter().filter(|run| run.is_in_progress()).count() < self.policy.most_runs()
-    }
-
-    /// Whether as many runs were in progress at this time as the policy allows. After an interrupted one nobody led, and
-    /// nothing is left out because of a backfilled one.
+    /// Whether the maximum number of runs was in progress at the time `at`.
+    ///
+    /// Interrupted runs do not count, because their recorded duration includes the time without a leader. Backfilled
+    /// runs do not count either, because they must not cause an occurrence to be skipped.
     fn was_busy(&self, state: &JobState, at: Timestamp) -> bool {
         let ended = state.past.iter().filter(|run| run.outcome != RunOutcome::Interrupted);
         let ended = ended.filter(|run| run.started < at && at <= run.ended).map(|run| run.occurrence);
         let open = state.open.iter().filter(|run| run.is_in_progress() && run.at < at).map(|run| run.occurrence);
-        ended.chain(open).filter(|run| !run.is_backfilled()).count() >= self.policy.most_runs()
+        ended.chain(open).filter(|run| !run.is_backfilled()).count() >= self.policy.max_concurrent_runs()
     }
 
-    /// How many late occurrences may run.
-    fn candidates(&self) -> usize {
+    /// How many late occurrences the catch-up policy allows to run.
+    fn max_catch_up_runs(&self) -> usize {
         match self.policy.catch_up {
             CatchUp::Skip | CatchUp::Latest { .. } => 1,
             CatchUp::All { at_most, .. } => at_most.clamp(1, MAX_MISSED),
@@ -448,9 +556,10 @@ impl Planner {
     }
 }
 
-fn changed(state: &JobState, change: impl FnOnce(&mut JobState)) -> JobPlan {
-    let mut state = state.clone();
-    change(&mut state);
-    state.gaps.retain(|gap| gap.until > state.decided);
-    JobPlan::Write(Box::new(state))
+/// Returns the plan that counts a batch of occurrences as missed, and advances the record past them.
+fn skip(state: &JobState, missed: MissedBatch, reason: MissReason) -> JobPlan {
+    let mut next = state.clone();
+    next.count_missed(reason, missed.count, missed.last);
+    next.decided = next.decided.max(missed.last);
+    JobPlan::write(next)
 }

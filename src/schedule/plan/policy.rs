@@ -1,4 +1,4 @@
-//! What a job wants when runs fail, are interrupted, come late, or take too long.
+//! A job's policies for runs that fail, are interrupted, are late, or overlap.
 
 use std::time::Duration;
 
@@ -8,39 +8,41 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Delivery {
-    /// It is not repeated, and reported as interrupted. For effects that must not happen twice, such as an e-mail.
+    /// The run is reported as interrupted, and is not repeated. Use this for effects that must not happen twice, such
+    /// as sending an e-mail.
     AtMostOnce,
-    /// It is repeated with the same id. For effects that can be repeated, or that use the id to recognise a repetition.
+    /// The run is repeated with the same id. Use this for effects that are idempotent, or that use the id to recognise
+    /// a repetition.
     AtLeastOnce,
 }
 
 /// Which occurrences run late if they could not start on time, because there was no leader, the job was busy, or the
 /// process was stopped.
 ///
-/// All others are skipped and reported.
+/// All other late occurrences are skipped and reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CatchUp {
-    /// None. An occurrence runs only if it can start within 5 s of its time.
+    /// Nothing is caught up. An occurrence runs only if it can start within 5 s of its time.
     Skip,
-    /// The latest occurrence, if it was due at most `within` ago.
+    /// The latest occurrence runs, if it was due at most `within` ago.
     Latest {
-        /// `Duration::MAX` for any time.
+        /// How late the occurrence may be. Use `Duration::MAX` for no limit.
         within: Duration,
     },
-    /// The latest occurrences, in order, if they were due at most `within` ago. Occurrences that become due meanwhile
-    /// wait for their turn, unless a run takes so long that it would have overlapped with them even if it had started
-    /// on time.
+    /// The latest occurrences run in order, if they were due at most `within` ago. Occurrences that become due
+    /// meanwhile wait for their turn, unless a run takes so long that it would have overlapped with them even if it had
+    /// started on time.
     All {
-        /// `Duration::MAX` for any time.
+        /// How late an occurrence may be. Use `Duration::MAX` for no limit.
         within: Duration,
-        /// How many run at most, up to 10,000. All earlier ones are skipped.
+        /// The maximum number of late occurrences that run, up to 10,000. All earlier occurrences are skipped.
         at_most: usize,
     },
 }
 
 impl Default for CatchUp {
-    /// The latest one, whenever it was due: until the next one is due, it is never too late.
+    /// By default the latest occurrence runs, however late it is.
     fn default() -> Self {
         Self::Latest { within: Duration::MAX }
     }
@@ -59,44 +61,44 @@ pub enum Overlap {
     Cancel,
     /// Up to `at_most` runs proceed concurrently. Further occurrences are skipped.
     Allow {
-        /// At least one.
+        /// The maximum number of concurrent runs. A value of 0 counts as 1.
         at_most: usize,
     },
 }
 
-/// How failed runs are tried again.
+/// How often a failed run is retried, and with which backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Retries {
     pub(crate) at_most: u32,
-    /// The pause before the first one. It doubles each time, up to an hour.
+    /// The backoff before the first retry. It doubles with each further retry, up to [`MAX_BACKOFF`].
     pub(crate) pause: Duration,
 }
 
-/// An occurrence that starts so soon after its time is never late.
-pub(super) const PUNCTUAL: Duration = Duration::from_secs(5);
+/// An occurrence that starts at most this long after its scheduled time counts as on time.
+pub(super) const ON_TIME_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// The longest pause between two tries.
-const MAX_PAUSE: Duration = Duration::from_secs(3_600);
+/// The longest wait between two attempts of a run.
+const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
 
 impl Retries {
-    /// The pause after a failed attempt, which counts from 1. `None` if it was the last one.
+    /// The backoff after the failed attempt with this number, counting from 1. `None` if no retries are left.
     pub(crate) fn pause_after(self, attempt: u32) -> Option<Duration> {
-        (attempt <= self.at_most).then(|| self.doubled(attempt.saturating_sub(1)))
+        if attempt <= self.at_most { Some(self.backoff(attempt.saturating_sub(1))) } else { None }
     }
 
-    /// The pause after an attempt whose leader has crashed. Perhaps the run itself has crashed it, and would crash each
-    /// next leader.
+    /// The backoff after an attempt whose leader has crashed. It grows from the second attempt on, because the run
+    /// itself may have caused the crash, and would then crash each new leader.
     pub(super) fn pause_after_interruption(self, attempt: u32) -> Duration {
-        if attempt <= 1 { Duration::ZERO } else { self.doubled(attempt - 2) }
+        if attempt <= 1 { Duration::ZERO } else { self.backoff(attempt - 2) }
     }
 
-    fn doubled(self, times: u32) -> Duration {
-        let factor = 1_u32.checked_shl(times).unwrap_or(u32::MAX);
-        self.pause.saturating_mul(factor).min(MAX_PAUSE)
+    fn backoff(self, doublings: u32) -> Duration {
+        let factor = 1_u32.checked_shl(doublings).unwrap_or(u32::MAX);
+        self.pause.saturating_mul(factor).min(MAX_BACKOFF)
     }
 }
 
-/// All choices of one job.
+/// One job's settings for interrupted, late, overlapping and failed runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Policy {
     pub(crate) delivery: Delivery,
@@ -109,13 +111,12 @@ impl Policy {
     /// How late an occurrence may start.
     pub(crate) fn max_lateness(self) -> Duration {
         match self.catch_up {
-            CatchUp::Skip => PUNCTUAL,
-            CatchUp::Latest { within } | CatchUp::All { within, .. } => within.max(PUNCTUAL),
+            CatchUp::Skip => ON_TIME_TOLERANCE,
+            CatchUp::Latest { within } | CatchUp::All { within, .. } => within.max(ON_TIME_TOLERANCE),
         }
     }
 
-    /// How many runs may go on at once.
-    pub(super) fn most_runs(self) -> usize {
+    pub(super) fn max_concurrent_runs(self) -> usize {
         match self.overlap {
             Overlap::Skip | Overlap::Queue | Overlap::Cancel => 1,
             Overlap::Allow { at_most } => at_most.max(1),

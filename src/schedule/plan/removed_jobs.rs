@@ -1,4 +1,7 @@
-//! Which new jobs wait for the runs of which removed ones (S4).
+//! Decides which new jobs must wait for the runs of recently removed jobs (S4).
+//!
+//! A new job may be a removed job after an edit, and a job must not overlap with itself. The leader can't always tell
+//! which removed job a new job was, so the new job waits for the runs of every removed job that it could be.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,18 +12,17 @@ use jiff::Timestamp;
 use super::edited_group::EditedGroup;
 use super::job_rename::JobIdentity;
 
-/// For how long after its removal a job's runs hold up new jobs. If the two are unrelated, this delay is all the harm.
-/// If they are the same and the run takes longer, it overlaps with the next one.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// For how long after a job's removal its runs can delay new jobs. The limit bounds the delay of an unrelated job. In
+/// return, a run that takes longer can overlap with the first run of the edited job.
+const MAX_WAIT: Duration = Duration::from_secs(600);
 
-/// The jobs that a leader has lost lately, and whose runs no job has taken over. A new job may be one of them after an
-/// edit, and must not run beside itself. So it waits for their runs, for which nobody has to know which one it is.
+/// The recently removed jobs whose runs no renamed job has taken over.
 ///
-/// `R` tells the caller whether a job still has runs.
+/// `R` is a handle with which the caller can check whether a removed job still has runs.
 #[derive(Debug)]
 pub(crate) struct RemovedJobs<R> {
-    gone: Vec<RemovedJob<R>>,
-    /// For each line that is about to be added, its group.
+    jobs: Vec<RemovedJob<R>>,
+    /// The edited group of each crontab line that is about to be added, by the line's name.
     groups: BTreeMap<String, Arc<EditedGroup>>,
 }
 
@@ -28,63 +30,66 @@ pub(crate) struct RemovedJobs<R> {
 struct RemovedJob<R> {
     name: String,
     timetable: String,
-    /// The only name under which its work can return. `None`: any.
-    alias: Option<String>,
-    /// Its work goes on in a group with the same timetable, so no line of another timetable waits for it.
+    /// The only new name under which this job can come back. If `None`, it can come back under any name.
+    returns_as: Option<String>,
+    /// Whether a line of an edited group continues this job. Lines with other timetables then need not wait for it.
     is_in_group: bool,
-    /// The jobs that wait for it.
-    waiting: BTreeSet<String>,
-    until: Timestamp,
+    /// The names of the new jobs that wait for this job's runs.
+    waiters: BTreeSet<String>,
+    /// When new jobs stop waiting for this job's runs.
+    wait_until: Timestamp,
     runs: R,
 }
 
 impl<R> RemovedJob<R> {
-    /// Whether one of these jobs is this one, or waits for it.
-    fn concerns(&self, jobs: &[String]) -> bool {
-        jobs.iter().any(|job| *job == self.name || self.waiting.contains(job))
+    /// Whether `names` includes this job or a job that waits for it.
+    fn involves_any(&self, names: &[String]) -> bool {
+        names.iter().any(|name| *name == self.name || self.waiters.contains(name))
     }
 }
 
 impl<R: Clone> RemovedJobs<R> {
     pub(crate) fn new() -> Self {
-        Self { gone: Vec::new(), groups: BTreeMap::new() }
+        Self { jobs: Vec::new(), groups: BTreeMap::new() }
     }
 
-    /// The leader no longer has this job.
+    /// Records that `job` has been removed.
     pub(crate) fn add(&mut self, job: JobIdentity<'_>, runs: R, now: Timestamp) {
-        self.gone.retain(|gone| gone.until > now);
-        for gone in self.gone.iter_mut().filter(|gone| gone.waiting.contains(job.name)) {
-            // The job may return with another timetable.
-            gone.is_in_group = false;
+        self.jobs.retain(|removed| removed.wait_until > now);
+        for removed in self.jobs.iter_mut().filter(|removed| removed.waiters.contains(job.name)) {
+            // `job` may have been the group's line that continued `removed`, and may return with another timetable.
+            removed.is_in_group = false;
         }
 
-        // A job that its author has named keeps that name when it is edited. It can only go back to its former name.
-        let alias = job.replaces.filter(|_| !job.is_derived).map(str::to_owned);
-        if job.is_derived || alias.is_some() {
-            self.gone.push(RemovedJob {
+        // A job with an explicit name keeps that name when it is edited. Its name can only change back to the declared
+        // former name, as in a rollback.
+        let returns_as = if job.is_derived { None } else { job.replaces.map(str::to_owned) };
+        if job.is_derived || returns_as.is_some() {
+            self.jobs.push(RemovedJob {
                 name: job.name.to_owned(),
                 timetable: job.timetable.to_owned(),
-                alias,
+                returns_as,
                 is_in_group: false,
-                waiting: BTreeSet::new(),
-                until: now.checked_add(PATIENCE).unwrap_or(now),
+                waiters: BTreeSet::new(),
+                wait_until: now.checked_add(MAX_WAIT).unwrap_or(now),
                 runs,
             });
         }
     }
 
-    /// These jobs have returned, or a successor has their runs. Its overlap policy applies, and no other job waits.
+    /// Forgets the removed jobs that have been restored or renamed. Their runs fall under the overlap policy of the
+    /// restored or renamed job, so no other job has to wait for them.
     pub(crate) fn forget(&mut self, is_back: impl Fn(&str) -> bool) {
-        self.gone.retain(|gone| !is_back(&gone.name));
+        self.jobs.retain(|removed| !is_back(&removed.name));
     }
 
-    /// The jobs that are added next include the new lines of these groups.
+    /// Sets the edited groups whose new lines are about to be added.
     pub(crate) fn set_groups(&mut self, groups: Vec<EditedGroup>) {
         self.groups.clear();
         for group in groups.into_iter().map(Arc::new) {
-            for gone in &mut self.gone {
-                if gone.timetable == group.timetable && group.old.contains(&gone.name) {
-                    gone.is_in_group = !group.has_shrunk();
+            for removed in &mut self.jobs {
+                if removed.timetable == group.timetable && group.old.contains(&removed.name) {
+                    removed.is_in_group = !group.has_shrunk();
                 }
             }
             for name in &group.new {
@@ -93,23 +98,27 @@ impl<R: Clone> RemovedJobs<R> {
         }
     }
 
-    /// The runs that an added job waits for, and until when. `former`: the names of the jobs that it replaces.
-    pub(crate) fn runs_awaited_by(&mut self, job: JobIdentity<'_>, former: &[String]) -> Vec<(R, Timestamp)> {
+    /// Returns the runs for which the newly added `job` must wait, each with the deadline of the wait. `former_names`
+    /// are the names of the jobs that `job` replaces.
+    pub(crate) fn runs_awaited_by(&mut self, job: JobIdentity<'_>, former_names: &[String]) -> Vec<(R, Timestamp)> {
         let group = self.groups.remove(job.name);
         let is_from_group = group.as_ref().is_some_and(|group| !group.has_grown());
 
         let mut awaited = Vec::new();
-        for gone in &mut self.gone {
-            let may_be_it = match &gone.alias {
-                Some(alias) => alias == job.name,
-                // A job that replaces another is known to be that one, and waits only for what that one would.
-                None if !former.is_empty() => false,
-                None if gone.timetable == job.timetable => true,
-                None => !gone.is_in_group && !is_from_group,
+        for removed in &mut self.jobs {
+            let may_be_same_job = match &removed.returns_as {
+                Some(name) => name == job.name,
+                // The origin of a renamed job is known, so it only inherits the waits of its former names.
+                None if !former_names.is_empty() => false,
+                None if removed.timetable == job.timetable => true,
+                None => !removed.is_in_group && !is_from_group,
             };
-            if may_be_it || gone.concerns(former) || group.as_ref().is_some_and(|group| gone.concerns(&group.old)) {
-                gone.waiting.insert(job.name.to_owned());
-                awaited.push((gone.runs.clone(), gone.until));
+            let inherits_wait = removed.involves_any(former_names)
+                || group.as_ref().is_some_and(|group| removed.involves_any(&group.old));
+
+            if may_be_same_job || inherits_wait {
+                removed.waiters.insert(job.name.to_owned());
+                awaited.push((removed.runs.clone(), removed.wait_until));
             }
         }
         awaited

@@ -1,4 +1,4 @@
-//! The errors of timetables and of their time zones.
+//! The error for an invalid timetable or an unknown time zone.
 
 use std::time::Duration;
 
