@@ -1,6 +1,7 @@
-//! `doctor`: whether this machine, the table and an election are fit for each other.
+//! `doctor`: checks that this machine, the table and an election are set up correctly.
 //!
-//! It shows the credentials, Region, endpoint and replication, and checks permissions with writes that can't succeed.
+//! The command shows the credentials, Region, endpoint and replication. It probes write permissions with conditional
+//! writes whose condition is always false, so that no item changes.
 
 mod access;
 #[cfg(target_os = "linux")]
@@ -24,10 +25,10 @@ use crate::supervisor::GuardOptions;
 use crate::view::groups::records::is_group;
 use access::PermissionProber;
 pub(crate) use findings::Findings;
-use roles::{ProbePlan, ProbeResult, ProbeResults};
+use roles::ProbePlan;
 
-/// Stands for an election if none is named. No record has this key.
-const NO_NAME: &str = "dynamo-elector-doctor";
+/// The key that the probes use if the user names no election. No record has this key.
+const PLACEHOLDER_NAME: &str = "dynamo-elector-doctor";
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorOptions {
@@ -52,27 +53,31 @@ pub(crate) struct DoctorOptions {
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &DoctorOptions) -> anyhow::Result<u8> {
     options.guard.choose();
     #[cfg(target_os = "linux")]
-    let clock = clock_rate::ClockSample::take();
+    let clock_at_start = clock_rate::ClockSample::take();
+
     let mut findings = Findings::about(store);
     match check_store(store, options, output, &mut findings).await {
         Err(error) if error.is::<NoCredentials>() => findings.unknown("credentials", &error),
         checked => checked?,
     }
+
     #[cfg(target_os = "linux")]
-    clock_rate::check(&clock, &store.timing()?, &mut findings).await;
+    clock_rate::check(&clock_at_start, &store.timing()?, &mut findings).await;
     guard_process::check(&mut findings);
     check_time_of_day(&mut findings);
     cpu_quota::check(&mut findings);
+
     findings.report(output)
 }
 
-/// Compares the wall clock with the store's, if the store reports its time.
+/// Compares this machine's wall clock with DynamoDB's clock. Does nothing if no response has reported a time.
 fn check_time_of_day(findings: &mut Findings) {
     let Some(ahead) = store_time::ahead() else { return };
     if ahead.unsigned_abs() <= store_time::TOLERANCE {
         return findings
             .ok("clock", format!("its time is within {} of DynamoDB's", format_duration(store_time::TOLERANCE)));
     }
+
     let direction = if ahead.is_positive() { "ahead of" } else { "behind" };
     let what = format!("its time is {} {direction} DynamoDB's", format_duration(ahead.unsigned_abs()));
     let why =
@@ -80,6 +85,7 @@ fn check_time_of_day(findings: &mut Findings) {
     findings.problem("clock", what, why, "synchronize the clock, for example with chrony".to_owned());
 }
 
+/// Runs the checks that send requests: settings, table, permissions, latency, and the named election or group.
 async fn check_store(
     store: &StoreOptions,
     options: &DoctorOptions,
@@ -87,109 +93,119 @@ async fn check_store(
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     let builder = builder(store).await?;
-    let has_transactions = access::show_settings(store, findings).await?;
+    let has_transactions = access::report_settings(store, findings).await?;
     let is_usable = match check_table(&builder.table()?, store, findings).await {
         Ok(is_usable) => is_usable,
         Err(error) => {
             findings.unknown("table", &error);
-            // Clients work without a description of the table. If no request gets through, each check would only wait.
-            access::is_reachable(store, NO_NAME, &error).await
+            // Clients can work without DescribeTable, so continue. But stop if DynamoDB is unreachable, because each
+            // further check would only wait for its timeout.
+            access::is_reachable(store, PLACEHOLDER_NAME, &error).await
         }
     };
     if !is_usable {
         return Ok(());
     }
     findings.print_new(output)?;
-    let locks = builder.build().await.inspect(store_time::sync_with)?;
+
+    let locks = builder.build().await?;
+    store_time::sync_with(&locks);
     let name = options.name.as_deref().or(options.election.as_deref());
-    let key = name.unwrap_or(NO_NAME);
-    let question = ProbePlan {
-        named: &options.roles,
+    let key = name.unwrap_or(PLACEHOLDER_NAME);
+
+    let plan = ProbePlan {
+        named_roles: &options.roles,
         self_test: options.self_test,
         fence_record: store.fence_record,
         is_group: name.is_some() && is_group(&locks, key).await.unwrap_or_default(),
     };
-    let mut prober =
-        PermissionProber { store, name: key, has_transactions, answers: ProbeResults::default(), is_broken: false };
-    let roles = check_roles(&mut prober, &question, output, findings).await.unwrap_or_else(|error| {
-        findings.unknown("permissions", &error);
-        Vec::new()
-    });
-    let answers = &prober.answers;
-    if let Some(suffix) = ["", "#member#0"].into_iter().find(|suffix| answers.may_read(suffix))
+    let mut prober = PermissionProber::new(store, key, has_transactions);
+    let roles = match check_roles(&mut prober, &plan, output, findings).await {
+        Ok(roles) => roles,
+        Err(error) => {
+            findings.unknown("permissions", &error);
+            Vec::new()
+        }
+    };
+
+    // A member of a group may be allowed to read only the keys of members.
+    let readable_suffix = ["", "#member#0"].into_iter().find(|suffix| prober.results.may_read(suffix));
+    if let Some(suffix) = readable_suffix
         && let Err(error) = election::check_latency(&locks, &format!("{key}{suffix}"), findings).await
     {
         findings.unknown("latency", &error);
     }
     findings.print_new(output)?;
-    match name {
-        Some(name) if question.is_group || roles == [IamRole::ShardMember] => {
-            election::check_group(&locks, name, question.is_group, options.self_test, findings).await;
-        }
-        // A denied read was reported above.
-        Some(name) if answers.0.get(&IamGrant::new(IamAction::GetItem, "")) != Some(&ProbeResult::Denied) => {
-            election::check_record(&locks, store, name, options.self_test || roles == [IamRole::LockUser], findings)
-                .await;
-            election::check_jobs(&locks, name, findings).await;
-        }
-        _ => {}
+
+    let Some(name) = name else { return Ok(()) };
+    // If the record can't be read, `check_roles` has reported the missing permission already.
+    let is_read_denied = prober.results.is_denied(&IamGrant::new(IamAction::GetItem, ""));
+    if plan.is_group || roles == [IamRole::ShardMember] {
+        election::check_group(&locks, name, plan.is_group, options.self_test, findings).await;
+    } else if !is_read_denied {
+        let may_be_free = options.self_test || roles == [IamRole::LockUser];
+        election::check_record(&locks, store, name, may_be_free, findings).await;
+        election::check_jobs(&locks, name, findings).await;
     }
     Ok(())
 }
 
-/// Checks permissions, and returns the roles that they belong to.
+/// Probes and reports the permissions. Returns the roles that the user has named, or that the permissions indicate.
 async fn check_roles(
     prober: &mut PermissionProber<'_>,
-    question: &ProbePlan<'_>,
+    plan: &ProbePlan<'_>,
     output: Output,
     findings: &mut Findings,
 ) -> anyhow::Result<Vec<IamRole>> {
     let read = IamGrant::new(IamAction::GetItem, "");
-    prober.try_all([read.clone()].into(), findings).await?;
-    if prober.name == NO_NAME && prober.answers.0.get(&read) == Some(&ProbeResult::Denied) {
-        let (what, why) = (
-            format!("dynamodb:GetItem is denied for {NO_NAME}"),
-            "A policy usually allows the keys of one election, so name yours.",
-        );
+    prober.probe_all([read.clone()].into(), findings).await?;
+    if prober.name == PLACEHOLDER_NAME && prober.results.is_denied(&read) {
+        let what = format!("dynamodb:GetItem is denied for {PLACEHOLDER_NAME}");
+        let why = "A policy usually allows the keys of one election, so name yours.";
         let fix = findings.command("doctor --name NAME");
         findings.problem("permissions", what, why, fix);
         return Ok(Vec::new());
     }
-    // The self-test comes first: a store that ignores conditions would apply the writes to the real keys.
-    if question.self_test {
-        test_on_scratch(prober, question, output, findings).await?;
+
+    // The self-test runs before the write probes, because a store that ignores conditions would apply those probes to
+    // the real keys.
+    if plan.self_test {
+        run_self_test(prober, plan, output, findings).await?;
     }
-    prober.try_all(question.grants_to_try(), findings).await?;
-    let roles = question.roles(&prober.answers);
+    prober.probe_all(plan.grants_to_probe(), findings).await?;
+
+    let roles = plan.roles_to_report(&prober.results);
     for role in &roles {
-        prober.report(*role, &question.needs(*role), findings);
+        prober.report(*role, &plan.needed_grants(*role), findings);
     }
-    if let Some(limits) = question.limits(&roles).filter(|_| !prober.is_broken && prober.answers.are_certain()) {
-        findings.ok("roles", limits);
+    let is_conclusive = !prober.is_store_broken && prober.results.are_conclusive();
+    if is_conclusive && let Some(note) = plan.missing_roles_note(&roles) {
+        findings.ok("roles", note);
     }
     Ok(roles)
 }
 
-/// Runs the self-test on the first scratch key that this role may use.
-async fn test_on_scratch(
+/// Runs the self-test on the first scratch key that the credentials may read and write.
+async fn run_self_test(
     prober: &mut PermissionProber<'_>,
-    question: &ProbePlan<'_>,
+    plan: &ProbePlan<'_>,
     output: Output,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     let mut refused = Vec::new();
-    for (suffix, needs) in question.scratches() {
+    for (suffix, needed) in plan.scratch_keys() {
         let key = format!("{}{suffix}", prober.name);
-        prober.try_all(needs.clone(), findings).await?;
-        if prober.is_broken {
+        prober.probe_all(needed.clone(), findings).await?;
+        if prober.is_store_broken {
             return Ok(());
         }
-        if needs.iter().all(|grant| prober.answers.allow(grant)) {
-            prober.is_broken = self_test::finds_store_broken(prober.store, &key, output, findings).await;
+        if needed.iter().all(|grant| prober.results.is_granted(grant)) {
+            prober.is_store_broken = self_test::finds_store_broken(prober.store, &key, output, findings).await;
             return Ok(());
         }
         refused.push(key);
     }
+
     if refused.is_empty() {
         findings.ok("self-test", "not needed, because this role holds no lease".to_owned());
     } else {
@@ -200,7 +216,8 @@ async fn test_on_scratch(
     Ok(())
 }
 
-/// Whether the table can be used. An error means that this is unknown.
+/// Checks the table's state, key schema and TTL setting. Returns whether the table can be used, or an error if DynamoDB
+/// did not describe the table.
 pub(crate) async fn check_table(
     table: &LockTable,
     store: &StoreOptions,
@@ -226,8 +243,9 @@ pub(crate) async fn check_table(
         }
     };
     findings.ok("table", format!("{} is active, and its keys fit", store.describe_table()));
+
     match report.ttl_attribute {
-        None => match access::describe_expiry(store).await {
+        None => match access::confirm_ttl_is_readable(store).await {
             Ok(()) => findings.ok("expiry", "TTL is off, so DynamoDB does not expire items".to_owned()),
             Err(error) => findings.unknown("expiry", &error),
         },
@@ -235,17 +253,19 @@ pub(crate) async fn check_table(
             "expiry",
             format!("DynamoDB deletes items by their attribute {attribute}"),
             "If it deletes the record of an election, fencing tokens start again at the beginning.",
-            switch_off_expiry(name, &attribute),
+            disable_ttl_advice(name, &attribute),
         ),
     }
     Ok(true)
 }
 
-fn switch_off_expiry(table: &str, attribute: &str) -> String {
-    // People paste this into a shell, and an attribute may have any name.
-    if !attribute.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.')) {
+fn disable_ttl_advice(table: &str, attribute: &str) -> String {
+    // Users paste the command into a shell, so offer no command if the attribute's name has special characters.
+    let is_shell_safe = attribute.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
+    if !is_shell_safe {
         return format!("switch off TTL for {table}");
     }
+
     let setting = format!("Enabled=false,AttributeName={attribute}");
     format!("aws dynamodb update-time-to-live --table-name {table} --time-to-live-specification {setting}")
 }

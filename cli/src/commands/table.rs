@@ -1,4 +1,4 @@
-//! `table`: creates and checks the lock table, and prints who may do what.
+//! `table`: creates and checks the lock table, and prints IAM policies for it.
 
 pub(super) mod policy;
 
@@ -29,7 +29,7 @@ pub(crate) struct CreateOptions {
 #[derive(serde::Serialize)]
 struct CreateTableReport<'a> {
     table: &'a str,
-    /// `false` if it was there.
+    /// `false` if the table existed already.
     is_created: bool,
 }
 
@@ -46,15 +46,16 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, command: TableComm
 }
 
 async fn create(store: &StoreOptions, output: Output, options: &CreateOptions) -> anyhow::Result<u8> {
-    // The embedded engine makes a missing file.
+    // Unlike the shared `builder` function, this call lets the embedded engine create its file if the file is missing.
     let table = store.builder(None).await?.table()?;
     let mut settings = TableOptions::on_demand();
     if options.deletion_protection {
         settings = settings.deletion_protection();
     }
-    let before = table.check().await;
-    let is_created = before.is_err_and(|error| error.kind() == ErrorKind::TableMissing);
+
+    let is_created = table.check().await.is_err_and(|error| error.kind() == ErrorKind::TableMissing);
     table.ensure(&settings).await?;
+
     let name = store.describe_table();
     if output.json {
         output.document(&CreateTableReport { table: &store.table, is_created })?;

@@ -1,4 +1,4 @@
-//! Whether the clock runs at the right rate. Its time of day does not matter.
+//! Checks that the lease clock runs at the right rate. Leases depend on the clock's rate, and not on the time of day.
 
 use std::time::Duration;
 
@@ -7,36 +7,37 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::Findings;
 
-/// A shorter measurement would notice the noise of a busy machine.
-const MEASURE: Duration = Duration::from_secs(1);
-/// By default, chrony changes the rate by up to this share.
-const CHRONY: f64 = 0.083_333;
-const CHRONY_SETTINGS: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"];
+/// The minimum time between the two samples. Over a shorter time, scheduling noise would distort the measured rate.
+const MIN_MEASUREMENT: Duration = Duration::from_secs(1);
+/// The fraction by which chrony may change the clock's rate if its configuration has no `maxslewrate`.
+const CHRONY_DEFAULT_MAX_SLEW: f64 = 0.083_333;
+const CHRONY_CONFIG_PATHS: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"];
 
-/// Both clocks at the same moment.
+/// Simultaneous readings of the lease clock and the raw hardware clock, in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClockSample {
-    /// The clock that leases follow. Time services change its rate.
-    used: f64,
-    /// The same without these changes.
+    /// `CLOCK_BOOTTIME`, which measures leases. Time services such as chrony adjust its rate.
+    adjusted: f64,
+    /// `CLOCK_MONOTONIC_RAW`, which time services don't adjust.
     raw: f64,
 }
 
 impl ClockSample {
     pub(super) fn take() -> Self {
-        // Another process may run between two readings: the shortest attempt is the best.
+        // This process may be preempted between two readings, so take several samples and keep the quickest.
         let attempts = (0..10).map(|_| {
-            let (before, used, after) =
-                (seconds(ClockId::MonotonicRaw), seconds(ClockId::Boottime), seconds(ClockId::MonotonicRaw));
-            (after - before, Self { used, raw: f64::midpoint(before, after) })
+            let before = seconds(ClockId::MonotonicRaw);
+            let adjusted = seconds(ClockId::Boottime);
+            let after = seconds(ClockId::MonotonicRaw);
+            (after - before, Self { adjusted, raw: f64::midpoint(before, after) })
         });
-        let best = attempts.min_by(|(one, _), (other, _)| one.total_cmp(other));
-        best.map_or(Self { used: 0.0, raw: 0.0 }, |(_, sample)| sample)
+        let quickest = attempts.min_by(|(one, _), (other, _)| one.total_cmp(other));
+        quickest.map_or(Self { adjusted: 0.0, raw: 0.0 }, |(_, sample)| sample)
     }
 
-    /// How much faster the clock runs than the hardware, as a fraction.
-    fn error_until(&self, later: &Self) -> f64 {
-        (later.used - self.used) / (later.raw - self.raw) - 1.0
+    /// The fraction by which the lease clock ran faster than the raw clock between the two samples.
+    fn rate_error_until(&self, later: &Self) -> f64 {
+        (later.adjusted - self.adjusted) / (later.raw - self.raw) - 1.0
     }
 }
 
@@ -46,39 +47,50 @@ fn seconds(clock: ClockId) -> f64 {
 }
 
 pub(super) async fn check(start: &ClockSample, timing: &Timing, findings: &mut Findings) {
-    let passed = Duration::try_from_secs_f64(ClockSample::take().raw - start.raw).unwrap_or_default();
-    tokio::time::sleep(MEASURE.saturating_sub(passed)).await;
-    judge(start.error_until(&ClockSample::take()), timing, findings);
-    let settings = CHRONY_SETTINGS.iter().find_map(|path| Some((path, std::fs::read_to_string(path).ok()?)));
-    if let Some((path, text)) = settings {
-        judge_chrony(path, &text, timing, findings);
+    let elapsed = Duration::try_from_secs_f64(ClockSample::take().raw - start.raw).unwrap_or_default();
+    tokio::time::sleep(MIN_MEASUREMENT.saturating_sub(elapsed)).await;
+    let rate_error = start.rate_error_until(&ClockSample::take());
+    report_rate(rate_error, timing, findings);
+
+    for path in CHRONY_CONFIG_PATHS {
+        if let Ok(config) = std::fs::read_to_string(path) {
+            report_chrony(path, &config, timing, findings);
+            break;
+        }
     }
 }
 
-/// The largest error with which no two processes lead: `L (1 - rho) / (1 + rho) = V + g`.
+/// The largest rate error `rho` at which the old leader still stops before the new leader starts.
+///
+/// It solves `lease * (1 - rho) / (1 + rho) = validity + guard time`; see docs/guarantees.md.
 fn tolerance(timing: &Timing) -> f64 {
-    let (lease, used) = (timing.lease().as_secs_f64(), (timing.validity() + timing.guard()).as_secs_f64());
-    (lease - used) / (lease + used)
+    let lease = timing.lease().as_secs_f64();
+    let work_time = (timing.validity() + timing.guard()).as_secs_f64();
+    (lease - work_time) / (lease + work_time)
 }
 
-fn judge(error: f64, timing: &Timing, findings: &mut Findings) {
+fn report_rate(error: f64, timing: &Timing, findings: &mut Findings) {
     let tolerance = tolerance(timing);
     let text = format!("its rate is corrected by {:.3} %; up to {:.1} % are fine", error.abs() * 1e2, tolerance * 1e2);
     if error.abs() < tolerance {
         return findings.ok("clock", text);
     }
+
     let why = "Two processes may lead at the same time.";
     findings.problem("clock", text, why, "limit the slew rate of the time service; see its settings".to_owned());
 }
 
-fn judge_chrony(path: &str, settings: &str, timing: &Timing, findings: &mut Findings) {
-    let per_million = |line: &str| line.trim().strip_prefix("maxslewrate")?.trim().parse::<f64>().ok();
-    // The last setting counts.
-    let most = settings.lines().rev().find_map(per_million).map_or(CHRONY, |rate| rate / 1e6);
-    let text = format!("chrony may correct the rate of the clock by {:.1} %", most * 1e2);
-    if most < tolerance(timing) {
+fn report_chrony(path: &str, config: &str, timing: &Timing, findings: &mut Findings) {
+    let parse_ppm = |line: &str| line.trim().strip_prefix("maxslewrate")?.trim().parse::<f64>().ok();
+    // If the configuration has several `maxslewrate` lines, chrony uses the last.
+    let configured_ppm = config.lines().rev().find_map(parse_ppm);
+    let max_slew = configured_ppm.map_or(CHRONY_DEFAULT_MAX_SLEW, |ppm| ppm / 1e6);
+
+    let text = format!("chrony may correct the rate of the clock by {:.1} %", max_slew * 1e2);
+    if max_slew < tolerance(timing) {
         return findings.ok("chrony", text);
     }
+
     let fix = format!("echo 'maxslewrate 10000' | sudo tee -a {path}; sudo systemctl restart chronyd");
     findings.problem("chrony", text, "With this timing, two processes may lead meanwhile.", fix);
 }
@@ -87,34 +99,40 @@ fn judge_chrony(path: &str, settings: &str, timing: &Timing, findings: &mut Find
 mod tests {
     use super::*;
 
-    /// The exit code of one judgement.
-    fn code(judge: impl FnOnce(&mut Findings)) -> u8 {
+    /// Runs one check, and returns the exit code that `doctor` would have.
+    fn exit_code(check: impl FnOnce(&mut Findings)) -> u8 {
         let mut findings = Findings::default();
-        judge(&mut findings);
-        findings.code()
+        check(&mut findings);
+        findings.exit_code()
     }
 
     #[test]
-    fn rate_is_compared_with_the_timing() {
+    fn rate_error_above_the_timings_tolerance_is_a_problem() {
         let timings = [Timing::economy(), Timing::default(), Timing::fast(), Timing::aggressive()];
         let tolerances = timings.map(|timing| format!("{:.1}", tolerance(&timing) * 1e2));
         assert_eq!(tolerances, ["9.9", "9.6", "8.1", "6.2"], "as docs/guarantees.md has them");
+
         for (error, expected) in [(0.0, 0), (-0.05, 0), (0.07, 1), (-0.07, 1)] {
-            assert_eq!(code(|findings| judge(error, &Timing::aggressive(), findings)), expected, "{error}");
+            assert_eq!(exit_code(|findings| report_rate(error, &Timing::aggressive(), findings)), expected, "{error}");
         }
     }
 
     #[test]
-    fn chrony_needs_a_limit_for_short_leases() {
-        for (settings, fast) in [("", 1), ("maxslewrate 10000\n", 0), ("maxslewrate 1\n maxslewrate 90000\n", 1)] {
-            assert_eq!(code(|findings| judge_chrony("", settings, &Timing::fast(), findings)), fast, "{settings}");
+    fn short_leases_need_a_slew_limit_in_chrony() {
+        for (config, expected) in [("", 1), ("maxslewrate 10000\n", 0), ("maxslewrate 1\n maxslewrate 90000\n", 1)] {
+            assert_eq!(
+                exit_code(|findings| report_chrony("", config, &Timing::fast(), findings)),
+                expected,
+                "{config}"
+            );
         }
-        assert_eq!(code(|findings| judge_chrony("", "", &Timing::default(), findings)), 0);
+        assert_eq!(exit_code(|findings| report_chrony("", "", &Timing::default(), findings)), 0);
     }
 
     #[test]
-    fn rate_is_that_between_two_samples() {
-        let (start, end) = (ClockSample { used: 5.0, raw: 1.0 }, ClockSample { used: 7.02, raw: 3.0 });
-        assert!((start.error_until(&end) - 0.01).abs() < 1e-9);
+    fn rate_error_is_measured_between_two_samples() {
+        let start = ClockSample { adjusted: 5.0, raw: 1.0 };
+        let end = ClockSample { adjusted: 7.02, raw: 3.0 };
+        assert!((start.rate_error_until(&end) - 0.01).abs() < 1e-9);
     }
 }

@@ -1,4 +1,4 @@
-//! How fast the table responds, and what it says about an election.
+//! Checks the table's latency, and the health of the named election, lock, scheduled jobs or shard group.
 
 use std::time::Duration;
 
@@ -16,38 +16,44 @@ use crate::view::liveness::{Liveness, RecordRead, WATCH_TIME_LIMIT, WatchPolicy}
 use crate::view::record::{Leader, RecordState, RecordView, read_is_retired, title_of, unlock_command};
 use crate::view::{failed_terms, groups};
 
-const READS: usize = 20;
-/// The record does not say whether the candidates are `run`, `cron`, `serve` or a program with the library.
+const LATENCY_READS: usize = 20;
+/// The advice if no candidate leads. It names no command, because the record does not say whether the candidates use
+/// `run`, `cron`, `serve` or the library.
 const ASK_CANDIDATES: &str = "read the log of a candidate, which says why it does not lead; if none runs, start one";
 
-/// Compares strongly consistent reads with the time after which a request is sent again.
+/// Measures the latency of strongly consistent reads, and compares it with the timeout of one attempt.
 pub(super) async fn check_latency(locks: &LockClient, key: &str, findings: &mut Findings) -> Result<(), Error> {
-    let mut times = Vec::with_capacity(READS);
-    for _ in 0..READS {
+    let mut times = Vec::with_capacity(LATENCY_READS);
+    for _ in 0..LATENCY_READS {
         let start = Instant::now();
         if let Err(error) = locks.get(key).await
-            && error.kind() != dynamo_elector::ErrorKind::MalformedRecord
+            && error.kind() != ErrorKind::MalformedRecord
         {
             return Err(error);
         }
         times.push(start.elapsed());
     }
-    judge_latency("latency", "reads", times, &locks.timing(), findings);
+
+    report_latency("latency", "reads", times, &locks.timing(), findings);
     Ok(())
 }
 
-pub(super) fn judge_latency(
+/// Reports a problem if the slowest of `times` reaches the timeout of one attempt.
+pub(super) fn report_latency(
     check: &'static str,
-    what: &str,
+    request_kind: &str,
     mut times: Vec<Duration>,
     timing: &Timing,
     findings: &mut Findings,
 ) {
     times.sort();
     let Some(&slowest) = times.last() else { return };
-    let (number, median, limit) = (times.len(), times[times.len() / 2], timing.attempt_timeout());
+    let median = times[times.len() / 2];
+    let limit = timing.attempt_timeout();
+
     let text = format!(
-        "{number} {what}: median {}, slowest {}; the limit is {}",
+        "{} {request_kind}: median {}, slowest {}; the limit is {}",
+        times.len(),
         format_duration(median),
         format_duration(slowest),
         format_duration(limit)
@@ -55,16 +61,20 @@ pub(super) fn judge_latency(
     if slowest < limit {
         return findings.ok(check, text);
     }
-    let slower = [("default", Timing::default()), ("economy", Timing::economy())];
-    let fit = slower.iter().find(|(_, other)| other.attempt_timeout() > slowest.max(limit));
-    let fix = fit.map_or_else(
-        || "run nearer to the table, or on a better network".to_owned(),
-        |(profile, _)| format!("run all replicas with --timing {profile}"),
-    );
+
+    let slower_profiles = [("default", Timing::default()), ("economy", Timing::economy())];
+    let sufficient = slower_profiles.iter().find(|(_, other)| other.attempt_timeout() > slowest.max(limit));
+    let fix = match sufficient {
+        Some((profile, _)) => format!("run all replicas with --timing {profile}"),
+        None => "run nearer to the table, or on a better network".to_owned(),
+    };
     findings.problem(check, text, "Slower requests are sent again, and a leader may lose its lease.", fix);
 }
 
-/// `may_be_free`: people run the self-test before they start their candidates.
+/// Checks the record of an election or lock.
+///
+/// With `may_be_free`, a record without a leader is no problem. That is the case for locks, and for the self-test,
+/// which users run before they start their candidates.
 pub(super) async fn check_record(
     locks: &LockClient,
     store: &StoreOptions,
@@ -74,7 +84,8 @@ pub(super) async fn check_record(
 ) {
     let found =
         RecordRead::watch(locks, &name.into(), WatchPolicy { needs_heartbeat: true, ..WatchPolicy::IN_DOUBT }).await;
-    let record = match found.as_ref().map(|look| (look, look.liveness(), look.record.as_deref())) {
+
+    let record = match found.as_ref().map(|read| (read, read.liveness(), read.record.as_deref())) {
         Ok((.., None)) if has_slots(locks, name).await => {
             return findings.ok("record", format!("{name} is a lock with slots"));
         }
@@ -101,58 +112,59 @@ pub(super) async fn check_record(
                 format!("{ASK_CANDIDATES}. If the election is no longer used, run `{unlock}`"),
             );
         }
-        Ok((look, _, Some(record))) => {
+        Ok((read, _, Some(record))) => {
             if let Some(what) = failed_terms::read_problem(locks, record).await {
                 let fix = findings.command(&format!("history {}", shell_quote(name)));
                 return findings.problem("record", what, "The work does not get done.", fix);
             }
-            RecordView::from_read(look, name)
+            RecordView::from_read(read, name)
         }
         Err(error) => match RecordView::damaged(error, store) {
             Some(record) => record,
             None => return findings.unknown("record", error),
         },
     };
-    if may_be_free && record.leader.is_none() && record.state != RecordState::Damaged && record.pause_text().is_none() {
+
+    let is_free = record.leader.is_none() && record.state != RecordState::Damaged && record.pause_text().is_none();
+    if may_be_free && is_free {
         return findings.ok("record", format!("no process leads {name} now"));
     }
-    judge_record(&record, name, &locks.timing(), findings);
+    report_record(&record, name, &locks.timing(), findings);
 }
 
-/// The jobs that `jobs list` and the pages show as in trouble, if the election has a schedule.
+/// Reports each scheduled job of the election that is unhealthy, by the same criteria as `jobs list` and the web UI.
 pub(super) async fn check_jobs(locks: &LockClient, name: &str, findings: &mut Findings) {
-    let began = Instant::now();
-    let jobs = match async { ScheduleAdmin::new(locks, name)?.jobs().await }.await {
+    let read_started = Instant::now();
+    let read_jobs = async { ScheduleAdmin::new(locks, name)?.jobs().await };
+    let jobs = match read_jobs.await {
         Ok(jobs) => jobs,
-        // The policy of a plain candidate does not grant these keys, and its name may leave no room for them.
+        // An election without a schedule may have no permission for job keys, or a name that is too long for such keys.
         Err(error) if matches!(error.kind(), ErrorKind::AccessDenied | ErrorKind::InvalidInput) => return,
         Err(error) => return findings.unknown("jobs", &error),
     };
     let is_retired = !jobs.is_empty() && read_is_retired(locks, name).await;
-    let shown = jobs.iter().map(|status| JobView {
-        status,
-        age: began.elapsed(),
-        has_no_leader: false,
-        is_retired,
-        term: None,
-    });
-    let troubles: Vec<_> = shown.filter(|job| job.health().is_trouble()).collect();
-    if troubles.is_empty() && !jobs.is_empty() {
+
+    let mut unhealthy = Vec::new();
+    for status in &jobs {
+        let job = JobView { status, age: read_started.elapsed(), has_no_leader: false, is_retired, term: None };
+        if job.health().is_trouble() {
+            unhealthy.push(job);
+        }
+    }
+
+    if unhealthy.is_empty() && !jobs.is_empty() {
         findings.ok("jobs", format!("no job of {name} is failing, behind or overdue"));
     }
-    for job in troubles {
+    for job in unhealthy {
         let what = format!("{} is {}; {}", job.status.name, job.health().word(), job.report());
+        let what = what.trim_end_matches("; ").to_owned();
         let fix = findings.command(&format!("jobs {} list", shell_quote(name)));
-        findings.problem(
-            "jobs",
-            what.trim_end_matches("; ").to_owned(),
-            "The work of this job does not get done.",
-            fix,
-        );
+        findings.problem("jobs", what, "The work of this job does not get done.", fix);
     }
 }
 
-/// In place of the checks of an election. `may_be_empty`: people run the self-test before they start their members.
+/// Checks a shard group. With `may_be_empty`, a group without members is no problem, because users run the self-test
+/// before they start their members.
 pub(super) async fn check_group(
     locks: &LockClient,
     name: &str,
@@ -160,14 +172,16 @@ pub(super) async fn check_group(
     may_be_empty: bool,
     findings: &mut Findings,
 ) {
-    let group = match exists.then(|| groups::read_verified(locks, name, WatchPolicy::FOR_HEARTBEAT)) {
-        Some(group) => match group.await {
-            Ok(group) => Some(group),
+    let mut group = None;
+    if exists {
+        match groups::read_verified(locks, name, WatchPolicy::FOR_HEARTBEAT).await {
+            Ok(found) if may_be_empty && found.members.is_empty() => {}
+            Ok(found) => group = Some(found),
             Err(error) => return findings.unknown("shards", &error),
-        },
-        None => None,
-    };
-    let Some(group) = group.filter(|group| !may_be_empty || !group.members.is_empty()) else {
+        }
+    }
+
+    let Some(group) = group else {
         let what = format!("no member of {name} can be found");
         if may_be_empty {
             return findings.ok("shards", what);
@@ -175,6 +189,7 @@ pub(super) async fn check_group(
         let fix = format!("start a member, or look for the name in `{}`", findings.command("list"));
         return findings.problem("shards", what, "No member has started yet, or the name is wrong.", fix);
     };
+
     if group.problems.is_empty() {
         findings.ok("shards", group.summary());
     }
@@ -184,18 +199,20 @@ pub(super) async fn check_group(
     }
 }
 
-/// A leader leaves its candidate's name in the record, and the holder of a lock leaves none. But neither do leaders of the
-/// first release and third-party clients, so the record must also have something that only later releases write.
+/// Whether the record belongs to a lock and not to an election.
+///
+/// A leader writes its candidate name into the record, and a lock holder does not. Third-party clients and leaders of
+/// this crate's first release write no such name either, so a lock must also have a timestamp that they don't write.
 fn is_lock(record: &LockRecord) -> bool {
     let is_of_later_release = record.written_at().is_some() || record.ended_at().is_some();
     record.candidate_name().is_none() && record.acquired_at().is_some() && is_of_later_release
 }
 
-/// `lock --slots` takes any of its keys, and writes none under the name itself.
+/// Whether any slot of `name` has a lock record. `lock --slots` writes only the slots' keys, and never `name` itself.
 async fn has_slots(locks: &LockClient, name: &str) -> bool {
     let reads = slot_keys(name, Some(MAX_SLOTS)).into_iter().map(|key| async move { locks.get(key).await });
     let mut reads = futures::stream::iter(reads).buffered(8);
-    // After an error the other keys would fail too.
+    // Stop at the first error, because the reads of the other slots would fail too.
     while let Some(Ok(record)) = reads.next().await {
         if record.as_ref().is_some_and(is_lock) {
             return true;
@@ -204,20 +221,20 @@ async fn has_slots(locks: &LockClient, name: &str) -> bool {
     false
 }
 
-fn judge_record(record: &RecordView, name: &str, timing: &Timing, findings: &mut Findings) {
-    let word = shell_quote(name);
+fn report_record(record: &RecordView, name: &str, timing: &Timing, findings: &mut Findings) {
+    let quoted_name = shell_quote(name);
     let (what, why, fix) = match (&record.leader, record.pause_text()) {
         _ if record.state == RecordState::Damaged => (
             record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default(),
             "No process can lead until it is repaired.",
-            findings.command(&format!("repair {word} --above TOKEN")),
+            findings.command(&format!("repair {quoted_name} --above TOKEN")),
         ),
         (_, Some(pause)) => (
             format!("{name} is {pause}"),
             "Nobody becomes its leader until it is resumed.",
-            findings.command(&format!("resume {word}")),
+            findings.command(&format!("resume {quoted_name}")),
         ),
-        (Some(leader), None) => return judge_leader(record, leader, name, timing, findings),
+        (Some(leader), None) => return report_leader(record, leader, name, timing, findings),
         (None, None) if record.state == RecordState::Absent => (
             format!("no process leads {name} ({})", record.state_text()),
             "The name or the table is wrong, or no process has ever led or locked it.",
@@ -237,16 +254,19 @@ fn judge_record(record: &RecordView, name: &str, timing: &Timing, findings: &mut
     findings.problem("record", what, why, fix);
 }
 
-fn judge_leader(record: &RecordView, leader: &Leader, name: &str, timing: &Timing, findings: &mut Findings) {
+fn report_leader(record: &RecordView, leader: &Leader, name: &str, timing: &Timing, findings: &mut Findings) {
     let lease = record.lease_ms.map(Duration::from_millis).unwrap_or_default();
     let verb = if record.is_lock { "holds" } else { "leads" };
     let what = format!("{} {verb} {name}, acquired {}", leader.title(), leader.acquired());
+
     let Some(token) = leader.fencing_token else {
         let why = "Another lock client has written the record last, so late writes can't be refused.";
         let fix = "run all replicas with --fence-record".to_owned();
         return findings.problem("record", format!("{what}, without a fencing token"), why, fix);
     };
-    // With a longer lease, the other checks were only stricter than they had to be.
+
+    // The latency and clock checks used the timing that `doctor` was given. They were too lenient if the leader's lease
+    // is shorter. If its lease is longer, they were only stricter than necessary.
     if lease < timing.lease() {
         let what = format!(
             "{what}, with a lease of {}; here it is {}",
@@ -259,13 +279,10 @@ fn judge_leader(record: &RecordView, leader: &Leader, name: &str, timing: &Timin
             None => format!("--lease {}ms", lease.as_millis()),
         };
         let fix = findings.command(&format!("doctor {} {option}", shell_quote(name)));
-        return findings.problem(
-            "record",
-            what,
-            "The latency and clock checks assumed a longer lease than the leader uses.",
-            fix,
-        );
+        let why = "The latency and clock checks assumed a longer lease than the leader uses.";
+        return findings.problem("record", what, why, fix);
     }
+
     findings.ok("record", format!("{what}, fencing token {token}"));
 }
 
@@ -274,26 +291,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_reads_need_another_timing() {
-        let judge = |slowest, timing: &Timing| {
+    fn slow_reads_suggest_a_slower_timing_profile() {
+        let check = |slowest, timing: &Timing| {
             let mut findings = Findings::default();
-            judge_latency(
-                "latency",
-                "reads",
-                [slowest, 10, 10].map(Duration::from_millis).into(),
-                timing,
-                &mut findings,
-            );
-            (findings.code(), serde_json::to_string(&findings).unwrap())
+            let times = [slowest, 10, 10].map(Duration::from_millis).into();
+            report_latency("latency", "reads", times, timing, &mut findings);
+            (findings.exit_code(), serde_json::to_string(&findings).unwrap())
         };
-        assert_eq!(judge(300, &Timing::aggressive()).0, 0);
+        assert_eq!(check(300, &Timing::aggressive()).0, 0);
+
         for (slowest, timing, fix) in [
             (700, Timing::aggressive(), "--timing default"),
             (1_200, Timing::default(), "--timing economy"),
             (9_000, Timing::economy(), "nearer to the table"),
         ] {
-            let (code, findings) = judge(slowest, &timing);
-            assert!(code == 1 && findings.contains(fix), "{findings}");
+            let (code, findings) = check(slowest, &timing);
+            assert_eq!(code, 1, "{findings}");
+            assert!(findings.contains(fix), "{findings}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The connection of one client of the self-test, which can delay, repeat and lose the client's own requests.
+//! An HTTP client wrapper for the self-test, which can delay, duplicate or drop the writes of one lock client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,30 +13,31 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-const VERSION: &str = "recordVersionNumber";
+const VERSION_ATTRIBUTE: &str = "recordVersionNumber";
 
-/// What happens to writes.
+/// What the fault injector does with each `UpdateItem` request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum WriteMode {
     #[default]
     Deliver,
-    /// They wait for another mode.
+    /// Delays each write until another mode is set.
     Hold,
-    /// Each is sent twice, as after a lost response.
+    /// Sends each successful write a second time, like a retry after a lost response.
     Repeat,
+    /// Fails each write without sending it, like a network partition.
     Lose,
 }
 
-/// The writes since the mode was set.
+/// The current mode, and statistics of the writes since that mode was set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InterceptedWrites {
     mode: WriteMode,
-    is_waiting: bool,
-    /// The round trips of those that were applied.
-    pub(super) applied: Vec<Duration>,
-    /// How many repetitions failed after their original was applied.
+    is_holding_write: bool,
+    /// The round-trip time of each write that the store applied.
+    pub(super) round_trips: Vec<Duration>,
+    /// How many duplicates the store refused although it had applied the original write.
     pub(super) refused_repeats: usize,
-    /// How many repetitions succeeded without returning the version that they wrote.
+    /// How many duplicates succeeded without returning the version that they wrote.
     pub(super) unproven_repeats: usize,
 }
 
@@ -44,23 +45,29 @@ pub(super) struct InterceptedWrites {
 pub(super) struct FaultInjector(watch::Sender<InterceptedWrites>);
 
 impl FaultInjector {
-    /// Sends through `inner`, and refuses all items but the one whose `attribute` is `key`, and its fence record.
-    pub(super) fn around(&self, inner: SharedHttpClient, attribute: &str, key: &str) -> SharedHttpClient {
-        let (wire, item) = (self.clone(), Arc::new((attribute.to_owned(), key.to_owned())));
+    /// Returns an HTTP client that injects faults and sends through `inner`. The client refuses requests for any item
+    /// other than the scratch item and its fence record.
+    pub(super) fn wrap(&self, inner: SharedHttpClient, partition_key: &str, scratch_key: &str) -> SharedHttpClient {
+        let writes = self.0.clone();
+        let partition_key: Arc<str> = partition_key.into();
+        let scratch_key: Arc<str> = scratch_key.into();
         http_client_fn(move |settings, components| {
-            let inner = inner.http_connector(settings, components);
-            SharedHttpConnector::new(FaultInjectingConnector { inner, writes: wire.0.clone(), item: Arc::clone(&item) })
+            SharedHttpConnector::new(FaultInjectingConnector {
+                inner: inner.http_connector(settings, components),
+                writes: writes.clone(),
+                partition_key: Arc::clone(&partition_key),
+                scratch_key: Arc::clone(&scratch_key),
+            })
         })
     }
 
-    /// Returns what has happened in the mode before.
-    pub(super) fn set(&self, mode: WriteMode) -> InterceptedWrites {
+    /// Switches to `mode`, and returns the statistics of the previous mode.
+    pub(super) fn set_mode(&self, mode: WriteMode) -> InterceptedWrites {
         self.0.send_replace(InterceptedWrites { mode, ..InterceptedWrites::default() })
     }
 
-    /// Waits until a write is held.
-    pub(super) async fn holds_write(&self) {
-        _ = self.0.subscribe().wait_for(|writes| writes.is_waiting).await;
+    pub(super) async fn wait_for_held_write(&self) {
+        _ = self.0.subscribe().wait_for(|writes| writes.is_holding_write).await;
     }
 }
 
@@ -68,7 +75,9 @@ impl FaultInjector {
 struct FaultInjectingConnector {
     inner: SharedHttpConnector,
     writes: watch::Sender<InterceptedWrites>,
-    item: Arc<(String, String)>,
+    /// The name of the table's partition key attribute.
+    partition_key: Arc<str>,
+    scratch_key: Arc<str>,
 }
 
 impl HttpConnector for FaultInjectingConnector {
@@ -80,41 +89,59 @@ impl HttpConnector for FaultInjectingConnector {
 impl FaultInjectingConnector {
     async fn send(self, request: HttpRequest) -> Result<HttpResponse, ConnectorError> {
         let body: Value = serde_json::from_slice(request.body().bytes().unwrap_or_default()).unwrap_or_default();
-        let (attribute, scratch) = &*self.item;
-        // Leaders would also write a history of their terms, and go on without it.
-        let is_scratch = |key: &Value| key.as_str().is_some_and(|key| key.trim_end_matches("#fence") == scratch);
-        if body.get("Key").is_some_and(|key| !is_scratch(&key[attribute]["S"])) {
+
+        // A leader also writes its term history to another item. That write is refused, and the leader continues.
+        let is_scratch = |key: &Value| {
+            let value = key[&*self.partition_key]["S"].as_str();
+            value.is_some_and(|value| value.trim_end_matches("#fence") == &*self.scratch_key)
+        };
+        if body.get("Key").is_some_and(|key| !is_scratch(key)) {
             return Err(ConnectorError::user("the self-test uses its scratch key alone".into()));
         }
-        if body.get("UpdateExpression").is_none() {
+        let is_write = body.get("UpdateExpression").is_some();
+        if !is_write {
             return self.inner.call(request).await;
         }
-        self.writes.send_modify(|writes| writes.is_waiting = writes.mode == WriteMode::Hold);
+
+        self.writes.send_modify(|writes| writes.is_holding_write = writes.mode == WriteMode::Hold);
         _ = self.writes.subscribe().wait_for(|writes| writes.mode != WriteMode::Hold).await;
         let mode = self.writes.borrow().mode;
         if mode == WriteMode::Lose {
             return Err(ConnectorError::io("the self-test has cut this client off".into()));
         }
-        let (copy, sent) = (request.try_clone(), Instant::now());
+
+        let duplicate = request.try_clone();
+        let sent_at = Instant::now();
         let response = self.inner.call(request).await?;
-        if response.status().is_success() {
-            let time = sent.elapsed();
-            let (mut is_refused, mut is_unproven) = (false, false);
-            if let Some(copy) = copy.filter(|_| mode == WriteMode::Repeat) {
-                let mut repeated = self.inner.call(copy).await?;
-                let text = ByteStream::new(repeated.take_body()).collect().await;
-                let text = text.map_err(|error| ConnectorError::io(error.into()))?.to_vec();
-                let returned: Value = serde_json::from_slice(&text).unwrap_or_default();
-                let shows_version = returned["Attributes"][VERSION] == body["ExpressionAttributeValues"][":version"];
-                (is_refused, is_unproven) =
-                    (repeated.status().is_client_error(), repeated.status().is_success() && !shows_version);
-            }
-            self.writes.send_modify(|writes| {
-                writes.applied.push(time);
-                writes.refused_repeats += usize::from(is_refused);
-                writes.unproven_repeats += usize::from(is_unproven);
-            });
+        if !response.status().is_success() {
+            return Ok(response);
         }
+        let round_trip = sent_at.elapsed();
+
+        let mut is_refused = false;
+        let mut is_unproven = false;
+        if mode == WriteMode::Repeat
+            && let Some(duplicate) = duplicate
+        {
+            let mut repeated = self.inner.call(duplicate).await?;
+            let bytes = ByteStream::new(repeated.take_body()).collect().await;
+            let bytes = bytes.map_err(|error| ConnectorError::io(error.into()))?.to_vec();
+            let returned: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            let written_version = &body["ExpressionAttributeValues"][":version"];
+            let shows_version = returned["Attributes"][VERSION_ATTRIBUTE] == *written_version;
+            is_refused = repeated.status().is_client_error();
+            is_unproven = repeated.status().is_success() && !shows_version;
+        }
+
+        self.writes.send_modify(|writes| {
+            writes.round_trips.push(round_trip);
+            if is_refused {
+                writes.refused_repeats += 1;
+            }
+            if is_unproven {
+                writes.unproven_repeats += 1;
+            }
+        });
         Ok(response)
     }
 }

@@ -1,4 +1,6 @@
-//! What the checks have found.
+//! Collects the results of `doctor` and `table check`, prints them, and derives the exit code.
+
+use std::fmt::Write;
 
 use serde::Serialize;
 
@@ -9,9 +11,10 @@ use crate::output::{Colour, ErrorText, Output, shell_quote};
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Findings {
     checks: Vec<CheckResult>,
+    /// How many of `checks` were handled by `print_new` already.
     #[serde(skip)]
     printed: usize,
-    /// What a command needs to reach the same table, with a blank before each word.
+    /// The options that select the checked table, each with a leading space. They are appended to suggested commands.
     #[serde(skip)]
     table_options: String,
 }
@@ -31,30 +34,37 @@ struct CheckResult {
 enum CheckStatus {
     Ok,
     Problem,
-    /// The check could not be made.
+    /// An error prevented the check.
     Unknown,
 }
 
 impl Findings {
     pub(crate) fn about(store: &StoreOptions) -> Self {
-        let usual = |value: &str, default| Some(value.to_owned()).filter(|value| value != default);
+        let unless_default = |value: &str, default: &str| if value == default { None } else { Some(value.to_owned()) };
         let options = [
-            ("table", usual(&store.table, "locks")),
+            ("table", unless_default(&store.table, "locks")),
             ("embedded", store.embedded.as_ref().map(|file| file.display().to_string())),
             ("region", store.region.clone()),
             ("profile", store.profile.clone()),
             ("endpoint-url", store.endpoint_url.clone()),
-            ("partition-key", usual(&store.partition_key, "key")),
+            ("partition-key", unless_default(&store.partition_key, "key")),
             ("sort-key", store.sort_key.clone()),
             ("sort-value", store.sort_value.clone()),
         ];
-        let words =
-            options.into_iter().filter_map(|(option, value)| Some(format!(" --{option} {}", shell_quote(&value?))));
-        let table_options = words.chain(store.fence_record.then(|| " --fence-record".to_owned())).collect();
+
+        let mut table_options = String::new();
+        for (option, value) in options {
+            if let Some(value) = value {
+                _ = write!(table_options, " --{option} {}", shell_quote(&value));
+            }
+        }
+        if store.fence_record {
+            table_options.push_str(" --fence-record");
+        }
         Self { table_options, ..Self::default() }
     }
 
-    /// A command line of this program for the table that was checked, which people can paste as it is.
+    /// Returns a complete `dynamo-elector` command line for the checked table, which users can paste into a shell.
     pub(super) fn command(&self, words: &str) -> String {
         format!("dynamo-elector {words}{}", self.table_options)
     }
@@ -63,39 +73,49 @@ impl Findings {
         self.checks.push(CheckResult { check, result: CheckStatus::Ok, what, why: None, fix: None, error: None });
     }
 
-    /// `fix` is the command that helps, if there is one.
+    /// Records a problem. `why` explains why it matters, and `fix` is the advice or the command that solves it.
     pub(crate) fn problem(&mut self, check: &'static str, what: String, why: &'static str, fix: String) {
-        let (why, fix) = (Some(why), Some(fix));
-        self.checks.push(CheckResult { check, result: CheckStatus::Problem, what, why, fix, error: None });
+        let result = CheckStatus::Problem;
+        self.checks.push(CheckResult { check, result, what, why: Some(why), fix: Some(fix), error: None });
     }
 
     pub(crate) fn unknown(&mut self, check: &'static str, error: impl Into<ErrorText>) {
         let error: ErrorText = error.into();
-        let (what, error) = (error.message.clone(), Some(error));
-        self.checks.push(CheckResult { check, result: CheckStatus::Unknown, what, why: None, fix: None, error });
+        let what = error.message.clone();
+        let result = CheckStatus::Unknown;
+        self.checks.push(CheckResult { check, result, what, why: None, fix: None, error: Some(error) });
     }
 
-    /// Prints what was found since the last call, unless one document is to have it all.
+    /// Prints the results that were added since the last call. With `--json` it prints nothing, because `report` then
+    /// prints all results as one document.
     pub(super) fn print_new(&mut self, output: Output) -> anyhow::Result<()> {
-        let from = std::mem::replace(&mut self.printed, self.checks.len());
-        self.checks[from..].iter().filter(|_| !output.json).try_for_each(|check| check.print(output))
+        let new_checks = &self.checks[self.printed..];
+        self.printed = self.checks.len();
+        if !output.json {
+            for check in new_checks {
+                check.print(output)?;
+            }
+        }
+        Ok(())
     }
 
-    /// Prints the rest, and returns the exit code.
+    /// Prints all results that are not printed yet, and returns the exit code.
     pub(crate) fn report(&mut self, output: Output) -> anyhow::Result<u8> {
         self.print_new(output)?;
         if output.json {
             output.document(self)?;
         }
-        Ok(self.code())
+        Ok(self.exit_code())
     }
 
-    pub(super) fn code(&self) -> u8 {
+    pub(super) fn exit_code(&self) -> u8 {
         let has = |result| self.checks.iter().any(|check| check.result == result);
-        match () {
-            () if has(CheckStatus::Unknown) => exit::UNKNOWN,
-            () if has(CheckStatus::Problem) => exit::FINDINGS,
-            () => 0,
+        if has(CheckStatus::Unknown) {
+            exit::UNKNOWN
+        } else if has(CheckStatus::Problem) {
+            exit::FINDINGS
+        } else {
+            0
         }
     }
 }
@@ -108,8 +128,12 @@ impl CheckResult {
             CheckStatus::Unknown => ("unknown", Colour::Yellow),
         };
         output.marked_line(mark, colour, &format!("{:11} {}", self.check, self.what))?;
-        let details = [("why", self.why), ("fix", self.fix.as_deref())];
-        let details = details.into_iter().filter_map(|(title, text)| Some((title, text?)));
-        details.into_iter().try_for_each(|(title, text)| output.line(&format!("{:19} {title}: {text}", "")))
+
+        for (title, text) in [("why", self.why), ("fix", self.fix.as_deref())] {
+            if let Some(text) = text {
+                output.line(&format!("{:19} {title}: {text}", ""))?;
+            }
+        }
+        Ok(())
     }
 }

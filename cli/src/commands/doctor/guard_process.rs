@@ -1,4 +1,4 @@
-//! Whether `run`, `lock`, `cron` and hooks can stop a command in time on this host, and with which guarantee.
+//! Checks that the guard process works on this host. `run`, `lock`, `cron` and hooks need it to stop a command in time.
 
 use super::Findings;
 use crate::supervisor::{GuardKind, check_system};
@@ -23,6 +23,6 @@ pub(super) fn check(findings: &mut Findings) {
         ),
     }
 
-    // Scripts may look this check up by its name.
+    // The guard process does not use pidfds. The check is still listed, because scripts may look it up by name.
     findings.ok("pidfd", "not needed".to_owned());
 }

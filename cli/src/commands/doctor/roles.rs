@@ -1,4 +1,4 @@
-//! Which permissions `doctor` tries, and which roles the answers show. It decides without I/O.
+//! Decides which permissions `doctor` probes, and infers the IAM roles from the results. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,19 +6,19 @@ use crate::commands::table::policy::IamAction::{GetItem, UpdateItem};
 use crate::commands::table::policy::{IamGrant, IamRole};
 use crate::view::scan::SELF_TEST_SUFFIX;
 
-/// The roles of processes that do work, which `doctor` recognises by itself.
-const WORKERS: [IamRole; 4] = [IamRole::Candidate, IamRole::Scheduler, IamRole::ShardMember, IamRole::LockUser];
-/// No policy names this key, so a role that may read it may read all.
-const UNRELATED: &str = "#unrelated";
+/// The roles of processes that do work, as opposed to operators. `doctor` recognises these roles without `--role`.
+const WORKER_ROLES: [IamRole; 4] = [IamRole::Candidate, IamRole::Scheduler, IamRole::ShardMember, IamRole::LockUser];
+/// A key suffix that no policy names. Credentials that may read this key are assumed to be allowed to read all keys.
+const UNRELATED_SUFFIX: &str = "#unrelated";
 
-/// What DynamoDB has answered to a request that needs one grant.
+/// DynamoDB's response to a request that probes one grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProbeResult {
     Granted,
     Denied,
-    /// That says nothing about the permission, and is a finding of its own.
+    /// A throttled probe says nothing about the permission. The prober reports the throttling as a separate problem.
     Throttled,
-    /// With the reason.
+    /// The probe failed with this unexpected error code.
     Unknown(String),
 }
 
@@ -26,108 +26,151 @@ pub(super) enum ProbeResult {
 pub(super) struct ProbeResults(pub(super) BTreeMap<IamGrant, ProbeResult>);
 
 impl ProbeResults {
-    pub(super) fn are_certain(&self) -> bool {
-        self.0.values().all(|answer| matches!(answer, ProbeResult::Granted | ProbeResult::Denied))
+    pub(super) fn are_conclusive(&self) -> bool {
+        self.0.values().all(|result| matches!(result, ProbeResult::Granted | ProbeResult::Denied))
     }
 
     pub(super) fn has_throttled(&self) -> bool {
-        self.0.values().any(|answer| *answer == ProbeResult::Throttled)
+        self.0.values().any(|result| *result == ProbeResult::Throttled)
     }
 
-    pub(super) fn allow(&self, grant: &IamGrant) -> bool {
+    pub(super) fn is_granted(&self, grant: &IamGrant) -> bool {
         self.0.get(grant) == Some(&ProbeResult::Granted)
     }
 
+    pub(super) fn is_denied(&self, grant: &IamGrant) -> bool {
+        self.0.get(grant) == Some(&ProbeResult::Denied)
+    }
+
     pub(super) fn may_read(&self, suffix: &str) -> bool {
-        self.allow(&IamGrant::new(GetItem, suffix))
+        self.is_granted(&IamGrant::new(GetItem, suffix))
     }
 
     fn may_write(&self, suffix: &str) -> bool {
-        self.allow(&IamGrant::new(UpdateItem, suffix))
+        self.is_granted(&IamGrant::new(UpdateItem, suffix))
     }
 }
 
+/// The options that determine which permissions `doctor` probes.
 #[derive(Debug)]
 pub(super) struct ProbePlan<'a> {
-    /// Those of `--role`. Without any, the answers show the roles.
-    pub(super) named: &'a [IamRole],
+    /// The roles given with `--role`. If there are none, the roles are inferred from the probe results.
+    pub(super) named_roles: &'a [IamRole],
     pub(super) self_test: bool,
     pub(super) fence_record: bool,
-    /// The name is that of a group of shards.
+    /// Whether the checked name belongs to a shard group.
     pub(super) is_group: bool,
 }
 
 impl ProbePlan<'_> {
-    /// The named roles, and `candidate` beside those that only add to it.
-    fn required(&self) -> Vec<IamRole> {
-        let adds = self.named.iter().any(|role| matches!(role, IamRole::Scheduler | IamRole::FencedWriter));
-        let candidate = (adds && !self.named.contains(&IamRole::Candidate)).then_some(IamRole::Candidate);
-        candidate.into_iter().chain(self.named.iter().copied()).collect()
-    }
-
-    /// The suffixes of the keys on which a self-test could run, each with what it needs there.
-    pub(super) fn scratches(&self) -> Vec<(String, BTreeSet<IamGrant>)> {
-        let roles = if self.named.is_empty() { WORKERS.to_vec() } else { self.required() };
-        let suffixes = roles.into_iter().filter_map(|role| match role {
-            IamRole::Candidate | IamRole::LockUser | IamRole::Admin => Some(SELF_TEST_SUFFIX.to_owned()),
-            // It looks like a slot to the policy, and not to the members.
-            IamRole::ShardMember => Some(format!("#member{SELF_TEST_SUFFIX}")),
-            _ => None,
-        });
-        let needs = |suffix: String| {
-            let keys = [Some(suffix.clone()), self.fence_record.then(|| format!("{suffix}#fence"))];
-            let grants =
-                keys.iter().flatten().flat_map(|key| [GetItem, UpdateItem].map(|action| IamGrant::new(action, key)));
-            (suffix, grants.collect())
-        };
-        let mut suffixes: Vec<String> = suffixes.collect::<BTreeSet<_>>().into_iter().collect();
-        suffixes.reverse();
-        suffixes.into_iter().map(needs).collect()
-    }
-
-    /// A role that was named needs its whole policy. Any other needs what the command line uses with these options.
-    pub(super) fn needs(&self, role: IamRole) -> Vec<IamGrant> {
-        let is_used = |grant: &IamGrant| {
-            matches!(grant.action, GetItem | UpdateItem)
-                && (self.fence_record || !grant.suffix.ends_with("#fence"))
-                && (self.self_test || !grant.suffix.contains(SELF_TEST_SUFFIX))
-        };
-        role.grants().into_iter().filter(|grant| !self.named.is_empty() || is_used(grant)).collect()
-    }
-
-    pub(super) fn grants_to_try(&self) -> BTreeSet<IamGrant> {
-        if self.named.is_empty() {
-            WORKERS.into_iter().flat_map(|role| self.needs(role)).chain([IamGrant::new(GetItem, UNRELATED)]).collect()
-        } else {
-            self.required().into_iter().flat_map(|role| self.needs(role)).collect()
+    /// The named roles, preceded by `candidate` if one of them works only together with `candidate`.
+    fn required_roles(&self) -> Vec<IamRole> {
+        let mut roles = self.named_roles.to_vec();
+        let needs_candidate = roles.iter().any(|role| matches!(role, IamRole::Scheduler | IamRole::FencedWriter));
+        if needs_candidate && !roles.contains(&IamRole::Candidate) {
+            roles.insert(0, IamRole::Candidate);
         }
+        roles
     }
 
-    /// The roles whose needs are reported.
-    pub(super) fn roles(&self, answers: &ProbeResults) -> Vec<IamRole> {
-        if !self.named.is_empty() {
-            return self.required();
+    /// The key suffixes on which the self-test could run, in order of preference, each with the grants that it needs.
+    pub(super) fn scratch_keys(&self) -> Vec<(String, BTreeSet<IamGrant>)> {
+        let roles = if self.named_roles.is_empty() { WORKER_ROLES.to_vec() } else { self.required_roles() };
+
+        let mut suffixes = Vec::new();
+        if roles.iter().any(|role| matches!(role, IamRole::Candidate | IamRole::LockUser | IamRole::Admin)) {
+            suffixes.push(SELF_TEST_SUFFIX.to_owned());
         }
-        // Operators run `doctor` too, and share some keys with the workers. So only a key that workers alone may write
-        // shows a role. A self-test is run with the credentials of a worker, so there any part of a policy shows it.
-        let reads_all = answers.may_read(UNRELATED);
-        let has_part = |key: &&str| answers.may_write(key) || (answers.may_read(key) && !reads_all);
-        let shows = |keys: &[&str]| if self.self_test { keys.iter().any(has_part) } else { answers.may_write(keys[0]) };
-        let is_scheduler = shows(&["#job#0", "#schedule"]);
-        let is_member = shows(&["#member#0", "#shards", "#shard#0"]);
-        let is_lock_user = shows(&["/0", "/00"]);
+        if roles.contains(&IamRole::ShardMember) {
+            // This key matches the policy's pattern for member slots, but no member uses it as a slot.
+            suffixes.push(format!("#member{SELF_TEST_SUFFIX}"));
+        }
+
+        let mut keys = Vec::new();
+        for suffix in suffixes {
+            let mut grants = BTreeSet::new();
+            for action in [GetItem, UpdateItem] {
+                grants.insert(IamGrant::new(action, &suffix));
+                if self.fence_record {
+                    grants.insert(IamGrant::new(action, &format!("{suffix}#fence")));
+                }
+            }
+            keys.push((suffix, grants));
+        }
+        keys
+    }
+
+    /// The grants that `role` must have. A role given with `--role` needs its whole policy. An inferred role needs only
+    /// the grants that the command line would use with the current options.
+    pub(super) fn needed_grants(&self, role: IamRole) -> Vec<IamGrant> {
+        let mut grants = role.grants();
+        if self.named_roles.is_empty() {
+            grants.retain(|grant| {
+                matches!(grant.action, GetItem | UpdateItem)
+                    && (self.fence_record || !grant.suffix.ends_with("#fence"))
+                    && (self.self_test || !grant.suffix.contains(SELF_TEST_SUFFIX))
+            });
+        }
+        grants
+    }
+
+    pub(super) fn grants_to_probe(&self) -> BTreeSet<IamGrant> {
+        if !self.named_roles.is_empty() {
+            return self.required_roles().into_iter().flat_map(|role| self.needed_grants(role)).collect();
+        }
+
+        let mut grants: BTreeSet<_> = WORKER_ROLES.into_iter().flat_map(|role| self.needed_grants(role)).collect();
+        grants.insert(IamGrant::new(GetItem, UNRELATED_SUFFIX));
+        grants
+    }
+
+    /// The roles that the user has named, or else the roles that the probe results indicate.
+    pub(super) fn roles_to_report(&self, results: &ProbeResults) -> Vec<IamRole> {
+        if !self.named_roles.is_empty() {
+            return self.required_roles();
+        }
+
+        // Operators also run `doctor`, and their policies share some keys with the workers' policies. So a role is
+        // normally inferred only from write access to the first of its keys, which operators can't write. The self-test
+        // runs with a worker's credentials, so there access to any of the role's keys is enough.
+        let may_read_all = results.may_read(UNRELATED_SUFFIX);
+        let has_specific_access = |key: &&str| results.may_write(key) || (results.may_read(key) && !may_read_all);
+        let has_role = |keys: &[&str]| {
+            if self.self_test { keys.iter().any(has_specific_access) } else { results.may_write(keys[0]) }
+        };
+        let is_scheduler = has_role(&["#job#0", "#schedule"]);
+        let is_member = has_role(&["#member#0", "#shards", "#shard#0"]);
+        let is_lock_user = has_role(&["/0", "/00"]);
+
+        // `candidate` is the default if nothing indicates another kind of work.
         let has_other_work = is_member || is_lock_user || (self.is_group && !self.self_test);
-        let is_candidate = is_scheduler || !has_other_work || answers.may_write("#terms");
-        let shown = [is_candidate, is_scheduler, is_member, is_lock_user];
-        WORKERS.into_iter().zip(shown).filter_map(|(role, is_shown)| is_shown.then_some(role)).collect()
+        let is_candidate = is_scheduler || !has_other_work || results.may_write("#terms");
+
+        let mut roles = Vec::new();
+        for (role, is_inferred) in WORKER_ROLES.into_iter().zip([is_candidate, is_scheduler, is_member, is_lock_user]) {
+            if is_inferred {
+                roles.push(role);
+            }
+        }
+        roles
     }
 
-    /// What a process with these roles can't run, unless the user has named its roles.
-    pub(super) fn limits(&self, roles: &[IamRole]) -> Option<String> {
-        let verbs = [(IamRole::Scheduler, "`cron`"), (IamRole::ShardMember, "`run --shards`")];
-        let missing = verbs.into_iter().filter(|(role, _)| self.named.is_empty() && !roles.contains(role));
-        let missing: Vec<_> = missing.map(|(role, verb)| format!("{}, which {verb} needs", role.name())).collect();
-        (!missing.is_empty()).then(|| format!("not granted: {}. --role requires a policy", missing.join(", and ")))
+    /// A note on the commands that the inferred `roles` can't run. Returns `None` if the user has named the roles.
+    pub(super) fn missing_roles_note(&self, roles: &[IamRole]) -> Option<String> {
+        if !self.named_roles.is_empty() {
+            return None;
+        }
+
+        let mut missing = Vec::new();
+        for (role, command) in [(IamRole::Scheduler, "`cron`"), (IamRole::ShardMember, "`run --shards`")] {
+            if !roles.contains(&role) {
+                missing.push(format!("{}, which {command} needs", role.name()));
+            }
+        }
+        if missing.is_empty() {
+            return None;
+        }
+        Some(format!("not granted: {}. --role requires a policy", missing.join(", and ")))
     }
 }
 
@@ -137,12 +180,15 @@ mod tests {
 
     use super::*;
 
+    /// The roles that `doctor` infers for credentials that have exactly the `granted` permissions.
     fn roles(granted: &[IamGrant], self_test: bool, is_group: bool) -> Vec<IamRole> {
-        let question = ProbePlan { named: &[], self_test, fence_record: false, is_group };
-        let answer = |grant: IamGrant| {
-            (grant.clone(), if granted.contains(&grant) { ProbeResult::Granted } else { ProbeResult::Denied })
-        };
-        question.roles(&ProbeResults(question.grants_to_try().into_iter().map(answer).collect()))
+        let plan = ProbePlan { named_roles: &[], self_test, fence_record: false, is_group };
+        let mut results = ProbeResults::default();
+        for grant in plan.grants_to_probe() {
+            let result = if granted.contains(&grant) { ProbeResult::Granted } else { ProbeResult::Denied };
+            results.0.insert(grant, result);
+        }
+        plan.roles_to_report(&results)
     }
 
     fn grants(roles: &[IamRole]) -> Vec<IamGrant> {
@@ -162,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_are_not_taken_for_workers() {
+    fn operator_policies_are_not_inferred_as_worker_roles() {
         assert_eq!(roles(&grants(&[Candidate, ScheduleOperator]), false, false), [Candidate]);
         assert_eq!(roles(&grants(&[ShardOperator]), false, true), []);
     }

@@ -1,4 +1,4 @@
-//! `table policy`: the IAM policies of the repository, filled in.
+//! `table policy`: prints one of the repository's IAM policy templates, with the user's table and name filled in.
 
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
@@ -7,9 +7,9 @@ use serde_json::Value;
 use crate::connect::{StoreOptions, configured_region};
 use crate::output::inform;
 
-/// What all policies of the repository name.
-const RESOURCE: &str = "arn:aws:dynamodb:REGION:ACCOUNT:table/locks";
-/// How the Regions of each partition but `aws` begin.
+/// The placeholder for the table's ARN in all policy templates.
+const PLACEHOLDER_ARN: &str = "arn:aws:dynamodb:REGION:ACCOUNT:table/locks";
+/// Maps the prefix of a Region's name to its AWS partition. All other Regions are in the partition `aws`.
 const PARTITIONS: [(&str, &str); 7] = [
     ("cn-", "aws-cn"),
     ("eu-isoe-", "aws-iso-e"),
@@ -56,7 +56,10 @@ pub(crate) enum IamRole {
     FencedWriter,
 }
 
-/// What a policy can allow, except actions on the table itself. Deletions come after updates: see `doctor`.
+/// The IAM actions on items that a policy can allow.
+///
+/// `doctor` probes the actions in this order. `UpdateItem` must precede `DeleteItem`, so that a store that ignores
+/// conditions is detected before a probe could delete a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(crate) enum IamAction {
     GetItem,
@@ -71,7 +74,7 @@ pub(crate) enum IamAction {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IamGrant {
     pub(crate) action: IamAction,
-    /// What follows the name in the key. A `0` stands for each wildcard.
+    /// The part of the key after the election's name, with `0` in place of each wildcard of the policy.
     pub(crate) suffix: String,
 }
 
@@ -86,30 +89,36 @@ impl IamRole {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Read from the policy, so that `doctor` checks what `table policy` prints.
+    /// Parses the grants from the role's policy template, so that `doctor` checks exactly what `table policy` prints.
     pub(crate) fn grants(self) -> Vec<IamGrant> {
-        let texts = |list: &Value| -> Vec<String> { Vec::deserialize(list).unwrap_or_default() };
-        let policy: Value = serde_json::from_str(self.policy()).unwrap_or_default();
+        let strings = |list: &Value| -> Vec<String> { Vec::deserialize(list).unwrap_or_default() };
+        let policy: Value = serde_json::from_str(self.template()).unwrap_or_default();
+
         let mut grants = Vec::new();
         for statement in policy["Statement"].as_array().into_iter().flatten() {
             let conditions = statement["Condition"].as_object().into_iter().flat_map(|conditions| conditions.values());
-            let mut keys: Vec<_> = conditions.flat_map(|condition| texts(&condition["dynamodb:LeadingKeys"])).collect();
+            let mut keys: Vec<_> =
+                conditions.flat_map(|condition| strings(&condition["dynamodb:LeadingKeys"])).collect();
             if keys.is_empty() {
-                keys.push(self.example().to_owned());
+                keys.push(self.placeholder_name().to_owned());
             }
-            for action in texts(&statement["Action"]) {
+
+            for action in strings(&statement["Action"]) {
+                // Skip actions on the table itself, such as DescribeTable, which `IamAction` does not list.
                 let Ok(action) = IamAction::deserialize(Value::from(action.trim_start_matches("dynamodb:"))) else {
                     continue;
                 };
-                let suffix = |key: &String| key.trim_start_matches(self.example()).replace(['*', '?'], "0");
-                grants.extend(keys.iter().map(|key| IamGrant { action, suffix: suffix(key) }));
+                for key in &keys {
+                    let suffix = key.trim_start_matches(self.placeholder_name()).replace(['*', '?'], "0");
+                    grants.push(IamGrant { action, suffix });
+                }
             }
         }
         grants
     }
 
-    fn policy(self) -> &'static str {
-        // `build.rs` finds the folder.
+    fn template(self) -> &'static str {
+        // `build.rs` sets `IAM_POLICIES` to the folder of the templates.
         match self {
             Self::Candidate => include_str!(concat!(env!("IAM_POLICIES"), "/candidate.json")),
             Self::LockUser => include_str!(concat!(env!("IAM_POLICIES"), "/lock-user.json")),
@@ -124,13 +133,13 @@ impl IamRole {
         }
     }
 
-    /// The key in the policy, which stands for those of the user.
-    fn example(self) -> &'static str {
+    /// The example name in the role's template, which `--name` replaces.
+    fn placeholder_name(self) -> &'static str {
         if self == Self::LockUser { "reports/*" } else { "nightly-billing" }
     }
 }
 
-/// Prints the policy as it is, with or without `--json`, since other programs read it.
+/// Prints the bare policy document, even with `--json`, so that it can be passed to AWS tools unchanged.
 pub(super) async fn print(store: &StoreOptions, options: &PolicyOptions) -> anyhow::Result<u8> {
     let region = match &store.region {
         Some(region) => Some(region.clone()),
@@ -139,46 +148,52 @@ pub(super) async fn print(store: &StoreOptions, options: &PolicyOptions) -> anyh
     let policy = fill_in(options, &store.table, region.as_deref())?;
     std::io::Write::write_all(&mut std::io::stdout(), policy.as_bytes())?;
 
-    let example = options.role.example();
-    let missing = [
+    let placeholders = [
         (region.is_none(), "REGION", "--region"),
         (options.account.is_none(), "ACCOUNT", "--account"),
-        (options.name.is_none(), example, "--name"),
+        (options.name.is_none(), options.role.placeholder_name(), "--name"),
     ];
-    let missing: Vec<_> = missing.into_iter().filter(|(left, text, _)| *left && policy.contains(text)).collect();
-    if !missing.is_empty() {
-        let texts = missing.iter().map(|(_, text, option)| format!("{text} ({option})")).collect::<Vec<_>>().join(", ");
-        inform(format_args!("replace these placeholders before you use the policy: {texts}"));
+    let mut remaining = Vec::new();
+    for (is_unset, placeholder, option) in placeholders {
+        if is_unset && policy.contains(placeholder) {
+            remaining.push(format!("{placeholder} ({option})"));
+        }
+    }
+    if !remaining.is_empty() {
+        inform(format_args!("replace these placeholders before you use the policy: {}", remaining.join(", ")));
     }
     Ok(0)
 }
 
 fn fill_in(options: &PolicyOptions, table: &str, region: Option<&str>) -> anyhow::Result<String> {
     let region = region.unwrap_or("REGION");
-    let partition = PARTITIONS.iter().find(|(start, _)| region.starts_with(start)).map_or("aws", |(_, name)| name);
+    let partition = PARTITIONS.iter().find(|(prefix, _)| region.starts_with(prefix)).map_or("aws", |(_, name)| name);
     let account = options.account.as_deref().unwrap_or("ACCOUNT");
-    // The console shows it in groups of four digits.
+    // The AWS console shows an account ID in groups of four digits, so remove the separators.
     let account = if account.chars().any(char::is_alphabetic) { account } else { &account.replace(['-', ' '], "") };
-    let resource = if table.starts_with("arn:") {
+    let table_arn = if table.starts_with("arn:") {
         table.to_owned()
     } else {
         format!("arn:{partition}:dynamodb:{region}:{account}:table/{table}")
     };
-    let example = options.role.example();
-    let name = options.name.as_deref().unwrap_or(example);
-    // IAM would read these characters as wildcards or variables. The keys of locks are meant as a pattern.
-    let is_special = |c| options.role != IamRole::LockUser && matches!(c, '*' | '?' | '$');
-    let name: String = name.chars().map(|c| if is_special(c) { format!("${{{c}}}") } else { c.into() }).collect();
-    let name = in_json(&name)?;
-    // No text is searched after it was inserted: it may contain the example.
-    let parts: Vec<_> = options.role.policy().split(RESOURCE).map(|part| part.replace(example, &name)).collect();
-    Ok(parts.join(&in_json(&resource)?))
+
+    // Escape the characters that IAM reads as wildcards or variables. For `lock-user`, the name is meant as a pattern.
+    let placeholder_name = options.role.placeholder_name();
+    let name = options.name.as_deref().unwrap_or(placeholder_name);
+    let needs_escape = |c| options.role != IamRole::LockUser && matches!(c, '*' | '?' | '$');
+    let name: String = name.chars().map(|c| if needs_escape(c) { format!("${{{c}}}") } else { c.into() }).collect();
+    let name = json_escape(&name)?;
+
+    // Replace both placeholders in one pass, because the user's table or name may itself contain a placeholder.
+    let parts = options.role.template().split(PLACEHOLDER_ARN);
+    let parts: Vec<_> = parts.map(|part| part.replace(placeholder_name, &name)).collect();
+    Ok(parts.join(&json_escape(&table_arn)?))
 }
 
-/// As it stands between quotation marks.
-fn in_json(text: &str) -> anyhow::Result<String> {
-    let text = serde_json::to_string(text)?;
-    Ok(text[1..text.len() - 1].to_owned())
+/// Escapes `text` for use inside a JSON string. The result has no enclosing quotation marks.
+fn json_escape(text: &str) -> anyhow::Result<String> {
+    let quoted = serde_json::to_string(text)?;
+    Ok(quoted[1..quoted.len() - 1].to_owned())
 }
 
 #[cfg(test)]
@@ -186,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policy_has_no_placeholder_if_all_is_given() {
+    fn policy_has_no_placeholder_when_all_options_are_given() {
         for role in IamRole::value_variants() {
             let options = PolicyOptions { role: *role, account: Some("123456789012".into()), name: Some("a".into()) };
             let policy = fill_in(&options, "elections", Some("cn-north-1")).unwrap();
