@@ -1,9 +1,9 @@
-//! Names the variable behind an option that the parser complains about, although the user has not typed it.
+//! If a parse error is about an option that the user has not typed, names the environment variable that has set it.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Error};
 
-/// A tip for the options in this error whose values come from variables.
+/// Returns a tip that names the environment variable of each option in `error` that is not on the command line.
 pub(super) fn tip(program: &Command, error: &Error) -> Option<String> {
     if !matches!(error.kind(), ErrorKind::ArgumentConflict | ErrorKind::InvalidValue | ErrorKind::ValueValidation) {
         return None;
@@ -29,7 +29,7 @@ fn flags_in(error: &Error) -> Vec<&str> {
             _ => {}
         }
     }
-    // The parser writes an option as `--region <REGION>`.
+    // clap formats an option as `--region <REGION>`, so keep only the first word.
     options.into_iter().filter_map(|option| option.split(' ').next()).collect()
 }
 
@@ -38,7 +38,7 @@ fn is_typed(flag: &str) -> bool {
     words.any(|word| word.to_string_lossy().split('=').next() == Some(flag))
 }
 
-/// The flag's variable in this command or one below it, if that variable is set.
+/// Finds the environment variable for `flag` in `command` or its subcommands. Returns it only if it is set.
 fn variable_of(command: &Command, flag: &str) -> Option<String> {
     let long = flag.strip_prefix("--")?;
     let option = command.get_arguments().find(|option| option.get_long() == Some(long));

@@ -1,4 +1,4 @@
-//! The pages of the help: the options of the parser, with usage lines that can be copied, examples and exit codes.
+//! Builds the help pages. It adds examples, exit codes and usage lines that users can copy to clap's lists of options.
 
 use std::fmt::Write;
 
@@ -8,92 +8,102 @@ use super::help_texts::{EXAMPLES, GROUPS, HelpEntry, USAGES, exit_codes, variabl
 
 pub(crate) const PROGRAM: &str = "dynamo-elector";
 
-/// The same parser with the right usage on each page, and no other change.
+/// Corrects the usage line of each verb and subcommand. The returned parser accepts the same arguments as `command`.
 pub(crate) fn with_usages(command: Command) -> Command {
     let mut command = command.bin_name(PROGRAM);
-    // This copies global options into the verbs.
+    // Building copies the global options into each verb, so that the derived usage lines account for them.
     command.build();
     command.mut_subcommands(|verb| with_usage(verb, None))
 }
 
-/// `named_verb`: the verb above this command, if a name stands between the two.
-fn with_usage(mut command: Command, named_verb: Option<&str>) -> Command {
+/// `parent_with_name` is the parent verb, if that verb takes a NAME before this subcommand, as in `jobs NAME list`.
+fn with_usage(mut command: Command, parent_with_name: Option<&str>) -> Command {
     let verb = command.get_name().to_owned();
-    // To the parser NAME is optional, because `--name` can take its place.
+    // clap shows NAME as optional, because `--name` can take its place. The usage line shows it as required.
     let needs_name = command.get_arguments().any(|option| option.get_id() == "named");
     let derived = command.render_usage().to_string();
     let derived = derived.trim_start_matches("Usage: ");
-    let usage = match (named_verb, USAGES.iter().find(|(name, _)| *name == verb)) {
-        (Some(above), _) => derived.replacen(&format!(" {above} "), &format!(" {above} <NAME> "), 1),
-        (None, Some((_, lines))) => {
-            lines.iter().map(|line| format!("{PROGRAM} {verb} {line}")).collect::<Vec<_>>().join("\n       ")
-        }
-        (None, None) if needs_name => derived.replacen("[NAME]", "<NAME>", 1),
-        (None, None) => derived.to_owned(),
+
+    let usage = if let Some(parent) = parent_with_name {
+        derived.replacen(&format!(" {parent} "), &format!(" {parent} <NAME> "), 1)
+    } else if let Some((_, lines)) = USAGES.iter().find(|(name, _)| *name == verb) {
+        let lines: Vec<_> = lines.iter().map(|line| format!("{PROGRAM} {verb} {line}")).collect();
+        lines.join("\n       ")
+    } else if needs_name {
+        derived.replacen("[NAME]", "<NAME>", 1)
+    } else {
+        derived.to_owned()
     };
-    command.override_usage(usage).mut_subcommands(|below| with_usage(below, needs_name.then_some(&verb)))
+
+    let verb_with_name = if needs_name { Some(verb.as_str()) } else { None };
+    command.override_usage(usage).mut_subcommands(|subcommand| with_usage(subcommand, verb_with_name))
 }
 
-/// The whole command line of the example for a path.
+/// The complete example command line for `path`, which is a verb, or a verb and its subcommand.
 pub(crate) fn example(path: &str) -> Option<String> {
-    let (_, rest) = EXAMPLES.iter().find(|(name, _)| *name == path)?;
-    Some([PROGRAM, verb_of(path), rest].iter().filter(|word| !word.is_empty()).copied().collect::<Vec<_>>().join(" "))
+    let (_, arguments) = EXAMPLES.iter().find(|(name, _)| *name == path)?;
+    let words: Vec<_> = [PROGRAM, verb_of(path), arguments].into_iter().filter(|word| !word.is_empty()).collect();
+    Some(words.join(" "))
 }
 
 pub(crate) fn verb_of(path: &str) -> &str {
     path.split(' ').next().unwrap_or_default()
 }
 
-/// Each page begins with an example. Only the first page lists the options of the table, which all verbs have.
-pub(super) fn for_help(command: Command) -> Command {
+/// Adds examples, usage lines, environment variables and exit codes to all help pages.
+pub(super) fn with_full_help(command: Command) -> Command {
     let command = with_usages(command);
+
     let mut body = String::new();
     for (heading, verbs) in GROUPS {
-        _ = write!(body, "{heading}:\n{}\n\n", list_of(&command, verbs));
+        _ = write!(body, "{heading}:\n{}\n\n", verb_list(&command, verbs));
     }
     body.push_str("Options:\n{options}");
     let footer = section("Exit codes", &exit_codes(""));
+
     with_template(command, "", &body).after_help(footer.trim_end().to_owned()).mut_subcommands(|verb| {
         let name = verb.get_name().to_owned();
-        page_of(verb, &name)
+        with_verb_help(verb, &name)
     })
 }
 
-/// These verbs in this order, each with its first sentences.
-fn list_of(program: &Command, verbs: &[&str]) -> String {
-    let mut only_these = program.clone().help_template("{subcommands}").mut_subcommands(|verb| {
+/// Renders a list of `verbs` in the given order, each with its short description.
+fn verb_list(program: &Command, verbs: &[&str]) -> String {
+    let mut filtered = program.clone().help_template("{subcommands}").mut_subcommands(|verb| {
         match verbs.iter().position(|name| *name == verb.get_name()) {
-            Some(place) => verb.display_order(place),
+            Some(position) => verb.display_order(position),
             None => verb.hide(true),
         }
     });
-    only_these.render_help().to_string().trim_end().to_owned()
+    filtered.render_help().to_string().trim_end().to_owned()
 }
 
-fn page_of(command: Command, path: &str) -> Command {
+fn with_verb_help(command: Command, path: &str) -> Command {
+    // All verbs share the options that select the table, so only the top-level help page lists them.
     let command = command.mut_args(|option| {
-        let is_of_table = option.is_global_set() && option.get_help_heading() == Some("Table");
-        if is_of_table { option.hide(true) } else { option }
+        let is_table_option = option.is_global_set() && option.get_help_heading() == Some("Table");
+        if is_table_option { option.hide(true) } else { option }
     });
-    let verb = verb_of(path);
+
     let footer = format!(
         "{}{}`{PROGRAM} --help` lists the shared options, such as --table, --embedded and --lease.",
-        section("Environment of commands and hooks", &variables(verb)),
+        section("Environment of commands and hooks", &variables(verb_of(path))),
         section("Exit codes", &exit_codes(path)),
     );
-    with_template(command, path, "{all-args}").after_help(footer).mut_subcommands(|below| {
-        let path = format!("{path} {}", below.get_name());
-        page_of(below, &path)
+
+    with_template(command, path, "{all-args}").after_help(footer).mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        with_verb_help(subcommand, &path)
     })
 }
 
 fn with_template(command: Command, path: &str, body: &str) -> Command {
     let example = example(path).map(|line| format!("Example: {line}\n\n")).unwrap_or_default();
-    command
-        .help_template(format!("{{about-with-newline}}\n{example}{{usage-heading}} {{usage}}\n\n{body}{{after-help}}"))
+    let template = format!("{{about-with-newline}}\n{example}{{usage-heading}} {{usage}}\n\n{body}{{after-help}}");
+    command.help_template(template)
 }
 
-/// With an empty line behind it. Without entries it is empty.
+/// Renders a heading, the entries in two columns, and a blank line. Returns an empty string if there are no entries.
 fn section(heading: &str, entries: &[HelpEntry]) -> String {
     let Some(width) = entries.iter().map(|(name, _)| name.len()).max() else { return String::new() };
     let mut text = format!("{heading}:\n");

@@ -1,6 +1,9 @@
-//! What the help and the manual pages say beside the options. A *path* is a verb, or a verb and its subcommand.
+//! The texts of the help and the man pages that clap can't derive: examples, environment variables and exit codes.
+//!
+//! A *path* identifies a help page. It is a verb (`jobs`), a verb and its subcommand (`jobs list`), or empty for the
+//! top-level page.
 
-/// All verbs, under the headings of the first page.
+/// All verbs, grouped under the headings of the top-level help page.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands that run your work", &["run", "lock", "cron", "serve"]),
     ("Commands that inspect", &["doctor", "status", "history", "list", "watch", "is-leader", "top", "ui"]),
@@ -10,7 +13,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for setup", &["table", "completions", "man", "help"]),
 ];
 
-/// An example for each path, without the path's first word.
+/// An example for each help page: the page's path, and the arguments that follow the verb.
 pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("", "run nightly-billing -- ./worker"),
     ("run", "nightly-billing -- ./worker"),
@@ -64,17 +67,17 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("man", "--write-to /usr/local/share/man/man1"),
 ];
 
-/// Usage lines that the parser can't derive, because what is required depends on another option.
+/// Usage lines that clap can't derive, because the required arguments depend on another option.
 pub(super) const USAGES: &[(&str, &[&str])] = &[
     ("cron", &["[OPTIONS] <NAME> <FILE>", "[OPTIONS] --dry-run <FILE>"]),
     ("serve", &["[OPTIONS] <NAME>...", "[OPTIONS] --for-clients <GLOB|NAME>... --listen unix:<FILE>"]),
     ("is-leader", &["[OPTIONS] <NAME> --owner <OWNER>"]),
 ];
 
-/// A name or number, and what it means.
+/// An environment variable or exit code, and its description.
 pub(crate) type HelpEntry = (&'static str, &'static str);
 
-/// The variables that commands and hooks get, each with the verbs that set it.
+/// The environment variables that the user's commands and hooks receive, each with the verbs that set it.
 const VARIABLES: &[(&[&str], HelpEntry)] = &[
     (&["run", "lock", "cron", "serve"], ("ELECTION_NAME", "The name of the election, lock or group")),
     (&["run", "lock", "cron", "serve"], ("ELECTION_OWNER", "The name of this process in the table")),
@@ -101,14 +104,15 @@ pub(crate) fn variables(verb: &str) -> Vec<HelpEntry> {
 }
 
 pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
-    const OWN: HelpEntry = ("0 to 121", "The command's own exit status");
+    const COMMAND_STATUS: HelpEntry = ("0 to 121", "The command's own exit status");
     const FAILED: HelpEntry = ("125", "A wrong setting, a missing table or permission, or an internal failure");
     const NO_COMMAND: HelpEntry = ("126, 127", "The command is not executable, or does not exist");
     const SIGNAL: HelpEntry = ("128 + N", "Signal N killed the command, or stopped dynamo-elector while it waited");
     const STOPPED: HelpEntry = ("0", "Stopped by a signal");
+
     match path {
         "run" => vec![
-            OWN,
+            COMMAND_STATUS,
             ("122", "The command reached --restart-limit, or failed its --trial"),
             ("123", "With --on-success exit: the term ended before the command finished"),
             FAILED,
@@ -116,7 +120,7 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
             SIGNAL,
         ],
         "lock" => vec![
-            OWN,
+            COMMAND_STATUS,
             ("123", "The lock was lost, and the command was stopped"),
             ("124", "The lock did not become free in time; -E changes this status"),
             FAILED,
@@ -147,7 +151,7 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
     }
 }
 
-/// `None` for the commands that never exit with 1.
+/// The meaning of exit status 1 for the command at `path`, or `None` if that command never exits with 1.
 fn meaning_of_status_1(path: &str) -> Option<&'static str> {
     Some(match path {
         "status" => "No process leads or holds this name",

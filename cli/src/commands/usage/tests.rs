@@ -1,40 +1,43 @@
-//! What the help prints can be copied: it is read from the rendered pages, and given to the parser.
+//! Checks that users can copy the usage lines and examples of the help, by parsing them from the rendered pages.
 
 use super::*;
 
-/// The path and the text of each page.
+/// Renders every help page, and returns the path and the text of each.
 fn pages() -> Vec<(Vec<String>, String)> {
     fn add(command: &Command, path: &[String], pages: &mut Vec<(Vec<String>, String)>) {
         let words = ["dynamo-elector", "help"].map(str::to_owned).into_iter().chain(path.iter().cloned());
-        let help = help_pages::for_help(Options::command()).try_get_matches_from(words).unwrap_err();
+        let help = help_pages::with_full_help(Options::command()).try_get_matches_from(words).unwrap_err();
         pages.push((path.to_vec(), help.to_string()));
-        for below in command.get_subcommands() {
-            add(below, &[path, &[below.get_name().to_owned()]].concat(), pages);
+        for subcommand in command.get_subcommands() {
+            add(subcommand, &[path, &[subcommand.get_name().to_owned()]].concat(), pages);
         }
     }
+
     let mut pages = Vec::new();
     add(&Options::command(), &[], &mut pages);
     assert!(pages.len() > 45, "{}", pages.len());
     pages
 }
 
-/// Asserts that the words parse, and mean the command of this page.
+/// Asserts that `words` parse, and that they select the subcommand at `path`.
 fn assert_parses(words: &[String], path: &[String]) {
     let parsed = input::lenient(Options::command()).try_get_matches_from(words);
     let mut matches = &parsed.unwrap_or_else(|error| panic!("{}: {error}", words.join(" ")));
     for word in path {
-        let (name, below) = matches.subcommand().unwrap();
+        let (name, subcommand) = matches.subcommand().unwrap();
         assert_eq!(name, word, "{words:?}");
-        matches = below;
+        matches = subcommand;
     }
 }
 
-/// What a user might write for a word of a usage line. `with_optional`: also for one in square brackets.
-fn filled(word: &str, path: &[String], with_optional: bool) -> Option<String> {
+/// Replaces a placeholder of a usage line with a sample value, and keeps a literal word as it is. Optional arguments,
+/// in square brackets, are left out unless `with_optional` is set.
+fn sample_argument(word: &str, path: &[String], with_optional: bool) -> Option<String> {
     let is_optional = word.starts_with('[');
     if word == "[OPTIONS]" || (is_optional && !with_optional) {
         return None;
     }
+
     let value = match word.trim_end_matches('.').trim_matches(['<', '>', '[', ']']) {
         _ if !is_optional && !word.contains('<') => word,
         "COMMAND" => match path.first().map(String::as_str) {
@@ -56,15 +59,17 @@ fn filled(word: &str, path: &[String], with_optional: bool) -> Option<String> {
 fn each_usage_line_parses() {
     for (path, page) in pages() {
         let usage = page.split_once("Usage: ").unwrap().1.split("\n\n").next().unwrap();
-        for (line, with_optional) in usage.lines().flat_map(|line| [(line, false), (line, true)]) {
-            let words: Vec<_> = line.split_whitespace().filter_map(|word| filled(word, &path, with_optional)).collect();
-            assert_parses(&words, &path);
+        for line in usage.lines() {
+            for with_optional in [false, true] {
+                let words = line.split_whitespace().filter_map(|word| sample_argument(word, &path, with_optional));
+                assert_parses(&words.collect::<Vec<_>>(), &path);
+            }
         }
     }
 }
 
 #[test]
-fn each_page_has_an_example_of_its_own_that_parses() {
+fn each_help_page_has_an_example_that_parses() {
     for (path, page) in pages() {
         let example = page.split_once("Example: ").unwrap_or_else(|| panic!("{path:?} has no example")).1;
         let words = example.split("\n\n").next().unwrap().split_whitespace();
