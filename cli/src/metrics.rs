@@ -1,4 +1,4 @@
-//! Where the metrics of this process go: to clients of its HTTP server, or into its log.
+//! Exports this process's metrics: to Prometheus through the HTTP server, or to CloudWatch through stderr.
 
 mod per_election_recorder;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::output;
 use per_election_recorder::PerElectionRecorder;
 
-/// CloudWatch keeps one value a minute.
+/// How often metrics are printed in CloudWatch's embedded metric format (EMF). CloudWatch stores one value per minute.
 const EMF_PERIOD: Duration = Duration::from_secs(60);
 const EMF_NAMESPACE: &str = "dynamo-elector";
 
@@ -33,9 +33,9 @@ enum MetricsDestination {
     Emf,
 }
 
-/// The metrics of this process.
+/// The metrics exporter that this process has installed.
 pub(crate) enum Metrics {
-    /// Nobody could read them.
+    /// Nothing is recorded, because there is no HTTP server that Prometheus could scrape.
     Unused,
     Prometheus(PerElectionRecorder),
     Emf(&'static Collector),
@@ -52,21 +52,23 @@ impl std::fmt::Debug for Metrics {
 }
 
 impl MetricsOptions {
-    /// Starts to record. Call it before the lock client is built, which registers its metrics then.
+    /// Installs the global metrics recorder. Call this before building the lock client, because the client registers
+    /// its metrics when it is built.
     pub(crate) fn record(self, has_server: bool) -> anyhow::Result<Metrics> {
         Ok(match self.metrics {
             MetricsDestination::Http if !has_server => Metrics::Unused,
             MetricsDestination::Http => Metrics::Prometheus(PerElectionRecorder::install()?),
             MetricsDestination::Emf => {
-                // CloudWatch reads JSON only from a line that has nothing else.
+                // CloudWatch parses an EMF document only if the document is alone on its line.
                 output::start_lines_with_newline();
                 let collector = Builder::new().cloudwatch_namespace(EMF_NAMESPACE).init();
                 let collector = collector.map_err(anyhow::Error::from_boxed)?;
-                // A thread of its own, since nobody may read stderr, and then a write takes for ever.
+
+                // Print from a separate thread, because a write blocks while nobody reads stderr.
                 std::thread::Builder::new().name("emf".to_owned()).spawn(move || {
                     loop {
                         std::thread::sleep(EMF_PERIOD);
-                        print(collector);
+                        print_emf(collector);
                     }
                 })?;
                 Metrics::Emf(collector)
@@ -76,7 +78,7 @@ impl MetricsOptions {
 }
 
 impl Metrics {
-    /// The text for Prometheus, if it is to have one.
+    /// Renders the metrics in Prometheus's text format. Returns `None` if they are not exported to Prometheus.
     pub(crate) fn render(&self) -> Option<String> {
         match self {
             Self::Prometheus(metrics) => Some(metrics.render()),
@@ -84,14 +86,14 @@ impl Metrics {
         }
     }
 
-    /// From now on, Prometheus gets no series of other elections.
+    /// Removes the Prometheus series of every election whose name `is_wanted` rejects, at each later scrape or upkeep.
     pub(crate) fn keep_only(&self, is_wanted: impl Fn(&str) -> bool + Send + Sync + 'static) {
         if let Self::Prometheus(metrics) = self {
             metrics.keep_only(is_wanted);
         }
     }
 
-    /// Histograms grow until they are rendered, so this also empties them when nothing scrapes.
+    /// Periodically drains the histograms' sample buffers, which would otherwise grow as long as nothing scrapes them.
     pub(crate) async fn upkeep(&self) {
         let Self::Prometheus(metrics) = self else { return };
         let mut period = tokio::time::interval(Duration::from_secs(5));
@@ -103,39 +105,52 @@ impl Metrics {
 }
 
 impl Drop for Metrics {
-    /// Prints what has happened since the last minute.
+    /// Prints the EMF metrics that were recorded since the last periodic print, so that they are not lost at exit.
     fn drop(&mut self) {
         if let Self::Emf(collector) = self {
-            print(collector);
+            print_emf(collector);
         }
     }
 }
 
-fn print(collector: &Collector) {
-    // A process has one collector.
-    static PRINTED: Mutex<BTreeMap<String, f64>> = Mutex::new(BTreeMap::new());
-    let (mut printed, mut lines) = (PRINTED.lock().unwrap_or_else(PoisonError::into_inner), Vec::new());
-    if collector.flush(&mut lines).is_ok() {
-        let lines = with_increases(&lines, &mut printed);
-        // Nothing stays locked, since nobody may read stderr.
-        drop(printed);
-        lines.lines().for_each(output::print);
+fn print_emf(collector: &Collector) {
+    // These totals can be a static, because a process has only one collector.
+    static PRINTED_TOTALS: Mutex<BTreeMap<String, f64>> = Mutex::new(BTreeMap::new());
+
+    let mut printed_totals = PRINTED_TOTALS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut flushed = Vec::new();
+    if collector.flush(&mut flushed).is_err() {
+        return;
+    }
+    let lines = with_capacity_deltas(&flushed, &mut printed_totals);
+    // Unlock before printing, because a write blocks while nobody reads stderr.
+    drop(printed_totals);
+
+    for line in lines.lines() {
+        output::print(line);
     }
 }
 
-/// CloudWatch sums values, so counters are flushed as increases. Capacity units have fractions and are a rising gauge,
-/// which needs the same. `printed` has the totals so far, by their labels.
-fn with_increases(lines: &[u8], printed: &mut BTreeMap<String, f64>) -> String {
-    const UNITS: &str = "leader_election_capacity_units_total";
+/// Replaces each total of consumed capacity units in the EMF `lines` with its increase since the last print.
+///
+/// CloudWatch sums the values that it receives, so the collector flushes counters as increases. Capacity units are
+/// fractional and therefore recorded as a gauge, which the collector flushes as a total. `printed_totals` has the
+/// previous total for each set of labels.
+fn with_capacity_deltas(lines: &[u8], printed_totals: &mut BTreeMap<String, f64>) -> String {
+    const CAPACITY_METRIC: &str = "leader_election_capacity_units_total";
+
     let documents = serde_json::Deserializer::from_slice(lines).into_iter::<BTreeMap<String, Value>>();
-    let line = |mut document: BTreeMap<String, Value>| {
-        if let Some(total) = document.get(UNITS).and_then(Value::as_f64) {
+    let mut converted = String::new();
+    for mut document in documents.map_while(Result::ok) {
+        if let Some(total) = document.get(CAPACITY_METRIC).and_then(Value::as_f64) {
             let labels = document.values().filter(|value| value.is_string()).map(Value::to_string).collect();
-            document.insert(UNITS.to_owned(), (total - printed.insert(labels, total).unwrap_or(0.0)).into());
+            let previous_total = printed_totals.insert(labels, total).unwrap_or(0.0);
+            document.insert(CAPACITY_METRIC.to_owned(), (total - previous_total).into());
         }
-        Value::from_iter(document).to_string() + "\n"
-    };
-    documents.map_while(Result::ok).map(line).collect()
+        converted.push_str(&Value::from_iter(document).to_string());
+        converted.push('\n');
+    }
+    converted
 }
 
 #[cfg(test)]
@@ -143,11 +158,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capacity_units_of_each_operation_sum_up_to_its_total() {
+    fn capacity_units_are_printed_as_increases_per_operation() {
         let line = |op, units: f64| format!("{{\"leader_election_capacity_units_total\":{units:?},\"op\":\"{op}\"}}\n");
         let mut printed = BTreeMap::new();
         for (op, total, increase) in [("get", 1.5, 1.5), ("put", 4.0, 4.0), ("get", 2.0, 0.5), ("put", 4.0, 0.0)] {
-            assert_eq!(with_increases(line(op, total).as_bytes(), &mut printed), line(op, increase));
+            assert_eq!(with_capacity_deltas(line(op, total).as_bytes(), &mut printed), line(op, increase));
         }
     }
 }

@@ -1,7 +1,7 @@
-//! What people and scripts read: lines, tables, JSON and errors.
+//! The program's output: lines, tables and JSON on stdout, and errors and the log on stderr.
 //!
-//! Records contain text of other clients. Everything that goes through this module is escaped, so that no record can
-//! send control characters to a terminal.
+//! Records contain text that other clients have written. [`Output`] escapes that text, so that no record can send
+//! control characters to a terminal.
 
 mod durations;
 mod escape;
@@ -32,13 +32,13 @@ pub(crate) use log_options::{LogFormat, LogOptions};
 pub(crate) use table_location::TableLocation;
 pub(crate) use text_log::TextLogFormatter;
 
-/// The version of all JSON documents. A field never changes its meaning in one version.
-const SCHEMA: u32 = 1;
+/// The `schema` field of all JSON documents. Within one schema version, no field changes its meaning.
+const SCHEMA_VERSION: u32 = 1;
 
-/// How many lines of the log may wait for a reader. Later ones are lost.
-const LOG_LINES: usize = 1_000;
-/// How long the last lines may take.
-const LAST_LINES: Duration = Duration::from_secs(1);
+/// How many log lines are queued while stderr is blocked. Further lines are dropped.
+const LOG_QUEUE_CAPACITY: usize = 1_000;
+/// How long the program waits at exit for the queued log lines to be written.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct OutputOptions {
@@ -47,98 +47,105 @@ pub(crate) struct OutputOptions {
     json: bool,
 }
 
-static BREAKS_LINE_FIRST: AtomicBool = AtomicBool::new(false);
+static STARTS_LINES_WITH_NEWLINE: AtomicBool = AtomicBool::new(false);
 
-/// From now on, each line on stderr begins with a line break, for a reader that parses lines and drops empty ones.
+/// Writes a newline before each later line on stderr. This is for log collectors that parse each line and drop empty
+/// lines.
 ///
-/// Commands and hooks write to the same stderr directly, so this process can't know whether their last line is complete.
+/// Commands and hooks write to the same stderr directly. If their last line is incomplete, this process's next line
+/// would otherwise be appended to it.
 pub(crate) fn start_lines_with_newline() {
-    BREAKS_LINE_FIRST.store(true, Ordering::Relaxed);
+    STARTS_LINES_WITH_NEWLINE.store(true, Ordering::Relaxed);
 }
 
-/// Prints a line on stderr. Unlike `eprintln`, it does not panic if the reader is gone: whoever kills processes or holds a
-/// lease must go on.
+/// Prints a line on stderr. Unlike `eprintln`, it does not panic if the pipe is closed, because the caller may still
+/// have to kill processes or release a lease.
 pub(crate) fn print(line: impl Display) {
     write_to_stderr(format!("{line}\n").as_bytes());
 }
 
-/// Uses one write, so that the output of a command does not land inside the line.
+/// Writes the line with a single system call, so that a command's output can't land in the middle of the line.
 fn write_to_stderr(line: &[u8]) {
-    let start: &[u8] = if BREAKS_LINE_FIRST.load(Ordering::Relaxed) { b"\n" } else { b"" };
-    _ = std::io::stderr().write_all(&[start, line].concat());
+    let prefix: &[u8] = if STARTS_LINES_WITH_NEWLINE.load(Ordering::Relaxed) { b"\n" } else { b"" };
+    _ = std::io::stderr().write_all(&[prefix, line].concat());
 }
 
-/// Prints an error of this program on stderr, at once and in the format of the log.
+/// Prints an error on stderr, in the format of `--log-format`. It bypasses the log's queue, so it may block.
 pub(crate) fn report(text: impl Display) {
-    say(Level::ERROR, "", text);
+    print_message(Level::ERROR, "", text);
 }
 
-/// The same for a doubt.
+/// Prints a warning on stderr, in the same way as [`report`].
 pub(crate) fn warn(text: impl Display) {
-    say(Level::WARN, "warning: ", text);
+    print_message(Level::WARN, "warning: ", text);
 }
 
-/// The same for news.
+/// Prints an informational message on stderr, in the same way as [`report`].
 pub(crate) fn inform(text: impl Display) {
-    say(Level::INFO, "", text);
+    print_message(Level::INFO, "", text);
 }
 
-fn say(level: Level, mark: &str, text: impl Display) {
-    let (priority, level) = (journald::priority(level), level.as_str());
+fn print_message(level: Level, label: &str, text: impl Display) {
+    let priority = journald::priority_prefix(level);
     match LogFormat::chosen() {
-        LogFormat::Text => print(format_args!("{priority}dynamo-elector: {mark}{text}")),
+        LogFormat::Text => print(format_args!("{priority}dynamo-elector: {label}{text}")),
         LogFormat::Json => {
             let timestamp = format!("{:.6}", jiff::Timestamp::now());
+            let level = level.as_str();
             let line = serde_json::json!({ "timestamp": timestamp, "level": level, "message": text.to_string() });
             print(format_args!("{priority}{}", escape_json(&line.to_string())));
         }
     }
 }
 
-/// The same for those who must go on: if the reader stands still, it takes for ever.
+/// Prints an error from a new thread, for callers that must not block. [`report`] blocks while nobody reads stderr.
 pub(crate) fn report_in_background(text: impl Display + Send + 'static) {
     report_with_timeout(text, Duration::ZERO);
 }
 
-/// The same for a process that is about to end: it waits until the line is written, but only for this time.
-pub(crate) fn report_with_timeout(text: impl Display + Send + 'static, time: Duration) {
+/// Prints an error from a new thread, and waits up to `timeout` for the write. This is for a process that is about to
+/// exit, where the message would be lost without the wait.
+pub(crate) fn report_with_timeout(text: impl Display + Send + 'static, timeout: Duration) {
     let (writing, written) = sync_channel::<()>(0);
     _ = std::thread::Builder::new().spawn(move || {
         report(text);
         drop(writing);
     });
-    _ = written.recv_timeout(time);
+    _ = written.recv_timeout(timeout);
 }
 
-/// Writes the log to stderr, in a thread: a reader that stands still blocks each write, and must not block who holds a
-/// lease. `tracing-appender` does the same, but it may print to stdout at the end, and that can block too.
+/// Queues log lines for a thread that writes them to stderr.
+///
+/// A write blocks while nobody reads stderr, and that must not block the code that holds a lease. `tracing-appender`
+/// has a similar writer, but it may print to stdout at shutdown, which can block too.
 #[derive(Debug, Clone)]
 pub(crate) struct LogWriter {
     lines: SyncSender<Vec<u8>>,
-    /// How many are not written yet.
-    waiting: Arc<AtomicUsize>,
-    /// What each line begins with.
+    /// The number of lines that are queued or being written.
+    unwritten: Arc<AtomicUsize>,
+    /// The journald priority prefix of this writer's lines. It is empty if stderr is not the journal.
     priority: &'static str,
 }
 
 impl LogWriter {
     pub(crate) fn start() -> std::io::Result<Self> {
-        let (lines, queue) = sync_channel::<Vec<u8>>(LOG_LINES);
-        let log = Self { lines, waiting: Arc::default(), priority: "" };
-        let waiting = Arc::clone(&log.waiting);
+        let (lines, queue) = sync_channel::<Vec<u8>>(LOG_QUEUE_CAPACITY);
+        let log = Self { lines, unwritten: Arc::default(), priority: "" };
+
+        let unwritten = Arc::clone(&log.unwritten);
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {
             for line in queue {
                 write_to_stderr(&line);
-                waiting.fetch_sub(1, Ordering::Release);
+                unwritten.fetch_sub(1, Ordering::Release);
             }
         })?;
         Ok(log)
     }
 
-    /// Waits for the last lines, but not for ever.
+    /// Waits until all queued lines are written, for at most [`LOG_FLUSH_TIMEOUT`].
     pub(crate) fn finish(&self) {
-        let end = Instant::now() + LAST_LINES;
-        while self.waiting.load(Ordering::Acquire) > 0 && Instant::now() < end {
+        let deadline = Instant::now() + LOG_FLUSH_TIMEOUT;
+        while self.unwritten.load(Ordering::Acquire) > 0 && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -152,21 +159,23 @@ impl MakeWriter<'_> for LogWriter {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        Self { priority: journald::priority(*event.level()), ..self.clone() }
+        Self { priority: journald::priority_prefix(*event.level()), ..self.clone() }
     }
 }
 
 impl Write for LogWriter {
-    /// Gets a whole line.
+    /// Queues one log line, or drops it if the queue is full. The subscriber passes each line in a single call.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let text = match (LogFormat::chosen(), str::from_utf8(line)) {
-            // These are the library's events as they are. None of the words needs an escape in JSON.
-            (LogFormat::Json, Ok(line)) => without_library_names(line).into_bytes(),
+            // The JSON log has the library's events verbatim, so their advice is reworded here. Replacing text in the
+            // serialized line is safe, because none of the phrases has a character that JSON escapes.
+            (LogFormat::Json, Ok(line)) => replace_library_phrases(line).into_bytes(),
             _ => line.to_vec(),
         };
-        self.waiting.fetch_add(1, Ordering::Relaxed);
+
+        self.unwritten.fetch_add(1, Ordering::Relaxed);
         if self.lines.try_send([self.priority.as_bytes(), &text].concat()).is_err() {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.unwritten.fetch_sub(1, Ordering::Relaxed);
         }
         Ok(line.len())
     }
@@ -176,12 +185,12 @@ impl Write for LogWriter {
     }
 }
 
-/// Where the output goes, and in which form.
+/// Prints a command's result to stdout, as text for people or as JSON.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     pub(crate) json: bool,
     has_colour: bool,
-    /// Of a terminal.
+    /// The width of the terminal, or `None` if stdout is not a terminal of known width.
     columns: Option<u16>,
 }
 
@@ -204,14 +213,14 @@ struct JsonErrorReport {
     error: ErrorText,
 }
 
-/// An error, as JSON has it.
+/// The kind and the message of an error, as they appear in JSON output.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct ErrorText {
     pub(crate) kind: &'static str,
     pub(crate) message: String,
 }
 
-/// A setting or an argument that can't work.
+/// The error for an invalid setting or argument. Its kind in JSON output is `invalid_input`.
 #[derive(Debug)]
 pub(crate) struct InvalidInput(pub(crate) String);
 
@@ -223,7 +232,7 @@ impl std::fmt::Display for InvalidInput {
 
 impl std::error::Error for InvalidInput {}
 
-/// The AWS settings yield no credentials until a person acts.
+/// The error for AWS credentials that can't be loaded until the user fixes the cause, so a retry would not help.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct NoCredentials(pub(crate) String);
@@ -232,32 +241,36 @@ impl Output {
     pub(crate) fn new(options: OutputOptions) -> Self {
         let stdout = std::io::stdout();
         let is_terminal = stdout.is_terminal();
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        let is_colour_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let size = is_terminal.then(|| rustix::termios::tcgetwinsize(&stdout).ok()).flatten();
-        Self {
-            json: options.json,
-            has_colour: is_terminal && !is_dumb && !is_set("NO_COLOR"),
-            columns: size.map(|size| size.ws_col).filter(|columns| *columns > 0),
+
+        let mut columns = None;
+        if is_terminal
+            && let Ok(size) = rustix::termios::tcgetwinsize(&stdout)
+            && size.ws_col > 0
+        {
+            columns = Some(size.ws_col);
         }
+
+        Self { json: options.json, has_colour: is_terminal && !is_dumb && !is_colour_disabled, columns }
     }
 
-    /// Prints one JSON document in one line.
+    /// Prints one JSON document on a single line.
     pub(crate) fn document(self, content: &impl Serialize) -> anyhow::Result<()> {
-        write(&json(content)?)
+        write_to_stdout(&versioned_json(content)?)
     }
 
-    /// Prints one line for people.
+    /// Prints one line of text, with its control characters escaped.
     pub(crate) fn line(self, text: &str) -> anyhow::Result<()> {
-        write(&escape(text))
+        write_to_stdout(&escape(text))
     }
 
     /// Prints a line that starts with a coloured word.
     pub(crate) fn marked_line(self, mark: &str, colour: Colour, text: &str) -> anyhow::Result<()> {
-        write(&format!("{} {}", self.paint(colour, mark), escape(text)))
+        write_to_stdout(&format!("{} {}", self.paint(colour, mark), escape(text)))
     }
 
-    /// Prints a table for people. The header may be empty.
+    /// Prints a table of aligned columns. The header row is left out if all its titles are empty.
     pub(crate) fn table<const N: usize>(self, header: [&str; N], rows: Vec<[String; N]>) -> anyhow::Result<()> {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
@@ -265,14 +278,17 @@ impl Output {
             table.set_header(header);
         }
         table.add_rows(rows.into_iter().map(|row| row.map(|cell| escape(&cell))));
-        table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
+
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 2));
+        }
         if let Some(columns) = self.columns {
             table.set_content_arrangement(ContentArrangement::Dynamic).set_width(columns);
         }
-        write(&table.trim_fmt())
+        write_to_stdout(&table.trim_fmt())
     }
 
-    /// Prints a line for people on stderr, beside the result.
+    /// Prints a progress message or hint on stderr, so that it is not part of the result. `--json` suppresses it.
     pub(crate) fn note(self, text: &str) {
         if !self.json {
             print(escape(text));
@@ -288,25 +304,29 @@ impl Output {
         if self.has_colour { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
     }
 
-    /// Reports an error on stderr, and returns the exit code. `failed` is the code for errors.
-    pub(crate) fn finish(self, done: anyhow::Result<u8>, failed: u8) -> u8 {
-        let error = match done {
+    /// Turns a command's result into its exit code. An error is printed on stderr, and yields `failure_code`.
+    pub(crate) fn finish(self, result: anyhow::Result<u8>, failure_code: u8) -> u8 {
+        const SIGPIPE: u8 = 13;
+
+        let error = match result {
             Ok(code) => return code,
             Err(error) => error,
         };
-        let is_closed = |error: &std::io::Error| error.kind() == std::io::ErrorKind::BrokenPipe;
-        if error.downcast_ref().is_some_and(is_closed) {
-            // The reader has seen enough, as `head` does.
-            return exit::SIGNAL + 13;
+
+        let is_broken_pipe = |error: &std::io::Error| error.kind() == std::io::ErrorKind::BrokenPipe;
+        if error.downcast_ref().is_some_and(is_broken_pipe) {
+            // The reader has closed the pipe, as `head` does. Exit silently, like a process that SIGPIPE has killed.
+            return exit::SIGNAL + SIGPIPE;
         }
+
         let text = ErrorText::from(&error);
         if self.json {
-            // Serializing two texts can't fail.
-            print(json(&JsonErrorReport { error: text }).unwrap_or_default());
+            // Serializing two strings can't fail.
+            print(versioned_json(&JsonErrorReport { error: text }).unwrap_or_default());
         } else {
             report(escape(&text.message));
         }
-        failed
+        failure_code
     }
 }
 
@@ -316,14 +336,17 @@ impl From<&anyhow::Error> for ErrorText {
         for cause in error.chain() {
             messages.push(cause.to_string());
             if let Some(error) = cause.downcast_ref::<dynamo_elector::Error>() {
-                // Its message names its causes too.
-                return Self { kind: error.kind().as_str(), message: in_options(&messages.join(": ")) };
+                // The message of a library error includes its causes already, so skip the rest of the chain.
+                return Self { kind: error.kind().as_str(), message: reword_for_cli(&messages.join(": ")) };
             }
         }
-        let kind = match error {
-            _ if error.is::<InvalidInput>() => "invalid_input",
-            _ if error.is::<NoCredentials>() => dynamo_elector::ErrorKind::Credentials.as_str(),
-            _ => "failed",
+
+        let kind = if error.is::<InvalidInput>() {
+            "invalid_input"
+        } else if error.is::<NoCredentials>() {
+            dynamo_elector::ErrorKind::Credentials.as_str()
+        } else {
+            "failed"
         };
         Self { kind, message: messages.join(": ") }
     }
@@ -331,24 +354,24 @@ impl From<&anyhow::Error> for ErrorText {
 
 impl From<&dynamo_elector::Error> for ErrorText {
     fn from(error: &dynamo_elector::Error) -> Self {
-        Self { kind: error.kind().as_str(), message: in_options(&error.to_string()) }
+        Self { kind: error.kind().as_str(), message: reword_for_cli(&error.to_string()) }
     }
 }
 
-/// A message of the library, for users of the command line.
-fn in_options(message: &str) -> String {
+/// Rewords a library message for users of the command line, and adds the table's location if the table is missing.
+fn reword_for_cli(message: &str) -> String {
     const MISSING_TABLE: &str =
         "no such table; check the Region and the name first, and create it only if both are right";
-    let message = without_library_names(message);
+    let message = replace_library_phrases(message);
     match TableLocation::missing_table_advice() {
         Some(advice) => message.replace(MISSING_TABLE, &advice),
         None => message,
     }
 }
 
-/// The library names its own methods. Here, options and commands do the same.
-fn without_library_names(message: &str) -> String {
-    let words = [
+/// Replaces advice that names the library's Rust API with advice that names the equivalent options and commands.
+fn replace_library_phrases(message: &str) -> String {
+    let replacements = [
         (
             "build the elector on one without delete_on_release or FencingTokens::Disabled, and use \
              FencingTokens::FenceRecord if Java clients share the record",
@@ -378,17 +401,23 @@ fn without_library_names(message: &str) -> String {
         ),
         ("sort_key_value is set, but the client has no sort_key_name", "--sort-value is set, but --sort-key is not"),
         ("a newer version of this crate", "a newer version of dynamo-elector"),
-        // This program ends instead.
+        // The library says that it asks the credentials provider again, but the command line exits instead.
         ("; it is asked again", "; check your AWS credentials and --profile"),
     ];
-    words.iter().fold(message.to_owned(), |message, (library, here)| message.replace(library, here))
+
+    let mut message = message.to_owned();
+    for (library_phrase, cli_phrase) in replacements {
+        message = message.replace(library_phrase, cli_phrase);
+    }
+    message
 }
 
-fn json(content: &impl Serialize) -> anyhow::Result<String> {
-    Ok(escape_json(&serde_json::to_string(&VersionedJson { schema: SCHEMA, content })?))
+fn versioned_json(content: &impl Serialize) -> anyhow::Result<String> {
+    let json = serde_json::to_string(&VersionedJson { schema: SCHEMA_VERSION, content })?;
+    Ok(escape_json(&json))
 }
 
-fn write(line: &str) -> anyhow::Result<()> {
+fn write_to_stdout(line: &str) -> anyhow::Result<()> {
     let mut stdout = std::io::stdout().lock();
     writeln!(stdout, "{line}")?;
     Ok(stdout.flush()?)
@@ -398,16 +427,21 @@ fn write(line: &str) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    /// The words must stay those of the library, or nothing is replaced.
+    /// The replacements match the library's wording exactly, so this test fails if that wording changes.
     #[test]
-    fn advice_of_the_elector_names_no_function_of_the_library() {
+    fn reworded_elector_advice_names_no_library_function() {
         let sources = [include_str!("../../src/elector/run.rs"), include_str!("../../src/elector/status_publisher.rs")];
-        let calls = sources.iter().flat_map(|source| source.split(".advise(").skip(1));
-        let literals =
-            calls.map(|call| call.split('"').nth(1).unwrap().split("\\\n").map(str::trim_start).collect::<String>());
-        // This program has one elector for each election.
-        let advice: Vec<_> =
-            literals.filter(|text| !text.contains("another elector")).map(|text| in_options(&text)).collect();
-        assert!(advice.len() >= 3 && !advice.concat().contains(['(', '_']), "{advice:#?}");
+        let mut advice = Vec::new();
+        for call in sources.iter().flat_map(|source| source.split(".advise(").skip(1)) {
+            let literal = call.split('"').nth(1).unwrap();
+            let text: String = literal.split("\\\n").map(str::trim_start).collect();
+            // The command line never gets this advice, because it creates only one elector for each election.
+            if !text.contains("another elector") {
+                advice.push(reword_for_cli(&text));
+            }
+        }
+
+        assert!(advice.len() >= 3, "{advice:#?}");
+        assert!(!advice.concat().contains(['(', '_']), "{advice:#?}");
     }
 }

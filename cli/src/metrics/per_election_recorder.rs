@@ -1,5 +1,7 @@
-//! A recorder for Prometheus that can forget an election. The exporter can't remove series, so each election gets a
-//! recorder of its own, and a scrape merges their texts.
+//! A Prometheus recorder that can remove all series of an election.
+//!
+//! The exporter crate can't remove a series. So each election gets a separate inner recorder, which can be dropped, and
+//! a scrape merges the output of all inner recorders.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
-/// The buckets of `docs/guide.md`.
-const SECONDS: &[f64] = &[
+/// The histogram buckets that the dashboard and the alerts need. `docs/guide.md` lists the same buckets.
+const BUCKETS_SECONDS: &[f64] = &[
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 60.0,
     300.0, 900.0, 3_600.0, 21_600.0, 86_400.0,
 ];
@@ -20,15 +22,17 @@ pub(crate) struct PerElectionRecorder(Arc<Mutex<RecorderRegistry>>);
 
 #[derive(Default)]
 struct RecorderRegistry {
-    /// By the label `name`, if the series have one.
+    /// One recorder for each value of the label `name`. The recorder at `None` has the series without that label.
     by_name: BTreeMap<Option<String>, PrometheusRecorder>,
-    /// For the recorders to come.
+    /// The unit and help text of each metric, kept so that recorders that are created later get them too.
     descriptions: BTreeMap<KeyName, (Option<Unit>, SharedString)>,
     is_wanted: Option<ElectionFilter>,
 }
 
 fn new_recorder() -> Result<PrometheusRecorder, BuildError> {
-    Ok(PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".into()), SECONDS)?.build_recorder())
+    let builder =
+        PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".into()), BUCKETS_SECONDS)?;
+    Ok(builder.build_recorder())
 }
 
 impl PerElectionRecorder {
@@ -44,34 +48,46 @@ impl PerElectionRecorder {
     }
 
     pub(super) fn run_upkeep(&self) {
-        self.wanted().iter().for_each(PrometheusHandle::run_upkeep);
+        for handle in self.prune_and_list() {
+            handle.run_upkeep();
+        }
     }
 
-    /// The format allows each metric only once, with all its series below its comments.
+    /// Merges the output of all recorders. Prometheus's text format allows each metric only once, so the series of all
+    /// elections are grouped below one `# HELP` and `# TYPE` header.
     pub(super) fn render(&self) -> String {
-        let mut metrics = BTreeMap::<String, String>::new();
-        for text in self.wanted().iter().map(PrometheusHandle::render) {
-            for metric in text.split_terminator("\n\n") {
-                let (comments, series): (Vec<_>, Vec<_>) = metric.lines().partition(|line| line.starts_with('#'));
-                metrics.entry(comments.join("\n")).or_default().extend(series.into_iter().flat_map(|it| [it, "\n"]));
+        let mut series_by_header = BTreeMap::<String, String>::new();
+        for handle in &self.prune_and_list() {
+            for metric in handle.render().split_terminator("\n\n") {
+                let (header, series): (Vec<_>, Vec<_>) = metric.lines().partition(|line| line.starts_with('#'));
+                let merged = series_by_header.entry(header.join("\n")).or_default();
+                for line in series {
+                    merged.push_str(line);
+                    merged.push('\n');
+                }
             }
         }
-        metrics.iter().flat_map(|(comments, series)| [comments.as_str(), "\n", series.as_str(), "\n"]).collect()
+        series_by_header.iter().flat_map(|(header, series)| [header.as_str(), "\n", series.as_str(), "\n"]).collect()
     }
 
     fn recorders(&self) -> MutexGuard<'_, RecorderRegistry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Drops the others.
-    fn wanted(&self) -> Vec<PrometheusHandle> {
-        let (names, is_wanted) = {
-            let recorders = self.recorders();
-            (recorders.by_name.keys().flatten().cloned().collect::<Vec<_>>(), recorders.is_wanted.clone())
+    /// Drops the recorders of elections that are no longer wanted, and returns handles to the remaining recorders.
+    fn prune_and_list(&self) -> Vec<PrometheusHandle> {
+        let recorders = self.recorders();
+        let names: Vec<_> = recorders.by_name.keys().flatten().cloned().collect();
+        let is_wanted = recorders.is_wanted.clone();
+        drop(recorders);
+
+        // Call `is_wanted` with the registry unlocked, to avoid a deadlock. The filter takes a second lock, and threads
+        // that hold this second lock record metrics, which locks the registry.
+        let unwanted: Vec<_> = match &is_wanted {
+            Some(is_wanted) => names.into_iter().filter(|name| !is_wanted(name)).collect(),
+            None => Vec::new(),
         };
-        // Nothing is locked meanwhile, because `is_wanted` takes a lock under which metrics are recorded.
-        let unwanted: Vec<_> =
-            names.into_iter().filter(|name| is_wanted.as_ref().is_some_and(|it| !it(name))).collect();
+
         let mut recorders = self.recorders();
         for name in unwanted {
             recorders.by_name.remove(&Some(name));
@@ -79,22 +95,29 @@ impl PerElectionRecorder {
         recorders.by_name.values().map(PrometheusRecorder::handle).collect()
     }
 
-    /// The exporter treats the descriptions of all kinds of metrics alike.
+    /// Describes a metric of any kind. `describe_counter` also serves for gauges and histograms, because the exporter
+    /// stores all descriptions in the same way.
     fn describe(&self, key: KeyName, unit: Option<Unit>, text: SharedString) {
         let mut recorders = self.recorders();
-        if !recorders.descriptions.contains_key(&key) {
-            recorders.by_name.values().for_each(|recorder| recorder.describe_counter(key.clone(), unit, text.clone()));
-            recorders.descriptions.insert(key, (unit, text));
+        if recorders.descriptions.contains_key(&key) {
+            return;
         }
+
+        for recorder in recorders.by_name.values() {
+            recorder.describe_counter(key.clone(), unit, text.clone());
+        }
+        recorders.descriptions.insert(key, (unit, text));
     }
 
+    /// Calls `register` with the recorder of the key's election, and creates that recorder if necessary.
     fn register<T>(&self, key: &Key, register: impl FnOnce(&PrometheusRecorder) -> T) -> Option<T> {
         let name = key.labels().find(|label| label.key() == "name").map(|label| label.value().to_owned());
         let mut recorders = self.recorders();
         if let Some(recorder) = recorders.by_name.get(&name) {
             return Some(register(recorder));
         }
-        // It has succeeded in `install`, with the same settings.
+
+        // `new_recorder` won't fail here, because it has succeeded in `install` with the same settings.
         let recorder = new_recorder().ok()?;
         for (key, (unit, text)) in &recorders.descriptions {
             recorder.describe_counter(key.clone(), *unit, text.clone());

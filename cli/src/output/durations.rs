@@ -1,4 +1,4 @@
-//! Durations for people, and as numbers for scripts.
+//! Formats durations as text for people, and converts them to milliseconds for JSON.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ const MINUTE: f64 = 60.0;
 const HOUR: f64 = 60.0 * MINUTE;
 const DAY: f64 = 24.0 * HOUR;
 
-/// Such as `3.2 s` or `5 h`.
+/// Formats a duration in a unit that suits its size, such as `3.2 s` or `5 h`.
 pub(crate) fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     match seconds {
@@ -22,9 +22,10 @@ pub(crate) fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// For figures that change while somebody looks: never in milliseconds.
+/// Formats a duration for a display that updates continuously. It never shows milliseconds, which would flicker.
 pub(crate) fn format_live_duration(duration: Duration) -> String {
-    if duration.as_secs_f64() < 1.0 { format!("{:.1} s", duration.as_secs_f64()) } else { format_duration(duration) }
+    let seconds = duration.as_secs_f64();
+    if seconds < 1.0 { format!("{seconds:.1} s") } else { format_duration(duration) }
 }
 
 pub(crate) fn ago(duration: Duration) -> String {
@@ -35,18 +36,20 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// From now until `time`. Negative if it is past.
+/// The time from now, by DynamoDB's clock, until `time`. It is negative if `time` is in the past.
 pub(crate) fn time_until(time: SystemTime) -> jiff::SignedDuration {
     Timestamp::try_from(time).unwrap_or(Timestamp::MAX).duration_since(store_time::now())
 }
 
-/// For people alone, because the clock that wrote `time` may be wrong. `None` if that is evident.
+/// The milliseconds since an RFC 3339 timestamp, or `None` if the timestamp is invalid or in the future.
+///
+/// Use the result for display only, because the clock that wrote the timestamp may be wrong.
 pub(crate) fn ms_since(time: &str) -> Option<u64> {
     store_time::age(time.parse().ok()?).map(millis)
 }
 
 pub(crate) fn ms_between(from: Timestamp, until: Timestamp) -> u64 {
-    // One of the clocks may be ahead.
+    // The timestamps may come from different clocks, so a negative difference is possible. It counts as zero.
     until.duration_since(from).as_millis().max(0).try_into().unwrap_or(u64::MAX)
 }
 
@@ -55,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn span_has_two_or_three_digits() {
+    fn durations_are_formatted_in_a_suitable_unit() {
         let texts = [0, 20, 3_240, 119_000, 600_000, 36_000_000, 864_000_000]
             .map(|ms| format_duration(Duration::from_millis(ms)));
         assert_eq!(texts, ["0 ms", "20 ms", "3.2 s", "119.0 s", "10 min", "10 h", "10 d"]);

@@ -1,37 +1,42 @@
-//! Text of others, made harmless for a terminal.
+//! Escapes untrusted text, such as names from records, so that it is safe to print in a terminal or paste into a shell.
 
 use std::fmt::Write;
 
-/// Whether a character controls the terminal, ends a line, or changes the direction or the look of other text.
+/// Whether the character can control the terminal, end a line, or change the direction or appearance of nearby text.
 fn is_harmful(c: char) -> bool {
-    let is_format = |c| {
-        matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}')
-            || matches!(c, '\u{2060}'..='\u{206f}' | '\u{feff}')
-    };
-    c.is_control() || is_format(c)
+    let is_format_character = matches!(
+        c,
+        '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}'
+    );
+    c.is_control() || is_format_character
 }
 
-/// One line of text, with such characters as `\u{1b}`.
+/// Replaces control and Unicode format characters with Rust escapes such as `\u{1b}`. The result is a single line.
 pub(crate) fn escape(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_harmful(c) { line.extend(c.escape_default()) } else { line.push(c) }
+        if is_harmful(c) {
+            line.extend(c.escape_default());
+        } else {
+            line.push(c);
+        }
     }
     line
 }
 
-/// One word of a command that people paste into a shell.
+/// Quotes `word` if necessary, so that a shell reads it as one literal argument.
 pub(crate) fn shell_quote(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_alphanumeric() || "_-./:".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Serialized JSON, with such characters as `\u009b`. It means the same: they can only be inside of strings.
+/// Replaces control and Unicode format characters in compact JSON with escapes such as `\u009b`. The JSON keeps its
+/// meaning, because these characters can only occur inside its strings.
 pub(super) fn escape_json(json: &str) -> String {
     let mut line = String::with_capacity(json.len());
     for c in json.chars() {
         if is_harmful(c) {
-            // All of them have one unit. Writing to a string can't fail.
+            // Each of these characters is a single UTF-16 code unit, so one `\u` escape is enough.
             _ = write!(line, "\\u{:04x}", u32::from(c));
         } else {
             line.push(c);
@@ -47,7 +52,7 @@ mod tests {
     const HOSTILE: &str = "a\u{1b}[2J\r\n\u{9b}31m\u{202e}\u{7f}ü";
 
     #[test]
-    fn text_has_no_control_characters() {
+    fn control_characters_and_bidi_overrides_are_escaped() {
         assert_eq!(escape(HOSTILE), r"a\u{1b}[2J\r\n\u{9b}31m\u{202e}\u{7f}ü");
     }
 

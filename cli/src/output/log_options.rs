@@ -1,4 +1,4 @@
-//! The settings of the log.
+//! The command-line options that set the log's level and format.
 
 use std::ffi::OsString;
 use std::sync::OnceLock;
@@ -32,15 +32,16 @@ pub(crate) enum LogFormat {
 static CHOSEN: OnceLock<LogFormat> = OnceLock::new();
 
 impl LogFormat {
-    /// For lines that are printed before the options are parsed, or because they can't be.
+    /// Finds `--log-format` in the raw arguments. Messages need the format before the options are parsed, and also when
+    /// parsing fails.
     pub(crate) fn in_arguments(arguments: &[OsString]) -> Self {
         let words: Vec<_> = arguments.iter().map(|word| word.to_string_lossy().to_lowercase()).collect();
-        let words = words.split(|word| word == "--").next().unwrap_or_default();
-        let is_json = words.windows(2).any(|pair| pair[1] == "--log-format=json" || pair == ["--log-format", "json"]);
+        let options = words.split(|word| word == "--").next().unwrap_or_default();
+        let is_json = options.windows(2).any(|pair| pair[1] == "--log-format=json" || pair == ["--log-format", "json"]);
         if is_json { Self::Json } else { Self::Text }
     }
 
-    /// Sets the format of all lines of this process. The first call counts.
+    /// Sets the log format for the whole process. Only the first call has an effect.
     pub(crate) fn choose(self) {
         _ = CHOSEN.set(self);
     }
@@ -51,15 +52,18 @@ impl LogFormat {
 }
 
 impl LogOptions {
-    /// Unless the user asks for more, other crates log only warnings: the SDK describes credentials at the level INFO.
+    /// Without `-v`, other crates log only warnings and errors, because the AWS SDK describes credentials at INFO.
     pub(crate) fn targets(self) -> Targets {
         let other_crates = if self.verbose == 0 { LevelFilter::WARN } else { LevelFilter::TRACE };
         Targets::new().with_default(other_crates).with_target("dynamo_elector", LevelFilter::TRACE)
     }
 
-    pub(crate) fn level(self, usual: u8) -> LevelFilter {
-        match self.verbose + usual {
-            _ if self.quiet => LevelFilter::ERROR,
+    /// The most detailed level to log. `default_verbosity` is the number of `-v` flags that the verb implies.
+    pub(crate) fn level(self, default_verbosity: u8) -> LevelFilter {
+        if self.quiet {
+            return LevelFilter::ERROR;
+        }
+        match self.verbose + default_verbosity {
             0 => LevelFilter::WARN,
             1 => LevelFilter::INFO,
             _ => LevelFilter::DEBUG,

@@ -1,4 +1,6 @@
-//! Where the table is. Tables with the same name in two places have two leaders, so reports name the place.
+//! The Region, endpoint or file that holds the table.
+//!
+//! Messages name this location, because two tables with the same name in different locations would allow two leaders.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,7 +10,7 @@ use std::sync::OnceLock;
 #[derive(Debug, Clone)]
 pub(crate) enum TableLocation {
     Region(String),
-    /// Emulators also keep their tables by Region.
+    /// A custom endpoint. The Region is shown too, because emulators keep separate tables for each Region.
     Endpoint {
         url: String,
         region: String,
@@ -19,12 +21,12 @@ pub(crate) enum TableLocation {
 static IN_USE: OnceLock<TableLocation> = OnceLock::new();
 
 impl TableLocation {
-    /// Lets all error messages of this process name this location. A process uses only one table.
+    /// Stores this location for the error messages of the whole process, which uses only one table.
     pub(crate) fn set_in_use(self) {
         _ = IN_USE.set(self);
     }
 
-    /// Says that the table is missing, and what to do. `None` until this process has loaded its settings.
+    /// The error message for a missing table, with its location. Returns `None` until `set_in_use` has been called.
     pub(super) fn missing_table_advice() -> Option<String> {
         let location = IN_USE.get()?;
         let settings = match location {

@@ -1,6 +1,7 @@
-//! The log for people: one short line for each event, in the words of somebody who runs a command.
+//! The text log format: one short line for each event, worded for a user of the command line.
 //!
-//! The library's events speak of callbacks and have fields for machines. The log in JSON keeps both.
+//! The library's events mention Rust callbacks and carry fields for programs, so this module rewords the common events.
+//! The JSON log keeps the original messages and fields.
 
 use std::fmt::{self, Write};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::{escape, format_duration, in_options};
+use super::{escape, format_duration, reword_for_cli};
 
 #[derive(Debug)]
 pub(crate) struct TextLogFormatter;
@@ -24,7 +25,7 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut fields = EventFields::default();
         event.record(&mut fields);
-        let Some(text) = fields.line() else { return Ok(()) };
+        let Some(text) = fields.into_line() else { return Ok(()) };
         writeln!(line, "{:.3} {:>5} {}", jiff::Timestamp::now(), event.metadata().level(), escape(&text))
     }
 }
@@ -52,48 +53,57 @@ impl EventFields {
         self.0.iter().any(|field| field.0 == name && field.1 == value)
     }
 
-    fn text(&mut self, name: &str) -> String {
+    fn take_text(&mut self, name: &str) -> String {
         self.take(name).unwrap_or_default()
     }
 
-    fn seconds(&mut self, name: &str) -> String {
-        format_duration(
-            self.text(name).parse().ok().and_then(|time| Duration::try_from_secs_f64(time).ok()).unwrap_or_default(),
-        )
+    /// Removes a field that holds a number of seconds, and formats it as a duration.
+    fn take_duration(&mut self, name: &str) -> String {
+        let seconds = self.take_text(name).parse().ok();
+        let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        format_duration(duration.unwrap_or_default())
     }
 
-    /// The name of the election or lock, and what has happened. `None` for an event that another line covers.
-    fn line(mut self) -> Option<String> {
+    /// Formats the event as "NAME: what happened". Returns `None` for an event that another log line covers already.
+    fn into_line(mut self) -> Option<String> {
         let subject = self.take("name").or_else(|| self.take("key"));
-        let (message, why) = (self.text("message"), self.take("why").map(|why| in_options(&why)));
+        let message = self.take_text("message");
+        let why = self.take("why").map(|why| reword_for_cli(&why));
+
         let text = match message.as_str() {
-            // A follower says for whom it waits, and a leader that it leads.
+            // This event is redundant: a follower logs which leader it waits for, and a leader logs that it leads.
             "leader changed" => return None,
-            "elected" => format!("leading, token {}", self.text("token")),
-            "leadership ends" => format!("the term ends after {}: {}", self.seconds("term_seconds"), self.reason()),
-            "leadership lost" => format!("the lead is lost after {}: {}", self.seconds("term_seconds"), self.loss(why)),
-            "lock lost" => format!("the lock is lost after {}: {}", self.seconds("held_seconds"), self.loss(why)),
+            "elected" => format!("leading, token {}", self.take_text("token")),
+            "leadership ends" => {
+                format!("the term ends after {}: {}", self.take_duration("term_seconds"), self.end_reason())
+            }
+            "leadership lost" => {
+                format!("the lead is lost after {}: {}", self.take_duration("term_seconds"), self.loss_reason(why))
+            }
+            "lock lost" => {
+                format!("the lock is lost after {}: {}", self.take_duration("held_seconds"), self.loss_reason(why))
+            }
             "lease released" if self.has("outcome", "already_gone") => "the lease had already ended".to_owned(),
             "lease released" => "released".to_owned(),
             "lease not released: it ends by expiry" | "lock not released: its lease ends by expiry" => {
                 with_last_error("no release was confirmed, so the lease has expired or will expire", why)
             }
-            // `cron` logs each of these failures as an error.
+            // The next two events are redundant, because `cron` logs an error of its own for failed and missed runs.
             "run ended without success" => return None,
             "occurrences left out" if self.has("reason", "late") => return None,
             "run interrupted; it is tried again" => {
-                self.retry("was interrupted, because its leader crashed, stopped or lost the lead")
+                self.describe_retry("was interrupted, because its leader crashed, stopped or lost the lead")
             }
-            "run failed; it is tried again" => self.retry(&format!("failed: {}", why.unwrap_or_default())),
+            "run failed; it is tried again" => self.describe_retry(&format!("failed: {}", why.unwrap_or_default())),
             "the record of a job can't be used; retrying"
                 if self.has("kind", "unavailable") || self.has("kind", "throttled") =>
             {
                 format!("jobs are waiting for the table: {}", why.unwrap_or_default())
             }
             "shards did not stop in time: return and drop each handle when cancelled" => {
-                format!("the commands of {} shards have not stopped in time", self.text("number"))
+                format!("the commands of {} shards have not stopped in time", self.take_text("number"))
             }
-            "an operator has instructed the election" => self.instruction(why),
+            "an operator has instructed the election" => self.describe_instruction(why),
             "paused" => "not campaigning".to_owned(),
             "resumed" => "campaigning".to_owned(),
             "a callback failed" | "this is probably not intended" => why.unwrap_or_default(),
@@ -101,34 +111,41 @@ impl EventFields {
                 format!("requests to the table are failing, retrying: {}", why.unwrap_or_default())
             }
             "the store answers again" => "the table responds again".to_owned(),
-            _ => self.with_rest(message, why),
+            _ => self.with_remaining_fields(message, why),
         };
-        Some(subject.map_or_else(|| text.clone(), |subject| format!("{subject}: {text}")))
+
+        match subject {
+            Some(subject) => Some(format!("{subject}: {text}")),
+            None => Some(text),
+        }
     }
 
-    fn instruction(&mut self, reason: Option<String>) -> String {
+    fn describe_instruction(&mut self, reason: Option<String>) -> String {
         let operator = self.take("by").unwrap_or_else(|| "an operator".to_owned());
-        let request = match self.text("instruction").as_str() {
+        let request = match self.take_text("instruction").as_str() {
             "pause" => "has paused the election",
             "resume" => "has resumed the election",
             _ => "asks this leader to step down",
         };
-        self.with_rest(format!("{operator} {request}"), reason)
+        self.with_remaining_fields(format!("{operator} {request}"), reason)
     }
 
-    fn retry(&mut self, cause: &str) -> String {
-        format!("{}@{} {cause}; it is tried again at {}", self.text("job"), self.text("run"), self.text("until"))
+    fn describe_retry(&mut self, cause: &str) -> String {
+        let job = self.take_text("job");
+        let run = self.take_text("run");
+        let retry_at = self.take_text("until");
+        format!("{job}@{run} {cause}; it is tried again at {retry_at}")
     }
 
-    fn loss(&mut self, last_error: Option<String>) -> String {
+    fn loss_reason(&mut self, last_error: Option<String>) -> String {
         if self.has("reason", "deadline") && last_error.is_none() {
-            return format!("{}, but none has failed: was this process frozen or starved of CPU?", self.reason());
+            return format!("{}, but none has failed: was this process frozen or starved of CPU?", self.end_reason());
         }
-        with_last_error(&self.reason(), last_error)
+        with_last_error(&self.end_reason(), last_error)
     }
 
-    fn reason(&mut self) -> String {
-        match self.text("reason").as_str() {
+    fn end_reason(&mut self) -> String {
+        match self.take_text("reason").as_str() {
             "deadline" => "no heartbeat has succeeded in time".to_owned(),
             "work_ended" => "the work has ended".to_owned(),
             "work_failed" => "the work has failed".to_owned(),
@@ -137,8 +154,10 @@ impl EventFields {
         }
     }
 
-    fn with_rest(&self, mut text: String, why: Option<String>) -> String {
-        text.extend(why.map(|why| format!(": {why}")));
+    fn with_remaining_fields(&self, mut text: String, why: Option<String>) -> String {
+        if let Some(why) = why {
+            _ = write!(text, ": {why}");
+        }
         for (field, value) in &self.0 {
             _ = write!(text, " {field}={value}");
         }
