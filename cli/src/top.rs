@@ -1,4 +1,4 @@
-//! The screen of `top`: all elections of a table, in a terminal, and what operators can do with them.
+//! The terminal UI of `top`. It shows all elections of a table, and lets operators pause, resume and hand them off.
 
 mod draw;
 mod elections_screen;
@@ -16,11 +16,11 @@ use tokio::sync::mpsc;
 use crate::view::TableView;
 use elections_screen::ElectionsScreen;
 
-/// How often ages and leases are drawn again.
-const PERIOD: Duration = Duration::from_millis(250);
+/// How often the screen is redrawn without an event, so that ages and lease bars keep moving.
+const REDRAW_PERIOD: Duration = Duration::from_millis(250);
 
-/// Gives the terminal back, however this program ends. After a panic, the hook of `ratatui` does so first, so that the
-/// message can be read.
+/// Takes the terminal out of raw mode and the alternate screen when dropped. After a panic, `ratatui`'s panic hook does
+/// this earlier, so that the panic message stays readable.
 struct RestoreTerminalOnDrop;
 
 impl Drop for RestoreTerminalOnDrop {
@@ -29,37 +29,40 @@ impl Drop for RestoreTerminalOnDrop {
     }
 }
 
-/// Shows the table until a key or a signal ends it.
+/// Runs the terminal UI until the user quits or a termination signal arrives.
 pub(crate) async fn show(table: TableView<'_>) -> anyhow::Result<u8> {
     let mut screen = ElectionsScreen::new(table.view());
     let mut changes = table.view().changes();
     let _restore = RestoreTerminalOnDrop;
     let mut terminal = ratatui::try_init()?;
-    let mut typed = typed();
-    let (mut stop, mut follow) = (Box::pin(dynamo_elector::termination()), Box::pin(table.follow()));
+    let mut events = read_terminal_events();
+    let mut stop = Box::pin(dynamo_elector::termination());
+    let mut follow = Box::pin(table.follow());
+
     loop {
         screen.update();
         terminal.draw(|frame| draw::draw(frame, &mut screen))?;
         tokio::select! { biased;
             stopped = &mut stop => return Ok(stopped.map(|()| 0)?),
-            event = typed.recv() => match event {
+            event = events.recv() => match event {
                 Some(Ok(Event::Key(key))) if screen.press(key) => return Ok(0),
-                // A new size is drawn, too.
+                // Any other event, such as a resize, only causes a redraw.
                 Some(Ok(_)) => {}
                 Some(Err(error)) => return Err(error.into()),
                 None => return Ok(0),
             },
             _ = changes.changed() => {}
-            // An interval would always be due if drawing is slow, and the requests of operators would starve.
-            () = tokio::time::sleep(PERIOD) => {}
+            // A sleep always yields to the runtime. An interval would always be due if drawing is slow, and would then
+            // starve the tasks that send the operator's requests.
+            () = tokio::time::sleep(REDRAW_PERIOD) => {}
             () = &mut follow => return Ok(0),
         }
     }
 }
 
-/// What people type. A thread of its own waits for it, and ends with this program.
-fn typed() -> mpsc::UnboundedReceiver<std::io::Result<Event>> {
-    let (sender, typed) = mpsc::unbounded_channel();
+/// Reads key presses and other terminal events on a separate thread, because the read blocks. The thread is not joined.
+fn read_terminal_events() -> mpsc::UnboundedReceiver<std::io::Result<Event>> {
+    let (sender, events) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         loop {
             let event = event::read();
@@ -69,5 +72,5 @@ fn typed() -> mpsc::UnboundedReceiver<std::io::Result<Event>> {
             }
         }
     });
-    typed
+    events
 }

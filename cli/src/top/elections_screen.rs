@@ -1,4 +1,4 @@
-//! What is shown, and what keys do.
+//! The state of `top`'s main screen, which lists the elections, and its handling of key presses.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use super::jobs_screen::JobsScreen;
-use super::navigation_keys::moved;
+use super::navigation_keys::row_after_key;
 use crate::view::groups::GroupReadResult;
 use crate::view::{
     ElectionChange, ElectionRequest, ElectionSnapshot, Renewal, Term, TrackRequestError, TrackedRequest, View,
@@ -15,10 +15,10 @@ use crate::view::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SortOrder {
-    /// Those that need somebody first.
+    /// Unhealthy elections come first, and idle elections last.
     State,
     Name,
-    /// The shortest rest of a lease first.
+    /// The election with the least time left on its lease comes first.
     Lease,
 }
 
@@ -40,14 +40,14 @@ impl SortOrder {
     }
 
     fn compare(self, one: &ElectionSnapshot, other: &ElectionSnapshot) -> Ordering {
-        let state = |election: &ElectionSnapshot| (!election.is_trouble(), election.is_idle());
-        let left = |election: &ElectionSnapshot| (election.lease.is_none(), election.lease.map(|lease| lease.left));
-        let first = match self {
-            Self::State => state(one).cmp(&state(other)),
+        let by_state = |election: &ElectionSnapshot| (!election.is_trouble(), election.is_idle());
+        let by_lease = |election: &ElectionSnapshot| (election.lease.is_none(), election.lease.map(|lease| lease.left));
+        let ordering = match self {
+            Self::State => by_state(one).cmp(&by_state(other)),
             Self::Name => Ordering::Equal,
-            Self::Lease => left(one).cmp(&left(other)),
+            Self::Lease => by_lease(one).cmp(&by_lease(other)),
         };
-        first.then_with(|| one.name.cmp(&other.name))
+        ordering.then_with(|| one.name.cmp(&other.name))
     }
 }
 
@@ -58,18 +58,18 @@ pub(super) struct ElectionsScreen {
     pub(super) sort: SortOrder,
     pub(super) elections: Vec<ElectionSnapshot>,
     pub(super) groups: Vec<(String, GroupReadResult)>,
-    /// Shown in place of all else.
+    /// The jobs screen, if it is open. It is then drawn in place of this screen.
     pub(super) jobs: Option<JobsScreen>,
-    /// Of the selected election.
+    /// A summary of the selected election's jobs, and whether any of them is unhealthy.
     pub(super) job_summary: Option<(String, bool)>,
     pub(super) terms: Vec<Term>,
     pub(super) renewals: Vec<Renewal>,
     pub(super) request: Option<TrackedRequest>,
-    /// What is done with an election after a `y`.
-    pub(super) question: Option<(String, ElectionRequest)>,
-    /// Why it was not even tried.
+    /// The request that waits for the user's confirmation with `y`, and the name of its election.
+    pub(super) unconfirmed: Option<(String, ElectionRequest)>,
+    /// Why the last confirmed request could not be sent.
     pub(super) failure: Option<&'static str>,
-    /// By name, so that it stays selected when the order changes.
+    /// The name of the selected election. Unlike a row number, it stays valid when the order changes.
     selected: Option<String>,
 }
 
@@ -87,13 +87,13 @@ impl ElectionsScreen {
             terms: Vec::new(),
             renewals: Vec::new(),
             request: None,
-            question: None,
+            unconfirmed: None,
             failure: None,
             selected: None,
         }
     }
 
-    /// Reads everything again.
+    /// Copies the latest state from the view, and starts the background reads that are due.
     pub(super) fn update(&mut self) {
         self.elections = self.view.elections();
         self.elections.sort_by(|one, other| self.sort.compare(one, other));
@@ -101,7 +101,9 @@ impl ElectionsScreen {
         self.view.groups.refresh_due();
         self.error = self.view.error();
         self.view.schedules.refresh_due();
-        self.select(self.index());
+
+        self.select(self.selected_row());
+        // The jobs screen closes if its election is no longer listed.
         if let Some(mut jobs) = self.jobs.take()
             && let Some(election) = self.view.election(&jobs.election.name)
         {
@@ -113,59 +115,79 @@ impl ElectionsScreen {
         }
     }
 
-    /// The selected row.
-    pub(super) fn index(&self) -> usize {
+    pub(super) fn selected_row(&self) -> usize {
         let position = self.elections.iter().position(|election| Some(&election.name) == self.selected.as_ref());
         position.unwrap_or_default()
     }
 
-    fn select(&mut self, index: usize) {
-        let election = self.elections.get(index.min(self.elections.len().saturating_sub(1)));
+    /// Selects the election in `row`, or in the last row if there are fewer, and loads its details.
+    fn select(&mut self, row: usize) {
+        let last_row = self.elections.len().saturating_sub(1);
+        let election = self.elections.get(row.min(last_row));
         self.selected = election.map(|election| election.name.clone());
+
         let name = self.selected.as_deref().unwrap_or_default();
-        (self.terms, self.renewals) = (self.view.terms(name), self.view.renewals(name));
-        self.job_summary = self.view.schedules.get(name).zip(election).map(|(jobs, it)| jobs.latest().summary(it));
+        self.terms = self.view.terms(name);
+        self.renewals = self.view.renewals(name);
+        let schedule = self.view.schedules.get(name);
+        self.job_summary = schedule.zip(election).map(|(schedule, election)| schedule.latest().summary(election));
         self.request = self.view.recent_requests(name).into_iter().next();
     }
 
-    /// Returns whether to end.
+    /// Handles a key press, and returns whether `top` should quit.
     pub(super) fn press(&mut self, key: KeyEvent) -> bool {
         if key.kind == KeyEventKind::Release {
             return false;
         }
-        let (index, question) = (self.index(), self.question.take());
+        let row = self.selected_row();
+        let unconfirmed = self.unconfirmed.take();
         self.failure = None;
-        match key.code {
-            // In this mode, the terminal sends no signal.
-            KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return true,
-            code if self.jobs.is_some() => match (self.jobs.as_mut().is_some_and(|jobs| jobs.press(code)), code) {
-                (false, KeyCode::Char('q')) => return true,
-                (false, KeyCode::Esc | KeyCode::Left) => self.jobs = None,
-                _ => {}
-            },
-            code if question.is_some() => {
-                if let Some((name, order)) = question.filter(|_| matches!(code, KeyCode::Char('y' | 'Y'))) {
-                    self.instruct(&name, order);
+
+        // In raw mode, Ctrl-C arrives as a key press instead of SIGINT.
+        if key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL) {
+            return true;
+        }
+
+        if let Some(jobs) = &mut self.jobs {
+            let is_handled = jobs.press(key.code);
+            if !is_handled {
+                match key.code {
+                    KeyCode::Char('q') => return true,
+                    KeyCode::Esc | KeyCode::Left => self.jobs = None,
+                    _ => {}
                 }
             }
-            KeyCode::Char('h') => self.ask(ElectionChange::HandOff),
-            KeyCode::Char('p') => self.ask(ElectionChange::Pause),
-            KeyCode::Char('r') => self.ask(ElectionChange::Resume),
+            return false;
+        }
+
+        if let Some((name, request)) = unconfirmed {
+            if matches!(key.code, KeyCode::Char('y' | 'Y')) {
+                self.instruct(&name, request);
+            }
+            return false;
+        }
+
+        match key.code {
+            KeyCode::Char('h') => self.ask_to_confirm(ElectionChange::HandOff),
+            KeyCode::Char('p') => self.ask_to_confirm(ElectionChange::Pause),
+            KeyCode::Char('r') => self.ask_to_confirm(ElectionChange::Resume),
             KeyCode::Char('q') | KeyCode::Esc => return true,
             KeyCode::Char('s') => self.sort = self.sort.next(),
             KeyCode::Enter | KeyCode::Right => {
-                let open =
-                    |it: &ElectionSnapshot| Some(JobsScreen::new(it.clone(), self.view.schedules.get(&it.name)?));
-                self.jobs = self.elections.get(index).and_then(open);
+                if let Some(election) = self.elections.get(row)
+                    && let Some(schedule) = self.view.schedules.get(&election.name)
+                {
+                    self.jobs = Some(JobsScreen::new(election.clone(), schedule));
+                }
             }
-            code => self.select(moved(index, code).unwrap_or(index)),
+            code => self.select(row_after_key(row, code).unwrap_or(row)),
         }
         false
     }
 
-    /// Asks about the selected election, if there is something to change.
-    fn ask(&mut self, change: ElectionChange) {
-        let Some(election) = self.elections.get(self.index()) else { return };
+    /// Asks the user to confirm `change` for the selected election, unless the election's state rules the change out.
+    fn ask_to_confirm(&mut self, change: ElectionChange) {
+        let Some(election) = self.elections.get(self.selected_row()) else { return };
         let is_possible = match change {
             ElectionChange::Pause | ElectionChange::PauseAfterTerm => election.pause.is_none(),
             ElectionChange::Resume => election.pause.is_some(),
@@ -173,13 +195,17 @@ impl ElectionsScreen {
                 election.can_hand_off()
             }
         };
+        if !is_possible {
+            return;
+        }
+
         let term = election.leader.as_ref().and_then(|leader| leader.fencing_token);
-        let order = ElectionRequest { change, by: default_operator_name(), reason: None, term };
-        self.question = is_possible.then(|| (election.name.clone(), order));
+        let request = ElectionRequest { change, by: default_operator_name(), reason: None, term };
+        self.unconfirmed = Some((election.name.clone(), request));
     }
 
-    fn instruct(&mut self, name: &str, order: ElectionRequest) {
-        self.failure = self.view.instruct(name, order).err().map(|why| match why {
+    fn instruct(&mut self, name: &str, request: ElectionRequest) {
+        self.failure = self.view.instruct(name, request).err().map(|why| match why {
             TrackRequestError::Invalid(_) => "nothing was done: $USER and the name of this machine are too long",
             TrackRequestError::Busy => "nothing was done: too many requests are in progress",
         });

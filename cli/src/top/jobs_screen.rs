@@ -1,4 +1,4 @@
-//! The scheduled jobs of one election, in place of all elections.
+//! The screen that lists the scheduled jobs of one election. While it is open, it replaces the list of elections.
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize};
-use ratatui::text::{Line, Text};
+use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Table, TableState, Wrap};
 use tokio::sync::watch;
 
-use super::navigation_keys::moved;
+use super::navigation_keys::row_after_key;
 use crate::output::{ago, escape, format_duration};
 use crate::view::job::{JobHealth, JobView, RunView};
 use crate::view::requests::job::JobAction;
@@ -18,62 +18,70 @@ use crate::view::requests::{RequestOutcome, RequestWait};
 use crate::view::schedules::TrackedSchedule;
 use crate::view::{ElectionSnapshot, default_operator_name};
 
-/// The height of the lower part. Low terminals have the table alone.
-const DETAILS: u16 = 10;
-const MIN_TABLE: u16 = 8;
-/// Narrower terminals have no column of details.
-const WIDE: u16 = 100;
+/// The height of the details pane below the table.
+const DETAILS_HEIGHT: u16 = 10;
+/// The details pane is hidden unless it leaves at least this many rows for the rest of the screen.
+const MIN_HEIGHT_WITHOUT_DETAILS: u16 = 8;
+/// In a terminal with fewer columns than this, the table has no DETAILS column.
+const MIN_WIDE_WIDTH: u16 = 100;
 
 pub(super) struct JobsScreen {
     pub(super) election: ElectionSnapshot,
     schedule: Arc<TrackedSchedule>,
-    /// By name, so that it stays selected when the order changes.
+    /// The name of the selected job. Unlike a row number, it still selects the same job after the order has changed.
     selected: Option<String>,
-    /// What is done with a job after a `y`.
-    question: Option<(JobAction, String)>,
-    /// What has become of the last request.
+    /// The action that waits for the user's confirmation with `y`, and the name of its job.
+    unconfirmed: Option<(JobAction, String)>,
+    /// The progress or result of the last confirmed action, which its background task updates.
     outcome: watch::Sender<Option<RequestOutcome>>,
 }
 
 impl JobsScreen {
     pub(super) fn new(election: ElectionSnapshot, schedule: Arc<TrackedSchedule>) -> Self {
-        Self { election, schedule, selected: None, question: None, outcome: watch::Sender::default() }
+        Self { election, schedule, selected: None, unconfirmed: None, outcome: watch::Sender::default() }
     }
 
-    fn index(&self, jobs: &[JobView<'_>]) -> usize {
+    fn selected_row(&self, jobs: &[JobView<'_>]) -> usize {
         jobs.iter().position(|job| Some(&job.status.name) == self.selected.as_ref()).unwrap_or_default()
     }
 
-    /// Returns whether the key had a meaning here.
+    /// Handles a key press. Returns `false` if this screen has no use for the key, so that the caller can handle it.
     pub(super) fn press(&mut self, key: KeyCode) -> bool {
         self.outcome.send_replace(None);
-        if let Some((action, job)) = self.question.take() {
+        if let Some((action, job)) = self.unconfirmed.take() {
             if matches!(key, KeyCode::Char('y' | 'Y')) {
-                self.ask(action, job);
+                self.send_request(action, job);
             }
             return true;
         }
+
         let reading = self.schedule.latest();
         let jobs = reading.jobs(&self.election);
-        let index = self.index(&jobs);
-        let (index, action) = match key {
-            KeyCode::Char('t') => (index, Some(JobAction::Trigger)),
-            KeyCode::Char('p') => (index, Some(JobAction::Pause)),
-            KeyCode::Char('r') => (index, Some(JobAction::Resume)),
-            KeyCode::Char('c') => (index, Some(JobAction::Cancel)),
-            _ => match moved(index, key) {
-                Some(index) => (index, None),
-                None => return false,
-            },
+        let mut row = self.selected_row(&jobs);
+        let action = match key {
+            KeyCode::Char('t') => Some(JobAction::Trigger),
+            KeyCode::Char('p') => Some(JobAction::Pause),
+            KeyCode::Char('r') => Some(JobAction::Resume),
+            KeyCode::Char('c') => Some(JobAction::Cancel),
+            _ => None,
         };
-        if let Some(job) = jobs.get(index).or(jobs.last()) {
+        if action.is_none() {
+            let Some(new_row) = row_after_key(row, key) else { return false };
+            row = new_row;
+        }
+
+        if let Some(job) = jobs.get(row).or(jobs.last()) {
             self.selected = Some(job.status.name.clone());
-            self.question = action.filter(|action| action.applies_to(job.status)).zip(self.selected.clone());
+            if let Some(action) = action
+                && action.applies_to(job.status)
+            {
+                self.unconfirmed = Some((action, job.status.name.clone()));
+            }
         }
         true
     }
 
-    fn ask(&self, action: JobAction, job: String) {
+    fn send_request(&self, action: JobAction, job: String) {
         let schedule = Arc::clone(&self.schedule);
         let shown = self.outcome.clone();
         let name = job.clone();
@@ -93,28 +101,36 @@ impl JobsScreen {
 
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let reading = self.schedule.latest();
-        let (jobs, (summary, is_trouble)) = (reading.jobs(&self.election), reading.summary(&self.election));
-        let details = if frame.area().height >= DETAILS + MIN_TABLE { DETAILS } else { 0 };
-        let heights = [Constraint::Length(2), Constraint::Min(1), Constraint::Length(details), Constraint::Length(1)];
-        let [top, middle, bottom, keys] = Layout::vertical(heights).areas(frame.area());
+        let jobs = reading.jobs(&self.election);
+        let (summary, is_trouble) = reading.summary(&self.election);
+
+        let has_details = frame.area().height >= DETAILS_HEIGHT + MIN_HEIGHT_WITHOUT_DETAILS;
+        let details_height = if has_details { DETAILS_HEIGHT } else { 0 };
+        let heights =
+            [Constraint::Length(2), Constraint::Min(1), Constraint::Length(details_height), Constraint::Length(1)];
+        let [title_area, table_area, details_area, footer_area] = Layout::vertical(heights).areas(frame.area());
+
         let title = Line::from(escape(&format!(" {}: {summary}", self.election.name))).bold();
-        frame.render_widget(if is_trouble { title.red() } else { title }, top);
+        frame.render_widget(if is_trouble { title.red() } else { title }, title_area);
+
         let widths = [Constraint::Fill(1), Constraint::Length(18), Constraint::Length(24), Constraint::Fill(2)];
-        let columns = widths.len() - usize::from(middle.width < WIDE);
-        let table = Table::new(jobs.iter().map(|job| Row::new(cells(*job).take(columns))), widths[..columns].to_vec())
+        let columns = if table_area.width >= MIN_WIDE_WIDTH { widths.len() } else { widths.len() - 1 };
+        let rows = jobs.iter().map(|job| Row::new(cells(*job).take(columns)));
+        let table = Table::new(rows, widths[..columns].to_vec())
             .column_spacing(2)
             .header(Row::new(["  JOB", "NEXT", "LAST RUN", "DETAILS"].into_iter().take(columns)).dim())
             .row_highlight_style(Style::new().reversed());
-        let index = self.index(&jobs);
-        frame.render_stateful_widget(table, middle, &mut TableState::new().with_selected(Some(index)));
-        if let Some(job) = jobs.get(index) {
-            draw_details(frame, *job, bottom);
+        let selected_row = self.selected_row(&jobs);
+        frame.render_stateful_widget(table, table_area, &mut TableState::new().with_selected(Some(selected_row)));
+
+        if let Some(job) = jobs.get(selected_row) {
+            draw_details(frame, *job, details_area);
         }
-        frame.render_widget(self.footer(), keys);
+        frame.render_widget(self.footer(), footer_area);
     }
 
     fn footer(&self) -> Line<'static> {
-        match (&self.question, &*self.outcome.borrow()) {
+        match (&self.unconfirmed, &*self.outcome.borrow()) {
             (Some((action, job)), _) => {
                 let what = match action {
                     JobAction::Trigger => "Trigger",
@@ -153,17 +169,22 @@ fn cells(job: JobView<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
 
 fn draw_details(frame: &mut Frame<'_>, job: JobView<'_>, area: Rect) {
     let status = job.status;
-    let facts = format!("{}; runs: {}, skipped: {}", status.timetable, status.runs, status.missed);
-    let facts = [format!("{facts}; last success: {}", job.last_success()), job.report()]
-        .into_iter()
-        .filter(|text| !text.is_empty());
-    let lines: Text<'_> =
-        facts.map(|text| Line::from(format!(" {}", escape(&text)))).chain(job.runs().map(run)).collect();
+    let counts = format!("{}; runs: {}, skipped: {}", status.timetable, status.runs, status.missed);
+    let summary = format!("{counts}; last success: {}", job.last_success());
+
+    let mut lines = Vec::new();
+    for text in [summary, job.report()] {
+        if !text.is_empty() {
+            lines.push(Line::from(format!(" {}", escape(&text))));
+        }
+    }
+    lines.extend(job.runs().map(run_line));
+
     let block = Block::new().borders(Borders::TOP).title(format!(" {} ", escape(&status.name)).bold());
     frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }).block(block), area);
 }
 
-fn run(run: RunView<'_>) -> Line<'static> {
+fn run_line(run: RunView<'_>) -> Line<'static> {
     let took = run.took().map(|took| format!(" after {}", format_duration(took))).unwrap_or_default();
     let reason = run.reason.map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
     let line = Line::from(format!(" {} {}{took}, {}{reason}", run.status.run, run.state, ago(run.age())));

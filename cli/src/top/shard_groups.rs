@@ -1,4 +1,4 @@
-//! Groups of shards, and the shares of their members.
+//! Draws the list of shard groups, with the number of shards that each member owns.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -8,33 +8,47 @@ use ratatui::text::{Line, Text};
 use crate::output::escape;
 use crate::view::groups::{Group, GroupReadResult, problem};
 
-const BAR: usize = 20;
+const BAR_WIDTH: usize = 20;
 
-/// Draws at the bottom of the area, or at its top if a group needs attention. Returns what is left of it for this number of
-/// elections.
-pub(super) fn draw(frame: &mut Frame<'_>, groups: &[(String, GroupReadResult)], elections: usize, area: Rect) -> Rect {
+/// Draws the groups at the bottom of `area`, or at its top if a group has a problem. Returns the rest of the area, for
+/// the table of elections.
+pub(super) fn draw(
+    frame: &mut Frame<'_>,
+    groups: &[(String, GroupReadResult)],
+    election_count: usize,
+    area: Rect,
+) -> Rect {
     if groups.is_empty() {
         return area;
     }
+
+    // Reserve a row for each election and for the table's header, but at most half of the area.
     let height = usize::from(area.height);
-    let room = if elections == 0 { height } else { height - (elections + 1).min(height / 2) };
-    let lines = Some(lines(groups, true)).filter(|all| all.len() <= room).unwrap_or_else(|| lines(groups, false));
-    let used = if elections == 0 { room } else { lines.len().min(room) };
+    let available = if election_count == 0 { height } else { height - (election_count + 1).min(height / 2) };
+    let mut lines = group_lines(groups, true);
+    if lines.len() > available {
+        lines = group_lines(groups, false);
+    }
+
+    let used = if election_count == 0 { available } else { lines.len().min(available) };
     let used = Constraint::Length(used.try_into().unwrap_or(area.height));
-    let [own, rest] = if groups.iter().any(|(_, reading)| problem(reading).is_some()) {
+    let has_problem = groups.iter().any(|(_, reading)| problem(reading).is_some());
+    let [groups_area, rest] = if has_problem {
         Layout::vertical([used, Constraint::Fill(1)]).areas(area)
     } else {
-        let [rest, own] = Layout::vertical([Constraint::Fill(1), used]).areas(area);
-        [own, rest]
+        let [rest, groups_area] = Layout::vertical([Constraint::Fill(1), used]).areas(area);
+        [groups_area, rest]
     };
-    frame.render_widget(Text::from(lines), own);
+    frame.render_widget(Text::from(lines), groups_area);
     rest
 }
 
-/// Those that need attention come first. Without `has_bars`, the shares follow the summary.
-fn lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line<'static>> {
+/// Lists the groups, with problems first. With `has_bars`, each member gets a line with a bar. Otherwise the members'
+/// shard counts are appended to the group's own line.
+fn group_lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line<'static>> {
     let mut groups: Vec<_> = groups.iter().collect();
     groups.sort_by_key(|(_, reading)| problem(reading).is_none());
+
     let mut lines = vec![Line::from("  SHARDS").dim()];
     for (name, reading) in groups {
         let sign = match reading {
@@ -44,26 +58,33 @@ fn lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line<'stat
         };
         let summary = reading.as_deref().map(Group::summary).unwrap_or_default();
         let mut title = Line::from(vec![sign, format!(" {}  {summary} ", escape(name)).into()]);
-        let members = reading.iter().filter(|_| !has_bars).flat_map(|group| &group.members);
-        title.extend(members.map(|member| format!(" {}", member.shards).dim()));
+        if !has_bars && let Ok(group) = reading {
+            title.extend(group.members.iter().map(|member| format!(" {}", member.shards).dim()));
+        }
         lines.push(title);
-        lines.extend(advised_problem(reading).map(|text| Line::from(format!("    {}", escape(&text))).red()));
-        lines.extend(reading.iter().filter(|_| has_bars).flat_map(|group| bars(group)));
+
+        if let Some(text) = problem_with_advice(reading) {
+            lines.push(Line::from(format!("    {}", escape(&text))).red());
+        }
+        if has_bars && let Ok(group) = reading {
+            lines.extend(member_bars(group));
+        }
     }
     lines
 }
 
-/// `top` has no page behind a group, so the advice follows the problem.
-fn advised_problem(reading: &GroupReadResult) -> Option<String> {
+/// The group's first problem, including the advice. Unlike the web UI, `top` has no detail page that could show advice.
+fn problem_with_advice(reading: &GroupReadResult) -> Option<String> {
     match reading {
         Ok(group) => group.problems.first().map(ToString::to_string),
         Err(error) => Some(error.clone()),
     }
 }
 
-fn bars(group: &Group) -> impl Iterator<Item = Line<'static>> {
+fn member_bars(group: &Group) -> impl Iterator<Item = Line<'static>> {
     group.members.iter().map(|member| {
-        let bar = "━".repeat((member.shards * BAR).div_ceil(group.shards.len().max(1)));
-        Line::from(format!("    {bar:╌<BAR$} {:>5}  {:<7}  {}", member.shards, member.state, escape(&member.title())))
+        let bar = "━".repeat((member.shards * BAR_WIDTH).div_ceil(group.shards.len().max(1)));
+        let title = escape(&member.title());
+        Line::from(format!("    {bar:╌<BAR_WIDTH$} {:>5}  {:<7}  {title}", member.shards, member.state))
     })
 }
