@@ -2,8 +2,11 @@
 //!
 //! Start with [`Schedule`]. [`ScheduleAdmin`] is for operators.
 
+// Maintainers: the header of `schedule/driver.rs` has a map of these files.
+
 mod admin;
 mod builder;
+mod dispatcher;
 mod drain_scheduling;
 mod driver;
 mod failure;
@@ -19,6 +22,7 @@ mod post_term_writes;
 mod record_format;
 mod run;
 mod scheduler;
+mod term_context;
 mod time;
 #[cfg(feature = "test-util")]
 pub(crate) mod wall_clock;

@@ -1,4 +1,5 @@
-//! What operators do with a schedule: see its jobs, pause, resume, trigger, cancel and backfill them.
+//! The API for operators, who list, pause, resume, trigger, cancel and backfill jobs. It reads the job records, and
+//! writes requests into the control record, where the leader finds them.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,14 +16,14 @@ use crate::lock::{Document, LockClient, OPERATOR_PATIENCE};
 use crate::protocol::{Backoff, Consistency};
 use crate::store::{Key, Versioned, shortened, truncated};
 
-/// How many records are read at once.
-const READS: usize = 16;
-/// How many characters of its author and reason a pause keeps. All jobs share one item.
+/// At most this many job records are read concurrently.
+const MAX_CONCURRENT_READS: usize = 16;
+/// The author and the reason of a pause are cut to this many characters, because all pauses share one DynamoDB item.
 const MAX_TEXT: usize = 1_000;
-/// How long a removed job is listed although it has left nothing behind.
-const REMOVED_LISTED: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// Between two looks at what a leader has done.
-const WATCH: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
+/// A removed job is listed for this long, even if it has no pause and no pending runs.
+const LIST_REMOVED_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// The pauses between polls while a caller waits for the leader to act.
+const POLL_BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 
 /// Operates the jobs of a schedule from any process. The leader notices a change within its
 /// [control poll](super::ScheduleBuilder::control_poll).
@@ -35,7 +36,7 @@ pub struct ScheduleAdmin {
     clock: JobClock,
 }
 
-/// What [`ScheduleAdmin::cancel`] has found.
+/// The runs that a call of [`ScheduleAdmin::cancel`] affects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cancellation {
@@ -45,12 +46,12 @@ pub struct Cancellation {
     pub withdrawn: Vec<String>,
 }
 
-/// The jobs for which a change makes sense.
+/// The jobs for which an operator's request is accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AllowedJobs {
-    Present,
-    /// Also those that were removed.
-    All,
+    /// Only the jobs of the latest leader.
+    Current,
+    CurrentOrRemoved,
 }
 
 impl ScheduleAdmin {
@@ -62,15 +63,16 @@ impl ScheduleAdmin {
     pub fn new(locks: &LockClient, election: impl Into<Key>) -> Result<Self, Error> {
         let key = locks.key(election.into())?;
         key.check_room_for(&key.schedule())?;
-        Ok(Self::of(locks, &key, JobClock::new(locks.context().clock)))
+        Ok(Self::with_clock(locks, &key, JobClock::new(locks.context().clock)))
     }
 
-    /// `key` has the client's default sort key already.
-    pub(super) fn of(locks: &LockClient, key: &Key, clock: JobClock) -> Self {
+    /// `key` must already include the client's default sort key.
+    pub(super) fn with_clock(locks: &LockClient, key: &Key, clock: JobClock) -> Self {
         Self { locks: locks.clone(), key: key.clone(), clock }
     }
 
-    /// Reads the names and the digest of the latest leader's jobs, from one record. Empty before the first leader.
+    /// Reads the names and the digest of the latest leader's jobs, from one record. The summary is empty until the
+    /// schedule has had a leader.
     ///
     /// # Errors
     ///
@@ -87,25 +89,38 @@ impl ScheduleAdmin {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] if the list of jobs can't be read; otherwise the error
-    /// of the store. [`JobStatus::error`] has what is wrong with the record of a single job.
+    /// [`ErrorKind::MalformedRecord`] or [`ErrorKind::NewerFormat`] if the list of jobs can't be read; otherwise the
+    /// error of the store. An error in the record of a single job is returned in [`JobStatus::error`].
     pub async fn jobs(&self) -> Result<Vec<JobStatus>, Error> {
         let control = self.read_control().await?;
         self.clock.correct(self.locks.context().store.host().time());
+
         let reads = control.known_jobs().into_iter().map(|job| self.status(job, &control));
-        let read: Vec<Result<Option<JobStatus>, Error>> = futures::stream::iter(reads).buffered(READS).collect().await;
-        read.into_iter().filter_map(Result::transpose).collect()
+        let results: Vec<Result<Option<JobStatus>, Error>> =
+            futures::stream::iter(reads).buffered(MAX_CONCURRENT_READS).collect().await;
+        results.into_iter().filter_map(Result::transpose).collect()
     }
 
+    /// Reads the status of one job. `None` if the job should not be listed.
     async fn status(&self, job: String, control: &Control) -> Result<Option<JobStatus>, Error> {
-        let removed = control.removed.iter().find(|(name, _)| *name == job);
-        let is_recent = removed.is_some_and(|(_, since)| self.now().duration_since(*since) < REMOVED_LISTED);
-        let is_listed = |job: &JobStatus| is_recent || !job.is_gone();
-        match self.state(&job).await {
-            Ok(state) => Ok(state.map(|state| JobStatus::new(&job, &state, control, self.now())).filter(is_listed)),
-            // The others can still be shown.
+        let removal = control.removed.iter().find(|(name, _)| *name == job);
+        let was_removed_recently = removal.is_some_and(|(_, at)| self.now().duration_since(*at) < LIST_REMOVED_FOR);
+
+        match self.read_state(&job).await {
+            Ok(None) => Ok(None),
+            Ok(Some(state)) => {
+                let status = JobStatus::new(&job, &state, control, self.now());
+                if status.is_removed_and_idle() && !was_removed_recently {
+                    return Ok(None);
+                }
+                Ok(Some(status))
+            }
+            // One unusable record must not hide the other jobs.
             Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => {
-                Ok(control.jobs.contains(&job).then(|| JobStatus::unusable(&job, control.paused.get(&job), &error)))
+                if !control.jobs.contains(&job) {
+                    return Ok(None);
+                }
+                Ok(Some(JobStatus::unusable(&job, control.paused.get(&job), &error)))
             }
             Err(error) => Err(error),
         }
@@ -119,21 +134,24 @@ impl ScheduleAdmin {
     /// The pause also applies while no process leads, and it defers pending retries until it ends. A removed job can be
     /// paused too.
     ///
-    /// The leader may start runs until it notices the pause: [`wait_until_paused`](Self::wait_until_paused) waits for that.
+    /// The leader may start runs until it notices the pause. [`wait_until_paused`](Self::wait_until_paused) waits
+    /// for that moment.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::InvalidInput`] if the schedule has never had such a job; otherwise the error of the store.
     pub async fn pause(&self, job: &str, by: &str, reason: &str) -> Result<(), Error> {
-        let [by, reason] = [by, reason].map(|text| shortened(text, MAX_TEXT));
-        self.change(job, AllowedJobs::All, |control| control.pause(job, &by, &reason, self.now())).await
+        let by = shortened(by, MAX_TEXT);
+        let reason = shortened(reason, MAX_TEXT);
+        self.update_control(job, AllowedJobs::CurrentOrRemoved, |control| control.pause(job, &by, &reason, self.now()))
+            .await
     }
 
     /// Waits until the [pause](Self::pause) of a job is in effect: either the leader has confirmed it, or there is no
     /// leader that could have missed it. After that no run starts, unless it is triggered.
     ///
-    /// It takes up to the leader's control poll, or a lease if the leader is dead. A leader that can't reach the record of
-    /// the job never confirms, so give the wait a timeout.
+    /// The wait takes up to the leader's control poll, or a lease if the leader is dead. A leader that can't reach the
+    /// record of the job never confirms, so give the wait a timeout.
     ///
     /// # Errors
     ///
@@ -141,11 +159,11 @@ impl ScheduleAdmin {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// The call only reads, so its future can be dropped at any time.
     pub async fn wait_until_paused(&self, job: &str) -> Result<(), Error> {
-        let mut first_term = None;
-        for looks in 0.. {
-            let (control, state) = self.look(job, looks).await?;
+        let mut first_fencing_token = None;
+        for earlier_polls in 0.. {
+            let (control, state) = self.poll_records(job, earlier_polls).await?;
             if !control.paused.contains_key(job) {
                 let why = format!("the job {job:?} is not paused: has somebody resumed it?");
                 return Err(Error::new(ErrorKind::InvalidInput, why));
@@ -153,60 +171,67 @@ impl ScheduleAdmin {
             if !control.jobs.contains(job) || state.is_some_and(|state| has_seen_pause(job, &state, &control)) {
                 break;
             }
-            // A term that begins from now on reads the pause before it starts anything.
-            let record = self.locks.tries(OPERATOR_PATIENCE).send(|| self.locks.get(self.key.clone())).await?;
-            let term =
-                record.filter(|record| !record.is_released() && !record.is_expired()).map(|it| it.fencing_token());
-            if term.is_none_or(|term| *first_term.get_or_insert(term) != term) {
+
+            // A new leader reads the pause before it starts any run. So the pause is also in effect if there is no
+            // leader, or if the term has changed since the first poll.
+            let election = self.locks.tries(OPERATOR_PATIENCE).send(|| self.locks.get(self.key.clone())).await?;
+            let Some(election) = election else { break };
+            if election.is_released() || election.is_expired() {
+                break;
+            }
+            let fencing_token = election.fencing_token();
+            if *first_fencing_token.get_or_insert(fencing_token) != fencing_token {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Ends a pause. `false` if the job was not paused.
+    /// Ends a pause. Returns `false` if the job was not paused.
     ///
     /// # Errors
     ///
     /// As [`pause`](Self::pause).
     pub async fn resume(&self, job: &str) -> Result<bool, Error> {
-        self.change(job, AllowedJobs::All, |control| control.resume(job, self.now())).await
+        self.update_control(job, AllowedJobs::CurrentOrRemoved, |control| control.resume(job, self.now())).await
     }
 
-    /// Runs a job once, as soon as its other runs allow. Returns the id of the run.
+    /// Runs a job once, as soon as its runs in progress and its overlap policy allow. Returns the id of the run.
     ///
     /// # Errors
     ///
     /// As [`pause`](Self::pause), also for a removed job. After an error of the store, the job may have been triggered:
     /// [`jobs`](Self::jobs) shows its runs.
     pub async fn trigger(&self, job: &str) -> Result<String, Error> {
-        let id = self
-            .change(job, AllowedJobs::Present, |control| control.request(job, RequestKind::Trigger, self.now()))
-            .await?;
+        let add_request = |control: &mut Control| control.request(job, RequestKind::Trigger, self.now());
+        let id = self.update_control(job, AllowedJobs::Current, add_request).await?;
         Ok(format!("{job}@{}", Occurrence::Triggered(id)))
     }
 
-    /// Stops the runs of a job that are in progress or wait for a retry, and withdraws its triggers. Later occurrences and
-    /// backfills go on.
+    /// Stops the runs of a job that are in progress or wait for a retry, and withdraws its triggers. Later occurrences
+    /// and backfills still run.
     ///
-    /// When the leader notices the request, [`Run::cancelled`](super::Run::cancelled) completes. A run that has not returned
-    /// after the leader's [drain timeout](crate::ElectorBuilder::drain_timeout) is dropped. It is neither retried nor
-    /// repeated. [`wait_for_run`](Self::wait_for_run) waits for its end.
+    /// When the leader notices the request, [`Run::cancelled`](super::Run::cancelled) completes. A run that has not
+    /// returned after the leader's [drain timeout](crate::ElectorBuilder::drain_timeout) is dropped. A cancelled run is
+    /// neither retried nor repeated. [`wait_for_run`](Self::wait_for_run) waits for its end.
     ///
     /// # Errors
     ///
     /// As [`pause`](Self::pause).
     pub async fn cancel(&self, job: &str) -> Result<Cancellation, Error> {
         self.key.check_room_for(&self.key.job(job))?;
-        let state = self.locks.tries(OPERATOR_PATIENCE).send(|| self.state(job)).await?;
-        let served = state.as_ref().map(|state| state.served).unwrap_or_default();
-        let runs: Vec<Occurrence> = state.iter().flat_map(|state| &state.open).map(|run| run.occurrence).collect();
-        let triggers =
-            self.change(job, AllowedJobs::All, |control| control.abort(job, runs.clone(), self.now())).await?;
-        let withdrawn = triggers.into_iter().filter(|id| *id > served).map(|id| run_id(job, Occurrence::Triggered(id)));
+        let state = self.locks.tries(OPERATOR_PATIENCE).send(|| self.read_state(job)).await?;
+        let last_served = state.as_ref().map(|state| state.served).unwrap_or_default();
+        let open_runs: Vec<Occurrence> = state.iter().flat_map(|state| &state.open).map(|run| run.occurrence).collect();
+
+        let abort = |control: &mut Control| control.abort(job, open_runs.clone(), self.now());
+        let removed_triggers = self.update_control(job, AllowedJobs::CurrentOrRemoved, abort).await?;
+
+        // The control record may still have listed triggers whose runs had already started.
+        let withdrawn = removed_triggers.into_iter().filter(|id| *id > last_served);
         Ok(Cancellation {
-            runs: runs.into_iter().map(|run| run_id(job, run)).collect(),
-            withdrawn: withdrawn.collect(),
+            runs: open_runs.into_iter().map(|run| run_id(job, run)).collect(),
+            withdrawn: withdrawn.map(|id| run_id(job, Occurrence::Triggered(id))).collect(),
         })
     }
 
@@ -220,7 +245,7 @@ impl ScheduleAdmin {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// The call only reads, so its future can be dropped at any time.
     pub async fn wait_for_run(&self, id: &str) -> Result<RunStatus, Error> {
         let unknown = || {
             let why =
@@ -229,43 +254,56 @@ impl ScheduleAdmin {
         };
         let (job, run) = id.split_once('@').ok_or_else(unknown)?;
         let run = Occurrence::parse(run).ok_or_else(unknown)?;
-        let is_it = |other: Occurrence| run_id(job, other) == run_id(job, run);
-        for looks in 0.. {
-            let (control, state) = self.look(job, looks).await?;
-            let (asked, state) =
-                (control.for_job(job), state.unwrap_or_else(|| JobState::new(String::new(), self.now())));
-            if state.open.iter().any(|open| is_it(open.occurrence)) {
+        // Ids are compared, because a backfilled run has the same id as the scheduled run that it repeats.
+        let has_same_id = |other: Occurrence| run_id(job, other) == run_id(job, run);
+
+        for earlier_polls in 0.. {
+            let (control, state) = self.poll_records(job, earlier_polls).await?;
+            let requested = control.for_job(job);
+            let state = state.unwrap_or_else(|| JobState::new(String::new(), self.now()));
+
+            if state.open.iter().any(|open| has_same_id(open.occurrence)) {
                 continue;
             }
-            if let Some(ended) = state.past_with_reasons().filter(|(past, _)| is_it(past.occurrence)).last() {
+            if let Some(ended) = state.past_with_reasons().filter(|(past, _)| has_same_id(past.occurrence)).last() {
                 return Ok(RunStatus::past(ended));
             }
-            match run {
-                Occurrence::Triggered(id) if id > state.served && asked.requests.iter().any(|it| it.id == id) => {}
-                Occurrence::Triggered(id) if id < asked.abort.id => {
-                    return Ok(RunStatus::withdrawn(run, asked.abort.id));
-                }
-                _ => break,
+
+            // The job record does not have the run. A triggered run may not have started yet, or was withdrawn.
+            let Occurrence::Triggered(trigger) = run else { break };
+            let is_pending = trigger > state.served && requested.requests.iter().any(|request| request.id == trigger);
+            if is_pending {
+                continue;
             }
+            if trigger < requested.abort.id {
+                return Ok(RunStatus::withdrawn(run, requested.abort.id));
+            }
+            break;
         }
         Err(unknown())
     }
 
-    /// Reads both records of a job, after a pause that grows with the number of earlier looks. The control record comes
-    /// first, so a request that the leader has removed from it is in the other one.
-    async fn look(&self, job: &str, earlier: u32) -> Result<(Control, Option<JobState>), Error> {
+    /// Reads the control record and the job record, after a pause that grows with `earlier_polls`.
+    ///
+    /// The control record is read first. The leader removes a request from it only after the job record shows the
+    /// request as served, so in this order no request is missing from both.
+    async fn poll_records(&self, job: &str, earlier_polls: u32) -> Result<(Control, Option<JobState>), Error> {
         self.key.check_room_for(&self.key.job(job))?;
-        if let Some(pauses) = earlier.checked_sub(1) {
-            self.locks.pause(WATCH.pause(pauses, self.locks.context().background_random.jitter())).await?;
+        if earlier_polls > 0 {
+            let jitter = self.locks.context().background_random.jitter();
+            self.locks.pause(POLL_BACKOFF.pause(earlier_polls - 1, jitter)).await?;
         }
+
         let mut tries = self.locks.tries(OPERATOR_PATIENCE);
-        Ok((tries.send(|| self.read_control()).await?, tries.send(|| self.state(job)).await?))
+        let control = tries.send(|| self.read_control()).await?;
+        let state = tries.send(|| self.read_state(job)).await?;
+        Ok((control, state))
     }
 
-    /// Runs all occurrences between two times, both included, in order and as the overlap policy allows. Returns how many
-    /// there are.
+    /// Runs all occurrences between two times, both included, in order and as the overlap policy allows. Returns the
+    /// number of these occurrences.
     ///
-    /// Occurrences that have run before run again, with the same ids. They wait while the job is paused.
+    /// Occurrences that have run before run again, with the same ids. The backfill waits while the job is paused.
     ///
     /// The backfill uses the schedule that the job has at the time of this request. Regular occurrences that become due
     /// meanwhile go first. If a regular occurrence has to wait for a backfill run in progress, it is not skipped as
@@ -277,8 +315,9 @@ impl ScheduleAdmin {
     /// if this system lacks the job's time zone; otherwise as [`trigger`](Self::trigger).
     pub async fn backfill(&self, job: &str, from: SystemTime, until: SystemTime) -> Result<usize, Error> {
         let invalid = |why: &str| Error::new(ErrorKind::InvalidInput, format!("the backfill of {job:?} {why}"));
-        let time = |time| Timestamp::try_from(time).map_err(|_| invalid("has a time that is not a valid date"));
-        let (from, until) = (time(from)?, time(until)?);
+        let to_timestamp = |time| Timestamp::try_from(time).map_err(|_| invalid("has a time that is not a valid date"));
+        let from = to_timestamp(from)?;
+        let until = to_timestamp(until)?;
         let now = self.now();
         if until < from {
             return Err(invalid("ends before it begins: give the earlier time first"));
@@ -286,93 +325,111 @@ impl ScheduleAdmin {
         if until > now {
             return Err(invalid("ends in the future: those occurrences run anyway"));
         }
-        let state = self.locks.tries(OPERATOR_PATIENCE).send(|| self.state(job)).await?;
+
+        // Count the occurrences by the timetable in the job's record, which the request then names.
+        let state = self.locks.tries(OPERATOR_PATIENCE).send(|| self.read_state(job)).await?;
         let state = state.ok_or_else(|| invalid("can't begin: the job has not run yet"))?;
         if let Err(error @ (TimetableError::Zone(_) | TimetableError::NoZones(_))) =
             state.timetable.parse::<Timetable>()
         {
             return Err(invalid(&format!("can't be counted: {error}")));
         }
-        let number = Backfill::new(from, until, None).remaining(&state.timetable);
-        let number = number.ok_or_else(|| invalid("needs a newer version of this crate"))?;
-        if number > Backfill::MAX {
+        let count = Backfill::new(from, until, None).remaining(&state.timetable);
+        let count = count.ok_or_else(|| invalid("needs a newer version of this crate"))?;
+        if count > Backfill::MAX {
             return Err(invalid("has more than 10,000 occurrences: choose a shorter range"));
         }
-        if number > 0 {
-            self.change(job, AllowedJobs::Present, |control| {
-                control.backfill(job, &state.timetable, from, until, self.now())
-            })
-            .await?;
+
+        if count > 0 {
+            let add_request = |control: &mut Control| control.backfill(job, &state.timetable, from, until, self.now());
+            self.update_control(job, AllowedJobs::Current, add_request).await?;
         }
-        Ok(number)
+        Ok(count)
     }
 
-    /// Cancels all backfills of a job. Runs that have started go on, with their retries.
+    /// Cancels all backfills of a job. Runs that have already started continue, with their retries.
     ///
     /// # Errors
     ///
     /// As [`pause`](Self::pause).
     pub async fn cancel_backfill(&self, job: &str) -> Result<(), Error> {
-        self.change(job, AllowedJobs::All, |control| control.cancel_backfills(job, self.now())).await
+        self.update_control(job, AllowedJobs::CurrentOrRemoved, |control| control.cancel_backfills(job, self.now()))
+            .await
     }
 
     fn now(&self) -> Timestamp {
         self.clock.now()
     }
 
-    fn control(&self) -> Document<Control> {
+    fn control_document(&self) -> Document<Control> {
         Document::new(&self.locks, self.key.schedule())
     }
 
     async fn read_control(&self) -> Result<Control, Error> {
-        Ok(self.control().read(Consistency::Strong).await?.map(|stored| stored.content).unwrap_or_default())
+        let stored = self.control_document().read(Consistency::Strong).await?;
+        Ok(stored.map(|stored| stored.content).unwrap_or_default())
     }
 
-    async fn state(&self, job: &str) -> Result<Option<JobState>, Error> {
-        let record = Document::new(&self.locks, self.key.job(job));
-        Ok(record.read(Consistency::Strong).await?.map(|stored| stored.content))
+    async fn read_state(&self, job: &str) -> Result<Option<JobState>, Error> {
+        let stored = Document::new(&self.locks, self.key.job(job)).read(Consistency::Strong).await?;
+        Ok(stored.map(|stored| stored.content))
     }
 
     async fn has_record(&self, job: &str) -> Result<bool, Error> {
         self.key.check_room_for(&self.key.job(job))?;
-        Ok(self.state(job).await?.is_some())
+        Ok(self.read_state(job).await?.is_some())
     }
 
-    /// Changes the control record, whatever others change in it meanwhile.
-    async fn change<T>(&self, job: &str, among: AllowedJobs, change: impl Fn(&mut Control) -> T) -> Result<T, Error> {
-        let (record, mut tries) = (self.control(), self.locks.tries(OPERATOR_PATIENCE));
-        let mark = self.locks.context().background_random.suffix().ok_or_else(no_randomness)?;
-        let mut refused = None;
+    /// Applies `change` to the control record, and returns its result. After a conflict with another write, the record
+    /// is read again and the change is retried. The change is never stored twice.
+    async fn update_control<T>(
+        &self,
+        job: &str,
+        allowed: AllowedJobs,
+        change: impl Fn(&mut Control) -> T,
+    ) -> Result<T, Error> {
+        let document = self.control_document();
+        let mut tries = self.locks.tries(OPERATOR_PATIENCE);
+        let change_id = self.locks.context().background_random.suffix().ok_or_else(no_randomness)?;
+        let mut previous_result = None;
+
         loop {
-            let stored = tries.send(|| record.read(Consistency::Strong)).await?;
-            // The times of a pause decide what is dropped, so they follow the same clock as the leader.
+            let stored = tries.send(|| document.read(Consistency::Strong)).await?;
+            // The times of a pause decide which occurrences are skipped, so correct the clock as the leader does.
             self.clock.correct(self.locks.context().store.host().time());
             let Some(Versioned { version, content: mut control }) = stored else {
                 let why = format!("{} has no schedule that could be changed: has it ever had a leader?", self.key);
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             };
-            // The response to a write was lost, and its repetition was refused because others had written since.
-            if let Some(result) = refused.take().filter(|_| control.changes.contains(&mark)) {
+
+            // The previous try may have been applied although it ended in a conflict: its response was lost, another
+            // process wrote, and the resent request was refused. The id of the change reveals that case.
+            if let Some(result) = previous_result.take()
+                && control.changes.contains(&change_id)
+            {
                 return Ok(result);
             }
-            let is_known = control.jobs.contains(job)
-                || (among == AllowedJobs::All
-                    && (control.paused.contains_key(job) || tries.send(|| self.has_record(job)).await?));
-            if !is_known {
+
+            let mut is_allowed = control.jobs.contains(job);
+            if !is_allowed && allowed == AllowedJobs::CurrentOrRemoved {
+                is_allowed = control.paused.contains_key(job) || tries.send(|| self.has_record(job)).await?;
+            }
+            if !is_allowed {
                 let jobs = truncated(&control.jobs.into_iter().collect::<Vec<_>>().join(", "), MAX_TEXT);
                 let why = format!("the schedule of {} has no job {job:?}, but these: {jobs}", self.key);
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             }
+
             let result = change(&mut control);
-            control.record_change_id(&mark);
-            let error = match record.replace(Some(version), control).await {
+            control.record_change_id(&change_id);
+            let error = match document.replace(Some(version), control).await {
                 Ok(Ok(_)) => return Ok(result),
-                Ok(Err(_)) => record.lost_race(),
-                // A trigger that was applied would run its job twice if it was repeated.
+                Ok(Err(_)) => document.lost_race(),
+                // Retry only a write that was certainly not applied: a repeated trigger would run the job twice.
                 Err(error) if error.kind() == ErrorKind::Throttled && error.was_never_applied() => error,
                 Err(error) => return Err(error),
             };
-            refused = Some(result);
+            previous_result = Some(result);
             tries.back_off(error).await?;
         }
     }

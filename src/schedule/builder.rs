@@ -1,4 +1,4 @@
-//! A schedule: the jobs of one election.
+//! [`Schedule`] and its builder: the public API that runs jobs on the leader of an election.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::error::{Error, ErrorKind};
 use crate::lock::Document;
 use crate::work::WorkResult;
 
-/// How soon a leader sees what operators ask for.
-const CONTROL_POLL: Duration = Duration::from_secs(10);
+/// By default, the leader reads the control record for operators' requests at this period.
+const DEFAULT_CONTROL_POLL: Duration = Duration::from_secs(10);
 const MIN_CONTROL_POLL: Duration = Duration::from_millis(100);
 
-/// The job's name in metrics and traces of what concerns all jobs. No job can have it.
+/// The job label of metrics and log lines that concern the whole schedule. It is not a valid name for a job.
 const ALL_JOBS: &str = "*";
 
 /// Runs jobs on the leader of an election.
@@ -63,7 +63,7 @@ const ALL_JOBS: &str = "*";
 #[derive(Debug, Clone)]
 pub struct Schedule {
     elector: Elector,
-    jobs: Arc<Scheduler>,
+    scheduler: Arc<Scheduler>,
 }
 
 /// Configures a [`Schedule`].
@@ -85,20 +85,20 @@ impl std::fmt::Debug for ScheduleBuilder {
 }
 
 impl Schedule {
-    /// A schedule whose jobs run on the leader of this election.
+    /// Begins to build a schedule whose jobs run on the leader of this election.
     pub fn builder(elector: &Elector) -> ScheduleBuilder {
         let clock = JobClock::new(elector.locks().context().clock);
         ScheduleBuilder {
             elector: elector.clone(),
             jobs: JobSet::new(),
-            control_poll: CONTROL_POLL,
+            control_poll: DEFAULT_CONTROL_POLL,
             drain_limit: Duration::MAX,
             on_failure: FailureCallback::default(),
             clock,
         }
     }
 
-    /// Campaigns, and runs what is due whenever this process leads, for as long as the service lives.
+    /// Campaigns, and runs the jobs that are due whenever this process leads, for as long as the service lives.
     ///
     /// # Errors
     ///
@@ -117,12 +117,12 @@ impl Schedule {
     ///
     /// As [`Elector::run_in_background`].
     pub fn start(&self) -> Result<ServiceHandle, Error> {
-        let jobs = Arc::clone(&self.jobs);
+        let scheduler = Arc::clone(&self.scheduler);
         self.elector.run_in_background(move |leadership| {
-            let jobs = Arc::clone(&jobs);
+            let scheduler = Arc::clone(&scheduler);
             async move {
-                jobs.lead(leadership.view()).await;
-                // The jobs have stopped because the term has ended, and not because they are done.
+                scheduler.lead(leadership.view()).await;
+                // Return the error of the ended term, because `Ok` would tell the elector that the work is finished.
                 Ok(leadership.ensure(Duration::ZERO)?)
             }
         })
@@ -146,7 +146,7 @@ impl Schedule {
     ///
     /// Dropping the future drops all runs. They count as interrupted.
     pub async fn lead(&self, leadership: LeadershipView) {
-        self.jobs.lead(leadership).await;
+        self.scheduler.lead(leadership).await;
     }
 
     /// Atomically replaces all jobs of this process, whether it leads or not. Other replicas keep their own jobs.
@@ -164,9 +164,9 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// As [`ScheduleBuilder::build`]. Then nothing has changed.
+    /// As [`ScheduleBuilder::build`]. After an error, the jobs are unchanged.
     pub fn replace_jobs(&self, jobs: JobSet) -> Result<(), Error> {
-        self.jobs.definitions.replace(jobs)
+        self.scheduler.registry.replace(jobs)
     }
 
     /// Adds one job, or replaces the job with the same name, as [`replace_jobs`](Self::replace_jobs) would. Clears the
@@ -174,25 +174,25 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// As [`ScheduleBuilder::build`]. Then nothing has changed.
-    #[allow(clippy::needless_pass_by_value, reason = "as ScheduleBuilder::job")]
+    /// As [`ScheduleBuilder::build`]. After an error, the jobs are unchanged.
+    #[allow(clippy::needless_pass_by_value, reason = "takes the job by value, like ScheduleBuilder::job")]
     pub fn set_job<F, Fut>(&self, job: Job, work: F) -> Result<(), Error>
     where
         F: Fn(Run) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = WorkResult> + Send + 'static,
     {
-        self.jobs.definitions.set(&job, &JobHandler::new(work))
+        self.scheduler.registry.set(&job, &JobHandler::new(work))
     }
 
     /// Removes one job, as [`replace_jobs`](Self::replace_jobs) would, and clears the digest. Returns `false` if there
     /// is no such job. The job's record stays, so no occurrence is repeated if the job is added again.
     pub fn remove_job(&self, name: &str) -> bool {
-        self.jobs.definitions.remove(name)
+        self.scheduler.registry.remove(name)
     }
 
-    /// Pauses, resumes and triggers the jobs of this schedule, and shows what they do.
+    /// Returns a handle that pauses, resumes and triggers the jobs of this schedule, and reads their status.
     pub fn admin(&self) -> ScheduleAdmin {
-        ScheduleAdmin::of(self.elector.locks(), self.elector.key(), self.jobs.clock.clone())
+        ScheduleAdmin::with_clock(self.elector.locks(), self.elector.key(), self.scheduler.clock.clone())
     }
 }
 
@@ -212,7 +212,7 @@ impl ScheduleBuilder {
         self
     }
 
-    /// Adds all these jobs, and takes their digest.
+    /// Adds all jobs of the set. The set's digest becomes the schedule's digest.
     pub fn jobs(mut self, jobs: JobSet) -> Self {
         self.jobs.append(jobs);
         self
@@ -267,6 +267,8 @@ impl ScheduleBuilder {
         self
     }
 
+    /// Validates the jobs, and builds the schedule.
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::InvalidInput`] for a job with an invalid name, expression, time zone or interval, for a job without
@@ -279,36 +281,39 @@ impl ScheduleBuilder {
             let why = format!("the control poll {control_poll:?} is too short: use at least {MIN_CONTROL_POLL:?}");
             return Err(Error::new(ErrorKind::InvalidInput, why));
         }
-        let (locks, key) = (elector.locks().clone(), elector.key().clone());
+        let key = elector.key();
         key.check_room_for(&key.schedule())?;
-        let definitions = JobRegistry::new(&elector);
-        definitions.replace(jobs)?;
+
+        let registry = JobRegistry::new(&elector);
+        registry.replace(jobs)?;
         #[cfg(feature = "test-util")]
         if let JobClock::Test(clock) = &clock {
-            clock.add_schedule(elector.status(), Arc::clone(&definitions.number));
+            clock.add_schedule(elector.status(), Arc::clone(&registry.job_count));
         }
-        let reporter = definitions.reporter(ALL_JOBS);
-        let jobs = Scheduler {
+
+        let telemetry = registry.new_telemetry(ALL_JOBS);
+        let scheduler = Arc::new(Scheduler {
             elector: elector.clone(),
-            control: Document::new(&locks, key.schedule()),
+            control: Document::new(elector.locks(), key.schedule()),
             clock,
-            reporter,
-            definitions,
+            telemetry,
+            registry,
             control_poll,
             drain_limit,
             on_failure,
-            epilogues: Arc::default(),
-        };
-        let jobs = Arc::new(jobs);
-        // Weak, because the jobs have the elector.
-        let weak = Arc::downgrade(&jobs);
+            post_term_writes: Arc::default(),
+        });
+
+        // The elector campaigns only if the access check passes. The scheduler owns the elector, so a strong reference
+        // in the check would form a cycle.
+        let weak_scheduler = Arc::downgrade(&scheduler);
         elector.require(Arc::new(move || {
-            let jobs = weak.upgrade();
+            let scheduler = weak_scheduler.upgrade();
             Box::pin(async move {
-                let Some(jobs) = jobs else { return Ok(()) };
-                jobs.check_access().await
+                let Some(scheduler) = scheduler else { return Ok(()) };
+                scheduler.check_access().await
             })
         }));
-        Ok(Schedule { elector, jobs })
+        Ok(Schedule { elector, scheduler })
     }
 }

@@ -1,9 +1,11 @@
-//! While a long run delays a planned end of the term, no other process can lead. So this one goes on with the other jobs.
+//! Keeps starting short jobs while the leader drains.
 //!
-//! It starts a job only if the run should finish at least 5 s before the drain timeout. The estimated length is twice
-//! the job's longest recent successful run, or its period if it has none, and at most its timeout.
+//! After a planned end of its term, the leader holds the lease until its runs have ended, so no other process can lead.
+//! One long run would therefore stop all other jobs. To prevent that, the draining leader still starts a job if the run
+//! should finish at least 5 s before the drain timeout. The estimated length of a run is twice the job's longest recent
+//! successful run, or the job's period if it has no such run, and at most the job's timeout.
 //!
-//! There is no overtime while an operator has paused the election, because the operator wants all work to stop.
+//! No job starts in the drain while an operator has paused the election, because the operator wants all work to stop.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -14,97 +16,107 @@ use tokio_util::sync::CancellationToken;
 
 use crate::elector::{Elector, LeadershipView};
 
-/// Runs that stop when they are told to have done so by then.
-const BEGINS_AFTER: Duration = Duration::from_secs(1);
-/// New runs are told to stop this long before the drain timeout drops them.
-const MARGIN: Duration = Duration::from_secs(5);
-/// How often the time that is left is read. Timers do not count a suspend.
-const RECHECK: Duration = Duration::from_millis(50);
+/// Drain scheduling starts this long after the end of the term. Runs that obey their cancellation token have stopped by
+/// then, so a quick handoff starts no further runs.
+const START_DELAY: Duration = Duration::from_secs(1);
+/// Runs that started during the drain are told to stop this long before the drain timeout drops them.
+const STOP_MARGIN: Duration = Duration::from_secs(5);
+/// The remaining drain time is polled at this period, because a single timer would not count a suspend of the machine.
+const RECHECK_PERIOD: Duration = Duration::from_millis(50);
 
+/// Tracks the runs that the drain of one term waits for, and decides when new runs may start during that drain.
 pub(super) struct DrainScheduling {
     elector: Elector,
-    /// How long runs go on after the end of the term, if not until the drain timeout.
-    limit: Duration,
-    term_ended: OnceLock<Instant>,
-    /// For the runs that start in overtime.
+    /// See [`ScheduleBuilder::drain_limit`](super::ScheduleBuilder::drain_limit).
+    drain_limit: Duration,
+    term_ended_at: OnceLock<Instant>,
+    /// The leadership for runs that start during the drain. Its cancellation token is `ended`.
     pub(super) leadership: LeadershipView,
-    /// Each run from before the end holds a receiver. Later ones do not, or they could keep each other going.
-    pub(super) earlier_runs: watch::Sender<()>,
-    /// Each run holds a receiver. No other process can lead until all are gone.
+    /// Each run that started before the drain holds a receiver, and drain scheduling ends when all are dropped. Later
+    /// runs hold no receiver, or they could prolong the drain for each other.
+    pub(super) runs_before_drain: watch::Sender<()>,
+    /// Every run holds a receiver. The drain waits until all receivers are dropped.
     pub(super) all_runs: watch::Sender<()>,
-    pub(super) begun: CancellationToken,
-    /// It is over, or will not begin.
-    pub(super) over: CancellationToken,
+    /// Fires when drain scheduling starts.
+    pub(super) started: CancellationToken,
+    /// Fires when drain scheduling has ended, or will never start.
+    pub(super) ended: CancellationToken,
 }
 
 impl DrainScheduling {
-    pub(super) fn new(elector: &Elector, leadership: &LeadershipView, limit: Duration) -> Self {
-        let (leadership, over) = leadership.for_drain();
-        let begun = CancellationToken::new();
+    pub(super) fn new(elector: &Elector, leadership: &LeadershipView, drain_limit: Duration) -> Self {
+        let (leadership, ended) = leadership.for_drain();
         Self {
             elector: elector.clone(),
-            limit,
-            term_ended: OnceLock::new(),
+            drain_limit,
+            term_ended_at: OnceLock::new(),
             leadership,
-            earlier_runs: watch::Sender::new(()),
+            runs_before_drain: watch::Sender::new(()),
             all_runs: watch::Sender::new(()),
-            begun,
-            over,
+            started: CancellationToken::new(),
+            ended,
         }
     }
 
-    /// The time that a new run has. `None` outside of overtime.
-    pub(super) fn left(&self) -> Option<Duration> {
-        if self.begun.is_cancelled() && !self.over.is_cancelled() { self.drain_left() } else { None }
+    /// The time in which a new run would have to finish. `None` unless drain scheduling is active.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        let is_active = self.started.is_cancelled() && !self.ended.is_cancelled();
+        if is_active { self.time_until_margin() } else { None }
     }
 
-    /// Whether the term has ended in order, and still waits for a run.
+    /// Whether the term has had a planned end, and still waits for a run.
     pub(super) fn is_draining(&self) -> bool {
         self.all_runs.receiver_count() > 0 && self.elector.drain_left(&self.leadership).is_some()
     }
 
-    fn drain_left(&self) -> Option<Duration> {
-        let allowed = self.limit.saturating_sub(self.term_ended.get()?.elapsed());
-        self.elector.drain_left(&self.leadership)?.min(allowed).checked_sub(MARGIN)
+    /// The remaining drain time, less [`STOP_MARGIN`]. `None` if the term is not draining, or the margin is reached.
+    fn time_until_margin(&self) -> Option<Duration> {
+        let drained_for = self.term_ended_at.get()?.elapsed();
+        let until_limit = self.drain_limit.saturating_sub(drained_for);
+        let until_timeout = self.elector.drain_left(&self.leadership)?;
+        until_timeout.min(until_limit).checked_sub(STOP_MARGIN)
     }
 
-    /// Begins and ends the overtime of this term.
-    pub(super) async fn follow(&self, term: &LeadershipView) {
-        let _over = self.over.clone().drop_guard();
+    /// Waits for the end of the term, and then fires `started` and `ended` at their times.
+    pub(super) async fn run(&self, term: &LeadershipView) {
+        let _end_on_return = self.ended.clone().drop_guard();
         term.cancelled().await;
-        self.term_ended.get_or_init(Instant::now);
-        let lasts = async {
-            tokio::time::sleep(BEGINS_AFTER).await;
-            if self.drain_left().is_none() {
+        self.term_ended_at.get_or_init(Instant::now);
+
+        let allow_new_runs = async {
+            tokio::time::sleep(START_DELAY).await;
+            if self.time_until_margin().is_none() {
                 return;
             }
-            self.until_election_has_pause(false).await;
+
+            self.wait_for_election_pause(false).await;
             tokio::select! { biased;
-                () = self.last_while_time_is_left() => {}
-                () = self.until_election_has_pause(true) => {}
+                () = self.stay_active_until_margin() => {}
+                () = self.wait_for_election_pause(true) => {}
             }
         };
         tokio::select! { biased;
-            () = self.earlier_runs.closed() => {}
-            () = lasts => {}
+            () = self.runs_before_drain.closed() => {}
+            () = allow_new_runs => {}
         }
     }
 
-    async fn last_while_time_is_left(&self) {
-        while self.drain_left().is_some() {
-            self.begun.cancel();
-            tokio::time::sleep(RECHECK).await;
+    /// Fires `started` if any time is left, and returns when that time is used up.
+    async fn stay_active_until_margin(&self) {
+        while self.time_until_margin().is_some() {
+            self.started.cancel();
+            tokio::time::sleep(RECHECK_PERIOD).await;
         }
     }
 
-    /// Reads the election's record once per heartbeat, until it has a pause or has none. Heartbeats can't tell that: a
-    /// leader hears only the first request to step down.
-    async fn until_election_has_pause(&self, has_pause: bool) {
+    /// Waits until the election is paused, or with `false` until it is not. This polls the election's record, because
+    /// heartbeats reveal only an operator's first request to step down.
+    async fn wait_for_election_pause(&self, is_paused: bool) {
         let locks = self.elector.locks();
         loop {
-            // A failed read changes nothing. The heartbeats report the outage, and end the drain if it lasts.
+            // A failed read is ignored. The heartbeats report the outage, and end the drain if the outage lasts.
             if let Ok(Some(record)) = locks.get(self.elector.key().clone()).await
-                && record.pause().is_some() == has_pause
+                && record.pause().is_some() == is_paused
             {
                 return;
             }

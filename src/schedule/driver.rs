@@ -1,496 +1,570 @@
-//! Runs one job while this process leads. It does what [`JobTerm`] returns, and decides nothing itself.
+//! The driver of one job, and the map of the scheduler's I/O side. Start reading at this page.
+//!
+//! The folder [`plan`](super::plan) makes all decisions about runs, without I/O. The files around that folder read the
+//! clock, send the requests and spawn the tasks. They use two kinds of records in the election's table. The *control
+//! record* lists the jobs and holds the requests of operators. Each job has a *job record* with its runs.
+//!
+//! ```text
+//! JobRegistry ───jobs───▶ Scheduler ◀──polls── control record ◀──writes── ScheduleAdmin
+//!                             │
+//!                       JobDispatcher   one per term
+//!                             │ JobAssignment
+//!                             ▼
+//! JobTerm ────JobStep───▶ JobDriver     one per job and term ──spawns──▶ JobHandler(Run)
+//!                             │
+//!                         JobRecord ◀──reads, writes──▶ job record
+//!                             │
+//!                             ▼
+//!               JobTelemetry, FailureCallback
+//! ```
+//!
+//! # One occurrence, from due to recorded and reported
+//!
+//! When a term begins, `Scheduler::lead` (`scheduler.rs`) reads the control record, and `dispatcher.rs` starts a
+//! [`JobDriver`] for each job. All drivers run in one task. Each repeats [`JobDriver::step`], which asks
+//! [`JobTerm::next`] what to do and does it.
+//!
+//! 1. **The occurrence becomes due.** [`JobDriver::wait`] sleeps until the time that `JobTerm` has named, by the clock
+//!    in `job_clock.rs`.
+//! 2. **The start is recorded.** `JobTerm` returns a new state that lists the run under this leader's fencing token.
+//!    [`JobRecord::write`] (`job_record.rs`) stores that state with a conditional write, and passes the stored record
+//!    back to `JobTerm`. If the write fails, the driver backs off and reads the record again.
+//! 3. **The run starts.** `JobTerm` starts only runs that it finds in the record (S1). [`JobDriver::start_run`] spawns
+//!    a task, which calls the user's [`JobHandler`] with a [`Run`] (`run.rs`). The driver keeps the run's
+//!    [`RunSignals`] to cancel it.
+//! 4. **The attempt ends.** [`JobDriver::on_task_end`] classifies the result as a [`RunEnd`], and tells `JobTerm`.
+//! 5. **The result is recorded.** `JobTerm` returns another write, which ends the run or schedules a retry. A retry
+//!    begins again at step 1.
+//! 6. **The result is reported.** `JobRecord` compares each record with the previous one. `job_telemetry.rs` turns the
+//!    difference into metrics and log events, and `failure.rs` calls the user's `on_failure`. Operators read the same
+//!    record through `admin.rs`, as the types of `job_status.rs`.
+//!
+//! # What can happen on the way
+//!
+//! | question | answered by |
+//! | --- | --- |
+//! | How are jobs defined, validated and replaced? | `job.rs`, `builder.rs`, `job_registry.rs` |
+//! | How does a pause, a trigger or a cancellation reach a job? | `admin.rs`, `scheduler.rs`, `dispatcher.rs` |
+//! | What happens to the records of renamed, removed and restored jobs? | `job_set_changes.rs` |
+//! | Do jobs still start while a long run delays a handoff? | `drain_scheduling.rs` |
+//! | What if the term ends before a result is recorded? | `Drop for JobDriver`, then `post_term_writes.rs` |
+//! | What do the drivers of one term share? | `term_context.rs` |
+//! | How are the records encoded? | `record_format.rs` |
+//!
+//! Comments name invariants (S1 …) by their numbers in `docs/internals/rules.md`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_all;
 use jiff::Timestamp;
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::drain_scheduling::DrainScheduling;
-use super::failure::{FailureCallback, TIMED_OUT};
-use super::job_clock::JobClock;
+use super::failure::TIMED_OUT;
 use super::job_record::JobRecord;
 use super::job_registry::{JobDefinition, JobHandler};
-use super::job_telemetry::JobTelemetry;
 use super::plan::{
-    EditedGroup, FailureReport, FailureTracker, JobControl, JobState, JobStep, JobTerm, Occurrence, OpenRun, Planner,
-    RecordMove, RenameSource, RunEnd, plan_record_move,
+    FailureReport, FailureTracker, JobControl, JobStep, JobTerm, Occurrence, OpenRun, Planner, RenameSource, RunEnd,
 };
-use super::post_term_writes::PostTermWrites;
 use super::run::{Run, RunSignals};
-use crate::elector::{Elector, LeadershipView};
+use super::term_context::{ServedRequests, TermContext};
 use crate::error::{Error, ErrorKind};
-use crate::lock::Document;
-use crate::protocol::{Backoff, Consistency, EndReason, Fitness};
-use crate::store::{Versioned, truncated};
+use crate::protocol::{Backoff, EndReason};
+use crate::store::truncated;
 use crate::telemetry::RunSpan;
 use crate::work::{self, Outcome};
 
-/// How many characters of a run's error the log gets, and how many the record.
-const MAX_LOGGED: usize = 2_000;
-const MAX_STORED: usize = 160;
-/// How many characters of the name of its host a record gets.
-const MAX_HOST: usize = 64;
+/// The log gets at most this many characters of a run's error.
+const MAX_LOGGED_ERROR: usize = 2_000;
+/// The job record stores at most this many characters of a run's error.
+const MAX_STORED_ERROR: usize = 160;
+/// The job record stores at most this many characters of the host name.
+const MAX_STORED_HOST: usize = 64;
 
-/// What one job is to do.
+/// The input of a [`JobDriver`]: which job to run, and what operators have requested for that job.
 #[derive(Clone)]
 pub(super) struct JobAssignment {
-    /// It changes when another job takes the place of this one, and goes on with its runs.
+    /// The job's name. After a rename the same driver continues under the new name, because it owns the running tasks.
     pub(super) name: String,
-    /// The former names whose records move to this one.
-    pub(super) replaces: Vec<(String, RenameSource)>,
-    /// `None`: it was removed.
+    /// The job's former names, whose records the driver must move to `name`.
+    pub(super) former_names: Vec<(String, RenameSource)>,
+    /// `None` if the job was removed.
     pub(super) definition: Option<Arc<JobDefinition>>,
     pub(super) control: JobControl,
-    /// It changes with the name, and when the job returns.
-    pub(super) stay: Arc<RunDependencies>,
+    /// The dispatcher creates new dependencies when the job is renamed, or is added again after a removal.
+    pub(super) dependencies: Arc<RunDependencies>,
 }
 
-/// A job from when it is added to a term until it is removed or renamed.
+/// Makes a new job wait for the runs of removed jobs, because the new job may be the same work under another name (S4).
 pub(super) struct RunDependencies {
-    /// The job has a receiver while it has a run, or may start one.
-    pub(super) runs: watch::Sender<()>,
-    /// The runs of removed jobs that it waits for, and until when.
-    pub(super) awaited: Vec<(watch::Sender<()>, Timestamp)>,
+    /// The driver holds a receiver of this channel while the job has a run or may start one. If the job is removed,
+    /// new jobs wait for the channel to close.
+    pub(super) own_runs: watch::Sender<()>,
+    /// The `own_runs` of the removed jobs that this job waits for, each with the deadline of the wait.
+    pub(super) awaited_runs: Vec<(watch::Sender<()>, Timestamp)>,
 }
 
 impl PartialEq for JobAssignment {
     fn eq(&self, other: &Self) -> bool {
-        let version = |orders: &Self| orders.definition.as_ref().map(Arc::as_ptr);
-        self.name == other.name && version(self) == version(other) && self.control == other.control
+        // Definitions contain closures, so they are compared by address.
+        let address = |assignment: &Self| assignment.definition.as_ref().map(Arc::as_ptr);
+        self.name == other.name && address(self) == address(other) && self.control == other.control
     }
 }
 
-/// How far a job has followed its operators.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct ServedRequests {
-    /// The id of the last request that it has served.
-    pub(super) served: Timestamp,
-    /// The id of the end of the last pause that it has followed.
-    pub(super) resumed: Timestamp,
+/// A job that was removed, and whose runs have all ended. See [`JobStep::Retire`].
+pub(super) struct RetiredJob {
+    pub(super) name: String,
+    /// The runs that still needed another attempt.
+    pub(super) unfinished_runs: Vec<FailureReport>,
 }
 
-/// What all jobs of one term share.
-pub(super) struct TermContext {
-    pub(super) elector: Elector,
-    pub(super) leadership: LeadershipView,
-    pub(super) overtime: DrainScheduling,
-    pub(super) clock: JobClock,
-    /// How long it may take to notice that the clock was set, or that a failing store works again.
-    pub(super) control_poll: Duration,
-    pub(super) on_failure: FailureCallback,
-    pub(super) epilogues: Arc<PostTermWrites>,
-    /// The jobs for which this term has seen to it that users hear what a removal leaves undone.
-    pub(super) followed: Mutex<BTreeSet<String>>,
-    /// The groups of the latest change of the jobs, until their new lines are led.
-    pub(super) edited_groups: Mutex<Vec<EditedGroup>>,
-    /// What the control record may not show yet.
-    pub(super) progress: Mutex<BTreeMap<String, ServedRequests>>,
-    /// A record was refused in a way that may concern this process alone.
-    pub(super) refused: Notify,
-}
-
-/// The job during one term.
-struct JobDriver<'a> {
-    driver: &'a TermContext,
-    overtime: &'a DrainScheduling,
-    leadership: &'a LeadershipView,
-    books: JobRecord,
-    /// The former names whose records have not moved yet. The job does nothing else until they have.
-    former: Vec<(String, RenameSource)>,
-    orders: watch::Receiver<JobAssignment>,
-    /// The latest one, also after the job was removed.
+/// Runs one job during one term, by executing the steps that [`JobTerm`] returns.
+pub(super) struct JobDriver<'a> {
+    term: &'a TermContext,
+    record: JobRecord,
+    /// The former names whose records have not moved yet. The driver moves these records before any other step.
+    pending_moves: Vec<(String, RenameSource)>,
+    assignment: watch::Receiver<JobAssignment>,
+    /// The job's latest definition, which is kept after a removal.
     definition: Arc<JobDefinition>,
-    /// Shows new jobs that this one may still start a run. See [`RunDependencies::runs`].
-    may_start: Option<watch::Receiver<()>>,
-    /// The runs of the removed job that it waits for.
-    awaited: Option<watch::Sender<()>>,
+    /// Keeps [`RunDependencies::own_runs`] open while the job has a run or may start one.
+    own_runs_guard: Option<watch::Receiver<()>>,
+    /// The [`RunDependencies::own_runs`] of the removed job that this job is waiting for.
+    awaited_runs: Option<watch::Sender<()>>,
     has_retired: bool,
-    /// As `job` knows it.
+    /// The value last passed to [`JobTerm::set_draining`].
     is_draining: bool,
-    /// Whether its record is from the future, as it was reported.
-    is_ahead: bool,
-    /// Requests in a row that have failed.
-    failures: u32,
-    /// Dropping it aborts all runs.
+    /// Whether the record's times were in the future at the last check.
+    is_record_ahead: bool,
+    /// The number of consecutive failed requests, which sets the backoff.
+    failed_requests: u32,
+    /// One task per attempt in progress. Dropping the set aborts them all.
     tasks: JoinSet<Outcome>,
-    runs: HashMap<Id, (Occurrence, Arc<RunSignals>)>,
-    /// The runs that have succeeded, and whose background work goes on.
-    background: Vec<(Occurrence, Arc<RunSignals>)>,
+    runs_by_task: HashMap<Id, (Occurrence, Arc<RunSignals>)>,
+    /// The runs that have succeeded, and whose background work is still in progress.
+    background_runs: Vec<(Occurrence, Arc<RunSignals>)>,
 }
 
-impl TermContext {
-    /// Runs a job until it is removed or the term ends, and waits for the end of its runs. If it has [retired](JobStep::Retire),
-    /// returns its name and what it leaves undone.
-    pub(super) async fn lead(
-        &self,
+impl<'a> JobDriver<'a> {
+    /// Runs a job until it is removed or the term ends, and waits for its runs to end. Returns `None` if the term has
+    /// ended first.
+    pub(super) async fn run(
+        term: &'a TermContext,
         definition: Arc<JobDefinition>,
-        orders: watch::Receiver<JobAssignment>,
-    ) -> Option<(String, Vec<FailureReport>)> {
-        let (timetable, token) = (definition.job.timetable.clone(), self.leadership.fencing_token());
-        let planner = Planner { timetable: timetable.clone(), policy: definition.job.policy, token };
-        let JobAssignment { name, replaces: former, .. } = orders.borrow().clone();
-        let host = truncated(self.elector.candidate_name(), MAX_HOST);
-        let books = JobRecord {
-            record: self.record(&name),
-            name,
-            token,
+        assignment: watch::Receiver<JobAssignment>,
+    ) -> Option<RetiredJob> {
+        let mut driver = Self::new(term, definition, assignment);
+        driver.record.telemetry.driver_started();
+
+        while driver.step().await {}
+
+        if !driver.has_retired {
+            return None;
+        }
+        Some(RetiredJob {
+            name: driver.record.job_name.clone(),
+            unfinished_runs: driver.record.failure_tracker.on_retirement(),
+        })
+    }
+
+    fn new(term: &'a TermContext, definition: Arc<JobDefinition>, assignment: watch::Receiver<JobAssignment>) -> Self {
+        let JobAssignment { name, former_names, .. } = assignment.borrow().clone();
+        let timetable = definition.job.timetable.clone();
+        let fencing_token = term.leadership.fencing_token();
+        let planner = Planner { timetable: timetable.clone(), policy: definition.job.policy, token: fencing_token };
+        let host = truncated(term.elector.candidate_name(), MAX_STORED_HOST);
+
+        let record = JobRecord {
+            document: term.job_document(&name),
+            job_name: name,
+            fencing_token,
             timetable,
             version: None,
-            job: JobTerm::new(planner).added_at(self.clock.now()).on_host(host),
-            failure_tracker: FailureTracker::new(token),
+            job_term: JobTerm::new(planner).added_at(term.clock.now()).on_host(host),
+            failure_tracker: FailureTracker::new(fencing_token),
             outcomes: BTreeMap::new(),
-            clock: self.clock.clone(),
-            reporter: definition.reporter.clone(),
-            on_failure: self.on_failure.clone(),
+            clock: term.clock.clone(),
+            telemetry: definition.telemetry.clone(),
+            on_failure: term.on_failure.clone(),
         };
-        let mut leading = JobDriver {
-            driver: self,
-            overtime: &self.overtime,
-            leadership: &self.leadership,
-            books,
-            former,
-            orders,
+
+        Self {
+            term,
+            record,
+            pending_moves: former_names,
+            assignment,
             definition,
-            may_start: None,
-            awaited: None,
+            own_runs_guard: None,
+            awaited_runs: None,
             has_retired: false,
             is_draining: false,
-            is_ahead: false,
-            failures: 0,
+            is_record_ahead: false,
+            failed_requests: 0,
             tasks: JoinSet::new(),
-            runs: HashMap::new(),
-            background: Vec::new(),
-        };
-        leading.books.reporter.led();
-        while leading.step().await {}
-        leading.has_retired.then(|| (leading.books.name.clone(), leading.books.failure_tracker.on_retirement()))
-    }
-
-    pub(super) fn record(&self, job: &str) -> Document<JobState> {
-        Document::new(self.elector.locks(), self.elector.key().job(job))
-    }
-
-    /// Takes a damaged record for a missing one, because it must not stop other jobs.
-    pub(super) async fn read_intact(&self, job: &str) -> Result<Option<Versioned<JobState>>, Error> {
-        match self.record(job).read(Consistency::Strong).await {
-            Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => Ok(None),
-            read => read,
+            runs_by_task: HashMap::new(),
+            background_runs: Vec::new(),
         }
     }
 
-    /// A request for a record of the schedule has failed.
-    pub(super) fn failed(&self, reporter: &JobTelemetry, error: &Error) {
-        reporter.store_failed(error);
-        if Fitness::after(Some(error)) == Fitness::Unfit {
-            self.refused.notify_one();
-        }
-    }
-
-    /// Moves the record of a job to its new name. `false` if another write came first.
-    async fn move_record(&self, from: &str, to: &str, source: RenameSource) -> Result<bool, Error> {
-        let Some(old) = self.read_intact(from).await? else { return Ok(true) };
-        let (from, to) = (self.record(from), self.record(to));
-        let (version, new) = to.read(Consistency::Strong).await?.map(|new| (new.version, new.content)).unzip();
-        let Some(RecordMove { copy, tombstone }) =
-            plan_record_move(&old.content, new.as_ref(), self.leadership.fencing_token(), source)
-        else {
-            return Ok(true);
-        };
-        if let Some(copy) = copy
-            && to.replace(version, copy).await?.is_err()
-        {
-            return Ok(false);
-        }
-        Ok(from.replace(Some(old.version), tombstone).await?.is_ok())
-    }
-}
-
-impl JobDriver<'_> {
-    /// Does the next step. `false` if nothing is left to do in this term.
+    /// Tells [`JobTerm`] what has changed, and executes its next step. Returns `false` when the driver is finished.
     async fn step(&mut self) -> bool {
-        self.notice_end();
-        self.collect();
-        let JobAssignment { name, replaces, definition, control, stay } = self.orders.borrow_and_update().clone();
-        let now = self.driver.clock.now();
-        self.is_draining = self.overtime.is_draining();
-        self.books.job.set_draining(self.is_draining, now);
-        if name != self.books.name {
-            self.books.record = self.driver.record(&name);
-            self.books.name = name;
-            self.former = replaces;
-            self.books.job.forget_record();
+        self.check_term_end();
+        self.collect_ended_work();
+
+        let JobAssignment { name, former_names, definition, control, dependencies } =
+            self.assignment.borrow_and_update().clone();
+        let now = self.term.clock.now();
+        self.is_draining = self.term.drain.is_draining();
+        self.record.job_term.set_draining(self.is_draining, now);
+
+        let was_renamed = name != self.record.job_name;
+        if was_renamed {
+            self.record.document = self.term.job_document(&name);
+            self.record.job_name = name;
+            self.pending_moves = former_names;
+            self.record.job_term.forget_record();
         }
-        if let Some((former, source)) = self.former.first() {
-            match self.driver.move_record(former, &self.books.name, *source).await {
-                Ok(true) => self.books.reporter.replaced(&self.former.remove(0).0, &self.books.name),
+        if let Some((former_name, source)) = self.pending_moves.first() {
+            match self.term.move_record(former_name, &self.record.job_name, *source).await {
+                Ok(true) => {
+                    let (former_name, _) = self.pending_moves.remove(0);
+                    self.record.telemetry.record_moved(&former_name, &self.record.job_name);
+                }
+                // Another write came first, so the next step repeats the move.
                 Ok(false) => {}
-                Err(error) => return self.failed(&error).await,
+                Err(error) => return self.back_off(&error).await,
             }
             return true;
         }
-        self.follow(definition);
-        self.await_others(&stay, now);
-        self.notice_future();
-        match self.books.job.next(&control, now) {
+
+        self.apply_definition(definition);
+        self.apply_dependencies(&dependencies, now);
+        self.check_record_ahead();
+
+        match self.record.job_term.next(&control, now) {
             JobStep::Read => {
-                let read = self.books.read().await;
-                return self.answered(read).await;
+                let result = self.record.read().await;
+                return self.on_response(result).await;
             }
             JobStep::Write(state) => {
-                let written = self.books.write(*state).await;
-                return self.answered(written).await;
+                let result = self.record.write(*state).await;
+                return self.on_response(result).await;
             }
-            JobStep::Start(run) => self.start(&run),
-            JobStep::Cancel(occurrence) => self.link(occurrence).for_each(|link| link.dismiss()),
+            JobStep::Start(run) => self.start_run(&run),
+            JobStep::Cancel(occurrence) => {
+                for signals in self.signals_of(occurrence) {
+                    signals.dismiss();
+                }
+            }
             JobStep::Abort(occurrence) => {
-                for link in self.link(occurrence) {
-                    link.dismiss();
-                    link.aborted.cancel();
+                for signals in self.signals_of(occurrence) {
+                    signals.dismiss();
+                    signals.aborted.cancel();
                 }
             }
             JobStep::Wait(until) => self.wait(until).await,
-            JobStep::Done if !self.is_leading() && !self.overtime.over.is_cancelled() => self.wait(None).await,
+            // The term has ended, but drain scheduling may still start this job.
+            JobStep::Done if !self.is_leading() && !self.term.drain.ended.is_cancelled() => self.wait(None).await,
             JobStep::Done if !self.is_leading() => return false,
-            JobStep::Done if self.driver.elector.is_leaving() => self.leadership.cancelled().await,
-            JobStep::Done => return self.superseded().await,
+            // The elector has announced the end of the term, and will fire the cancellation token soon.
+            JobStep::Done if self.term.elector.is_leaving() => self.term.leadership.cancelled().await,
+            JobStep::Done => return self.on_larger_fencing_token().await,
             JobStep::Retire => self.has_retired = true,
         }
         !self.has_retired
     }
 
     fn is_leading(&self) -> bool {
-        self.leadership.ensure(Duration::ZERO).is_ok()
+        self.term.leadership.ensure(Duration::ZERO).is_ok()
     }
 
-    /// No run starts after the end of the term was announced, except in overtime: it might not finish.
-    fn notice_end(&mut self) {
-        if let Some(left) = self.overtime.left() {
-            self.books.job.allow_runs_within(left);
-        } else if !self.is_leading() || self.driver.elector.is_leaving() {
-            self.books.job.on_term_ending();
+    /// Tells [`JobTerm`] if the term is ending. From then on a new run might not finish, so runs start only as far as
+    /// [`DrainScheduling`] has time for them.
+    fn check_term_end(&mut self) {
+        if let Some(time_left) = self.term.drain.time_left() {
+            self.record.job_term.allow_runs_within(time_left);
+        } else if !self.is_leading() || self.term.elector.is_leaving() {
+            self.record.job_term.on_term_ending();
         }
     }
 
-    /// The job has this version now, or was removed.
-    fn follow(&mut self, definition: Option<Arc<JobDefinition>>) {
-        let Some(definition) = definition else { return self.books.job.remove() };
-        if definition.job.name != self.definition.job.name {
-            self.books.reporter = definition.reporter.clone();
+    /// Passes the job's current definition to [`JobTerm`]. `None` means that the job was removed.
+    fn apply_definition(&mut self, definition: Option<Arc<JobDefinition>>) {
+        let Some(definition) = definition else {
+            self.record.job_term.remove();
+            return;
+        };
+        let job = &definition.job;
+
+        if job.name != self.definition.job.name {
+            self.record.telemetry = definition.telemetry.clone();
         }
-        if !definition.reporter.is(&self.definition.reporter) {
-            // It was away, however briefly, and its gauges need the record again.
-            self.books.job.remove();
+        if !definition.telemetry.is_same_registration(&self.definition.telemetry) {
+            // The job was registered anew, so its gauges are empty. Marking the job as removed makes `set_definition`
+            // below ask for a read of the record, and that read fills the gauges.
+            self.record.job_term.remove();
         }
         if !Arc::ptr_eq(&definition, &self.definition) {
-            self.books.timetable = definition.job.timetable.clone();
+            self.record.timetable = job.timetable.clone();
         }
-        self.books.job.set_definition(definition.job.timetable.clone(), definition.job.policy, definition.job.timeout);
+
+        self.record.job_term.set_definition(job.timetable.clone(), job.policy, job.timeout);
         self.definition = definition;
     }
 
-    /// Makes the job wait for the runs of removed ones, and new ones for this job.
-    fn await_others(&mut self, stay: &RunDependencies, now: Timestamp) {
-        self.may_start = (!self.books.job.has_stopped()).then(|| stay.runs.subscribe());
-        let in_progress = stay.awaited.iter().filter(|(runs, until)| !runs.is_closed() && *until > now);
-        let (awaited, until) = in_progress.max_by_key(|(_, until)| *until).cloned().unzip();
-        if let Some(until) = until.filter(|_| self.awaited.is_none()) {
-            self.books.reporter.stands_by(until);
+    /// Shows new jobs whether this job may still run, and makes this job wait for the runs of removed jobs.
+    fn apply_dependencies(&mut self, dependencies: &RunDependencies, now: Timestamp) {
+        self.own_runs_guard =
+            if self.record.job_term.has_stopped() { None } else { Some(dependencies.own_runs.subscribe()) };
+
+        // The driver watches one removed job at a time, beginning with the latest deadline.
+        let in_progress = dependencies.awaited_runs.iter().filter(|(runs, until)| !runs.is_closed() && *until > now);
+        let (awaited_runs, until) = in_progress.max_by_key(|(_, until)| *until).cloned().unzip();
+
+        let was_waiting = self.awaited_runs.is_some();
+        if !was_waiting && let Some(until) = until {
+            self.record.telemetry.waiting_for_removed_jobs(until);
         }
-        self.awaited = awaited;
-        self.books.job.wait_for_removed_jobs(until, now);
+        self.awaited_runs = awaited_runs;
+        self.record.job_term.wait_for_removed_jobs(until, now);
     }
 
-    /// A record from the future gets no writes, so nothing else would report that it is one, or is one no more.
-    fn notice_future(&mut self) {
-        let Some(state) = self.books.failure_tracker.last_record() else { return };
-        let is_ahead = self.books.ahead_until(state).is_some();
-        if std::mem::replace(&mut self.is_ahead, is_ahead) != is_ahead {
-            self.books.report(state);
+    /// Updates telemetry when the record's times begin or cease to be in the future. Telemetry normally follows reads
+    /// and writes, but a job whose record is ahead of the clock makes no requests.
+    fn check_record_ahead(&mut self) {
+        let Some(state) = self.record.failure_tracker.last_record() else { return };
+
+        let is_ahead = self.record.ahead_until(state).is_some();
+        if is_ahead != self.is_record_ahead {
+            self.is_record_ahead = is_ahead;
+            self.record.update_telemetry(state);
         }
     }
 
-    /// A request for the record is over. `false` if there is no time to try again.
-    async fn answered(&mut self, result: Result<(), Error>) -> bool {
+    /// Handles the result of a read or write of the job record. Returns whether the driver should continue.
+    async fn on_response(&mut self, result: Result<(), Error>) -> bool {
         if let Err(error) = result {
-            return self.failed(&error).await;
+            return self.back_off(&error).await;
         }
-        self.failures = 0;
-        if let Some(state) = self.books.failure_tracker.last_record() {
-            let progress = ServedRequests { served: state.served, resumed: state.resumed };
-            self.driver.progress.lock().insert(self.books.name.clone(), progress);
-            self.driver.followed.lock().insert(self.books.name.clone());
+        self.failed_requests = 0;
+
+        if let Some(state) = self.record.failure_tracker.last_record() {
+            let served = ServedRequests { last_request: state.served, last_resume: state.resumed };
+            self.term.served_requests.lock().insert(self.record.job_name.clone(), served);
+            self.term.tracked_jobs.lock().insert(self.record.job_name.clone());
         }
         true
     }
 
-    /// The store has failed, or the record can't be used. `false` if there is no time to try again.
-    async fn failed(&mut self, error: &Error) -> bool {
-        self.books.job.forget_record();
-        self.driver.failed(&self.books.reporter, error);
-        let poll = self.books.record.locks.timing().poll();
-        let jitter = self.books.record.locks.context().background_random.jitter();
-        tokio::time::sleep(Backoff { first: poll / 4, longest: poll * 2 }.pause(self.failures, jitter)).await;
-        self.failures = self.failures.saturating_add(1);
-        let has_work = !self.runs.is_empty() || !self.background.is_empty();
-        self.is_leading() || has_work || !self.overtime.over.is_cancelled()
+    /// Reports a failed request or an unusable record, and sleeps before the retry. Returns whether to retry, which is
+    /// `false` once the term is over and none of the job's work is in progress.
+    async fn back_off(&mut self, error: &Error) -> bool {
+        self.record.job_term.forget_record();
+        self.term.report_store_error(&self.record.telemetry, error);
+
+        let locks = &self.record.document.locks;
+        let poll = locks.timing().poll();
+        let backoff = Backoff { first: poll / 4, longest: poll * 2 };
+        let jitter = locks.context().background_random.jitter();
+        tokio::time::sleep(backoff.pause(self.failed_requests, jitter)).await;
+        self.failed_requests = self.failed_requests.saturating_add(1);
+
+        let has_work = !self.runs_by_task.is_empty() || !self.background_runs.is_empty();
+        self.is_leading() || has_work || !self.term.drain.ended.is_cancelled()
     }
 
-    /// The record has a larger fencing token than this leader. Usually another process leads, and the elector notices that
-    /// in a moment.
-    async fn superseded(&mut self) -> bool {
-        let patience = tokio::time::sleep(self.driver.control_poll);
+    /// Handles a job record with a larger fencing token than this leader's. Usually another process has taken over, and
+    /// the elector soon ends this term. If the term outlasts a control poll, the record is reported as unusable.
+    ///
+    /// Returns whether the driver should continue.
+    async fn on_larger_fencing_token(&mut self) -> bool {
+        let timeout = tokio::time::sleep(self.term.control_poll);
         tokio::select! { biased;
-            () = self.leadership.cancelled() => true,
-            () = patience => {
+            () = self.term.leadership.cancelled() => true,
+            () = timeout => {
                 let why = format!(
-                    "a leader with a larger fencing token than {} has written {}: was the record of the election deleted \
-                     or restored? Rename the job to start it with a new record",
-                    self.leadership.fencing_token(),
-                    self.books.record.key,
+                    "a leader with a larger fencing token than {} has written {}: was the record of the election \
+                     deleted or restored? Rename the job to start it with a new record",
+                    self.term.leadership.fencing_token(),
+                    self.record.document.key,
                 );
-                self.failed(&Error::new(ErrorKind::MalformedRecord, why)).await
+                self.back_off(&Error::new(ErrorKind::MalformedRecord, why)).await
             }
         }
     }
 
-    /// Starts a run that the record shows as started.
-    fn start(&mut self, run: &OpenRun) {
-        // The term may have ended during the write. Then the next leader decides.
-        self.notice_end();
-        let DrainScheduling { earlier_runs, all_runs, .. } = self.overtime;
+    /// Spawns the task for a run that the record shows as started.
+    fn start_run(&mut self, open_run: &OpenRun) {
+        let occurrence = open_run.occurrence;
+
+        // The term may have ended while the start was being written.
+        self.check_term_end();
+        let DrainScheduling { runs_before_drain, all_runs, .. } = &self.term.drain;
         let (leadership, drains) = if self.is_leading() {
-            (self.leadership.clone(), vec![all_runs.clone(), earlier_runs.clone()])
-        } else if self.overtime.left().is_some() {
-            (self.overtime.leadership.clone(), vec![all_runs.clone()])
+            (self.term.leadership.clone(), vec![all_runs.clone(), runs_before_drain.clone()])
+        } else if self.term.drain.time_left().is_some() {
+            (self.term.drain.leadership.clone(), vec![all_runs.clone()])
         } else {
-            self.books.job.on_term_ending();
-            return self.books.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
+            // It is too late to start, so the run counts as stopped by the end of the term.
+            self.record.job_term.on_term_ending();
+            self.record.job_term.on_run_end(occurrence, RunEnd::Stopped(None));
+            return;
         };
-        let (occurrence, link) = (run.occurrence, RunSignals::new(leadership.token(), drains));
-        self.books.reporter.started(run);
-        let run = Run::new(&self.books.name, run, leadership.clone(), Arc::clone(&link));
-        let (span, drain) = (RunSpan::new(run.id(), run.attempt()), link.hold_drain());
-        let (JobHandler(work), timeout) = (self.definition.work.clone(), self.definition.job.timeout);
-        let limit = time_limit(timeout, link.aborted.clone(), self.driver.elector.drain_timeout());
-        let run = async move {
-            let _drain = drain;
-            // In a block, because what runs before the future of the work exists may panic, too.
-            let attempt = async { leadership.within_hard_limit(pin!(async move { work(run).await })).await };
+
+        let signals = RunSignals::new(leadership.token(), drains);
+        self.record.telemetry.attempt_started(open_run);
+        let run = Run::new(&self.record.job_name, open_run, leadership.clone(), Arc::clone(&signals));
+        let span = RunSpan::new(run.id(), run.attempt());
+        let drain_guard = signals.hold_drain();
+        let JobHandler(handler) = self.definition.handler.clone();
+        let limit = time_limit(self.definition.job.timeout, signals.aborted.clone(), self.term.elector.drain_timeout());
+
+        let task = async move {
+            let _drain_guard = drain_guard;
+            // The handler is called inside the future, so that `work::run` also catches a panic of the call itself.
+            let attempt = async { leadership.within_hard_limit(pin!(async move { handler(run).await })).await };
             let outcome = work::run(attempt, limit, || leadership.must_stop()).await;
-            // Only the next leader takes up a run that has stopped. If this term goes on, the job's retries apply instead.
+
+            // A run may stop because the lease is about to expire, and a late heartbeat may then save the term. No next
+            // leader would repeat that run, so it counts as failed, and the job's retries apply.
             if matches!(outcome, Outcome::Stopped) && leadership.goes_on().await {
-                return Outcome::Failed(work::Failure::new(
-                    "it has stopped because heartbeats were missing".to_owned(),
-                ));
+                let why = "it has stopped because heartbeats were missing".to_owned();
+                return Outcome::Failed(work::Failure::new(why));
             }
             outcome
         };
-        let task = self.tasks.spawn(span.around(run));
-        self.runs.insert(task.id(), (occurrence, link));
+        let handle = self.tasks.spawn(span.around(task));
+        self.runs_by_task.insert(handle.id(), (occurrence, signals));
     }
 
-    fn link(&self, occurrence: Occurrence) -> impl Iterator<Item = &Arc<RunSignals>> {
-        self.runs.values().filter(move |(run, _)| *run == occurrence).map(|(_, link)| link)
+    fn signals_of(&self, occurrence: Occurrence) -> impl Iterator<Item = &Arc<RunSignals>> {
+        self.runs_by_task.values().filter(move |(run, _)| *run == occurrence).map(|(_, signals)| signals)
     }
 
-    /// Notes the ends of runs and of background work. They also come while the job waits for the store.
-    fn collect(&mut self) {
-        while let Some(ended) = self.tasks.try_join_next_with_id() {
-            self.ended(ended);
+    /// Tells [`JobTerm`] about all attempts and background work that have ended, for example during a request.
+    fn collect_ended_work(&mut self) {
+        while let Some(joined) = self.tasks.try_join_next_with_id() {
+            self.on_task_end(joined);
         }
-        let over: Vec<_> = self.background.extract_if(.., |(_, link)| link.background.is_closed()).collect();
-        for (occurrence, link) in over {
-            let error = link.background_error.lock().take();
-            let failure = error.map(work::Failure::of_error);
-            // A backfill may have repeated the occurrence. Both runs then share one entry in the record.
-            if failure.is_some() || self.background.iter().all(|(other, _)| *other != occurrence) {
-                let why = failure.as_ref().map(|failure| truncated(failure.why(), MAX_STORED));
-                self.books.job.on_background_end(occurrence, why);
-                self.books.outcomes.extend(failure.map(|failure| (occurrence, Outcome::Failed(failure))));
+
+        let ended: Vec<_> =
+            self.background_runs.extract_if(.., |(_, signals)| signals.background.is_closed()).collect();
+        for (occurrence, signals) in ended {
+            let error = signals.background_error.lock().take();
+            if let Some(error) = error {
+                let failure = work::Failure::of_error(error);
+                let why = truncated(failure.why(), MAX_STORED_ERROR);
+                self.record.job_term.on_background_end(occurrence, Some(why));
+                self.record.outcomes.insert(occurrence, Outcome::Failed(failure));
+                continue;
+            }
+
+            // If a backfill has repeated the occurrence, both runs share one entry in the record. That entry succeeds
+            // only when the background work of both runs has ended.
+            let is_last = self.background_runs.iter().all(|(other, _)| *other != occurrence);
+            if is_last {
+                self.record.job_term.on_background_end(occurrence, None);
             }
         }
     }
 
-    /// The task of a run has ended. It has an error if a subscriber has panicked.
-    fn ended(&mut self, ended: Result<(Id, Outcome), JoinError>) {
-        let (task, outcome) = ended.map_or_else(|error| (error.id(), None), |(task, outcome)| (task, Some(outcome)));
-        let Some((occurrence, link)) = self.runs.remove(&task) else { return };
-        // A run that has stopped because the term ends has not failed.
-        self.notice_end();
-        let stored = |why: &str| {
-            self.books.reporter.failed(occurrence, &truncated(why, MAX_LOGGED));
-            truncated(why, MAX_STORED)
+    /// Tells [`JobTerm`] how an attempt has ended.
+    fn on_task_end(&mut self, joined: Result<(Id, Outcome), JoinError>) {
+        let (task, outcome) = match joined {
+            Ok((task, outcome)) => (task, Some(outcome)),
+            // The handler's panics are caught, but a tracing subscriber may panic in the run's span.
+            Err(error) => (error.id(), None),
+        };
+        let Some((occurrence, signals)) = self.runs_by_task.remove(&task) else { return };
+
+        // `JobTerm` must learn of the term's end first, or it would count a run that this end has stopped as failed.
+        self.check_term_end();
+
+        let log_and_truncate = |why: &str| {
+            self.record.telemetry.attempt_failed(occurrence, &truncated(why, MAX_LOGGED_ERROR));
+            truncated(why, MAX_STORED_ERROR)
         };
         let end = match &outcome {
-            Some(Outcome::Ended) if link.has_background() => RunEnd::LeftBackgroundWork,
+            Some(Outcome::Ended) if signals.has_background_work() => RunEnd::LeftBackgroundWork,
             Some(Outcome::Ended) => RunEnd::Succeeded,
             Some(Outcome::Stopped) => RunEnd::Stopped(None),
-            Some(Outcome::Failed(failure)) => link.failure(stored(failure.why())),
-            Some(Outcome::TimedOut) => RunEnd::Failed(stored(TIMED_OUT)),
-            None => RunEnd::Failed(stored("it panicked")),
+            Some(Outcome::Failed(failure)) => signals.classify_error(log_and_truncate(failure.why())),
+            Some(Outcome::TimedOut) => RunEnd::Failed(log_and_truncate(TIMED_OUT)),
+            None => RunEnd::Failed(log_and_truncate("it panicked")),
         };
+
         if end == RunEnd::LeftBackgroundWork {
-            self.background.push((occurrence, link));
+            self.background_runs.push((occurrence, signals));
         }
-        self.books.job.on_run_end(occurrence, end);
-        self.books.outcomes.extend(outcome.map(|outcome| (occurrence, outcome)));
+        self.record.job_term.on_run_end(occurrence, end);
+        if let Some(outcome) = outcome {
+            self.record.outcomes.insert(occurrence, outcome);
+        }
     }
 
-    /// Waits until something changes, and not past `until`.
+    /// Waits for any event that may change the next step, and at most until the time `until`.
     async fn wait(&mut self, until: Option<Timestamp>) {
-        let (is_leading, is_busy) = (self.is_leading(), !self.runs.is_empty());
-        let DrainScheduling { begun, over, all_runs, .. } = self.overtime;
-        let others = self.background.iter().map(|(_, link)| &link.background).chain(&self.awaited);
-        let others: Vec<watch::Sender<()>> = others.cloned().collect();
-        let other_work = async { _ = select_all(others.iter().map(|work| Box::pin(work.closed()))).await };
+        let is_leading = self.is_leading();
+        let has_runs = !self.runs_by_task.is_empty();
+        let drain = &self.term.drain;
+
+        // Each of these channels closes when its work ends: this job's background work, or the runs of a removed job.
+        let background = self.background_runs.iter().map(|(_, signals)| &signals.background);
+        let other_work: Vec<watch::Sender<()>> = background.chain(&self.awaited_runs).cloned().collect();
+        let other_work_ended = async { _ = select_all(other_work.iter().map(|work| Box::pin(work.closed()))).await };
+
         tokio::select! { biased;
-            Some(ended) = self.tasks.join_next_with_id() => self.ended(ended),
-            () = other_work, if !others.is_empty() => {}
-            () = all_runs.closed(), if self.is_draining => {}
-            () = self.leadership.cancelled(), if is_leading => {}
-            () = begun.cancelled(), if !is_leading && !begun.is_cancelled() => {}
-            () = over.cancelled(), if !is_leading && !over.is_cancelled() => {}
-            Ok(()) = self.orders.changed() => {}
-            () = self.driver.clock.wait(until, self.driver.control_poll, is_busy) => {}
+            Some(joined) = self.tasks.join_next_with_id() => self.on_task_end(joined),
+            () = other_work_ended, if !other_work.is_empty() => {}
+            () = drain.all_runs.closed(), if self.is_draining => {}
+            () = self.term.leadership.cancelled(), if is_leading => {}
+            () = drain.started.cancelled(), if !is_leading && !drain.started.is_cancelled() => {}
+            () = drain.ended.cancelled(), if !is_leading && !drain.ended.is_cancelled() => {}
+            Ok(()) = self.assignment.changed() => {}
+            () = self.term.clock.wait(until, self.term.control_poll, has_runs) => {}
         }
     }
 }
 
-/// After the loss of the lease, the job is dropped wherever it waits. So this is the one place that sees each end.
+/// Reports and records the job's last results at the end of the term. This is done in `drop`, because a lost lease
+/// drops the driver's future at any `await`.
 impl Drop for JobDriver<'_> {
     fn drop(&mut self) {
         if self.has_retired {
             return;
         }
-        self.collect();
-        self.books.job.on_term_over();
-        let control = self.orders.borrow().control.clone();
-        let is_leaving = !self.leadership.end_reason().is_some_and(EndReason::is_forced);
-        let summary =
-            self.books.failure_tracker.on_term_end(&self.books.job, &control, is_leaving, self.driver.clock.now());
-        self.books.tell(summary.failures);
-        summary.successes.into_iter().for_each(|run| self.books.reporter.unrecorded(run));
+        self.collect_ended_work();
+        self.record.job_term.on_term_over();
+
+        let control = self.assignment.borrow().control.clone();
+        let is_leaving = !self.term.leadership.end_reason().is_some_and(EndReason::is_forced);
+        let now = self.term.clock.now();
+        let summary = self.record.failure_tracker.on_term_end(&self.record.job_term, &control, is_leaving, now);
+
+        self.record.report_failures(summary.failures);
+        for occurrence in summary.successes {
+            self.record.telemetry.success_unrecorded(occurrence);
+        }
         if summary.has_unrecorded_results {
-            self.driver.epilogues.begin(self.books.take(), control);
+            self.term.post_term_writes.spawn(self.record.take(), control);
         }
     }
 }
 
-/// Ends when an attempt is dropped: at its timeout, or when it has had `grace` to stop for an operator.
+/// Completes when an attempt must be dropped: at its `timeout`, or `grace` after an operator has cancelled the run.
 async fn time_limit(timeout: Option<Duration>, aborted: CancellationToken, grace: Duration) {
-    let aborted = async {
+    let grace_expired = async {
         aborted.cancelled().await;
         tokio::time::sleep(grace).await;
     };
     match timeout {
-        Some(timeout) => drop(tokio::time::timeout(timeout, aborted).await),
-        None => aborted.await,
+        Some(timeout) => _ = tokio::time::timeout(timeout, grace_expired).await,
+        None => grace_expired.await,
     }
 }

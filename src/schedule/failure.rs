@@ -1,18 +1,19 @@
-//! What users are told when work of a job was not done.
+//! Builds the [`JobFailure`] for a failed run or for missed occurrences, and passes it to the user's `on_failure`.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport};
+use super::run::run_id;
 use super::time::system_time;
 use crate::error::BoxError;
 use crate::panics::catch_panic;
 use crate::work::Outcome;
 
-/// The reason of a run that took too long.
+/// The failure reason for a run that has exceeded its timeout.
 pub(super) const TIMED_OUT: &str = "it exceeded its timeout and was dropped";
-/// The reason of a run that no leader takes up again.
+/// The failure reason for a run that needed another attempt when its job was removed.
 const REMOVED: &str = "its job was removed before it could finish";
 
 /// A run that will not succeed, or occurrences that will not run. See
@@ -22,25 +23,25 @@ const REMOVED: &str = "its job was removed before it could finish";
 pub struct JobFailure {
     /// The name of the job.
     pub job: String,
-    /// What has happened.
+    /// The kind of the failure.
     pub kind: FailureKind,
-    /// The [id](super::Run::id) of the run, or the one that the latest missed occurrence would have had.
+    /// The [id](super::Run::id) of the run, or the id that the latest missed occurrence would have had.
     pub run_id: String,
-    /// When that was due.
+    /// When the run, or the latest missed occurrence, was due.
     pub scheduled_at: SystemTime,
     /// How often the run was started. 0 for missed occurrences.
     pub attempts: u32,
     /// How many occurrences were missed. 0 for a run.
     pub missed: u64,
-    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that had the run, if it is known.
+    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that executed the run, if known.
     pub host: Option<String>,
     /// A human-readable reason. For missed occurrences it is `late` or `overlap`.
     pub reason: String,
-    /// The error of the last attempt, if that was in this process.
+    /// The error of the last attempt, if that attempt ran in this process.
     pub error: Option<BoxError>,
 }
 
-/// Why work of a job was not done.
+/// Why a run has not succeeded, or why occurrences have not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FailureKind {
@@ -56,7 +57,7 @@ pub enum FailureKind {
 
 type Callback = Arc<dyn Fn(JobFailure) + Send + Sync>;
 
-/// The user's callback, if there is one.
+/// The callback that the user has set with `ScheduleBuilder::on_failure`, if any.
 #[derive(Clone, Default)]
 pub(super) struct FailureCallback(pub(super) Option<Callback>);
 
@@ -67,39 +68,58 @@ impl fmt::Debug for FailureCallback {
 }
 
 impl FailureCallback {
-    /// `attempt` is how the last attempt, or its background work, has ended in this process.
-    pub(super) fn tell(&self, job: &str, report: FailureReport, attempt: Option<Outcome>) {
+    /// Calls the callback, and catches its panics. `outcome` is the result of the run's last attempt or background
+    /// work, if that ran in this process. It has the original error, of which the record keeps only the start.
+    pub(super) fn call(&self, job: &str, report: FailureReport, outcome: Option<Outcome>) {
         let Some(callback) = &self.0 else { return };
-        let FailureReport { occurrence, cause, attempts, host, reason: recorded } = report;
-        let recorded = recorded.as_deref().unwrap_or("it has failed");
-        let (kind, reason) = match (cause, &attempt) {
-            (FailureCause::Failed, Some(Outcome::TimedOut)) => (FailureKind::TimedOut, TIMED_OUT.to_owned()),
-            (FailureCause::Failed, Some(Outcome::Failed(failure))) => (FailureKind::Failed, failure.why().to_owned()),
-            (FailureCause::Failed, _) => (FailureKind::Failed, recorded.to_owned()),
-            (FailureCause::Interrupted(_), _) => (FailureKind::Interrupted, "its leader stopped first".to_owned()),
-            (FailureCause::Background, Some(Outcome::Failed(failure))) => {
-                (FailureKind::Interrupted, failure.why().to_owned())
-            }
-            (FailureCause::Background, _) => {
-                (FailureKind::Interrupted, format!("{BACKGROUND_STOPPED} with its leader"))
-            }
-            (FailureCause::Removed { has_failed: true }, _) => {
-                (FailureKind::Failed, format!("{recorded}, and {REMOVED}"))
-            }
-            (FailureCause::Removed { has_failed: false }, _) => (FailureKind::Interrupted, REMOVED.to_owned()),
-            (FailureCause::Missed { why, .. }, _) => (FailureKind::Missed, why.as_str().to_owned()),
+        let FailureReport { occurrence, cause, attempts, host, reason: recorded_reason } = report;
+
+        let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), outcome.as_ref());
+        let missed = match cause {
+            FailureCause::Missed { number, .. } => number,
+            _ => 0,
         };
+        let error = match outcome {
+            Some(Outcome::Failed(mut failure)) => Some(failure.take_source()),
+            _ => None,
+        };
+
         let failure = JobFailure {
             job: job.to_owned(),
             kind,
-            run_id: super::run::run_id(job, occurrence),
+            run_id: run_id(job, occurrence),
             scheduled_at: system_time(occurrence.time()),
             attempts,
-            missed: if let FailureCause::Missed { number, .. } = cause { number } else { 0 },
+            missed,
             host,
             reason,
-            error: if let Some(Outcome::Failed(mut failure)) = attempt { Some(failure.take_source()) } else { None },
+            error,
         };
         catch_panic(|| callback(failure));
+    }
+}
+
+fn kind_and_reason(
+    cause: FailureCause,
+    recorded_reason: Option<&str>,
+    outcome: Option<&Outcome>,
+) -> (FailureKind, String) {
+    let recorded_reason = recorded_reason.unwrap_or("it has failed");
+    match cause {
+        FailureCause::Failed => match outcome {
+            Some(Outcome::TimedOut) => (FailureKind::TimedOut, TIMED_OUT.to_owned()),
+            Some(Outcome::Failed(failure)) => (FailureKind::Failed, failure.why().to_owned()),
+            _ => (FailureKind::Failed, recorded_reason.to_owned()),
+        },
+        FailureCause::Interrupted(_) => (FailureKind::Interrupted, "its leader stopped first".to_owned()),
+        FailureCause::Background => match outcome {
+            Some(Outcome::Failed(failure)) => (FailureKind::Interrupted, failure.why().to_owned()),
+            _ => (FailureKind::Interrupted, format!("{BACKGROUND_STOPPED} with its leader")),
+        },
+        FailureCause::Removed { has_failed: true } => {
+            (FailureKind::Failed, format!("{recorded_reason}, and {REMOVED}"))
+        }
+        FailureCause::Removed { has_failed: false } => (FailureKind::Interrupted, REMOVED.to_owned()),
+        FailureCause::Missed { why, .. } => (FailureKind::Missed, why.as_str().to_owned()),
     }
 }

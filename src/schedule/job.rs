@@ -1,4 +1,4 @@
-//! The definition of a job.
+//! The settings of a job as users write them, and their validation.
 
 use std::time::{Duration, SystemTime};
 
@@ -11,10 +11,10 @@ use super::time::system_time;
 use crate::error::{Error, ErrorKind};
 use crate::store::truncated;
 
-/// The longest name of a job, in bytes. It is part of keys, ids and metrics.
+/// A job's name has at most this many bytes, because the name is part of keys, run ids and metric labels.
 const MAX_NAME: usize = 100;
 
-/// When a job runs, and what happens when it can't.
+/// The settings of a job: when it runs, and what happens when a run is late, overlaps another run or fails.
 ///
 /// Mistakes are reported by [`validate`](Self::validate) and [`ScheduleBuilder::build`](super::ScheduleBuilder::build).
 ///
@@ -31,10 +31,12 @@ pub struct Job {
     timeout: Option<Duration>,
     replaces: Option<String>,
     has_derived_name: bool,
-    /// A setting that the job can't have.
+    /// The error for a setting that does not apply to this kind of job, such as a time zone for an interval. Setters
+    /// can't fail, so validation reports the error.
     misfit: Option<&'static str>,
 }
 
+/// A job's times as the user gave them. Validation turns them into a [`Timetable`].
 #[derive(Debug, Clone)]
 enum TimetableSpec {
     Cron { expression: String, time_zone: Option<String> },
@@ -43,13 +45,12 @@ enum TimetableSpec {
     OnTrigger,
 }
 
-/// A job whose settings are valid.
 #[derive(Debug, Clone)]
 pub(super) struct ValidatedJob {
     pub(super) name: String,
     pub(super) timetable: Timetable,
-    /// Why its author may have meant other times.
-    pub(super) doubt: Option<&'static str>,
+    /// Set if other schedulers interpret the job's cron expression differently.
+    pub(super) warning: Option<&'static str>,
     pub(super) policy: Policy,
     pub(super) timeout: Option<Duration>,
     pub(super) replaces: Option<String>,
@@ -58,34 +59,35 @@ pub(super) struct ValidatedJob {
 
 impl ValidatedJob {
     pub(super) fn identity(&self) -> JobIdentity<'_> {
-        let (timetable, replaces) = (self.timetable.as_str(), self.replaces.as_deref());
-        JobIdentity { name: &self.name, timetable, replaces, is_derived: self.has_derived_name }
+        JobIdentity {
+            name: &self.name,
+            timetable: self.timetable.as_str(),
+            replaces: self.replaces.as_deref(),
+            is_derived: self.has_derived_name,
+        }
     }
 }
 
 impl Job {
     fn new(name: String, times: TimetableSpec) -> Self {
-        let retries = Retries { at_most: 0, pause: Duration::from_secs(10) };
-        let (catch_up, overlap) = (CatchUp::default(), Overlap::default());
-        let (replaces, has_derived_name) = (None, false);
         Self {
             name,
             times,
             delivery: None,
-            catch_up,
-            overlap,
-            retries,
+            catch_up: CatchUp::default(),
+            overlap: Overlap::default(),
+            retries: Retries { at_most: 0, pause: Duration::from_secs(10) },
             timeout: None,
-            replaces,
-            has_derived_name,
+            replaces: None,
+            has_derived_name: false,
             misfit: None,
         }
     }
 
     /// Runs at the times of a cron expression, by default in UTC.
     ///
-    /// It has five fields (minute, hour, day of the month, month, day of the week), six with seconds first, or seven
-    /// with the year last. If both day fields are set, either may match; `+MON` demands both.
+    /// The expression has five fields (minute, hour, day of the month, month, day of the week), six with seconds first,
+    /// or seven with the year last. If both day fields are set, either may match; `+MON` demands both.
     ///
     /// `@daily`, `@every 5m`, a prefix `CRON_TZ=Europe/Berlin`, `cron(0 2 * * ? *)` and `rate(5 minutes)` work too.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>) -> Self {
@@ -143,12 +145,13 @@ impl Job {
         self
     }
 
-    /// [`Delivery::AtMostOnce`].
+    /// Sets the delivery to [`Delivery::AtMostOnce`].
     pub fn at_most_once(self) -> Self {
         self.delivery(Delivery::AtMostOnce)
     }
 
-    /// [`Delivery::AtLeastOnce`]. A run that returns an error is repeated only by [`retry`](Self::retry).
+    /// Sets the delivery to [`Delivery::AtLeastOnce`]. A run that returns an error is repeated only by
+    /// [`retry`](Self::retry).
     pub fn at_least_once(self) -> Self {
         self.delivery(Delivery::AtLeastOnce)
     }
@@ -179,8 +182,8 @@ impl Job {
     /// Retries a failed run up to `at_most` times. The backoff starts at `pause`, and doubles each time, up to an hour.
     /// Default: no retry.
     ///
-    /// An interrupted attempt counts, too. With [`at_most_once`](Self::at_most_once), retry only if an error means that
-    /// nothing has happened.
+    /// An interrupted attempt also counts towards the limit. With [`at_most_once`](Self::at_most_once), retry only if
+    /// an error means that the attempt had no effect.
     ///
     /// If a crash interrupts a retry, the next attempt also waits for the backoff.
     pub fn retry(mut self, at_most: u32, pause: Duration) -> Self {
@@ -219,7 +222,7 @@ impl Job {
         self
     }
 
-    /// The name, which identifies its record, its pause and its runs.
+    /// The job's name, which identifies its record, its pause and its runs.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -231,7 +234,7 @@ impl Job {
     /// [`ErrorKind::InvalidInput`] for an invalid name, expression, time zone, interval or time, and without a
     /// [`Delivery`].
     pub fn validate(&self) -> Result<Option<&'static str>, Error> {
-        self.check().map(|job| job.doubt)
+        self.to_validated().map(|job| job.warning)
     }
 
     /// The times after `time` at which the job is due, in order.
@@ -260,35 +263,44 @@ impl Job {
         Error::new(ErrorKind::InvalidInput, why)
     }
 
+    /// Returns the job's timetable, and a warning if other schedulers interpret its expression differently.
     fn timetable(&self) -> Result<(Timetable, Option<&'static str>), Error> {
         if let Some(misfit) = self.misfit {
             return Err(self.invalid(misfit));
         }
-        let certain = |timetable| (timetable, None);
-        let timetable = match &self.times {
+
+        let without_warning = |timetable| (timetable, None);
+        let result = match &self.times {
             TimetableSpec::Cron { expression, time_zone } => parse_expression(expression, time_zone.as_deref()),
-            TimetableSpec::Every { period, offset } => Timetable::every(*period, *offset).map(certain),
-            TimetableSpec::Once(at) => {
-                Timestamp::try_from(*at).map_or(Err(TimetableError::Time), Timetable::once).map(certain)
-            }
-            TimetableSpec::OnTrigger => Ok(certain(Timetable::on_trigger())),
+            TimetableSpec::Every { period, offset } => Timetable::every(*period, *offset).map(without_warning),
+            TimetableSpec::Once(at) => match Timestamp::try_from(*at) {
+                Ok(at) => Timetable::once(at).map(without_warning),
+                Err(_) => Err(TimetableError::Time),
+            },
+            TimetableSpec::OnTrigger => Ok(without_warning(Timetable::on_trigger())),
         };
-        timetable.map_err(|error| self.invalid(&format!("can't be scheduled: {error}")))
+        result.map_err(|error| self.invalid(&format!("can't be scheduled: {error}")))
     }
 
-    pub(super) fn check(&self) -> Result<ValidatedJob, Error> {
-        let name = self.name.clone();
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if name.is_empty() || name.len() > MAX_NAME || !name.chars().all(plain) {
+    pub(super) fn to_validated(&self) -> Result<ValidatedJob, Error> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if self.name.is_empty() || self.name.len() > MAX_NAME || !self.name.chars().all(is_allowed) {
             let why = format!("has no valid name: use 1 to {MAX_NAME} letters, digits, '-', '_' or '.'");
             return Err(self.invalid(&why));
         }
-        let (timetable, doubt) = self.timetable()?;
+        let (timetable, warning) = self.timetable()?;
         let Some(delivery) = self.delivery else {
             return Err(self.invalid("needs at_most_once() or at_least_once(): may an interrupted run be repeated?"));
         };
-        let policy = Policy { delivery, catch_up: self.catch_up, overlap: self.overlap, retries: self.retries };
-        let (replaces, has_derived_name) = (self.replaces.clone(), self.has_derived_name);
-        Ok(ValidatedJob { name, timetable, doubt, policy, timeout: self.timeout, replaces, has_derived_name })
+
+        Ok(ValidatedJob {
+            name: self.name.clone(),
+            timetable,
+            warning,
+            policy: Policy { delivery, catch_up: self.catch_up, overlap: self.overlap, retries: self.retries },
+            timeout: self.timeout,
+            replaces: self.replaces.clone(),
+            has_derived_name: self.has_derived_name,
+        })
     }
 }

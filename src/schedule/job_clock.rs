@@ -1,4 +1,5 @@
-//! The clock that decides when a job is due.
+//! The clock that decides when a job is due. It is the host's wall clock, corrected to DynamoDB's time if the two
+//! differ too much, so that all replicas agree on the time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,58 +15,60 @@ use crate::protocol::TableTime;
 #[derive(Debug, Clone)]
 pub(super) enum JobClock {
     System(CorrectedClock),
-    /// That of a test.
+    /// A clock that a test advances by hand.
     #[cfg(feature = "test-util")]
     Test(WallClock),
 }
 
-/// The clocks of this host, and their correction.
+/// The host's wall clock, with a correction from DynamoDB's time.
 #[derive(Debug, Clone)]
 pub(super) struct CorrectedClock {
     clock: Clock,
-    /// The value last passed to [`JobClock::correct`], or the wall clock of that moment.
-    time: Arc<Mutex<Option<TableTime>>>,
-    /// By how much a test has set it ahead. Then it is not corrected.
-    set_ahead: Option<Duration>,
+    /// The estimate of DynamoDB's time that was last passed to [`JobClock::correct`]. If that call had no estimate,
+    /// this is the wall clock at the time of the call.
+    table_time: Arc<Mutex<Option<TableTime>>>,
+    /// The offset by which a test has set the clock ahead. A clock with such an offset is not corrected.
+    test_offset: Option<Duration>,
 }
 
 impl CorrectedClock {
     fn now(&self) -> Timestamp {
-        let clocks = self.clock.reading();
-        let ahead = self.time.lock().map_or(0, |time| time.ahead(clocks));
-        let set_ahead = i64::try_from(self.set_ahead.unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
-        let now = clocks.wall.saturating_sub(ahead).saturating_add(set_ahead);
-        Timestamp::from_millisecond(now).unwrap_or(Timestamp::MAX)
+        let reading = self.clock.reading();
+        let error_millis = self.table_time.lock().map_or(0, |table_time| table_time.ahead(reading));
+        let offset_millis = i64::try_from(self.test_offset.unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
+
+        let now_millis = reading.wall.saturating_sub(error_millis).saturating_add(offset_millis);
+        Timestamp::from_millisecond(now_millis).unwrap_or(Timestamp::MAX)
     }
 }
 
 impl JobClock {
     pub(super) fn new(clock: Clock) -> Self {
-        Self::System(CorrectedClock { clock, time: Arc::default(), set_ahead: None })
+        Self::System(CorrectedClock { clock, table_time: Arc::default(), test_offset: None })
     }
 
-    /// A clock that is ahead, and is not corrected.
+    /// A clock for tests that runs ahead by `offset`, and is never corrected.
     #[cfg(feature = "test-util")]
-    pub(super) fn ahead(clock: Clock, time: Duration) -> Self {
-        Self::System(CorrectedClock { clock, time: Arc::default(), set_ahead: Some(time) })
+    pub(super) fn ahead(clock: Clock, offset: Duration) -> Self {
+        Self::System(CorrectedClock { clock, table_time: Arc::default(), test_offset: Some(offset) })
     }
 
-    /// The store has just responded, and this is the client's estimate of its time. Returns by how much the wall clock
-    /// is ahead, if that is too much, and 0 otherwise.
-    pub(super) fn correct(&self, store_time: Option<TableTime>) -> SignedDuration {
+    /// Corrects the clock from the client's estimate of DynamoDB's time. Call this right after a response, when the
+    /// estimate is fresh. Returns by how much the wall clock is ahead, or zero if the difference is tolerated.
+    pub(super) fn correct(&self, estimate: Option<TableTime>) -> SignedDuration {
         match self {
-            Self::System(clock) if clock.set_ahead.is_none() => {
-                let clocks = clock.clock.reading();
-                // The embedded engine has no clock of its own.
-                let time = store_time.unwrap_or(TableTime::of_wall_clock(clocks));
-                *clock.time.lock() = Some(time);
-                SignedDuration::from_millis(time.ahead(clocks))
+            Self::System(system) if system.test_offset.is_none() => {
+                let reading = system.clock.reading();
+                // There is no estimate with the embedded engine, which has no clock of its own.
+                let table_time = estimate.unwrap_or(TableTime::of_wall_clock(reading));
+                *system.table_time.lock() = Some(table_time);
+                SignedDuration::from_millis(table_time.ahead(reading))
             }
             _ => SignedDuration::ZERO,
         }
     }
 
-    /// The time, in whole milliseconds.
+    /// The current time, in whole milliseconds.
     pub(super) fn now(&self) -> Timestamp {
         match self {
             Self::System(clock) => clock.now(),
@@ -74,15 +77,21 @@ impl JobClock {
         }
     }
 
-    /// Waits until this time, but at most for `longest`, since the clock may be set meanwhile. `is_busy`: runs of the job
-    /// are in progress.
-    pub(super) async fn wait(&self, until: Option<Timestamp>, longest: Duration, is_busy: bool) {
+    /// Sleeps until the time `until`, but at most for `longest`, because the wall clock may be changed during the
+    /// sleep.
+    ///
+    /// `has_runs` says whether the calling job has runs in progress. A test clock does not advance while it has.
+    pub(super) async fn wait(&self, until: Option<Timestamp>, longest: Duration, has_runs: bool) {
         #[cfg(feature = "test-util")]
         if let Self::Test(clock) = self {
-            return clock.wait(until, is_busy).await;
+            return clock.wait(until, has_runs).await;
         }
-        let _ = is_busy;
-        let left = until.map(|until| Duration::try_from(until.duration_since(self.now())).unwrap_or_default());
-        tokio::time::sleep(left.map_or(longest, |left| left.min(longest))).await;
+        let _ = has_runs;
+
+        let pause = match until {
+            Some(until) => Duration::try_from(until.duration_since(self.now())).unwrap_or_default().min(longest),
+            None => longest,
+        };
+        tokio::time::sleep(pause).await;
     }
 }

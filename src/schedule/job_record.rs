@@ -1,4 +1,4 @@
-//! The record of one job in the hands of one leader: its requests, and whom it tells of what they show.
+//! Reads and writes one job's record, and reports the changes that the record shows.
 
 use std::collections::BTreeMap;
 
@@ -14,88 +14,104 @@ use crate::protocol::{Consistency, Version};
 use crate::store::Versioned;
 use crate::work::Outcome;
 
+/// One leader's access to the record of one job. Each record that a read or write returns is passed to `telemetry`,
+/// `failure_tracker` and `job_term`.
 pub(super) struct JobRecord {
-    pub(super) name: String,
-    /// The fencing token of the leader.
-    pub(super) token: u64,
+    pub(super) job_name: String,
+    pub(super) fencing_token: u64,
     pub(super) timetable: Timetable,
-    pub(super) record: Document<JobState>,
-    /// The version of the record that `job` knows.
+    pub(super) document: Document<JobState>,
+    /// The version of the record that was last passed to `job_term`. The next write is conditional on this version.
     pub(super) version: Option<Version>,
-    pub(super) job: JobTerm,
+    pub(super) job_term: JobTerm,
     pub(super) failure_tracker: FailureTracker,
-    /// How attempts and background work have ended, until the record shows it.
+    /// The outcomes of attempts and background work whose end the record does not show yet. They are kept so that
+    /// `on_failure` gets the original error.
     pub(super) outcomes: BTreeMap<Occurrence, Outcome>,
     pub(super) clock: JobClock,
-    pub(super) reporter: JobTelemetry,
+    pub(super) telemetry: JobTelemetry,
     pub(super) on_failure: FailureCallback,
 }
 
 impl JobRecord {
-    /// Moves the contents to a value that can outlive the term.
+    /// Returns a copy that can outlive the job's driver. The outcomes can't be cloned, so they move to the copy.
     pub(super) fn take(&mut self) -> Self {
         Self {
-            name: self.name.clone(),
-            token: self.token,
+            job_name: self.job_name.clone(),
+            fencing_token: self.fencing_token,
             timetable: self.timetable.clone(),
-            record: self.record.clone(),
+            document: self.document.clone(),
             version: self.version.clone(),
-            job: self.job.clone(),
+            job_term: self.job_term.clone(),
             failure_tracker: self.failure_tracker.clone(),
             outcomes: std::mem::take(&mut self.outcomes),
             clock: self.clock.clone(),
-            reporter: self.reporter.clone(),
+            telemetry: self.telemetry.clone(),
             on_failure: self.on_failure.clone(),
         }
     }
 
     pub(super) async fn read(&mut self) -> Result<(), Error> {
-        let stored = self.record.read(Consistency::Strong).await?;
-        self.known(stored);
+        let stored = self.document.read(Consistency::Strong).await?;
+        self.on_record(stored);
         Ok(())
     }
 
+    /// Replaces the record, unless another write came first. Such a conflict is no error: DynamoDB returns the current
+    /// record, and `job_term` plans again from that record.
     pub(super) async fn write(&mut self, state: JobState) -> Result<(), Error> {
         self.failure_tracker.on_write(&state);
-        let written = self.record.replace(self.version.clone(), state).await?;
-        self.known(written.map_or_else(|other| other, Some));
+        let stored = match self.document.replace(self.version.clone(), state).await? {
+            Ok(written) => Some(written),
+            Err(current) => current,
+        };
+        self.on_record(stored);
         Ok(())
     }
 
-    fn known(&mut self, stored: Option<Versioned<JobState>>) {
+    fn on_record(&mut self, stored: Option<Versioned<JobState>>) {
         let (version, state) = stored.map(|stored| (stored.version, stored.content)).unzip();
         self.version = version;
+
         if let Some(state) = &state {
-            // What the next leader has written is its own news.
-            if state.token <= self.token {
-                self.report(state);
+            // A later leader reports its own writes.
+            if state.token <= self.fencing_token {
+                self.update_telemetry(state);
             }
+
             let failures = self.failure_tracker.on_record(state);
-            self.tell(failures);
-            let is_running = |run| state.open.iter().any(|open| open.occurrence == run && open.is_in_progress());
-            self.outcomes.retain(|run, _| is_running(*run) || state.background.iter().any(|work| work.0 == *run));
+            self.report_failures(failures);
+
+            self.outcomes.retain(|occurrence, _| {
+                let is_running = state.open.iter().any(|run| run.occurrence == *occurrence && run.is_in_progress());
+                is_running || state.background.iter().any(|work| work.0 == *occurrence)
+            });
         }
-        self.job.on_record(state, self.clock.now());
+
+        self.job_term.on_record(state, self.clock.now());
     }
 
-    /// Gives this record to metrics and traces.
-    pub(super) fn report(&self, state: &JobState) {
-        let next = match &state.gaps[..] {
-            [] => self.timetable.next_after(state.decided),
-            gaps => self.timetable.without_gaps(gaps).next_after(state.decided),
+    /// Updates the job's gauges from `state`, and logs what has changed since the previous record.
+    pub(super) fn update_telemetry(&self, state: &JobState) {
+        let next_due = if state.gaps.is_empty() {
+            self.timetable.next_after(state.decided)
+        } else {
+            self.timetable.without_gaps(&state.gaps).next_after(state.decided)
         };
-        self.reporter.changed(self.failure_tracker.last_record(), state, next, self.ahead_until(state));
+        self.telemetry.record_seen(self.failure_tracker.last_record(), state, next_due, self.ahead_until(state));
     }
 
+    /// If a leader whose clock was ahead has written `state`, returns the time until which the job will not run.
     pub(super) fn ahead_until(&self, state: &JobState) -> Option<Timestamp> {
         state.ahead_until(&self.timetable, self.clock.now())
     }
 
-    pub(super) fn tell(&mut self, failures: Vec<FailureReport>) {
+    /// Calls the user's `on_failure` for each report.
+    pub(super) fn report_failures(&mut self, failures: Vec<FailureReport>) {
         for report in failures {
-            // Missed occurrences have had no attempt.
-            let attempt = if report.attempts > 0 { self.outcomes.remove(&report.occurrence) } else { None };
-            self.on_failure.tell(&self.name, report, attempt);
+            // A missed occurrence had no attempt, and so has no outcome.
+            let outcome = if report.attempts > 0 { self.outcomes.remove(&report.occurrence) } else { None };
+            self.on_failure.call(&self.job_name, report, outcome);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Jobs with their work: as users hand them to a schedule, and those that this process has now, whether it leads or not.
-//! A change is checked whole before any of it applies.
+//! The jobs that this process would run as leader, each with its handler. Users change them with a [`JobSet`], or one
+//! job at a time. A change is validated completely before any part of it is applied.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorKind};
 use crate::telemetry::WarningLimit;
 use crate::work::WorkResult;
 
-/// What a job does in each run.
+/// The user's function that is called for each run of a job.
 #[derive(Clone)]
 pub(super) struct JobHandler(pub(super) Arc<dyn Fn(Run) -> BoxFuture<'static, WorkResult> + Send + Sync>);
 
@@ -38,7 +38,8 @@ impl fmt::Debug for JobHandler {
     }
 }
 
-/// One version of a schedule's jobs, such as those of a file. See [`Schedule::replace_jobs`](super::Schedule::replace_jobs).
+/// One version of a schedule's jobs, such as the jobs of a configuration file. See
+/// [`Schedule::replace_jobs`](super::Schedule::replace_jobs).
 #[derive(Debug, Clone, Default)]
 #[must_use = "jobs run only as part of a schedule"]
 pub struct JobSet {
@@ -47,7 +48,7 @@ pub struct JobSet {
 }
 
 impl JobSet {
-    /// No jobs.
+    /// Creates a set without jobs.
     pub fn new() -> Self {
         Self::default()
     }
@@ -73,39 +74,42 @@ impl JobSet {
         self.jobs.iter().map(|(job, _)| job)
     }
 
-    /// Adds all these jobs, and takes their digest.
+    /// Adds all jobs of `other`, whose digest replaces this set's digest.
     pub(super) fn append(&mut self, other: Self) {
         self.jobs.extend(other.jobs);
         self.digest = other.digest;
     }
 }
 
-/// The bytes that the list of jobs may take in an item of 400 KB. The rest is for what operators ask for.
-const MAX_NAMES: usize = 380_000;
-const MAX_DIGEST: usize = 128;
+/// The job names may take this many bytes of the control record, a DynamoDB item of at most 400 KB. The rest is
+/// reserved for operators' requests.
+const MAX_NAMES_BYTES: usize = 380_000;
+const MAX_DIGEST_BYTES: usize = 128;
 
-/// One version of a job.
+/// One version of a job. Each change of the job creates a new definition.
 #[derive(Debug)]
 pub(super) struct JobDefinition {
     pub(super) job: ValidatedJob,
-    pub(super) work: JobHandler,
-    pub(super) reporter: JobTelemetry,
+    pub(super) handler: JobHandler,
+    pub(super) telemetry: JobTelemetry,
 }
 
+/// The content of a [`JobRegistry`] at one moment.
 #[derive(Debug, Default)]
 pub(super) struct RegisteredJobs {
     pub(super) jobs: BTreeMap<String, Arc<JobDefinition>>,
     pub(super) digest: Option<String>,
-    /// The bytes of all names in the schedule's record.
-    size: usize,
+    /// The number of bytes that all job names take in the control record.
+    names_size: usize,
 }
 
+/// Holds the jobs of a schedule, and notifies the scheduler when they change.
 #[derive(Debug)]
 pub(super) struct JobRegistry {
     elector: Elector,
-    current: watch::Sender<RegisteredJobs>,
-    /// For the clock of a test, which waits for all jobs.
-    pub(super) number: Arc<AtomicUsize>,
+    registered: watch::Sender<RegisteredJobs>,
+    /// The number of jobs. A test clock needs this number, because it advances only when all jobs are idle.
+    pub(super) job_count: Arc<AtomicUsize>,
     outage_warnings: Arc<Mutex<WarningLimit>>,
 }
 
@@ -113,105 +117,142 @@ impl JobRegistry {
     pub(super) fn new(elector: &Elector) -> Self {
         Self {
             elector: elector.clone(),
-            current: watch::Sender::default(),
-            number: Arc::default(),
+            registered: watch::Sender::default(),
+            job_count: Arc::default(),
             outage_warnings: Arc::default(),
         }
     }
 
-    /// Registers a job with metrics and traces.
-    pub(super) fn reporter(&self, job: &str) -> JobTelemetry {
+    /// Registers a job with the telemetry thread.
+    pub(super) fn new_telemetry(&self, job: &str) -> JobTelemetry {
         JobTelemetry::new(self.elector.locks(), self.elector.name(), job, Arc::clone(&self.outage_warnings))
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<RegisteredJobs> {
-        self.current.subscribe()
+        self.registered.subscribe()
     }
 
+    /// Replaces all jobs.
     pub(super) fn replace(&self, JobSet { jobs, digest }: JobSet) -> Result<(), Error> {
-        if digest.as_ref().is_some_and(|digest| digest.len() > MAX_DIGEST) {
-            let why = format!("the digest of the jobs has more than {MAX_DIGEST} bytes: use a hash");
+        if digest.as_ref().is_some_and(|digest| digest.len() > MAX_DIGEST_BYTES) {
+            let why = format!("the digest of the jobs has more than {MAX_DIGEST_BYTES} bytes: use a hash");
             return Err(Error::new(ErrorKind::InvalidInput, why));
         }
-        let size = check_size(jobs.iter().map(|(job, _)| stored_size(job.name())).sum())?;
-        let mut checked = BTreeMap::new();
-        for (job, work) in jobs {
-            if checked.insert(job.name().to_owned(), (self.check(&job)?, work)).is_some() {
+        let names_size = jobs.iter().map(|(job, _)| stored_size(job.name())).sum();
+        check_names_size(names_size)?;
+
+        let mut new_jobs = BTreeMap::new();
+        for (job, handler) in jobs {
+            let validated = self.validate(&job)?;
+            let is_duplicate = new_jobs.insert(job.name().to_owned(), (validated, handler)).is_some();
+            if is_duplicate {
                 let why = format!("there are two jobs called {:?}: give each job a unique name", job.name());
                 return Err(Error::new(ErrorKind::InvalidInput, why));
             }
         }
-        self.change(|current| {
-            let removed = current.jobs.values().filter(|known| !checked.contains_key(&known.job.name));
-            removed.for_each(|known| known.reporter.removed());
-            let jobs = checked.into_iter().map(|(name, (job, work))| (name, self.define(current, job, work))).collect();
-            Some(std::mem::replace(current, RegisteredJobs { jobs, digest, size }))
+
+        self.modify(|registered| {
+            for old in registered.jobs.values().filter(|old| !new_jobs.contains_key(&old.job.name)) {
+                old.telemetry.job_removed();
+            }
+
+            let mut jobs = BTreeMap::new();
+            for (name, (job, handler)) in new_jobs {
+                jobs.insert(name, self.new_definition(registered, job, handler));
+            }
+            Some(std::mem::replace(registered, RegisteredJobs { jobs, digest, names_size }))
         });
         Ok(())
     }
 
-    pub(super) fn set(&self, job: &Job, work: &JobHandler) -> Result<(), Error> {
-        let job = self.check(job)?;
-        let mut size = Ok(0);
-        self.change(|current| {
-            let more = if current.jobs.contains_key(&job.name) { 0 } else { stored_size(&job.name) };
-            size = check_size(current.size + more);
-            (current.size, current.digest) = (*size.as_ref().ok()?, None);
-            let definition = self.define(current, job, work.clone());
-            Some(current.jobs.insert(definition.job.name.clone(), definition))
+    /// Adds a job, or replaces the job with the same name.
+    pub(super) fn set(&self, job: &Job, handler: &JobHandler) -> Result<(), Error> {
+        let job = self.validate(job)?;
+
+        let mut result = Ok(());
+        self.modify(|registered| {
+            let mut names_size = registered.names_size;
+            if !registered.jobs.contains_key(&job.name) {
+                names_size += stored_size(&job.name);
+            }
+            result = check_names_size(names_size);
+            if result.is_err() {
+                return None;
+            }
+
+            registered.names_size = names_size;
+            registered.digest = None;
+            let definition = self.new_definition(registered, job, handler.clone());
+            Some(registered.jobs.insert(definition.job.name.clone(), definition))
         });
-        size.map(drop)
+        result
     }
 
+    /// Removes a job. Returns `false` if there is no such job.
     pub(super) fn remove(&self, name: &str) -> bool {
-        self.change(|current| {
-            let removed = current.jobs.remove(name)?;
-            removed.reporter.removed();
-            (current.size, current.digest) = (current.size - stored_size(name), None);
+        self.modify(|registered| {
+            let removed = registered.jobs.remove(name)?;
+            removed.telemetry.job_removed();
+            registered.names_size -= stored_size(name);
+            registered.digest = None;
             Some(removed)
         })
     }
 
-    /// `change` returns what it has replaced, or `None` if it has changed nothing. That is dropped outside of the lock,
-    /// because the destructors of users' work may call the schedule.
-    fn change<T>(&self, change: impl FnOnce(&mut RegisteredJobs) -> Option<T>) -> bool {
+    /// Calls `change` under the lock of the channel, and returns whether the jobs have changed.
+    ///
+    /// `change` returns the values that it has replaced, or `None` if it has changed nothing. Those values are dropped
+    /// after the lock is released, because the destructor of a user's handler may call the schedule.
+    fn modify<T>(&self, change: impl FnOnce(&mut RegisteredJobs) -> Option<T>) -> bool {
         let mut replaced = None;
-        self.current.send_if_modified(|current| {
-            replaced = change(current);
-            // Relaxed: no other memory depends on it.
-            self.number.store(current.jobs.len(), Ordering::Relaxed);
+        self.registered.send_if_modified(|registered| {
+            replaced = change(registered);
+            // `Relaxed` is enough, because no other memory depends on the count.
+            self.job_count.store(registered.jobs.len(), Ordering::Relaxed);
             replaced.is_some()
         })
     }
 
-    fn check(&self, job: &Job) -> Result<ValidatedJob, Error> {
-        let (job, key) = (job.check()?, self.elector.key());
+    /// Validates the job's settings, and the length of its record's key.
+    fn validate(&self, job: &Job) -> Result<ValidatedJob, Error> {
+        let job = job.to_validated()?;
+        let key = self.elector.key();
         key.check_room_for(&key.job(&job.name))?;
         Ok(job)
     }
 
-    fn define(&self, current: &RegisteredJobs, job: ValidatedJob, work: JobHandler) -> Arc<JobDefinition> {
-        let known = current.jobs.get(&job.name);
-        let reporter = match known {
-            Some(known) => known.reporter.clone(),
-            None => self.reporter(&job.name),
+    /// Creates the next version of a job. It keeps the telemetry of the registered job with the same name.
+    fn new_definition(
+        &self,
+        registered: &RegisteredJobs,
+        job: ValidatedJob,
+        handler: JobHandler,
+    ) -> Arc<JobDefinition> {
+        let previous = registered.jobs.get(&job.name);
+        let telemetry = match previous {
+            Some(previous) => previous.telemetry.clone(),
+            None => self.new_telemetry(&job.name),
         };
-        if let Some(why) = job.doubt.filter(|_| known.is_none_or(|known| known.job.doubt != job.doubt)) {
-            reporter.doubtful(why);
+
+        let has_warned = previous.is_some_and(|previous| previous.job.warning == job.warning);
+        if !has_warned && let Some(warning) = job.warning {
+            telemetry.ambiguous_expression(warning);
         }
-        Arc::new(JobDefinition { job, work, reporter })
+        Arc::new(JobDefinition { job, handler, telemetry })
     }
 }
 
+/// The bytes that a name takes in a JSON array, including two quotes and a comma.
 fn stored_size(name: &str) -> usize {
     name.len() + r#""","#.len()
 }
 
-fn check_size(size: usize) -> Result<usize, Error> {
-    if size > MAX_NAMES {
-        let why =
-            format!("the names of the jobs need {size} of {MAX_NAMES} bytes: shorten them, or use more elections");
+fn check_names_size(size: usize) -> Result<(), Error> {
+    if size > MAX_NAMES_BYTES {
+        let why = format!(
+            "the names of the jobs need {size} of {MAX_NAMES_BYTES} bytes: shorten them, or use more elections"
+        );
         return Err(Error::new(ErrorKind::InvalidInput, why));
     }
-    Ok(size)
+    Ok(())
 }

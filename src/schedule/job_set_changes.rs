@@ -1,4 +1,7 @@
-//! What a change of the jobs does to those that it removes or restores: who replaces them, and what they leave undone.
+//! Updates the records when the leader's jobs differ from the list in the control record: detects renamed jobs,
+//! prepares the records of added jobs, and reports the unfinished runs of removed jobs.
+//!
+//! `docs/internals/unnamed-jobs.md` explains how edited crontab lines are matched.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,181 +9,214 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 
-use super::driver::TermContext;
 use super::job_registry::JobDefinition;
 use super::job_telemetry::JobTelemetry;
 use super::plan::{
     Control, EditedGroup, FailureReport, GroupStart, JobIdentity, JobRename, JobState, RenameSource, find_renames,
     reset_restored_job,
 };
+use super::term_context::TermContext;
 use crate::error::{Error, ErrorKind};
 use crate::store::Versioned;
 
-/// How many records of added or removed jobs are read at once.
-const READS: usize = 16;
+/// The records of at most this many added or removed jobs are read or written concurrently.
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
-/// Renames in `control` those of its jobs that one of `jobs` replaces.
+/// Prepares `control` and the job records for a leader that has `jobs`. The caller then stores `control`.
 ///
-/// It tells of guesses and losses before `control` is stored, because the response to that write may be lost.
-pub(super) async fn follow(
-    driver: &TermContext,
-    reporter: &JobTelemetry,
+/// Guessed renames and unfinished runs are reported before `control` is stored. If they were reported afterwards, a
+/// lost response to that write would lose the reports.
+pub(super) async fn apply(
+    term: &TermContext,
+    telemetry: &JobTelemetry,
     control: &mut Control,
     jobs: &BTreeMap<String, Arc<JobDefinition>>,
 ) -> Result<(), Error> {
-    let all: Vec<JobIdentity<'_>> = jobs.values().map(|definition| definition.job.identity()).collect();
-    for name in control.pauses_needing_timetable(&all) {
-        let timetable = record_of(driver, &name, control).await?.map(|state| state.timetable);
-        control.paused.entry(name).and_modify(|pause| pause.timetable = timetable);
-    }
-    let mut added: Vec<JobIdentity<'_>> = all.into_iter().filter(|job| !control.jobs.contains(job.name)).collect();
-    let mut returns = control.take_restored_jobs(&added, driver.clock.now());
+    let identities: Vec<JobIdentity<'_>> = jobs.values().map(|definition| definition.job.identity()).collect();
 
-    let (before, gone) = (&*control, control.jobs.iter().filter(|name| !jobs.contains_key(*name)));
-    let reads = stream::iter(Vec::from_iter(gone.cloned())).map(|name: String| async move {
-        let state = record_of(driver, &name, before).await?;
-        Ok::<_, Error>((name, state))
-    });
-    let mut gone: BTreeMap<String, Option<JobState>> = reads.buffered(READS).try_collect().await?;
-    let timetable = |state: &Option<JobState>| state.as_ref().map(|state| state.timetable.clone()).unwrap_or_default();
-    let mut timetables: Vec<_> = gone.iter().map(|(name, state)| (name.clone(), timetable(state))).collect();
-    for rename in find_renames(&added, &timetables) {
-        let state = gone.remove(&rename.old).flatten();
-        if let Some(state) = state.filter(|_| rename.source == RenameSource::Guessed) {
-            reporter.guessed(&rename.old, &rename.new, effects(&rename, &state, control));
+    // The pause of a job with a derived name keeps the job's timetable, so that operators can notice a later edit.
+    for name in control.pauses_needing_timetable(&identities) {
+        let state = find_state(term, &name, control).await?;
+        if let Some(pause) = control.paused.get_mut(&name) {
+            pause.timetable = state.map(|state| state.timetable);
+        }
+    }
+
+    let mut added: Vec<_> = identities.into_iter().filter(|job| !control.jobs.contains(job.name)).collect();
+    let mut restored = control.take_restored_jobs(&added, term.clock.now());
+    let mut removed = read_removed_jobs(term, control, jobs).await?;
+    let mut removed_timetables = Vec::new();
+    for (name, state) in &removed {
+        let timetable = state.as_ref().map(|state| state.timetable.clone()).unwrap_or_default();
+        removed_timetables.push((name.clone(), timetable));
+    }
+
+    // An added job that replaces a removed job is a rename. The job's driver moves the record later.
+    for rename in find_renames(&added, &removed_timetables) {
+        let state = removed.remove(&rename.old).flatten();
+        if rename.source == RenameSource::Guessed
+            && let Some(state) = state
+        {
+            telemetry.rename_guessed(&rename.old, &rename.new, describe_inheritance(&rename, &state, control));
         }
         control.rename(&rename);
         added.retain(|job| job.name != rename.new);
     }
 
-    timetables.retain(|(name, _)| gone.contains_key(name));
-    added.retain(|job| returns.contains_key(job.name));
-    let groups = EditedGroup::find(&added, &timetables);
+    // The remaining added and removed jobs that share a timetable count as a group that was edited together.
+    removed_timetables.retain(|(name, _)| removed.contains_key(name));
+    added.retain(|job| restored.contains_key(job.name));
+    let groups = EditedGroup::find(&added, &removed_timetables);
     for group in &groups {
-        start_group(driver, reporter, control, group).await?;
-        returns.retain(|name, _| !group.new.contains(name));
+        start_group(term, telemetry, control, group).await?;
+        restored.retain(|name, _| !group.new.contains(name));
     }
-    if !gone.is_empty() {
-        *driver.edited_groups.lock() = groups;
+    // A refresh that removes no job must not erase groups that the dispatcher has not taken yet.
+    if !removed.is_empty() {
+        *term.edited_groups.lock() = groups;
     }
-    stream::iter(returns).map(|(name, at)| restore(driver, name, at)).buffered(READS).try_collect::<()>().await?;
 
-    for (name, state) in gone {
-        // A job that this term has led tells for itself, when it retires.
-        if driver.followed.lock().insert(name.clone()) {
-            let failures = state.iter().flat_map(FailureReport::of_removed);
-            failures.for_each(|report| driver.on_failure.tell(&name, report, None));
+    let resets = stream::iter(restored).map(|(name, restored_at)| reset_record(term, name, restored_at));
+    resets.buffered(MAX_CONCURRENT_REQUESTS).try_collect::<()>().await?;
+
+    // Report the unfinished runs of removed jobs. A job that is already tracked was reported earlier, or has a driver
+    // whose retirement will cause the report.
+    for (name, state) in removed {
+        let was_untracked = term.tracked_jobs.lock().insert(name.clone());
+        if was_untracked && let Some(state) = &state {
+            for report in FailureReport::of_removed(state) {
+                term.on_failure.call(&name, report, None);
+            }
         }
     }
     Ok(())
 }
 
-/// Writes the records of the group's new lines, and reports the occurrences that they do not get.
+/// Reads the records of the jobs that `control` lists and that `jobs` lacks.
+async fn read_removed_jobs(
+    term: &TermContext,
+    control: &Control,
+    jobs: &BTreeMap<String, Arc<JobDefinition>>,
+) -> Result<BTreeMap<String, Option<JobState>>, Error> {
+    let names: Vec<String> = control.jobs.iter().filter(|name| !jobs.contains_key(*name)).cloned().collect();
+    let reads = stream::iter(names).map(|name: String| async move {
+        let state = find_state(term, &name, control).await?;
+        Ok::<_, Error>((name, state))
+    });
+    reads.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
+}
+
+/// Writes the records of the group's new jobs, and reports the old jobs' occurrences that no new job will run.
 async fn start_group(
-    driver: &TermContext,
-    reporter: &JobTelemetry,
+    term: &TermContext,
+    telemetry: &JobTelemetry,
     control: &Control,
     group: &EditedGroup,
 ) -> Result<(), Error> {
-    let reads = stream::iter(group.old.clone()).map(|name| final_record_of(driver, name, control));
-    let old: Vec<_> = reads.buffered(READS).try_collect().await?;
-    let start = group.start(&old.into_iter().flatten().collect(), control, driver.clock.now());
+    let reads = stream::iter(group.old.clone()).map(|name| read_final_state(term, name, control));
+    let old_states: Vec<_> = reads.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
+    let old_states = old_states.into_iter().flatten().collect();
+    let start = group.start(&old_states, control, term.clock.now());
 
-    let writes = stream::iter(group.new.clone()).map(|name| start_line(driver, name, &start));
-    writes.buffered(READS).try_collect::<()>().await?;
+    let writes = stream::iter(group.new.clone()).map(|name| write_initial_record(term, name, &start));
+    writes.buffered(MAX_CONCURRENT_REQUESTS).try_collect::<()>().await?;
 
-    reporter.grouped(group, start.after);
+    telemetry.group_edited(group, start.after);
     for (name, report) in start.missed {
-        driver.on_failure.tell(&name, report, None);
+        term.on_failure.call(&name, report, None);
     }
     Ok(())
 }
 
-/// S2: reads the record of a removed job, and gives it a new version. A write that is still on its way could otherwise start
-/// an occurrence that the new lines get too.
-async fn final_record_of(
-    driver: &TermContext,
+/// Reads the record of a removed job, and rewrites it under a new version so that any write still in flight fails. Such
+/// a write could otherwise start an occurrence that the group's new jobs run too (S2).
+async fn read_final_state(
+    term: &TermContext,
     job: String,
     control: &Control,
 ) -> Result<Option<(String, JobState)>, Error> {
-    while let Some((name, stored)) = find_record(driver, &job, control).await? {
-        if let Ok(rewritten) = driver.record(&name).replace(Some(stored.version), stored.content).await? {
+    while let Some((stored_name, stored)) = find_record(term, &job, control).await? {
+        let document = term.job_document(&stored_name);
+        if let Ok(rewritten) = document.replace(Some(stored.version), stored.content).await? {
             return Ok(Some((job, rewritten.content)));
         }
     }
     Ok(None)
 }
 
-/// Writes the record of one new line of a group. A damaged record stays, and its own job reports it.
-async fn start_line(driver: &TermContext, name: String, start: &GroupStart) -> Result<(), Error> {
-    // Most lines have no record yet. If one has, the refused write returns it.
-    let mut own: Option<Versioned<JobState>> = None;
+/// Writes the record of one new job of a group. An unusable record is left as it is, and the job's driver reports it.
+async fn write_initial_record(term: &TermContext, name: String, start: &GroupStart) -> Result<(), Error> {
+    // Most new jobs have no record, so the first write assumes that. If there is a record, the conflict returns it.
+    let mut existing: Option<Versioned<JobState>> = None;
     loop {
-        let (version, state) = own.map(|own| (own.version, own.content)).unzip();
-        let Some(first) = start.initial_record(state.as_ref(), driver.leadership.fencing_token(), driver.clock.now())
-        else {
-            return Ok(());
-        };
-        match driver.record(&name).replace(version, first).await {
-            Ok(Err(found)) => own = found,
-            Err(error) if !ErrorKind::OF_RECORDS.contains(&error.kind()) => return Err(error),
-            Ok(Ok(_)) | Err(_) => return Ok(()),
+        let (version, state) = existing.map(|stored| (stored.version, stored.content)).unzip();
+        let initial = start.initial_record(state.as_ref(), term.leadership.fencing_token(), term.clock.now());
+        let Some(initial) = initial else { return Ok(()) };
+
+        match term.job_document(&name).replace(version, initial).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(current)) => existing = current,
+            Err(error) if ErrorKind::OF_RECORDS.contains(&error.kind()) => return Ok(()),
+            Err(error) => return Err(error),
         }
     }
 }
 
-/// Tells what retired jobs have left undone, as soon as `control` shows that no job replaces them.
-pub(super) fn tell_undone(driver: &TermContext, control: &Control, undone: &mut BTreeMap<String, Vec<FailureReport>>) {
-    for (name, failures) in undone.extract_if(.., |name, _| !control.jobs.contains(name)) {
-        if !control.replaced.values().any(|former| former.contains(&name)) {
-            failures.into_iter().for_each(|report| driver.on_failure.tell(&name, report, None));
-        }
-    }
-}
-
-/// Lets the record of an added job [start afresh](reset_restored_job), if it has one from an earlier time.
-async fn restore(driver: &TermContext, name: String, at: Timestamp) -> Result<(), Error> {
-    while let Some(stored) = driver.read_intact(&name).await?
-        && let Some(fresh) = reset_restored_job(&stored.content, driver.leadership.fencing_token(), at)
+/// If an added job has a record from before an earlier removal, resets that record so that the job does not catch up.
+/// See [`reset_restored_job`].
+async fn reset_record(term: &TermContext, name: String, restored_at: Timestamp) -> Result<(), Error> {
+    while let Some(stored) = term.read_if_usable(&name).await?
+        && let Some(reset) = reset_restored_job(&stored.content, term.leadership.fencing_token(), restored_at)
     {
-        if driver.record(&name).replace(Some(stored.version), fresh).await?.is_ok() {
+        let written = term.job_document(&name).replace(Some(stored.version), reset).await?;
+        if written.is_ok() {
             break;
         }
     }
     Ok(())
 }
 
-/// The record of a job, which may still be under one of its former names.
-async fn record_of(driver: &TermContext, name: &str, control: &Control) -> Result<Option<JobState>, Error> {
-    Ok(find_record(driver, name, control).await?.map(|(_, stored)| stored.content))
+/// Like [`find_record`], but returns only the record's content.
+async fn find_state(term: &TermContext, name: &str, control: &Control) -> Result<Option<JobState>, Error> {
+    let found = find_record(term, name, control).await?;
+    Ok(found.map(|(_, stored)| stored.content))
 }
 
-/// The same, with its version and the name under which it is stored.
+/// Reads a job's record, which may still be stored under a former name. Also returns the name under which it was found.
 async fn find_record(
-    driver: &TermContext,
+    term: &TermContext,
     name: &str,
     control: &Control,
 ) -> Result<Option<(String, Versioned<JobState>)>, Error> {
-    for name in control.former_names(name).iter().map(String::as_str).chain([name]) {
-        if let Some(stored) = driver.read_intact(name).await?.filter(|stored| !stored.content.has_moved) {
-            return Ok(Some((name.to_owned(), stored)));
+    for candidate in control.former_names(name).iter().map(String::as_str).chain([name]) {
+        if let Some(stored) = term.read_if_usable(candidate).await?
+            && !stored.content.has_moved
+        {
+            return Ok(Some((candidate.to_owned(), stored)));
         }
     }
     Ok(None)
 }
 
-/// What a guess does, for people.
-fn effects(JobRename { old, .. }: &JobRename, state: &JobState, control: &Control) -> String {
+/// Describes, for the log, what the new job inherits from the old job through a guessed rename.
+fn describe_inheritance(rename: &JobRename, state: &JobState, control: &Control) -> String {
     let running = state.open.iter().filter(|run| run.is_in_progress()).count();
     let waiting = state.open.len() - running;
-    let requests = control.for_job(old).requests.iter().filter(|request| request.id > state.served).count();
-    let requests = requests + state.backfills.len();
-    let effects = [
-        Some(format!("it gets the history, and the occurrences after {:.0}", state.decided)),
-        control.paused.contains_key(old).then(|| "it is paused".to_owned()),
-        (running > 0).then(|| format!("runs without a result: {running}")),
-        (waiting > 0).then(|| format!("runs that wait for another attempt: {waiting}")),
-        (requests > 0).then(|| format!("triggers and backfills that are withdrawn: {requests}")),
-    ];
-    effects.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    let unserved = control.for_job(&rename.old).requests.iter().filter(|request| request.id > state.served).count();
+    let withdrawn = unserved + state.backfills.len();
+
+    let mut effects = vec![format!("it gets the history, and the occurrences after {:.0}", state.decided)];
+    if control.paused.contains_key(&rename.old) {
+        effects.push("it is paused".to_owned());
+    }
+    if running > 0 {
+        effects.push(format!("runs without a result: {running}"));
+    }
+    if waiting > 0 {
+        effects.push(format!("runs that wait for another attempt: {waiting}"));
+    }
+    if withdrawn > 0 {
+        effects.push(format!("triggers and backfills that are withdrawn: {withdrawn}"));
+    }
+    effects.join("; ")
 }

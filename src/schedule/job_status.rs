@@ -1,4 +1,4 @@
-//! What operators see of a job.
+//! The status types that [`ScheduleAdmin`](super::ScheduleAdmin) returns, and how they are derived from the records.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -12,15 +12,15 @@ use super::plan::{
 use super::time::system_time;
 use crate::error::Error;
 
-/// What the record of a schedule says of all its jobs.
+/// An overview of a schedule's jobs, which is read from a single record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct ScheduleSummary {
     /// The [digest](super::JobSet::digest) of the latest leader's jobs, if they have one.
     pub digest: Option<String>,
-    /// The names of these jobs, in order.
+    /// The names of the latest leader's jobs, sorted.
     pub jobs: Vec<String>,
-    /// The names of all paused jobs, removed ones too.
+    /// The names of all paused jobs, including removed jobs.
     pub paused: Vec<String>,
 }
 
@@ -30,14 +30,15 @@ pub struct ScheduleSummary {
 pub struct JobStatus {
     /// The name of the job.
     pub name: String,
-    /// Such as `cron 0 2 * * * Europe/Berlin`, `every 300s`, `once 2026-12-01T01:00:00Z` or `on trigger`.
+    /// The job's schedule, such as `cron 0 2 * * * Europe/Berlin`, `every 300s`, `once 2026-12-01T01:00:00Z` or
+    /// `on trigger`.
     pub timetable: String,
-    /// When it is due next. `None` while it is paused or removed, or has no further time. A time in the past
-    /// means that it is overdue.
+    /// When the job is due next. `None` while the job is paused or removed, or has no further occurrence. A time in the
+    /// past means that the job is overdue.
     pub next: Option<SystemTime>,
-    /// Who has paused it, and why.
+    /// Who has paused the job, and why. `None` if the job is not paused.
     pub paused: Option<PauseStatus>,
-    /// Runs in progress, and those that wait for their next attempt.
+    /// The runs that are in progress or wait for their next attempt.
     pub open: Vec<RunStatus>,
     /// The latest runs that have ended, the newest last.
     pub past: Vec<RunStatus>,
@@ -51,11 +52,11 @@ pub struct JobStatus {
     pub last_failure: Option<String>,
     /// When the last successful run ended.
     pub last_success: Option<SystemTime>,
-    /// The latest run that has failed or was interrupted, also if others have succeeded since.
+    /// The latest run that has failed or was interrupted, even if later runs have succeeded.
     pub last_failed_run: Option<FailureStatus>,
-    /// The occurrences that never ran, for each reason that has some.
+    /// The occurrences that never ran, counted by reason. Reasons without any occurrence are left out.
     pub missed_by_reason: Vec<MissedStatus>,
-    /// An occurrence was missed as late or overlapping, and no run has succeeded since.
+    /// Whether an occurrence was missed as late or overlapping, and no run has succeeded since.
     pub is_behind: bool,
     /// Until this time the job waits for a draining leader, and is not overdue. That leader extends the time while it
     /// drains.
@@ -63,17 +64,19 @@ pub struct JobStatus {
     /// Set if the job's record is from the future, because the clock of a leader was ahead. The occurrences until this
     /// time count as done, and do not run.
     pub ahead_until: Option<SystemTime>,
-    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that has its runs in progress.
+    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that executes the job's runs in
+    /// progress.
     pub host: Option<String>,
-    /// Occurrences of backfills that have not started yet.
+    /// The number of occurrences that pending backfills have not started yet.
     pub backfill_left: usize,
-    /// Occurrences of those backfills that have started.
+    /// The number of occurrences that pending backfills have already started.
     pub backfill_started: usize,
-    /// Triggered runs that have not started yet.
+    /// The number of triggered runs that have not started yet.
     pub triggers_left: usize,
     /// Whether the latest leader lacks this job. Its pending runs wait for a leader that has the job.
     pub is_removed: bool,
-    /// Why the record of the job can't be used. Then the job does not run, and the values above are empty.
+    /// Why the record of the job can't be used. If this is set, the job does not run, and only `name` and
+    /// `paused` are filled in.
     pub error: Option<String>,
 }
 
@@ -81,11 +84,12 @@ pub struct JobStatus {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct FailureStatus {
-    /// When it ended.
+    /// When the run ended.
     pub ended: SystemTime,
-    /// The [candidate name](crate::ElectorBuilder::candidate_name) of its process. Earlier releases do not record it.
+    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that executed the run. Earlier
+    /// releases do not record the name.
     pub host: Option<String>,
-    /// The start of its error, or `interrupted`.
+    /// The first characters of the run's error, or `interrupted`.
     pub reason: Option<String>,
 }
 
@@ -93,11 +97,11 @@ pub struct FailureStatus {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct MissedStatus {
-    /// `overlap`, `late`, `paused` or `rescheduled`.
+    /// Why the occurrences were missed: `overlap`, `late`, `paused` or `rescheduled`.
     pub reason: &'static str,
-    /// How many were missed since the job was created.
+    /// How many occurrences were missed for this reason since the job was created.
     pub number: u64,
-    /// When the latest one was due. Earlier releases do not record it.
+    /// When the latest of these occurrences was due. Earlier releases do not record this time.
     pub latest: Option<SystemTime>,
 }
 
@@ -105,16 +109,16 @@ pub struct MissedStatus {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct PauseStatus {
-    /// Who has paused it.
+    /// Who has paused the job.
     pub by: String,
-    /// Why.
+    /// The reason that the operator gave.
     pub reason: String,
-    /// Since when.
+    /// When the pause began.
     pub since: SystemTime,
     /// Whether a leader has seen the pause. Until then, the leader may still start runs.
     pub is_confirmed: bool,
-    /// The job that was paused, if a leader has only [guessed](super::Job::derived_name) that this one replaces it. Pause
-    /// this job to confirm the guess, or resume it.
+    /// The name of the job that the operator paused, if this job has inherited the pause because a leader
+    /// [guessed](super::Job::derived_name) a rename. Pause this job to confirm the guess, or resume it.
     pub inherited_from: Option<String>,
     /// Whether the job had a [derived name](super::Job::derived_name) when it was paused, and has since been removed or
     /// given another schedule. The pause may then miss the intended work, or stop other work. Pause the job again, or
@@ -122,19 +126,19 @@ pub struct PauseStatus {
     pub is_outdated: bool,
 }
 
-/// One run of a job.
+/// The status of one run of a job.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct RunStatus {
-    /// The second part of its id: its time, or the request for it.
+    /// The part of the run's id after the `@`, which names the scheduled time or the operator's request.
     pub run: String,
-    /// How often it was started.
+    /// How often the run was started.
     pub attempts: u32,
-    /// When its last attempt started, or when the next one may.
+    /// When the last attempt started. For a run that waits for a retry, when the next attempt may start.
     pub started: SystemTime,
-    /// When it ended.
+    /// When the run ended.
     pub ended: Option<SystemTime>,
-    /// What has become of it.
+    /// Whether the run is still open, or how it has ended.
     pub state: RunState,
     /// Why the run has [failed](RunState::Failed), in up to 160 characters. It may also say that an operator cancelled
     /// the run, or that its background work was stopped.
@@ -144,23 +148,23 @@ pub struct RunStatus {
     pub fencing_token: Option<u64>,
 }
 
-/// What has become of a run.
+/// Whether a run is still open, or how it has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum RunState {
-    /// It is in progress, or its leader has crashed and no other one has noticed yet.
+    /// The run is in progress, or its leader has crashed and the next leader has not noticed that yet.
     Running,
-    /// It waits for its next attempt.
+    /// The run waits for its next attempt.
     Retrying,
-    /// It has returned `Ok`.
+    /// The run has returned `Ok`.
     Succeeded,
-    /// It has returned an error, has panicked, or took too long.
+    /// The run has returned an error, has panicked, or has exceeded its timeout.
     Failed,
-    /// A newer run has replaced it, or an operator has cancelled it.
+    /// A newer run has replaced this run, or an operator has cancelled it.
     Cancelled,
-    /// Its leader has crashed or lost its lease, or its [background work](super::Run::linger) was stopped. Whether it had
-    /// an effect is unknown.
+    /// The run's leader has crashed or lost its lease, or the run's [background work](super::Run::linger) was stopped.
+    /// Whether the run had an effect is unknown.
     Interrupted,
 }
 
@@ -197,37 +201,48 @@ impl From<RunOutcome> for RunState {
 
 impl JobStatus {
     pub(super) fn new(name: &str, state: &JobState, control: &Control, now: Timestamp) -> Self {
-        let (pause, is_removed, asked) =
-            (control.paused.get(name), !control.jobs.contains(name), control.for_job(name));
-        let mut ranges = if asked.cancelled > state.served { Vec::new() } else { state.backfills.clone() };
+        let pause = control.paused.get(name);
+        let is_removed = !control.jobs.contains(name);
+        let requested = control.for_job(name);
+
+        // The status includes the requests that the leader has not served yet.
+        let are_backfills_cancelled = requested.cancelled > state.served;
+        let mut backfills = if are_backfills_cancelled { Vec::new() } else { state.backfills.clone() };
         let mut triggers_left = 0;
-        for request in asked.requests.into_iter().filter(|request| request.id > state.served) {
+        for request in requested.requests.into_iter().filter(|request| request.id > state.served) {
             match request.kind {
                 RequestKind::Trigger => triggers_left += 1,
-                RequestKind::Backfill(from, until) => ranges.push(Backfill::new(from, until, request.timetable)),
+                RequestKind::Backfill(from, until) => backfills.push(Backfill::new(from, until, request.timetable)),
             }
         }
-        // The leader may not have seen the end of a pause yet.
-        let pauses = asked.pauses.into_iter().map(|(after, until)| Gap { after, until, except: None });
-        let gaps: Vec<Gap> = state.gaps.iter().cloned().chain(pauses).collect();
-        let timetable = state.timetable.parse::<Timetable>().ok().filter(|_| pause.is_none() && !is_removed);
-        let ahead_until = timetable.as_ref().and_then(|timetable| state.ahead_until(timetable, now));
-        let totals = state.totals;
+
+        let mut next = None;
+        let mut ahead_until = None;
+        let is_scheduled = pause.is_none() && !is_removed;
+        if is_scheduled && let Ok(timetable) = state.timetable.parse::<Timetable>() {
+            // Also skip the occurrences of ended pauses that the leader has not applied to the record yet.
+            let ended_pauses = requested.pauses.into_iter().map(|(after, until)| Gap { after, until, except: None });
+            let gaps: Vec<Gap> = state.gaps.iter().cloned().chain(ended_pauses).collect();
+            next = timetable.without_gaps(&gaps).next_after(state.decided);
+            ahead_until = state.ahead_until(&timetable, now);
+        }
+
+        let paused = pause.map(|pause| {
+            let is_confirmed = is_removed || has_seen_pause(name, state, control);
+            let is_outdated = pause.timetable.as_ref().is_some_and(|paused| is_removed || *paused != state.timetable);
+            PauseStatus { is_outdated, ..PauseStatus::new(pause, is_confirmed) }
+        });
+
         Self {
             name: name.to_owned(),
             timetable: state.timetable.clone(),
-            next: timetable
-                .and_then(|timetable| timetable.without_gaps(&gaps).next_after(state.decided))
-                .map(system_time),
-            paused: pause.map(|pause| PauseStatus {
-                is_outdated: pause.timetable.as_ref().is_some_and(|then| is_removed || *then != state.timetable),
-                ..PauseStatus::new(pause, is_removed || has_seen_pause(name, state, control))
-            }),
+            next: next.map(system_time),
+            paused,
             open: state.open.iter().map(RunStatus::open).collect(),
             past: state.past_with_reasons().map(RunStatus::past).collect(),
             failures: state.failures,
             runs: state.ended_runs(),
-            missed: MissReason::ALL.into_iter().map(|why| totals.missed(why)).sum(),
+            missed: MissReason::ALL.into_iter().map(|reason| state.totals.missed(reason)).sum(),
             last_failure: state.failure.clone(),
             last_success: state.last_success().map(system_time),
             last_failed_run: FailureStatus::last(state),
@@ -236,19 +251,20 @@ impl JobStatus {
             waits_for_drain: state.drain.map(|(_, until)| system_time(until)),
             ahead_until: ahead_until.map(system_time),
             host: state.host.clone(),
-            backfill_left: ranges.iter().filter_map(|range| range.remaining(&state.timetable)).sum(),
-            backfill_started: ranges.iter().map(|range| range.started).sum(),
+            backfill_left: backfills.iter().filter_map(|backfill| backfill.remaining(&state.timetable)).sum(),
+            backfill_started: backfills.iter().map(|backfill| backfill.started).sum(),
             triggers_left,
             is_removed,
             error: None,
         }
     }
 
-    /// Whether the job was removed and has left nothing behind.
-    pub(super) fn is_gone(&self) -> bool {
+    /// Whether the job was removed, and has no pause, open run, backfill or trigger.
+    pub(super) fn is_removed_and_idle(&self) -> bool {
         self.is_removed && self.paused.is_none() && self.open.len() + self.backfill_left + self.triggers_left == 0
     }
 
+    /// The status of a job whose record can't be used because of `error`.
     pub(super) fn unusable(name: &str, pause: Option<&Pause>, error: &Error) -> Self {
         Self {
             name: name.to_owned(),
@@ -259,28 +275,37 @@ impl JobStatus {
     }
 }
 
-/// Whether the record of a job shows its present pause, and not an earlier one.
+/// Whether a leader has seen the job's current pause. `state.is_paused` alone is not enough, because it may stem from
+/// an earlier pause whose end the leader has not seen.
 pub(super) fn has_seen_pause(job: &str, state: &JobState, control: &Control) -> bool {
     state.is_paused && control.resumed.get(job).is_none_or(|resumed| *resumed <= state.resumed)
 }
 
 impl FailureStatus {
     fn last(state: &JobState) -> Option<Self> {
-        if let Some(LastFailure(second, host, reason)) = state.failed.clone() {
-            return Some(Self { ended: system_time(Timestamp::from_second(second).ok()?), host, reason });
+        if let Some(LastFailure(ended_second, host, reason)) = state.failed.clone() {
+            let ended = Timestamp::from_second(ended_second).ok()?;
+            return Some(Self { ended: system_time(ended), host, reason });
         }
-        // An earlier release has written the record.
+
+        // Earlier releases do not write `state.failed`, so look for a failure among the past runs.
         let has_failed = |run: &PastRun| matches!(run.outcome, RunOutcome::Failed | RunOutcome::Interrupted);
-        let (run, reason) = state.past_with_reasons().filter(|(run, _)| has_failed(run)).last()?;
-        let reason = reason.or((run.outcome == RunOutcome::Interrupted).then_some(run.outcome.as_str()));
+        let (run, mut reason) = state.past_with_reasons().filter(|(run, _)| has_failed(run)).last()?;
+        if reason.is_none() && run.outcome == RunOutcome::Interrupted {
+            reason = Some(run.outcome.as_str());
+        }
         Some(Self { ended: system_time(run.ended), host: None, reason: reason.map(str::to_owned) })
     }
 }
 
 impl MissedStatus {
-    fn new(state: &JobState, why: MissReason) -> Option<Self> {
-        let (number, latest) = (state.totals.missed(why), state.last_missed(why).map(system_time));
-        (number > 0).then_some(Self { reason: why.as_str(), number, latest })
+    /// `None` if no occurrence was missed for this reason.
+    fn new(state: &JobState, reason: MissReason) -> Option<Self> {
+        let number = state.totals.missed(reason);
+        if number == 0 {
+            return None;
+        }
+        Some(Self { reason: reason.as_str(), number, latest: state.last_missed(reason).map(system_time) })
     }
 }
 
@@ -304,7 +329,7 @@ impl RunStatus {
         }
     }
 
-    /// A trigger that was withdrawn before its run began.
+    /// The status of a triggered run that an operator withdrew, at the time `at`, before the run started.
     pub(super) fn withdrawn(run: Occurrence, at: Timestamp) -> Self {
         let run = PastRun { occurrence: run, outcome: RunOutcome::Cancelled, attempts: 0, started: at, ended: at };
         Self::past((&run, Some("an operator withdrew its trigger")))

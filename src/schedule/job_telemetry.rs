@@ -1,4 +1,7 @@
-//! What metrics and traces get to know of a job.
+//! Sends the events of a job to the telemetry thread, which turns them into metrics and log lines.
+//!
+//! Many events have a field `first`, which raises their log level. Rate limits decide its value, so that a recurring
+//! problem does not flood the log with warnings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,29 +20,29 @@ use crate::telemetry::{Event, JobEvent, JobGauges, Name, Telemetry, WarningLimit
 pub(super) struct JobTelemetry {
     telemetry: Telemetry,
     clock: Clock,
-    /// The name of the election.
     election: Name,
     job: Name,
     log: Arc<Mutex<LogState>>,
-    /// All jobs of the schedule share it, because an outage hits them all.
+    /// All jobs of a schedule share this limit, because an outage affects them all and should be logged only once.
     outage_warnings: Arc<Mutex<WarningLimit>>,
 }
 
-/// What decides how something is logged.
+/// The rate limits of a job's warnings, and the earlier values that its log lines depend on.
 #[derive(Debug, Default)]
 struct LogState {
-    store: Warnings,
-    failed: WarningLimit,
-    missed: WarningLimit,
-    /// By how much the clock of this process was ahead of the store's when they were compared last.
+    store_warnings: Warnings,
+    failure_warnings: WarningLimit,
+    miss_warnings: WarningLimit,
+    /// The value last passed to [`JobTelemetry::clock_corrected`].
     clock_ahead: SignedDuration,
-    /// Until when the record was from the future when it was reported last.
+    /// The value of `ahead_until` last passed to [`JobTelemetry::record_seen`].
     ahead_until: Option<Timestamp>,
-    /// Why the latest attempts have failed, until the record shows what becomes of their runs.
-    causes: BTreeMap<Occurrence, String>,
+    /// The errors of failed attempts. Each is kept until the record shows whether its run is retried or has ended.
+    attempt_errors: BTreeMap<Occurrence, String>,
 }
 
 impl JobTelemetry {
+    /// Registers the job with the telemetry thread.
     pub(super) fn new(
         locks: &LockClient,
         election: &str,
@@ -47,142 +50,167 @@ impl JobTelemetry {
         outage_warnings: Arc<Mutex<WarningLimit>>,
     ) -> Self {
         let context = locks.context();
-        let (telemetry, clock) = (context.telemetry.clone(), context.clock);
-        let reporter =
-            Self { telemetry, clock, election: election.into(), job: job.into(), log: Arc::default(), outage_warnings };
-        reporter.send(JobEvent::Registered);
-        reporter
+        let this = Self {
+            telemetry: context.telemetry.clone(),
+            clock: context.clock,
+            election: election.into(),
+            job: job.into(),
+            log: Arc::default(),
+            outage_warnings,
+        };
+        this.send(JobEvent::Registered);
+        this
     }
 
-    /// Whether one is a copy of the other. A job that was removed returns with a new reporter.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    /// Whether `self` and `other` are clones. A job that is removed and added again gets a new registration.
+    pub(super) fn is_same_registration(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.log, &other.log)
     }
 
-    fn send(&self, what: JobEvent) {
-        self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: Name::clone(&self.job), what });
+    fn send(&self, event: JobEvent) {
+        self.send_for(Name::clone(&self.job), event);
     }
 
-    /// Other schedulers read the job's expression differently.
-    pub(super) fn doubtful(&self, why: &'static str) {
+    fn send_for(&self, job: Name, event: JobEvent) {
+        self.telemetry.send(Event::Job { name: Name::clone(&self.election), job, what: event });
+    }
+
+    /// Warns that other schedulers interpret the job's cron expression differently.
+    pub(super) fn ambiguous_expression(&self, why: &'static str) {
         self.send(JobEvent::Doubtful { why });
     }
 
-    /// The schedule no longer has the job.
-    pub(super) fn removed(&self) {
+    pub(super) fn job_removed(&self) {
         self.send(JobEvent::Removed);
     }
 
-    /// The record of a former name has moved, if there was one.
-    pub(super) fn replaced(&self, former: &str, job: &str) {
-        let what = JobEvent::Replaces { former: former.to_owned() };
-        self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: job.into(), what });
+    /// Reports that `job` has taken over the record of its `former` name, if that name had a record.
+    pub(super) fn record_moved(&self, former: &str, job: &str) {
+        self.send_for(job.into(), JobEvent::Replaces { former: former.to_owned() });
     }
 
-    /// The leader takes a job for one that was removed, with these effects.
-    pub(super) fn guessed(&self, former: &str, job: &str, effects: String) {
-        let what = JobEvent::Guessed { former: former.to_owned(), effects };
-        self.telemetry.send(Event::Job { name: Name::clone(&self.election), job: job.into(), what });
+    /// Reports the leader's guess that `job` is the removed job `former`. `effects` describes what `job` inherits.
+    pub(super) fn rename_guessed(&self, former: &str, job: &str, effects: String) {
+        self.send_for(job.into(), JobEvent::Guessed { former: former.to_owned(), effects });
     }
 
-    /// The leader takes the new lines of this group for its old ones, and gives them the occurrences `after` this time.
-    pub(super) fn grouped(&self, group: &EditedGroup, after: Timestamp) {
+    /// Reports that the group's new jobs replace its old jobs, and run the occurrences later than `after`.
+    pub(super) fn group_edited(&self, group: &EditedGroup, after: Timestamp) {
         let effects = format!("they get the occurrences after {after:.0}, but no history, pause or retry");
         self.send(JobEvent::Grouped { jobs: group.new.join(","), former: group.old.join(","), effects });
     }
 
-    /// The job waits for the runs of removed ones, at most until then.
-    pub(super) fn stands_by(&self, until: Timestamp) {
+    /// Reports that the job waits for the runs of removed jobs, with the deadline `until`.
+    pub(super) fn waiting_for_removed_jobs(&self, until: Timestamp) {
         self.send(JobEvent::StandsBy { until: format!("{until:.0}") });
     }
 
-    /// The term is over, and the record may not show that this run has succeeded.
-    pub(super) fn unrecorded(&self, run: Occurrence) {
+    /// Reports a successful run that the record may not show, because the term ended first.
+    pub(super) fn success_unrecorded(&self, run: Occurrence) {
         self.send(JobEvent::Unrecorded { run: run.to_string() });
     }
 
-    /// This process runs the job from now on.
-    pub(super) fn led(&self) {
-        self.log.lock().causes.clear();
+    /// Reports that this process runs the job from now on, and forgets the errors of earlier terms.
+    pub(super) fn driver_started(&self) {
+        self.log.lock().attempt_errors.clear();
         self.send(JobEvent::Led);
     }
 
-    /// The record of the job was read or written. `before`: what it had last time, or `None` if this term begins.
-    /// `next`: when the job is due next. `ahead`: until when it stands still, if the record is from the future.
-    pub(super) fn changed(
+    /// Updates the gauges from a record that was just read or written, and reports how it differs from the record
+    /// `before`, which is `None` at the driver's first read.
+    ///
+    /// `ahead_until` is set if the record's times are in the future. The job does not run until then.
+    pub(super) fn record_seen(
         &self,
         before: Option<&JobState>,
         after: &JobState,
-        next: Option<Timestamp>,
-        ahead: Option<Timestamp>,
+        next_due: Option<Timestamp>,
+        ahead_until: Option<Timestamp>,
     ) {
-        // Reads may work while writes are throttled or denied, so only a change shows that the record can be used.
+        // Reads may work while writes are throttled or denied, so only a changed record proves that the store works.
         if before.is_some_and(|before| before != after) {
-            self.store_answered();
+            self.store_succeeded();
         }
-        let (mut log, now) = (self.log.lock(), self.clock.now());
+
+        let mut log = self.log.lock();
+        let now = self.clock.now();
+
+        let next_run = if after.is_paused { None } else { next_due };
         self.send(JobEvent::Recorded(JobGauges {
-            next_run: next.filter(|_| !after.is_paused).map_or(0.0, seconds),
-            last_success: after.last_success().map_or(0.0, seconds),
+            next_run: next_run.map_or(0.0, unix_seconds),
+            last_success: after.last_success().map_or(0.0, unix_seconds),
             failures: after.failures,
-            is_behind: after.is_behind() || ahead.is_some(),
+            is_behind: after.is_behind() || ahead_until.is_some(),
             is_paused: after.is_paused,
         }));
-        let reported = std::mem::replace(&mut log.ahead_until, ahead);
-        if let Some(until) = ahead.filter(|_| reported != ahead) {
-            self.send(JobEvent::Ahead { until: format!("{until:.0}") });
+
+        if ahead_until != log.ahead_until {
+            log.ahead_until = ahead_until;
+            if let Some(until) = ahead_until {
+                self.send(JobEvent::Ahead { until: format!("{until:.0}") });
+            }
         }
+
         let Some(before) = before else { return };
         let StateDiff { ended, stopped, retried, missed } = StateDiff::between(before, after);
-        for work in stopped {
-            let (outcome, first) = (RunOutcome::Interrupted.as_str(), log.failed.allows(now));
+
+        for background_work in stopped {
             self.send(JobEvent::Ended {
-                run: work.0.to_string(),
-                outcome,
+                run: background_work.0.to_string(),
+                outcome: RunOutcome::Interrupted.as_str(),
                 took: None,
                 why: after.failure.clone(),
-                first,
+                first: log.failure_warnings.allows(now),
             });
         }
-        for OpenRun { occurrence: run, at, .. } in retried {
-            let why = log.causes.remove(&run);
-            let first = why.is_some() && log.failed.allows(now);
-            self.send(JobEvent::Retried { run: run.to_string(), why, until: format!("{at:.0}"), first });
+
+        for OpenRun { occurrence, at: retry_at, .. } in retried {
+            let why = log.attempt_errors.remove(&occurrence);
+            let first = why.is_some() && log.failure_warnings.allows(now);
+            self.send(JobEvent::Retried { run: occurrence.to_string(), why, until: format!("{retry_at:.0}"), first });
         }
+
         for PastRun { occurrence, outcome, started, ended, .. } in ended {
             let is_interrupted = outcome == RunOutcome::Interrupted;
             let has_failed = is_interrupted || outcome == RunOutcome::Failed;
-            let cause = log.causes.remove(&occurrence).unwrap_or_else(|| "its leader has not finished it".to_owned());
+            let error = log.attempt_errors.remove(&occurrence);
+            let why = error.unwrap_or_else(|| "its leader has not finished it".to_owned());
             let took = Duration::try_from(ended.duration_since(started)).unwrap_or_default();
             self.send(JobEvent::Ended {
                 run: occurrence.to_string(),
                 outcome: outcome.as_str(),
-                // The next leader notices the end of an interrupted run some time after it.
-                took: (!is_interrupted).then_some(took),
-                why: has_failed.then_some(cause),
-                first: has_failed && log.failed.allows(now),
+                // An interrupted run has no known duration, because its end is recorded only when a leader notices it.
+                took: if is_interrupted { None } else { Some(took) },
+                why: if has_failed { Some(why) } else { None },
+                first: has_failed && log.failure_warnings.allows(now),
             });
         }
+
         for (reason, number) in missed {
-            // Operators and deployments cause the others on purpose.
-            let first = matches!(reason, MissReason::Late | MissReason::Overlap) && log.missed.allows(now);
+            // Occurrences that a pause or a new timetable drops are dropped on purpose, and deserve no warning.
+            let is_unintended = matches!(reason, MissReason::Late | MissReason::Overlap);
+            let first = is_unintended && log.miss_warnings.allows(now);
             self.send(JobEvent::Missed { reason: reason.as_str(), number, first });
         }
     }
 
-    pub(super) fn started(&self, run: &OpenRun) {
-        let is_first = run.attempt == 1 && matches!(run.occurrence, Occurrence::Scheduled(_));
-        let late = Duration::try_from(run.at.duration_since(run.occurrence.time())).unwrap_or_default();
-        self.send(JobEvent::Started { run: run.occurrence.to_string(), late: is_first.then_some(late) });
+    pub(super) fn attempt_started(&self, run: &OpenRun) {
+        // Retries, backfills and triggered runs need not start at their occurrence's time, so they are never late.
+        let is_first_scheduled_attempt = run.attempt == 1 && matches!(run.occurrence, Occurrence::Scheduled(_));
+        let delay = Duration::try_from(run.at.duration_since(run.occurrence.time())).unwrap_or_default();
+        let late = if is_first_scheduled_attempt { Some(delay) } else { None };
+        self.send(JobEvent::Started { run: run.occurrence.to_string(), late });
     }
 
-    /// One attempt has failed, perhaps because it was told to stop. The record will show what that means for its run.
-    pub(super) fn failed(&self, occurrence: Occurrence, why: &str) {
-        self.log.lock().causes.insert(occurrence, why.to_owned());
+    /// Reports the error of one attempt. [`record_seen`](Self::record_seen) later reports whether the run is retried,
+    /// has failed, or was cancelled or interrupted.
+    pub(super) fn attempt_failed(&self, occurrence: Occurrence, why: &str) {
+        self.log.lock().attempt_errors.insert(occurrence, why.to_owned());
         self.send(JobEvent::AttemptFailed { run: occurrence.to_string(), why: why.to_owned() });
     }
 
-    /// The clock was ahead by so much, and jobs follow the store's. 0: it is right.
+    /// Reports by how much the wall clock is ahead of DynamoDB's clock. Zero means that no correction is needed, which
+    /// is reported only when a correction ends.
     pub(super) fn clock_corrected(&self, ahead: SignedDuration) {
         let before = std::mem::replace(&mut self.log.lock().clock_ahead, ahead);
         if !ahead.is_zero() || !before.is_zero() {
@@ -190,34 +218,34 @@ impl JobTelemetry {
         }
     }
 
-    /// A record was read or written.
-    pub(super) fn store_answered(&self) {
-        if self.log.lock().store.recovered() {
+    /// Reports the recovery of the store, if a failure was logged before.
+    pub(super) fn store_succeeded(&self) {
+        if self.log.lock().store_warnings.recovered() {
             self.send(JobEvent::Recovered);
         }
     }
 
-    /// A record could not be read or written.
+    /// Reports that a record could not be read or written.
     pub(super) fn store_failed(&self, error: &Error) {
         let kind = error.kind();
-        // The client was shut down, or has failed. Its elections report that.
+        // The elector already reports that the client was shut down or has failed.
         if matches!(kind, ErrorKind::ShutDown | ErrorKind::KeeperFailed) {
             return;
         }
 
         let now = self.clock.now();
-        let warnings = &mut self.log.lock().store;
-        let mut first = warnings.failed(kind, now);
+        let mut log = self.log.lock();
+        let mut first = log.store_warnings.failed(kind, now);
         if first && kind.is_transient() && !self.outage_warnings.lock().allows(now) {
-            // Another job has reported the outage, and will report its end.
-            warnings.recovered();
+            // Another job has reported the outage, and will also report the recovery.
+            log.store_warnings.recovered();
             first = false;
         }
         self.send(JobEvent::StoreFailed { kind, why: error.to_string(), first });
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "exact for all times of people")]
-fn seconds(time: Timestamp) -> f64 {
+#[allow(clippy::cast_precision_loss, reason = "the milliseconds of any date fit into an f64 exactly")]
+fn unix_seconds(time: Timestamp) -> f64 {
     time.as_millisecond() as f64 / 1_000.0
 }

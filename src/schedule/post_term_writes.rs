@@ -1,7 +1,7 @@
-//! Records the results that a term could not, because the table did not respond before its end.
+//! Records the results that a driver could not record, because DynamoDB did not respond before the term ended.
 //!
-//! Otherwise the next leader would take a run that has succeeded for an interrupted one. These writes need no lease: they
-//! start nothing, and their condition fails once the next leader has written.
+//! Without these writes, the next leader would count a successful run as interrupted. The writes need no lease: they
+//! start no run, and their condition fails once the next leader has written the record.
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -13,48 +13,63 @@ use super::job_record::JobRecord;
 use super::plan::{JobControl, JobStep};
 use crate::error::{Error, ErrorKind};
 
-/// The jobs of earlier terms that have something left to record. Dropping it ends them after one more try.
+/// One task for each job that has unrecorded results from an earlier term. Dropping a task's guard makes the task try
+/// once more and then end.
 #[derive(Debug, Default)]
 pub(super) struct PostTermWrites(Mutex<Vec<(JoinHandle<()>, DropGuard)>>);
 
 impl PostTermWrites {
-    /// Goes on with a job whose term is over, on the current runtime.
-    pub(super) fn begin(&self, books: JobRecord, control: JobControl) {
-        let (Ok(runtime), last_try) = (Handle::try_current(), CancellationToken::new()) else { return };
-        let task = runtime.spawn(keep_trying(books, control, last_try.clone()));
-        self.0.lock().push((task, last_try.drop_guard()));
+    /// Spawns a task that records the job's remaining results. Does nothing outside of a tokio runtime.
+    pub(super) fn spawn(&self, record: JobRecord, control: JobControl) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let stop = CancellationToken::new();
+        let task = runtime.spawn(retry_until_recorded(record, control, stop.clone()));
+        self.0.lock().push((task, stop.drop_guard()));
     }
 
-    /// Gives each a last try, and waits for that. A new term calls it before it reads the records of its jobs.
+    /// Lets each task try once more, and waits for all tasks to end. A new term calls this before it reads any job
+    /// record.
     pub(super) async fn finish(&self) {
-        let tasks: Vec<_> = self.0.lock().drain(..).map(|(task, _last_try)| task).collect();
+        let mut tasks = Vec::new();
+        for (task, stop_guard) in self.0.lock().drain(..) {
+            drop(stop_guard);
+            tasks.push(task);
+        }
         join_all(tasks).await;
     }
 }
 
-async fn keep_trying(mut books: JobRecord, control: JobControl, last_try: CancellationToken) {
-    // Often, because the next leader may come as soon as the table responds again.
-    let pause = books.record.locks.timing().poll() / 4;
+/// Retries until the results are recorded. After `stop` has fired, there is one last try.
+async fn retry_until_recorded(mut record: JobRecord, control: JobControl, stop: CancellationToken) {
+    // Retry more often than followers poll, because the next leader may take over as soon as DynamoDB responds again.
+    let pause = record.document.locks.timing().poll() / 4;
     loop {
-        let is_last = last_try.is_cancelled();
-        match record(&mut books, &control).await.map_err(|error| error.kind()) {
-            // A keeper that has failed is as good as a crash.
-            Err(ErrorKind::KeeperFailed) => return,
-            Err(kind) if !is_last && kind != ErrorKind::ShutDown => {}
-            Ok(()) | Err(_) => break,
+        let is_last_try = stop.is_cancelled();
+        let Err(error) = record_results(&mut record, &control).await else { break };
+
+        // A failed keeper is treated like a crash of the process, after which nothing would be reported either.
+        if error.kind() == ErrorKind::KeeperFailed {
+            return;
         }
-        last_try.run_until_cancelled(tokio::time::sleep(pause)).await;
+        if is_last_try || error.kind() == ErrorKind::ShutDown {
+            break;
+        }
+        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
     }
-    let failures = books.failure_tracker.give_up();
-    books.tell(failures);
+
+    // An unconfirmed write may have recorded a failure, which the next leader would then not report.
+    let failures = record.failure_tracker.give_up();
+    record.report_failures(failures);
 }
 
-async fn record(books: &mut JobRecord, control: &JobControl) -> Result<(), Error> {
-    books.job.forget_record();
+/// Reads the record again, and executes the job's steps until nothing is left to write.
+async fn record_results(record: &mut JobRecord, control: &JobControl) -> Result<(), Error> {
+    record.job_term.forget_record();
     loop {
-        match books.job.next(control, books.clock.now()) {
-            JobStep::Read => books.read().await?,
-            JobStep::Write(state) => books.write(*state).await?,
+        match record.job_term.next(control, record.clock.now()) {
+            JobStep::Read => record.read().await?,
+            JobStep::Write(state) => record.write(*state).await?,
+            // The runs were dropped with the driver, so there is nothing to abort.
             JobStep::Abort(_) => {}
             JobStep::Start(_) | JobStep::Cancel(_) | JobStep::Wait(_) | JobStep::Done | JobStep::Retire => {
                 return Ok(());

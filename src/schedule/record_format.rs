@@ -1,6 +1,6 @@
-//! The records of a schedule in the table of its election: what runs, what has run, and what operators ask for.
+//! Encodes the control record and the job records as JSON with a format number.
 //!
-//! They are always read strongly consistent, since an older one would undo what an operator has asked for.
+//! These records are always read with strong consistency, because a stale record could undo an operator's request.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -9,13 +9,13 @@ use super::plan::{Control, JobState};
 use crate::lock::json_format;
 use crate::store::{Content, Key, TextKind};
 
-/// What a record of a schedule has, as JSON.
+/// Marks the types that a schedule stores in the table.
 trait ScheduleRecord: Serialize + DeserializeOwned {}
 
 impl ScheduleRecord for Control {}
 impl ScheduleRecord for JobState {}
 
-/// The text of a record.
+/// The stored JSON object: the format number, followed by the fields of the record.
 #[derive(Debug, Serialize)]
 struct RecordJson<'a, T> {
     format: u64,
@@ -36,6 +36,7 @@ impl<T: ScheduleRecord> Content for T {
     }
 
     fn encode(&self, _: &Key) -> Result<String, String> {
-        serde_json::to_string(&RecordJson { format: Self::FORMAT, content: self }).map_err(|error| error.to_string())
+        let json = RecordJson { format: Self::FORMAT, content: self };
+        serde_json::to_string(&json).map_err(|error| error.to_string())
     }
 }

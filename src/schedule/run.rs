@@ -1,4 +1,4 @@
-//! One run of a job, as its work sees it.
+//! The [`Run`] that a job's handler receives, and the signals between that run and the job's driver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,33 +13,35 @@ use super::time::system_time;
 use crate::elector::LeadershipView;
 use crate::error::BoxError;
 
-/// One run of a job.
+/// One run of a job. The job's work receives it as an argument.
 #[derive(Debug, Clone)]
 pub struct Run {
     id: String,
     attempt: u32,
     occurrence: Occurrence,
     leadership: LeadershipView,
-    link: Arc<RunSignals>,
+    signals: Arc<RunSignals>,
 }
 
-/// What a run and the driver of its job share. The flags guard no other memory.
+/// The state that a run shares with the driver of its job. The atomic flags protect no other memory, so they use
+/// relaxed ordering.
 #[derive(Debug)]
 pub(super) struct RunSignals {
-    /// It must stop, for any reason.
-    token: CancellationToken,
-    /// It must stop, for a reason other than the end of the term.
+    /// Fires when the run must stop, for any reason.
+    cancelled: CancellationToken,
+    /// Fires when a newer occurrence replaces the run, or an operator cancels the run.
     dismissed: CancellationToken,
-    /// An operator has cancelled it.
+    /// Fires when an operator cancels the run. The run is dropped if it has not returned a drain timeout later.
     pub(super) aborted: CancellationToken,
-    /// The drain of the term lasts while one of these has a receiver.
+    /// The channels through which the term's drain waits for this run: the drain lasts while they have receivers.
     drains: Vec<watch::Sender<()>>,
-    /// Each piece of its background work has a receiver.
+    /// Each [`Lingering`] holds a receiver, so the channel is closed when no background work is in progress.
     pub(super) background: watch::Sender<()>,
-    /// Why one of them could not finish.
+    /// The error last passed to [`Lingering::interrupted`].
     pub(super) background_error: Mutex<Option<BoxError>>,
-    /// The work has been in a position to learn that the term ends.
-    may_know: AtomicBool,
+    /// Whether the handler may have learned that the term is ending, from `cancelled`, `ensure` or `leadership`.
+    may_have_seen_term_end: AtomicBool,
+    /// Whether the handler has called [`Run::own_failure`].
     has_own_failure: AtomicBool,
 }
 
@@ -47,12 +49,12 @@ pub(super) struct RunSignals {
 #[derive(Debug)]
 #[must_use = "the drain waits only until this is dropped"]
 pub struct Lingering {
-    link: Arc<RunSignals>,
+    signals: Arc<RunSignals>,
     _background: watch::Receiver<()>,
     _drains: Vec<watch::Receiver<()>>,
 }
 
-// Its one change replaces a whole value, so a panic can leave nothing half done.
+// The only mutation through a `Lingering` replaces `background_error` as a whole, so a panic can't leave it half done.
 impl std::panic::UnwindSafe for Lingering {}
 impl std::panic::RefUnwindSafe for Lingering {}
 
@@ -61,46 +63,49 @@ impl Lingering {
     /// instead, and [`on_failure`](super::ScheduleBuilder::on_failure) is called. The run is not repeated.
     pub fn interrupted(self, error: impl Into<BoxError>) {
         let error = error.into();
-        // The destructor of an earlier error runs outside of the lock.
-        let _earlier = self.link.background_error.lock().replace(error);
+        // The binding keeps an earlier error alive until the lock is released, because its destructor is user code.
+        let _earlier = self.signals.background_error.lock().replace(error);
     }
 }
 
 impl RunSignals {
-    pub(super) fn new(token: CancellationToken, drains: Vec<watch::Sender<()>>) -> Arc<Self> {
+    pub(super) fn new(cancelled: CancellationToken, drains: Vec<watch::Sender<()>>) -> Arc<Self> {
         Arc::new(Self {
-            token,
+            cancelled,
             dismissed: CancellationToken::new(),
             aborted: CancellationToken::new(),
             drains,
             background: watch::Sender::new(()),
             background_error: Mutex::default(),
-            may_know: AtomicBool::new(false),
+            may_have_seen_term_end: AtomicBool::new(false),
             has_own_failure: AtomicBool::new(false),
         })
     }
 
-    /// The drain of the term lasts until the result is dropped.
+    /// Makes the term's drain wait until the returned receivers are dropped.
     pub(super) fn hold_drain(&self) -> Vec<watch::Receiver<()>> {
         self.drains.iter().map(watch::Sender::subscribe).collect()
     }
 
-    /// Whether work goes on in the background, or was stopped there.
-    pub(super) fn has_background(&self) -> bool {
+    /// Whether the run has background work that is in progress or was interrupted.
+    pub(super) fn has_background_work(&self) -> bool {
         !self.background.is_closed() || self.background_error.lock().is_some()
     }
 
+    /// Tells the run to stop, because of a newer occurrence or an operator.
     pub(super) fn dismiss(&self) {
         self.dismissed.cancel();
-        self.token.cancel();
+        self.cancelled.cancel();
     }
 
-    /// What an error of the work says about its cause.
-    pub(super) fn failure(&self, why: String) -> RunEnd {
-        match (self.has_own_failure.load(Relaxed), self.may_know.load(Relaxed)) {
-            (true, _) => RunEnd::Failed(why),
-            (false, true) => RunEnd::Stopped(Some(why)),
-            (false, false) => RunEnd::AmbiguousError(why),
+    /// Classifies an error of the handler by whether the end of the term may have caused it. See [`Run::own_failure`].
+    pub(super) fn classify_error(&self, why: String) -> RunEnd {
+        if self.has_own_failure.load(Relaxed) {
+            RunEnd::Failed(why)
+        } else if self.may_have_seen_term_end.load(Relaxed) {
+            RunEnd::Stopped(Some(why))
+        } else {
+            RunEnd::AmbiguousError(why)
         }
     }
 }
@@ -116,18 +121,18 @@ pub(super) fn run_id(job: &str, occurrence: Occurrence) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RunCause {
-    /// Its time has come.
+    /// The occurrence was due according to the schedule of its job.
     Scheduled,
-    /// An operator has requested this occurrence in a backfill. It may have run before.
+    /// An operator has requested this occurrence in a backfill. The occurrence may have run before.
     Backfill,
-    /// An operator has triggered it.
+    /// An operator has triggered the run.
     Trigger,
 }
 
 impl Run {
-    pub(super) fn new(job: &str, run: &OpenRun, leadership: LeadershipView, link: Arc<RunSignals>) -> Self {
+    pub(super) fn new(job: &str, run: &OpenRun, leadership: LeadershipView, signals: Arc<RunSignals>) -> Self {
         let OpenRun { occurrence, attempt, .. } = *run;
-        Self { id: run_id(job, occurrence), attempt, occurrence, leadership, link }
+        Self { id: run_id(job, occurrence), attempt, occurrence, leadership, signals }
     }
 
     /// Identifies the occurrence, for example `nightly-billing@2026-12-01T01:00:00Z`. All attempts of one occurrence
@@ -138,12 +143,13 @@ impl Run {
         &self.id
     }
 
-    /// Counts from 1. A larger number means that an earlier attempt has failed, was interrupted, or could not begin.
+    /// The number of this attempt, counted from 1. A larger number means that an earlier attempt has failed, was
+    /// interrupted, or could not begin.
     pub fn attempt(&self) -> u32 {
         self.attempt
     }
 
-    /// Why it was started.
+    /// Why the run was started.
     pub fn cause(&self) -> RunCause {
         match self.occurrence {
             Occurrence::Scheduled(_) => RunCause::Scheduled,
@@ -152,7 +158,7 @@ impl Run {
         }
     }
 
-    /// The time for which it was scheduled. If an operator has triggered it, the time of that request.
+    /// The time for which the run was scheduled. For a triggered run, this is the time of the operator's request.
     pub fn scheduled_at(&self) -> SystemTime {
         system_time(self.occurrence.time())
     }
@@ -162,9 +168,9 @@ impl Run {
         self.leadership.fencing_token()
     }
 
-    /// The leadership under which it runs.
+    /// The leadership under which the run executes.
     pub fn leadership(&self) -> &LeadershipView {
-        self.link.may_know.store(true, Relaxed);
+        self.signals.may_have_seen_term_end.store(true, Relaxed);
         &self.leadership
     }
 
@@ -174,14 +180,15 @@ impl Run {
     /// [drain timeout](crate::ElectorBuilder::drain_timeout). If it returns an error instead, it counts as interrupted,
     /// unless you mark the error with [`own_failure`](Self::own_failure).
     pub async fn cancelled(&self) {
-        self.link.token.cancelled().await;
-        self.link.may_know.store(true, Relaxed);
+        self.signals.cancelled.cancelled().await;
+        self.signals.may_have_seen_term_end.store(true, Relaxed);
     }
 
-    /// Waits until a newer occurrence replaces this run, or an operator [cancels](super::ScheduleAdmin::cancel) it. Unlike
-    /// [`cancelled`](Self::cancelled) it ignores the end of the term, so it suits a run that goes on during the drain.
+    /// Waits until a newer occurrence replaces this run, or an operator [cancels](super::ScheduleAdmin::cancel) the
+    /// run. Unlike [`cancelled`](Self::cancelled), this method ignores the end of the term, so it suits a run that
+    /// continues during the drain.
     pub async fn dismissed(&self) {
-        self.link.dismissed.cancelled().await;
+        self.signals.dismissed.cancelled().await;
     }
 
     /// Marks an error as a real failure, which the end of the term did not cause. Return the marked error from the run:
@@ -191,7 +198,7 @@ impl Run {
     /// `ensure` or `leadership`, so it could know of the drain. Or its job is `at_least_once` and has no retry left, so
     /// that the next leader repeats the run. Otherwise the run has failed. A timeout is always a failure.
     pub fn own_failure(&self, error: impl Into<BoxError>) -> BoxError {
-        self.link.has_own_failure.store(true, Relaxed);
+        self.signals.has_own_failure.store(true, Relaxed);
         error.into()
     }
 
@@ -202,8 +209,11 @@ impl Run {
     /// Call it before the run returns. If the term is over before the guard is dropped, the next leader counts the run
     /// as [interrupted](Lingering::interrupted). A job's record tracks the background work of up to 100 runs at a time.
     pub fn linger(&self) -> Lingering {
-        let link = Arc::clone(&self.link);
-        Lingering { _background: link.background.subscribe(), _drains: link.hold_drain(), link }
+        Lingering {
+            signals: Arc::clone(&self.signals),
+            _background: self.signals.background.subscribe(),
+            _drains: self.signals.hold_drain(),
+        }
     }
 
     /// Checks that leadership stays valid for at least `duration`, as
@@ -213,6 +223,10 @@ impl Run {
     ///
     /// [`ErrorKind::NotHeld`](crate::ErrorKind::NotHeld) if less than `duration` is left, or if the term is ending.
     pub fn ensure(&self, duration: Duration) -> Result<(), crate::Error> {
-        self.leadership.ensure(duration).inspect_err(|_| self.link.may_know.store(true, Relaxed))
+        let result = self.leadership.ensure(duration);
+        if result.is_err() {
+            self.signals.may_have_seen_term_end.store(true, Relaxed);
+        }
+        result
     }
 }

@@ -12,12 +12,12 @@ use tokio::sync::watch;
 use super::time::system_time;
 use crate::elector::StatusWatch;
 
-/// How long the tasks of a schedule get to do what is due, in simulated time, before they are checked.
-const SETTLE: Duration = Duration::from_millis(1);
+/// The clock checks at this period of tokio's time whether all jobs are idle. The jobs run between the checks.
+const IDLE_CHECK_PERIOD: Duration = Duration::from_millis(1);
 
 /// The wall clock of a [`Schedule`](crate::schedule::Schedule), for tests.
 ///
-/// It moves only when the test says so. It jumps from one due time to the next, so a year of jobs takes
+/// The clock moves only when the test advances it. It jumps from one due time to the next, so a year of jobs takes
 /// about a second. Leases and timeouts still follow tokio's clock, which hardly moves meanwhile.
 ///
 /// # Examples
@@ -54,31 +54,34 @@ const SETTLE: Duration = Duration::from_millis(1);
 /// ```
 #[derive(Debug, Clone)]
 pub struct WallClock {
-    shared: Arc<WallClockState>,
+    state: Arc<WallClockState>,
 }
 
+/// The state that all clones of a [`WallClock`] share.
 #[derive(Debug)]
 struct WallClockState {
     now: watch::Sender<Timestamp>,
+    /// For each schedule that uses this clock, the status of its elector and its number of jobs.
     schedules: Mutex<Vec<(StatusWatch, Arc<AtomicUsize>)>>,
-    waiting: Mutex<IdleJobs>,
+    idle: Mutex<IdleJobs>,
 }
 
-/// The jobs that have nothing to do before a time.
+/// The jobs that have no run in progress and are waiting for the clock.
 #[derive(Debug, Default)]
 struct IdleJobs {
-    until: BTreeMap<u64, Option<Timestamp>>,
-    last: u64,
+    /// The time at which each job wants to wake, by the id of its [`IdleJobGuard`].
+    wake_times: BTreeMap<u64, Option<Timestamp>>,
+    last_id: u64,
 }
 
 impl WallClock {
     /// A clock that shows this time until [`advance`](Self::advance) moves it.
     pub fn stopped_at(now: SystemTime) -> Self {
         let now = watch::Sender::new(Timestamp::try_from(now).unwrap_or_default());
-        Self { shared: Arc::new(WallClockState { now, schedules: Mutex::default(), waiting: Mutex::default() }) }
+        Self { state: Arc::new(WallClockState { now, schedules: Mutex::default(), idle: Mutex::default() }) }
     }
 
-    /// The time that it shows.
+    /// The time that the clock shows.
     pub fn now(&self) -> SystemTime {
         system_time(self.timestamp())
     }
@@ -91,59 +94,66 @@ impl WallClock {
     ///
     /// If the future is dropped, the clock stays where it is.
     pub async fn advance(&self, time: Duration) {
-        let clock = &self.shared;
-        let end = SignedDuration::try_from(time).ok().and_then(|time| self.timestamp().checked_add(time).ok());
-        let end = end.unwrap_or(Timestamp::MAX);
+        let end = match SignedDuration::try_from(time) {
+            Ok(time) => self.timestamp().checked_add(time).unwrap_or(Timestamp::MAX),
+            Err(_) => Timestamp::MAX,
+        };
+
         while self.timestamp() < end {
-            clock.settle().await;
-            let next = clock.waiting.lock().until.values().flatten().min().copied();
-            clock.now.send_replace(next.map_or(end, |next| next.min(end)));
+            self.state.wait_until_all_idle().await;
+            let next_wake = self.state.idle.lock().wake_times.values().flatten().min().copied();
+            self.state.now.send_replace(next_wake.unwrap_or(end).min(end));
         }
-        clock.settle().await;
+        self.state.wait_until_all_idle().await;
     }
 
     pub(super) fn timestamp(&self) -> Timestamp {
-        *self.shared.now.borrow()
+        *self.state.now.borrow()
     }
 
-    /// This schedule follows the clock, with so many jobs.
-    pub(super) fn add_schedule(&self, elector: StatusWatch, jobs: Arc<AtomicUsize>) {
-        self.shared.schedules.lock().push((elector, jobs));
+    /// Makes the clock wait for the jobs of one more schedule, whenever that schedule's elector leads.
+    pub(super) fn add_schedule(&self, elector: StatusWatch, job_count: Arc<AtomicUsize>) {
+        self.state.schedules.lock().push((elector, job_count));
     }
 
-    /// Waits until the clock shows this time.
-    pub(super) async fn wait(&self, until: Option<Timestamp>, is_busy: bool) {
-        let mut now = self.shared.now.subscribe();
-        let _waiting = (!is_busy).then(|| self.shared.enter(until));
+    /// Waits until the clock reaches `until`, or forever if that is `None`. Unless the calling job `has_runs` in
+    /// progress, it counts as idle during the wait.
+    pub(super) async fn wait(&self, until: Option<Timestamp>, has_runs: bool) {
+        let mut now = self.state.now.subscribe();
+        let _idle_guard = if has_runs { None } else { Some(self.state.mark_idle(until)) };
         let _ = now.wait_for(|now| until.is_some_and(|until| *now >= until)).await;
     }
 }
 
 impl WallClockState {
-    fn enter(&self, until: Option<Timestamp>) -> IdleJobGuard<'_> {
-        let mut waiting = self.waiting.lock();
-        waiting.last += 1;
-        let id = waiting.last;
-        waiting.until.insert(id, until);
+    fn mark_idle(&self, until: Option<Timestamp>) -> IdleJobGuard<'_> {
+        let mut idle = self.idle.lock();
+        idle.last_id += 1;
+        let id = idle.last_id;
+        idle.wake_times.insert(id, until);
         IdleJobGuard { clock: self, id }
     }
 
-    /// Returns when all jobs of all leaders have done what is due.
-    async fn settle(&self) {
+    /// Returns when all jobs of all leaders are idle, and none of them is due.
+    async fn wait_until_all_idle(&self) {
         loop {
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(IDLE_CHECK_PERIOD).await;
+
             let schedules = self.schedules.lock();
-            let led = schedules.iter().filter(|(elector, _)| elector.latest().is_leader());
-            let led = led.map(|(_, jobs)| jobs.load(Ordering::Relaxed)).sum();
-            let (waiting, now) = (self.waiting.lock(), *self.now.borrow());
-            if waiting.until.len() >= led && waiting.until.values().flatten().all(|until| *until > now) {
+            let leading = schedules.iter().filter(|(elector, _)| elector.latest().is_leader());
+            let job_count: usize = leading.map(|(_, job_count)| job_count.load(Ordering::Relaxed)).sum();
+
+            let idle = self.idle.lock();
+            let now = *self.now.borrow();
+            let is_any_due = idle.wake_times.values().flatten().any(|wake_time| *wake_time <= now);
+            if idle.wake_times.len() >= job_count && !is_any_due {
                 return;
             }
         }
     }
 }
 
-/// Counts a job among the waiting ones.
+/// Keeps a job listed in [`IdleJobs`] until the guard is dropped.
 struct IdleJobGuard<'a> {
     clock: &'a WallClockState,
     id: u64,
@@ -151,6 +161,6 @@ struct IdleJobGuard<'a> {
 
 impl Drop for IdleJobGuard<'_> {
     fn drop(&mut self) {
-        self.clock.waiting.lock().until.remove(&self.id);
+        self.clock.idle.lock().wake_times.remove(&self.id);
     }
 }
