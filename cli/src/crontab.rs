@@ -1,11 +1,11 @@
-//! A crontab as people have it.
+//! Reads crontab files, in the dialects of the common cron implementations.
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Which jobs does a text have, and what is wrong with it? | [`parse`], with [`time_fields`] and [`options`] |
-//! | What is the result? | [`content`] |
+//! | Which jobs and errors does a file contain? | [`parse`], with [`time_fields`] and [`options`] |
+//! | Which types hold the parsed file? | [`content`] |
 //! | Can this machine read the file, and run its jobs? | [`file`](mod@file) |
-//! | Which time zone might the author have expected? | [`time_zones`] |
+//! | Which time zone might the file's author have expected? | [`time_zones`] |
 //!
 //! A step after a single value counts from that value: the minutes `5/20` are 5, 25 and 45. Commands run as `SHELL -c`,
 //! by default in `/bin/sh`, or in busybox if that is missing. If this machine lacks a shell or user that the file

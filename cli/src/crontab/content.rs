@@ -1,4 +1,4 @@
-//! What a crontab says, and what is wrong with it.
+//! A parsed crontab: its jobs, variables, errors and warnings.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,44 +13,45 @@ use crate::supervisor::User;
 #[derive(Debug, Default)]
 pub(crate) struct Crontab {
     pub(crate) entries: Vec<CrontabEntry>,
-    /// In the order of the file. A name may recur.
+    /// The variable assignments in file order. A name may be assigned more than once.
     pub(super) variables: Vec<(String, String)>,
-    /// Those of the user column, as this machine knows them.
+    /// The users that the user column names, as looked up on this machine.
     pub(crate) users: BTreeMap<String, User>,
-    /// The first line whose times are UTC because the file names no zone for it.
-    pub(super) without_zone: Option<usize>,
-    /// Of jobs and variables. Comments and layout do not count.
+    /// The line of the first job that runs in UTC only because no `CRON_TZ` precedes it.
+    pub(super) first_line_without_zone: Option<usize>,
+    /// A hash of the jobs and variables. Comments and layout do not affect the hash.
     pub(crate) digest: String,
-    /// Any of them refuses the whole file.
+    /// If there is any error, the whole file is rejected.
     pub(crate) errors: Vec<Diagnostic>,
     pub(crate) warnings: Vec<Diagnostic>,
 }
 
-/// The line of one job.
+/// One job of a crontab.
 #[derive(Debug)]
 pub(crate) struct CrontabEntry {
     pub(crate) line: usize,
     pub(crate) name: String,
-    /// If the file gives it a name: the one that it would have without.
+    /// The name that is derived from the command. It is set only if the file gives the job an explicit name.
     pub(super) default_name: Option<String>,
-    /// As [`Job::cron`] reads it, unless the job is manual.
+    /// The schedule in the syntax of [`Job::cron`]. The schedule of a manual job need not be valid in that syntax.
     pub(crate) expression: String,
-    /// It runs only when it is triggered.
+    /// Whether the job has no schedule, and runs only when it is triggered.
     pub(super) is_manual: bool,
     pub(crate) time_zone: String,
     pub(crate) user: Option<String>,
-    /// As the shell gets it.
+    /// The text that is passed to the shell, with each `\%` replaced by `%`.
     pub(crate) command: String,
     pub(crate) options: JobOptions,
-    /// How many variables stand above it.
-    pub(super) variables: usize,
+    /// The number of variable assignments above the job's line. Only these apply to the job.
+    pub(super) variable_count: usize,
 }
 
+/// An error or a warning about a crontab.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Diagnostic {
-    /// `None` for the whole file.
+    /// The line number, or `None` if the message is about the whole file.
     pub(super) line: Option<usize>,
-    /// The cause, and the remedy.
+    /// Says what is wrong, and how to fix it.
     pub(super) message: String,
 }
 
@@ -59,37 +60,44 @@ impl Crontab {
         Self { errors: vec![Diagnostic { line: None, message }], ..Self::default() }
     }
 
-    /// Other crons follow the zone of their machine, which `source` sets to `zone`.
+    /// Warns if a job defaults to UTC although this machine uses another `zone`, because other crons would follow the
+    /// machine's zone. `source` names the variable or file that sets the zone.
     pub(super) fn warn_of_zone(&mut self, source: &str, zone: &str) {
-        if let Some(line) = self.without_zone.filter(|_| !time_zones::is_utc(zone)) {
-            let zone = time_zones::without_path(zone);
-            let known = time_zones::iana_name(zone).unwrap_or_else(|| "Area/City".to_owned());
-            let why = format!(
-                "the times are UTC, although {source} is {zone:.80}: write CRON_TZ={known} above this line for a local \
-                 time, or CRON_TZ=UTC"
-            );
-            self.warnings.push(Diagnostic::at(line, why));
+        let Some(line) = self.first_line_without_zone else { return };
+        if time_zones::is_utc(zone) {
+            return;
         }
+
+        let zone = time_zones::without_path(zone);
+        let known = time_zones::iana_name(zone).unwrap_or_else(|| "Area/City".to_owned());
+        let why = format!(
+            "the times are UTC, although {source} is {zone:.80}: write CRON_TZ={known} above this line for a local \
+             time, or CRON_TZ=UTC"
+        );
+        self.warnings.push(Diagnostic::at(line, why));
     }
 
     pub(crate) fn variables(&self, entry: &CrontabEntry) -> &[(String, String)] {
-        &self.variables[..entry.variables]
+        &self.variables[..entry.variable_count]
     }
 
-    /// `None` if it is empty.
+    /// The variable's value for this job, or `None` if the variable is unset or empty.
     pub(crate) fn variable(&self, entry: &CrontabEntry, name: &str) -> Option<&str> {
         let (_, value) = self.variables(entry).iter().rfind(|(other, _)| other == name)?;
-        Some(value.as_str()).filter(|value| !value.is_empty())
+        if value.is_empty() { None } else { Some(value) }
     }
 }
 
 impl CrontabEntry {
-    /// Without the timeout: the library would drop the run, and not wait until its processes are dead.
+    /// Builds the library's job. The timeout is left out, because the library would enforce it by dropping the run,
+    /// without waiting until the run's processes are dead.
     pub(crate) fn job(&self) -> Job {
         let JobOptions { delivery, overlap, catch_up, retry: (retries, pause), .. } = self.options;
-        let job = match self.is_manual {
-            true => Job::on_trigger(&self.name),
-            false => Job::cron(&self.name, &self.expression).time_zone(&self.time_zone),
+
+        let job = if self.is_manual {
+            Job::on_trigger(&self.name)
+        } else {
+            Job::cron(&self.name, &self.expression).time_zone(&self.time_zone)
         };
         let job = match &self.default_name {
             Some(former) => job.replaces(former),
@@ -104,7 +112,7 @@ impl Diagnostic {
         Self { line: Some(line), message: message.into() }
     }
 
-    /// As compilers print it, so that editors find the line.
+    /// Formats the message as `file:line: message`, like a compiler, so that editors can jump to the line.
     pub(crate) fn in_file(&self, file: &Path) -> String {
         let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
         crate::output::escape(&format!("{}{line}: {}", file.display(), self.message))

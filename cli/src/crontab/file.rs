@@ -1,4 +1,4 @@
-//! Reads the file, and checks its shells and users on this machine. Both may block.
+//! Reads a crontab file, and checks that its shells and users exist on this machine. Both steps may block.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -32,7 +32,7 @@ pub(crate) struct CrontabFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoadMode {
     Run,
-    /// The file may be meant for another machine. A missing shell or user is only a warning.
+    /// A missing shell or user is only a warning, because the file may be meant for another machine.
     DryRun,
 }
 
@@ -46,35 +46,44 @@ impl CrontabFile {
         }
     }
 
-    /// As [`load`](Self::load), and warns if the time zone of this process is not that of the file.
-    pub(crate) fn load_with_zone_warning(&self, content: &Result<Vec<u8>, String>, purpose: LoadMode) -> Crontab {
-        let mut crontab = self.load(content, purpose);
+    /// Like [`load`](Self::load), but also warns if jobs default to UTC while this process has another time zone.
+    pub(crate) fn load_with_zone_warning(&self, content: &Result<Vec<u8>, String>, mode: LoadMode) -> Crontab {
+        let mut crontab = self.load(content, mode);
         if let Some((source, zone)) = time_zones::of_process() {
             crontab.warn_of_zone(source, &zone);
         }
         crontab
     }
 
-    /// `content` is a result of [`read`](Self::read).
-    pub(super) fn load(&self, content: &Result<Vec<u8>, String>, purpose: LoadMode) -> Crontab {
+    /// Parses `content`, which is the result of [`read`](Self::read), and checks each job's shell and user.
+    pub(super) fn load(&self, content: &Result<Vec<u8>, String>, mode: LoadMode) -> Crontab {
         let mut crontab = match content {
             Ok(bytes) => parse(bytes, self.user_column, self.defaults),
             Err(why) => return Crontab::refused(why.clone()),
         };
-        // Each lookup may ask a directory server.
-        let (mut users, mut missing) = (BTreeMap::new(), Vec::new());
+
+        // Users are cached, because each lookup may query a directory server.
+        let mut users = BTreeMap::new();
+        let mut missing = Vec::new();
         for entry in &crontab.entries {
-            missing.extend(
-                crontab.shell(entry).err().map(|error| Diagnostic::at(entry.line, format!("{error:#}; check SHELL"))),
-            );
+            if let Err(error) = crontab.shell(entry) {
+                missing.push(Diagnostic::at(entry.line, format!("{error:#}; check SHELL")));
+            }
+
+            // Without `--user-column`, a first word that is no program is looked up too, because it may be a user.
             let name = entry.user.as_deref().unwrap_or(first_word(&entry.command).0);
-            if entry.user.is_none() && (name.contains(['/', '=']) || is_program(name, crontab.variable(entry, "PATH")))
-            {
+            let is_command = entry.user.is_none()
+                && (name.contains(['/', '=']) || is_program(name, crontab.variable(entry, "PATH")));
+            if is_command {
                 continue;
             }
-            match (users.entry(name).or_insert_with(|| User::find(name)), self.user_column) {
+
+            let user = users.entry(name).or_insert_with(|| User::find(name));
+            match (user, self.user_column) {
                 (Ok(user), true) => {
-                    missing.extend(user.check().err().map(|why| Diagnostic::at(entry.line, why)));
+                    if let Err(why) = user.check() {
+                        missing.push(Diagnostic::at(entry.line, why));
+                    }
                     crontab.users.insert(name.to_owned(), user.clone());
                 }
                 (Err(why), true) => missing.push(Diagnostic::at(entry.line, why.clone())),
@@ -85,7 +94,8 @@ impl CrontabFile {
                 (Err(_), false) => {}
             }
         }
-        match purpose {
+
+        match mode {
             LoadMode::Run => crontab.errors.extend(missing),
             LoadMode::DryRun => crontab.warnings.extend(missing),
         }

@@ -1,4 +1,4 @@
-//! The options of a job: flags set them for all jobs, and `#:` for one.
+//! The options of a job. Command-line flags set the defaults for all jobs, and a `#:` line overrides them for one job.
 //!
 //! The default `catch-up` of one hour covers a failover, but starts no nightly job at noon.
 
@@ -8,9 +8,9 @@ use clap::Args;
 use dynamo_elector::schedule::{CatchUp, Delivery, Overlap};
 use humantime::format_duration;
 
-/// The most that the library catches up on.
+/// The library's limit on the number of missed runs that a job catches up on.
 const MAX_CATCH_UP: usize = 10_000;
-/// Runs of one job at a time. Its record lists each.
+/// The limit on concurrent runs of one job. A limit is needed because the job's record lists each run.
 const MAX_OVERLAP: usize = 100;
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -39,7 +39,7 @@ pub(crate) struct JobOptions {
     pub(crate) background: BackgroundPolicy,
 }
 
-/// What becomes of the processes that a command leaves in the background.
+/// What happens to the processes that a job leaves in the background.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BackgroundPolicy {
     Keep,
@@ -63,10 +63,8 @@ impl JobOptions {
         Ok(())
     }
 
-    /// Keys and values, as `#:` takes them.
+    /// Returns each option's key and value, in the syntax of a `#:` line.
     pub(crate) fn pairs(&self) -> [(&'static str, String); 6] {
-        let time = |time| (time != Duration::MAX).then(|| format_duration(time).to_string().replace(' ', ""));
-        let with = |word: &str, limit| time(limit).map_or_else(|| word.to_owned(), |limit| format!("{word}:{limit}"));
         let delivery = if self.delivery == Delivery::AtMostOnce { "at-most-once" } else { "at-least-once" };
         let overlap = match self.overlap {
             Overlap::Queue => "queue".to_owned(),
@@ -75,39 +73,54 @@ impl JobOptions {
             _ => "skip".to_owned(),
         };
         let catch_up = match self.catch_up {
-            CatchUp::Latest { within } => with("latest", within),
-            CatchUp::All { within, .. } => with("all", within),
+            CatchUp::Latest { within } => with_duration("latest", within),
+            CatchUp::All { within, .. } => with_duration("all", within),
             _ => "skip".to_owned(),
         };
-        let timeout = time(self.timeout).unwrap_or_else(|| "none".to_owned());
-        let retry = if self.retry.0 == 0 { "none".to_owned() } else { with(&self.retry.0.to_string(), self.retry.1) };
+        let timeout = format_limit(self.timeout).unwrap_or_else(|| "none".to_owned());
+        let (retries, pause) = self.retry;
+        let retry = if retries == 0 { "none".to_owned() } else { with_duration(&retries.to_string(), pause) };
+        let background = if self.background == BackgroundPolicy::Keep { "keep" } else { "kill" };
+
         [
             ("delivery", delivery.to_owned()),
             ("overlap", overlap),
             ("catch-up", catch_up),
             ("timeout", timeout),
             ("retry", retry),
-            ("background", if self.background == BackgroundPolicy::Keep { "keep" } else { "kill" }.to_owned()),
+            ("background", background.to_owned()),
         ]
     }
 }
 
-/// One spelling of a key or choice.
-pub(super) fn plain(word: &str) -> String {
+/// Formats a duration without spaces. Returns `None` for `Duration::MAX`, which stands for no limit.
+fn format_limit(limit: Duration) -> Option<String> {
+    if limit == Duration::MAX { None } else { Some(format_duration(limit).to_string().replace(' ', "")) }
+}
+
+fn with_duration(choice: &str, duration: Duration) -> String {
+    match format_limit(duration) {
+        Some(duration) => format!("{choice}:{duration}"),
+        None => choice.to_owned(),
+    }
+}
+
+/// Normalizes the spelling of a key or choice, so that `Catch_Up` becomes `catch-up`.
+pub(super) fn normalize(word: &str) -> String {
     word.trim().to_ascii_lowercase().replace('_', "-")
 }
 
-/// `30M` means minutes here, as `30m` does.
+/// Parses a duration case-insensitively, so that `30M` means minutes and not months.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     crate::input::duration(&text.to_ascii_lowercase())
 }
 
-fn parts(text: &str) -> (&str, Option<&str>) {
+fn split_at_colon(text: &str) -> (&str, Option<&str>) {
     text.split_once(':').map_or((text, None), |(choice, detail)| (choice, Some(detail)))
 }
 
 fn delivery(text: &str) -> Result<Delivery, String> {
-    match plain(text).as_str() {
+    match normalize(text).as_str() {
         "at-most-once" => Ok(Delivery::AtMostOnce),
         "at-least-once" => Ok(Delivery::AtLeastOnce),
         _ => Err("use at-most-once or at-least-once".to_owned()),
@@ -115,7 +128,7 @@ fn delivery(text: &str) -> Result<Delivery, String> {
 }
 
 fn background(text: &str) -> Result<BackgroundPolicy, String> {
-    match plain(text).as_str() {
+    match normalize(text).as_str() {
         "keep" => Ok(BackgroundPolicy::Keep),
         "kill" => Ok(BackgroundPolicy::Kill),
         _ => Err("use keep or kill".to_owned()),
@@ -123,7 +136,7 @@ fn background(text: &str) -> Result<BackgroundPolicy, String> {
 }
 
 fn overlap(text: &str) -> Result<Overlap, String> {
-    match parts(&plain(text)) {
+    match split_at_colon(&normalize(text)) {
         ("skip", None) => Ok(Overlap::Skip),
         ("queue", None) => Ok(Overlap::Queue),
         ("cancel", None) => Ok(Overlap::Cancel),
@@ -137,7 +150,7 @@ fn overlap(text: &str) -> Result<Overlap, String> {
 
 fn catch_up(text: &str) -> Result<CatchUp, String> {
     let within = |limit: Option<&str>| limit.map_or(Ok(Duration::MAX), duration);
-    match parts(&plain(text)) {
+    match split_at_colon(&normalize(text)) {
         ("skip" | "none", None) => Ok(CatchUp::Skip),
         ("latest", limit) => Ok(CatchUp::Latest { within: within(limit)? }),
         ("all", limit) => Ok(CatchUp::All { within: within(limit)?, at_most: MAX_CATCH_UP }),
@@ -145,14 +158,16 @@ fn catch_up(text: &str) -> Result<CatchUp, String> {
     }
 }
 
-/// 0 is none, as for `timeout` of coreutils.
+/// Parses a timeout. Zero means no timeout, as for the `timeout` program of coreutils.
 fn timeout(text: &str) -> Result<Duration, String> {
-    let time = if plain(text) == "none" { Duration::ZERO } else { duration(text)? };
+    let time = if normalize(text) == "none" { Duration::ZERO } else { duration(text)? };
     Ok(if time.is_zero() { Duration::MAX } else { time })
 }
 
 fn retry(text: &str) -> Result<(u32, Duration), String> {
-    let text = plain(text);
-    let (number, pause) = parts(if text == "none" { "0" } else { &text });
-    Ok((number.parse().map_err(|_| "use none, or a form such as 3 or 3:10s")?, duration(pause.unwrap_or("10s"))?))
+    let text = normalize(text);
+    let (number, pause) = split_at_colon(if text == "none" { "0" } else { &text });
+    let number = number.parse().map_err(|_| "use none, or a form such as 3 or 3:10s")?;
+    let pause = duration(pause.unwrap_or("10s"))?;
+    Ok((number, pause))
 }

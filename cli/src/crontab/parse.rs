@@ -1,18 +1,18 @@
-//! Reads the lines of a crontab. It goes on after an error, so that one pass reports all.
+//! Parses a crontab line by line. Parsing continues after an error, so that one pass reports all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
 use super::content::{Crontab, CrontabEntry, Diagnostic};
-use super::options::{BackgroundPolicy, JobOptions, plain};
+use super::options::{BackgroundPolicy, JobOptions, normalize};
 use super::time_fields::{self, first_word};
 use super::time_zones;
 
-/// For jobs, variables and errors alike.
+/// A file may have this many jobs, and as many variables. Parsing also stops after this many errors.
 const MAX_ITEMS: usize = 1_000;
-/// Linux passes no argument or variable of twice this length.
-const MAX_LINE: usize = 64 * 1_024;
+/// The maximum length of a line in bytes. This is half of Linux's limit for one argument or environment variable.
+const MAX_LINE_LEN: usize = 64 * 1_024;
 
 struct CrontabParser {
     crontab: Crontab,
@@ -20,17 +20,17 @@ struct CrontabParser {
     defaults: JobOptions,
     line: usize,
     time_zone: Option<String>,
-    /// The line of a `TZ` that no job has followed yet.
+    /// The line of the latest `TZ` other than UTC, until the next job is parsed.
     tz_line: Option<usize>,
-    /// The line of a zone other than UTC, in `TZ` or `CRON_TZ`, that no job has followed yet.
+    /// The line of the latest `TZ` or `CRON_TZ` other than UTC, until the next job is parsed.
     unused_zone: Option<usize>,
     pending: Option<PendingOptions>,
-    /// With the line of each.
+    /// Maps the name of each job so far to the job's line.
     names: BTreeMap<String, usize>,
     digest: Sha256,
 }
 
-/// What `#:` has set for the next job.
+/// The options that `#:` lines have set for the next job.
 struct PendingOptions {
     line: usize,
     keys: BTreeSet<String>,
@@ -39,7 +39,7 @@ struct PendingOptions {
 }
 
 pub(super) fn parse(bytes: &[u8], has_user_column: bool, defaults: JobOptions) -> Crontab {
-    // Comments may have any encoding.
+    // Invalid UTF-8 is not an error yet, because comments may have any encoding.
     let text = crate::input::text(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
     let mut parser = CrontabParser {
         crontab: Crontab::default(),
@@ -53,17 +53,21 @@ pub(super) fn parse(bytes: &[u8], has_user_column: bool, defaults: JobOptions) -
         names: BTreeMap::new(),
         digest: Sha256::new(),
     };
-    for line in text.split(if text.trim_end().contains('\n') { '\n' } else { '\r' }) {
+
+    let separator = if text.trim_end().contains('\n') { '\n' } else { '\r' };
+    for line in text.split(separator) {
         parser.line += 1;
-        // Files that were joined have byte order marks in the middle.
-        if let Err(why) = parser.read(line.trim_start_matches('\u{feff}').trim()) {
-            parser.refuse(why);
+        // Any line may start with a byte order mark, because the file may be a concatenation of several files.
+        let line = line.trim_start_matches('\u{feff}').trim();
+        if let Err(why) = parser.parse_line(line) {
+            parser.error(why);
         }
+
         let Crontab { entries, variables, errors, .. } = &parser.crontab;
         let counts = [(entries.len(), "jobs"), (variables.len(), "variables"), (errors.len(), "errors")];
         if let Some((_, what)) = counts.into_iter().find(|(number, _)| *number > MAX_ITEMS) {
-            parser
-                .refuse(format!("the limit is {MAX_ITEMS} {what}: split the file, with another --name for each part"));
+            let why = format!("the limit is {MAX_ITEMS} {what}: split the file, with another --name for each part");
+            parser.error(why);
             break;
         }
     }
@@ -71,7 +75,7 @@ pub(super) fn parse(bytes: &[u8], has_user_column: bool, defaults: JobOptions) -
 }
 
 impl CrontabParser {
-    fn refuse(&mut self, why: String) {
+    fn error(&mut self, why: String) {
         self.crontab.errors.push(Diagnostic::at(self.line, why));
     }
 
@@ -79,53 +83,68 @@ impl CrontabParser {
         self.crontab.warnings.push(Diagnostic::at(self.line, why));
     }
 
-    fn read(&mut self, line: &str) -> Result<(), String> {
-        if line.is_empty() || line.starts_with('#') && !line.starts_with("#:") {
+    fn parse_line(&mut self, line: &str) -> Result<(), String> {
+        let is_comment = line.starts_with('#') && !line.starts_with("#:");
+        if line.is_empty() || is_comment {
             if self.pending.is_some() && time_fields::split(line.trim_start_matches('#').trim(), false).is_ok() {
                 self.warn(
                     "the options above apply to the next job, because this job is commented out: write ##: to \
                      disable them",
                 );
             }
-        } else if line.len() > MAX_LINE {
-            return Err("the limit of a line is 64 KiB: move its text into a script".to_owned());
-        } else if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
-            return Err("this line has bytes that are not valid text: save the file as UTF-8".to_owned());
-        } else if let Some(options) = line.strip_prefix("#:") {
-            self.options(options);
-        } else if let Some((name, value)) = assignment(line) {
-            self.variable(name, value)?;
-        } else if first_word(line).0 == "export" {
-            return Err("no shell reads this line: write NAME=value without export".to_owned());
-        } else {
-            self.job(line)?;
+            return Ok(());
         }
-        Ok(())
+
+        if line.len() > MAX_LINE_LEN {
+            return Err("the limit of a line is 64 KiB: move its text into a script".to_owned());
+        }
+        if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+            return Err("this line has bytes that are not valid text: save the file as UTF-8".to_owned());
+        }
+
+        if let Some(options) = line.strip_prefix("#:") {
+            self.parse_options(options);
+            Ok(())
+        } else if let Some((name, value)) = split_assignment(line) {
+            self.parse_variable(name, value)
+        } else if first_word(line).0 == "export" {
+            Err("no shell reads this line: write NAME=value without export".to_owned())
+        } else {
+            self.parse_job(line)
+        }
     }
 
-    fn options(&mut self, text: &str) {
+    fn parse_options(&mut self, text: &str) {
+        // Remove the spaces around each `=`, so that `key = value` becomes one word.
         let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
         let words = text.split(|c: char| c.is_whitespace() || c == ',').filter(|word| !word.is_empty());
+
         for word in words.take_while(|word| !word.starts_with('#')) {
             let new = PendingOptions { line: self.line, keys: BTreeSet::new(), name: None, options: self.defaults };
             if let Err(why) = self.pending.get_or_insert(new).set(word) {
-                self.refuse(format!("check the option `{word:.80}`: {why}"));
+                self.error(format!("check the option `{word:.80}`: {why}"));
             }
         }
     }
 
-    /// No message has the value, which may be a secret.
-    fn variable(&mut self, name: &str, written: &str) -> Result<(), String> {
+    /// Parses an assignment. The warnings do not quote the value, because the value may be a secret.
+    fn parse_variable(&mut self, name: &str, written: &str) -> Result<(), String> {
         let value = unquoted(written)?;
-        if value.split('$').skip(1).any(|rest| rest.starts_with(|c: char| c.is_alphabetic() || "{(_".contains(c))) {
+
+        let starts_expansion = |rest: &str| rest.starts_with(|c: char| c.is_alphabetic() || "{(_".contains(c));
+        if value.split('$').skip(1).any(starts_expansion) {
             self.warn("$ is not expanded in a variable, as in cron: write the whole value, or set it in the command");
         }
-        let has_rest = value.split_whitespace().skip(1).any(|word| word.starts_with('#'))
+
+        let is_unquoted = value == written;
+        let contains_comment_or_job = value.split_whitespace().skip(1).any(|word| word.starts_with('#'))
             || time_fields::split(first_word(value).1, false).is_ok();
-        if value == written && has_rest {
+        if is_unquoted && contains_comment_or_job {
             self.warn("the value is the whole rest of the line, as in cron: give a comment or job its own line");
         }
-        if ["CRON_TZ", "TZ"].iter().any(|zone| zone.eq_ignore_ascii_case(name)) && !time_zones::is_utc(value) {
+
+        let is_zone_variable = ["CRON_TZ", "TZ"].iter().any(|zone| zone.eq_ignore_ascii_case(name));
+        if is_zone_variable && !time_zones::is_utc(value) {
             self.unused_zone = Some(self.line);
         }
         match name.to_ascii_uppercase().as_str() {
@@ -135,64 +154,100 @@ impl CrontabParser {
             "RANDOM_DELAY" if !value.is_empty() => self.warn("RANDOM_DELAY has no effect: let the command sleep"),
             _ => {}
         }
+
         self.digest.update(format!("{name}={value}\n"));
         self.crontab.variables.push((name.to_owned(), value.to_owned()));
         Ok(())
     }
 
-    fn job(&mut self, line: &str) -> Result<(), String> {
-        let (name, options) = self.pending.take().map_or((None, self.defaults), |set| (set.name, set.options));
+    fn parse_job(&mut self, line: &str) -> Result<(), String> {
+        let (explicit_name, options) = match self.pending.take() {
+            Some(pending) => (pending.name, pending.options),
+            None => (None, self.defaults),
+        };
+
         let (expression, rest) = time_fields::split(line, self.has_user_column)?;
         let (user, written) = if self.has_user_column { first_word(rest) } else { ("", rest) };
-        if written.is_empty() || written.starts_with('#') || user.contains(['/', '=', '[', '(']) {
+        let lacks_command = written.is_empty() || written.starts_with('#');
+        let user_looks_like_command = user.contains(['/', '=', '[', '(']);
+        if lacks_command || user_looks_like_command {
             let user = if self.has_user_column { ", a user" } else { "" };
             return Err(format!("a part is missing: write five time fields{user} and a command"));
         }
-        let command = self.command(written)?;
+
+        let command = self.unescape_command(written)?;
         if self.has_options_in_comment(&command) {
             self.warn("options after the command are a comment of the shell: write them on a `#:` line above the job");
         }
-        self.unused_zone = None;
-        let time_zone = self.time_zone.clone().unwrap_or_else(|| "UTC".to_owned());
-        let derived = self.free_name(&command, &format!("{} {time_zone} {user}", expression.to_ascii_lowercase()));
+
         let is_manual = time_fields::is_manual(&expression);
-        if self.time_zone.is_none() && !is_manual && !expression.starts_with("@every") {
-            self.crontab.without_zone.get_or_insert(self.line);
-        }
+        let time_zone = self.zone_for_job(!is_manual && !expression.starts_with("@every"));
+        let schedule = format!("{} {time_zone} {user}", expression.to_ascii_lowercase());
+        let derived_name = self.derive_name(&command, &schedule);
+        let (name, default_name) = match explicit_name {
+            Some(name) => (name, Some(derived_name)),
+            None => (derived_name, None),
+        };
+
         let entry = CrontabEntry {
             line: self.line,
-            default_name: name.is_some().then(|| derived.clone()),
-            name: name.unwrap_or(derived),
+            name,
+            default_name,
             expression,
             is_manual,
             time_zone,
-            user: self.has_user_column.then(|| user.to_owned()),
+            user: if self.has_user_column { Some(user.to_owned()) } else { None },
             command,
             options,
-            variables: self.crontab.variables.len(),
+            variable_count: self.crontab.variables.len(),
         };
-        if let Some(line) = self.tz_line.take().filter(|_| self.time_zone.is_none()) {
-            self.crontab
-                .warnings
-                .push(Diagnostic::at(line, "TZ is only a variable, and the times are UTC: set CRON_TZ too"));
-        }
-        let CrontabEntry { name, expression, command, .. } = &entry;
+
+        let name = &entry.name;
         if let Some(other) = self.names.insert(name.clone(), self.line) {
-            self.refuse(format!(
+            self.error(format!(
                 "the job of line {other} is called {name:.100} too: write `#: name=OTHER` above one of them"
             ));
         }
-        if let Some(doubt) = entry.job().validate().map_err(|error| error.to_string())? {
-            self.warn(doubt);
+        if let Some(warning) = entry.job().validate().map_err(|error| error.to_string())? {
+            self.warn(warning);
         }
-        // Earlier releases have no `background`, and their followers compare digests.
-        let pairs = options.pairs().into_iter();
-        let values = pairs.filter(|(key, _)| *key != "background" || options.background == BackgroundPolicy::Kill);
-        let (times, options) =
-            (expression.to_ascii_lowercase(), values.map(|(_, value)| value).collect::<Vec<_>>().join(" "));
-        self.digest.update(format!("{name}\0{times}\0{options}\0{user}\0{command}\n"));
+
+        self.add_to_digest(&entry);
         self.crontab.entries.push(entry);
         Ok(())
+    }
+
+    /// Returns the time zone for the job in the current line, and records whether the job only defaults to UTC.
+    fn zone_for_job(&mut self, schedule_depends_on_zone: bool) -> String {
+        self.unused_zone = None;
+        let tz_line = self.tz_line.take();
+        if let Some(zone) = &self.time_zone {
+            return zone.clone();
+        }
+
+        if schedule_depends_on_zone {
+            self.crontab.first_line_without_zone.get_or_insert(self.line);
+        }
+        if let Some(line) = tz_line {
+            let why = "TZ is only a variable, and the times are UTC: set CRON_TZ too";
+            self.crontab.warnings.push(Diagnostic::at(line, why));
+        }
+        "UTC".to_owned()
+    }
+
+    fn add_to_digest(&mut self, entry: &CrontabEntry) {
+        let CrontabEntry { name, command, options, .. } = entry;
+        let times = entry.expression.to_ascii_lowercase();
+        let user = entry.user.as_deref().unwrap_or_default();
+
+        // `background=keep` is left out. Earlier releases lack this option, and their followers compare digests with
+        // the leader, so the default must not change the digest.
+        let is_hashed = |key: &str| key != "background" || options.background == BackgroundPolicy::Kill;
+        let values: Vec<_> =
+            options.pairs().into_iter().filter(|(key, _)| is_hashed(key)).map(|(_, value)| value).collect();
+        let options = values.join(" ");
+
+        self.digest.update(format!("{name}\0{times}\0{options}\0{user}\0{command}\n"));
     }
 
     /// Whether a command ends in a comment such as `#: timeout=5m`, with or without the colon.
@@ -200,27 +255,35 @@ impl CrontabParser {
         let starts = command.match_indices('#').map(|(start, _)| start);
         let mut comments = starts.filter(|start| command[..*start].ends_with([' ', '\t', ';', '&']));
         let is_option = |word: &str| {
-            let key = word.split_once('=').map(|(key, _)| plain(key));
+            let key = word.split_once('=').map(|(key, _)| normalize(key));
             key.is_some_and(|key| key == "name" || self.defaults.pairs().iter().any(|(known, _)| *known == key))
         };
+
         comments.any(|start| {
             let comment = &command[start..];
             comment.starts_with("#:") || comment.split([' ', '\t', ',', '#']).any(is_option)
         })
     }
 
-    /// The first line with a command is named after that alone. Further ones differ by their times, or else by their order.
-    fn free_name(&self, command: &str, times: &str) -> String {
-        let further = (0..=MAX_ITEMS).map(|twin| name_of(command, &format!("{command}\0{times}\0{twin}")));
-        let mut names = std::iter::once(name_of(command, command)).chain(further);
-        // A name that the file gives to another command is a mistake, and is refused.
-        let is_taken = |name: &String| self.crontab.entries.iter().any(|it| it.name == *name && it.command == command);
-        names.find(|name| !is_taken(name)).unwrap_or_default()
+    /// Derives a job's default name. The first job with a given command is named after the command alone. Further jobs
+    /// with that command are distinguished by their `schedule`, and then by their order.
+    fn derive_name(&self, command: &str, schedule: &str) -> String {
+        let fallbacks = (0..=MAX_ITEMS).map(|index| name_of(command, &format!("{command}\0{schedule}\0{index}")));
+        let mut candidates = std::iter::once(name_of(command, command)).chain(fallbacks);
+
+        // Only jobs with the same command count here. If the file gives this name to a different command, that is a
+        // mistake, which the caller reports as a duplicate name.
+        let is_taken =
+            |name: &String| self.crontab.entries.iter().any(|entry| entry.name == *name && entry.command == command);
+        candidates.find(|name| !is_taken(name)).unwrap_or_default()
     }
 
-    /// What the shell gets. As in cron, a backslash escapes the next character, and is dropped only before `%`.
-    fn command(&mut self, written: &str) -> Result<String, String> {
-        let (mut command, mut is_escaped, mut has_percent) = (String::new(), false, false);
+    /// Returns the text that is passed to the shell. As in cron, a backslash escapes the next character, but is removed
+    /// only before `%`.
+    fn unescape_command(&mut self, written: &str) -> Result<String, String> {
+        let mut command = String::new();
+        let mut is_escaped = false;
+        let mut has_percent = false;
         for c in written.chars() {
             match c {
                 '%' if is_escaped => _ = command.pop(),
@@ -230,6 +293,7 @@ impl CrontabParser {
             command.push(c);
             is_escaped = c == '\\' && !is_escaped;
         }
+
         if has_percent {
             self.warn(r"the shell gets % unchanged, but cron would cut the command there: write \%");
         }
@@ -242,21 +306,27 @@ impl CrontabParser {
 
     fn finish(self, is_blank: bool) -> Crontab {
         let mut crontab = Crontab { digest: hex(&self.digest.finalize()[..8]), ..self.crontab };
-        crontab.errors.extend(
-            self.pending.map(|set| Diagnostic::at(set.line, "no job follows these options: move them above their job")),
-        );
-        // Supercronic applies it to the whole file.
-        if let Some(line) = self.unused_zone.filter(|_| crontab.without_zone.is_some()) {
+        if let Some(pending) = self.pending {
+            let why = "no job follows these options: move them above their job";
+            crontab.errors.push(Diagnostic::at(pending.line, why));
+        }
+
+        // Warn of a zone below the last job, because supercronic would apply that zone to the whole file.
+        if let Some(line) = self.unused_zone
+            && crontab.first_line_without_zone.is_some()
+        {
             let why = "a zone applies only to the lines below it, so the times above are UTC: write CRON_TZ above them";
             crontab.warnings.push(Diagnostic::at(line, why));
         }
+
         if crontab.entries.is_empty() && crontab.errors.is_empty() {
-            // A blank file is more often an accident, such as a copy that has failed.
-            let (findings, message) = match is_blank {
-                true => (&mut crontab.errors, "the file is empty: add a job, or a comment if no job is to run"),
-                false => (&mut crontab.warnings, "there are no jobs, so nothing runs"),
-            };
-            findings.push(Diagnostic { line: None, message: message.to_owned() });
+            let about_file = |message: &str| Diagnostic { line: None, message: message.to_owned() };
+            if is_blank {
+                // A blank file is an error, because it is usually an accident, such as a failed copy.
+                crontab.errors.push(about_file("the file is empty: add a job, or a comment if no job is to run"));
+            } else {
+                crontab.warnings.push(about_file("there are no jobs, so nothing runs"));
+            }
         }
         crontab
     }
@@ -265,7 +335,9 @@ impl CrontabParser {
 impl PendingOptions {
     fn set(&mut self, word: &str) -> Result<(), String> {
         let (key, value) = word.split_once('=').ok_or("write key=value, or `# ` before a comment")?;
-        let (key, value) = (plain(key), unquoted(value)?);
+        let key = normalize(key);
+        let value = unquoted(value)?;
+
         if !self.keys.insert(key.clone()) {
             return Err("the next job has this key already; remove one".to_owned());
         }
@@ -277,10 +349,11 @@ impl PendingOptions {
     }
 }
 
-fn assignment(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.split_once('=').map(|(name, value)| (name.trim(), value.trim()))?;
+fn split_assignment(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.split_once('=')?;
+    let name = name.trim();
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
-    is_name.then_some((name, value))
+    if is_name { Some((name, value.trim())) } else { None }
 }
 
 fn unquoted(value: &str) -> Result<&str, &'static str> {
@@ -297,12 +370,15 @@ fn time_zone(name: &str) -> Result<String, String> {
     found.ok_or_else(|| format!("the zone data has no `{name:.80}`: use a name such as Europe/Berlin"))
 }
 
-/// Records are stored under this name, so it must stay the same in all releases.
+/// Builds a job name from the command's program and a hash of `hashed`. A job's record is stored under this name, so
+/// the result must be the same in all releases.
 fn name_of(command: &str, hashed: &str) -> String {
     let program = first_word(command).0.split('=').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     let legal = program.chars().filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c));
     let word: String = legal.skip_while(|c| !c.is_ascii_alphanumeric()).take(40).collect();
-    format!("{}-{}", if word.is_empty() { "job" } else { &word }, hex(&Sha256::digest(hashed)[..4]))
+
+    let prefix = if word.is_empty() { "job" } else { &word };
+    format!("{prefix}-{}", hex(&Sha256::digest(hashed)[..4]))
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! Each form of a line, with its right result.
+//! Tests of the crontab syntax: which lines are accepted, what they mean, and which errors and warnings they cause.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -25,8 +25,9 @@ fn valid(text: &str) -> Crontab {
     crontab
 }
 
-/// In UTC, after the start of Friday, 1 January 2027.
-fn next(entry: &CrontabEntry) -> String {
+/// Returns the job's next three times after the start of Friday, 1 January 2027, in UTC. The text omits that year and
+/// month, and seconds that are zero.
+fn next_times(entry: &CrontabEntry) -> String {
     let times = entry.job().times_after(SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_761_600)).unwrap();
     let times: Vec<_> = times.take(3).map(|time| Timestamp::try_from(time).unwrap().to_string()).collect();
     times.join(" ").replace("2027-01-", "").replace(":00Z", "")
@@ -36,16 +37,16 @@ fn options(entry: &CrontabEntry) -> String {
     entry.options.pairs().map(|(key, value)| format!("{key}={value}")).join(" ")
 }
 
+/// Asserts that there is exactly one diagnostic, in `line` and containing `text`. Line 0 stands for the whole file.
 #[track_caller]
-fn assert_one(findings: &[Diagnostic], line: usize, text: &str) {
-    assert!(
-        matches!(findings, [one] if one.line.unwrap_or(0) == line && one.message.contains(text)),
-        "{text}: {findings:?}"
-    );
+fn assert_one(diagnostics: &[Diagnostic], line: usize, text: &str) {
+    assert_eq!(diagnostics.len(), 1, "{text}: {diagnostics:?}");
+    assert_eq!(diagnostics[0].line.unwrap_or(0), line, "{text}: {diagnostics:?}");
+    assert!(diagnostics[0].message.contains(text), "{text}: {diagnostics:?}");
 }
 
 #[test]
-fn lines_have_their_times() {
+fn schedules_yield_the_expected_times() {
     for (times, expected) in [
         ("09,39 * * * 7", "03T00:09 03T00:39 03T01:09"),
         ("5/20 * * * *", "01T00:05 01T00:25 01T00:45"),
@@ -66,7 +67,8 @@ fn lines_have_their_times() {
         ("TZ=Asia/Tokyo\n0 2 * * *", "01T02:00 02T02:00 03T02:00"),
     ] {
         let entry = &valid(&format!("{times} x")).entries[0];
-        assert_eq!((&*next(entry), &*entry.command), (expected, "x"), "{times}");
+        assert_eq!(next_times(entry), expected, "{times}");
+        assert_eq!(entry.command, "x", "{times}");
     }
 }
 
@@ -80,7 +82,7 @@ fn shell_gets_the_rest_of_the_line() {
 }
 
 #[test]
-fn variables_count_for_the_lines_below() {
+fn variables_apply_to_the_lines_below() {
     let crontab = valid("@daily a\nA = \"b c \"\n@daily b\nA=\nMAILTO=''\n@daily c\nA=x=y\n@daily d");
     let values: Vec<_> = crontab.entries.iter().map(|entry| crontab.variable(entry, "A")).collect();
     assert_eq!(values, [None, Some("b c "), None, Some("x=y")]);
@@ -88,7 +90,7 @@ fn variables_count_for_the_lines_below() {
 }
 
 #[test]
-fn surprises_get_a_warning() {
+fn lines_with_surprising_effects_get_a_warning() {
     for (text, line, remedy) in [
         ("PATH=$PATH:/x", 1, "not expanded"),
         ("TZ=Asia/Tokyo", 1, "CRON_TZ"),
@@ -138,10 +140,11 @@ fn errors_have_line_and_remedy() {
     ] {
         assert_one(&load(&[], text).errors, line, remedy);
     }
+
     assert_one(&load(&["--user-column"], "@daily /opt/x y").errors, 1, "a user");
-    let stranger = Ok(b"@daily no-such-user x".to_vec());
-    assert_one(&file(&["--user-column"]).load(&stranger, LoadMode::Run).errors, 1, "create it");
-    assert_one(&file(&["--user-column"]).load(&stranger, LoadMode::DryRun).warnings, 1, "create it");
+    let unknown_user = Ok(b"@daily no-such-user x".to_vec());
+    assert_one(&file(&["--user-column"]).load(&unknown_user, LoadMode::Run).errors, 1, "create it");
+    assert_one(&file(&["--user-column"]).load(&unknown_user, LoadMode::DryRun).warnings, 1, "create it");
 }
 
 #[test]
@@ -150,7 +153,9 @@ fn advice_for_six_fields_works_when_it_is_followed() {
         let advice = load(&[], format!("{six} x")).errors.remove(0).message;
         let readings: Vec<&str> = advice.split('`').skip(1).step_by(2).collect();
         assert!(!readings.is_empty(), "{advice}");
-        readings.into_iter().for_each(|seven| drop(valid(&format!("{seven} x"))));
+        for seven in readings {
+            valid(&format!("{seven} x"));
+        }
     }
 }
 
@@ -164,7 +169,7 @@ fn file_without_jobs_is_valid_with_a_warning() {
 #[test]
 fn manual_job_has_no_times() {
     for times in ["@manually", "@Manually", "0 0 31 2 *", "0 5 30,31 FEB ?", "0 0 31 4,6 *", "0 0 0 29 2 * 2027"] {
-        assert_eq!(next(&valid(&format!("CRON_TZ=Asia/Tokyo\n{times} x")).entries[0]), "", "{times}");
+        assert_eq!(next_times(&valid(&format!("CRON_TZ=Asia/Tokyo\n{times} x")).entries[0]), "", "{times}");
     }
 }
 
@@ -172,7 +177,8 @@ fn manual_job_has_no_times() {
 fn first_line_with_a_command_keeps_its_name() {
     let names = |text| valid(text).entries.into_iter().map(|entry| entry.name).collect::<Vec<_>>();
     let all = names("0 2 * * * x\n0 14 * * * x\n0 20 * * * x\nA=b\n0 20 * * * x");
-    assert_eq!((BTreeSet::from_iter(&all).len(), &all[0]), (4, &names("@daily x")[0]));
+    assert_eq!(BTreeSet::from_iter(&all).len(), 4);
+    assert_eq!(all[0], names("@daily x")[0]);
     assert_eq!(names("0 2 * * * x\n0 20 * * * x")[1], all[2]);
 }
 
@@ -209,7 +215,7 @@ fn options_after_the_command_get_a_warning() {
 }
 
 #[test]
-fn limits_are_refused() {
+fn files_beyond_the_limits_are_refused() {
     let jobs = |number| (0..number).map(|index| format!("@every 1h /x {index}\n")).collect::<String>();
     assert_eq!(valid(&jobs(1_000)).entries.len(), 1_000);
     assert_one(&load(&[], jobs(2_000)).errors, 1_001, "1000 jobs");
@@ -217,7 +223,8 @@ fn limits_are_refused() {
     assert!(file(&[]).read().unwrap_err().contains("1 MiB"), "a file without end");
 }
 
-/// Records have these names. The digits are those of `printf %s COMMAND | sha256sum`.
+/// These names must never change, because records are stored under them. The hex digits are the start of the output of
+/// `printf %s COMMAND | sha256sum`.
 #[test]
 fn name_depends_on_the_command_alone() {
     for (command, name) in
@@ -252,14 +259,18 @@ fn digest_follows_meaning_and_not_spelling() {
     {
         assert_eq!(valid(&text.replace(from, to)).digest, digest, "{to:?}");
     }
+
     let latin = load(&[], [b"# caf\xe9\n", text.as_bytes()].concat());
-    assert_eq!((&latin.digest, latin.errors), (&digest, vec![]));
+    assert_eq!(latin.digest, digest);
+    assert_eq!(latin.errors, []);
+
     for part in ["b", "1", "2", "x"] {
         assert_ne!(valid(&text.replace(part, &part.repeat(2))).digest, digest, "{part}");
     }
 }
 
-/// No line is dropped in silence, and what `--dry-run` shows of a job means the same job.
+/// Fuzzes the parser. Every line must be either parsed or refused, and a job's description as `--dry-run` shows it must
+/// parse to the same job.
 #[test]
 fn crontabs() {
     let tokens = [
@@ -291,23 +302,25 @@ fn crontabs() {
     crate::fuzz::fuzz("tests/data/corpus", &tokens, |text| {
         for (flags, user) in [(&[][..], ""), (&["--user-column"][..], "root")] {
             let crontab = load(flags, format!("#\n{text}"));
+
             let refused: BTreeSet<_> = crontab.errors.iter().filter_map(|error| error.line).collect();
             let lines = (2..).zip(text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()));
-            let mut open =
+            let mut accepted =
                 lines.filter(|(number, line)| !line.is_empty() && !line.starts_with('#') && !refused.contains(number));
-            let is_read = |(number, line): (usize, &str)| {
+            let is_parsed = |(number, line): (usize, &str)| {
                 crontab.entries.iter().any(|entry| entry.line == number)
                     || crontab.variables.iter().any(|(name, _)| line.starts_with(name) && line.contains('='))
             };
-            assert!(
-                open.all(is_read) || crontab.errors.iter().any(|error| error.message.contains("limit")),
-                "{crontab:?}"
-            );
+            let has_hit_limit = crontab.errors.iter().any(|error| error.message.contains("limit"));
+            assert!(accepted.all(is_parsed) || has_hit_limit, "{crontab:?}");
+
             for entry in &crontab.entries {
                 let CrontabEntry { name, time_zone, expression, .. } = entry;
                 let shown = format!("CRON_TZ={time_zone}\n#: name={name} {}\n{expression} {user} /x", options(entry));
-                let again = &load(flags, shown).entries[0];
-                assert_eq!((&again.name, options(again), next(again)), (name, options(entry), next(entry)));
+                let reparsed = &load(flags, shown).entries[0];
+                assert_eq!(&reparsed.name, name);
+                assert_eq!(options(reparsed), options(entry));
+                assert_eq!(next_times(reparsed), next_times(entry));
             }
         }
     });
