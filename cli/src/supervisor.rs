@@ -1,15 +1,16 @@
-//! Runs commands while a lease is held, and stops them before another process can have the lease.
+//! Runs commands while a lease is held, and stops them before another process can acquire the lease.
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | What is signalled and killed when? What follows a term, with which exit code? | [`decide`] |
-//! | Who performs that? | [`driver`] |
+//! | When is a command signalled or killed? Does this program campaign again or exit after a term? | [`decide`] |
+//! | What carries out those decisions? | [`driver`] |
 //! | What kills a command if this program can't? | [`process`] |
-//! | What does a command depend on, and can it start? | [`lease`], [`ancestor_leases`], [`command_line`], [`user`] |
-//! | What else happens in a term? | [`hooks`], [`files`], [`health`] |
+//! | Under which leases does a command run? | [`lease`], [`ancestor_leases`] |
+//! | Which program is run as which user, and can it start? | [`command_line`], [`user`] |
+//! | Which hooks, files and health checks accompany a term? | [`hooks`], [`files`], [`health`] |
 //! | Does the command of a new release work? | [`readiness_gate`] |
-//! | Where does the output of many commands go? | [`labeled_output`] |
-//! | What is started before many jobs are due? | [`spare`] |
+//! | How is the output of concurrent commands merged? | [`labeled_output`] |
+//! | Which processes are started ahead of a burst of jobs? | [`spare`] |
 //! | Which signals stop this program? | [`signals`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only the guard for Linux uses some of it"))]

@@ -1,9 +1,9 @@
-//! The leases under which this process runs, because it is part of a command of another `dynamo-elector`.
+//! The leases of the outer `dynamo-elector` processes, if this process was started by a supervised command.
 //!
-//! A command that waited for one of them would wait for ever. Each supervisor adds its own lease to a variable, so the
-//! whole chain is known however deep the commands nest.
+//! Waiting for such a lease would deadlock. Each supervisor appends its own lease to an environment variable, so the
+//! whole chain is known however deeply the commands are nested.
 
-/// Names of records and their owners, as JSON. It is no part of the interface.
+/// Holds a JSON list of record keys with their owner names. The variable is internal, and its format may change.
 const VARIABLE: &str = "DYNAMO_ELECTOR_ANCESTORS";
 
 #[derive(Debug)]
@@ -11,7 +11,9 @@ pub(crate) struct AncestorLeases(Vec<(String, String)>);
 
 impl AncestorLeases {
     pub(crate) fn inherited() -> Self {
-        Self(std::env::var(VARIABLE).ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
+        let json = std::env::var(VARIABLE).ok();
+        let leases = json.and_then(|json| serde_json::from_str(&json).ok());
+        Self(leases.unwrap_or_default())
     }
 
     /// The owner names of the ancestors that hold a record with this key.
@@ -19,10 +21,10 @@ impl AncestorLeases {
         self.0.iter().filter(move |(held, _)| held == key).map(|(_, owner)| owner.as_str())
     }
 
-    /// The variable for a command that also runs under this lease.
+    /// Appends a lease, and returns the name and value of the environment variable for a command that runs under it.
     pub(super) fn variable_with(mut self, key: &str, owner: &str) -> (&'static str, String) {
         self.0.push((key.to_owned(), owner.to_owned()));
-        // Texts can always be written.
+        // Serializing a list of strings can't fail.
         (VARIABLE, serde_json::to_string(&self.0).unwrap_or_default())
     }
 }

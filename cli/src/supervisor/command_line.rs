@@ -1,4 +1,6 @@
-//! What is run, and whether it can be. A candidate that can't start its command would win and fail term after term.
+//! Describes the command to run, and checks that its program can be executed.
+//!
+//! The check is done before campaigning, because a candidate that can't start its command would win and fail repeatedly.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -12,48 +14,49 @@ use rustix::fs::{Access, access};
 use super::files::FileOptions;
 use super::user::User;
 
-/// Where the C libraries search without `PATH`.
+/// The folders that the C libraries search if `PATH` is not set.
 const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
-/// How much of a script the kernel reads to find its interpreter.
-const HEAD: u64 = 256;
+/// How many bytes of a script the kernel reads to find the `#!` line.
+const MAX_SHEBANG_LEN: u64 = 256;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CommandLine {
-    /// The program, and its arguments. No shell reads them.
+    /// The program and its arguments, which are executed directly and not by a shell.
     pub(crate) words: Vec<OsString>,
-    /// What is added to the environment. Of two with one name, the later one counts.
+    /// Additional environment variables. If a name occurs twice, the later value wins.
     pub(crate) variables: Vec<(OsString, OsString)>,
-    /// The stdin of a command that does not share that of this program. It must fit into a pipe: 4,096 bytes at most.
+    /// The command's stdin, unless it inherits this program's. At most 4,096 bytes, so that the input fits into a pipe.
     pub(crate) input: Vec<u8>,
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,
     /// The signal mask with which the command starts.
     pub(crate) blocked_signals: Vec<i32>,
     pub(crate) kind: CommandKind,
-    /// The processes start now, but the command only when it is let go. It has no input.
+    /// Start the guard and the shim, but do not execute the command until told to. A parked command can't have `input`.
     pub(crate) is_parked: bool,
     pub(crate) user: Option<User>,
-    /// The guard of the main command, or that of [`CommandKind::FileGuard`], removes them when no process is left.
+    /// The files that the guard removes after the last process has exited. Only the guards of [`CommandKind::Main`] and
+    /// [`CommandKind::FileGuard`] do so.
     pub(crate) files: FileOptions,
 }
 
-/// What a command shares with this program.
+/// The role of a command, which decides what it inherits from this program.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum CommandKind {
-    /// The terminal, stdin, stdout and the signals.
+    /// The command of `run` or `lock`. It gets the terminal, stdin, stdout and forwarded signals.
     #[default]
     Main,
-    /// Only stderr.
+    /// A hook or a health check. It gets only stderr.
     Hook,
-    /// Stdout and the signals, with others of its kind.
+    /// One shard's copy of the command. It gets stdout and forwarded signals.
     Shard,
-    /// Stdout. It may finish although this program was asked to stop.
+    /// One run of a scheduled job. It gets stdout, and may finish after this program was asked to stop.
     Job,
-    /// Nothing: it stays parked, so that the files of a term without a main command have a guard.
+    /// A placeholder that is never executed. Its guard removes the leader files of a term that has no main command.
     FileGuard,
 }
 
-/// Why a program can't be executed.
+/// The error for a program that is missing or not executable.
 #[derive(Debug)]
 pub(crate) struct CannotRun {
     program: OsString,
@@ -78,17 +81,19 @@ impl std::fmt::Display for CannotRun {
 
 impl std::error::Error for CannotRun {}
 
-/// A program that runs the line after `-c`, with its first arguments.
+/// A shell's program and the arguments that precede `-c`, such as `/bin/sh` or `busybox sh`.
 #[derive(Debug)]
 pub(crate) struct Shell(Vec<OsString>);
 
 impl Shell {
-    /// Small images have only `busybox`, or a shell in another place. `path` replaces the `PATH` of this program.
+    /// Finds the `chosen` shell, or else a default shell. Several defaults are tried, because small images may have only
+    /// `busybox`, or no `/bin/sh`. If `path` is given, it is searched instead of this program's `PATH`.
     pub(crate) fn find(chosen: Option<&str>, path: Option<&str>) -> anyhow::Result<Self> {
         if let Some(shell) = chosen {
             find_program(shell.as_ref(), path)?;
             return Ok(Self(vec![shell.into()]));
         }
+
         let shells: [&[&str]; 4] = [&["/bin/sh"], &["sh"], &["/bin/busybox", "sh"], &["busybox", "sh"]];
         let shell = shells.into_iter().find(|shell| is_program(shell[0], path));
         let shell = shell.context("it needs a shell: there is no /bin/sh, and neither sh nor busybox is in PATH")?;
@@ -104,7 +109,7 @@ pub(crate) fn is_program(name: &str, path: Option<&str>) -> bool {
     find_program(name.as_ref(), path).is_ok()
 }
 
-/// Searches as `execvp` does.
+/// Checks that `execvp` would find `program` and could execute it.
 pub(super) fn find_program(program: &OsStr, path: Option<&str>) -> Result<(), CannotRun> {
     let found = if program.as_bytes().contains(&b'/') {
         check_program(program.as_ref(), path)
@@ -114,26 +119,33 @@ pub(super) fn find_program(program: &OsStr, path: Option<&str>) -> Result<(), Ca
     found.map_err(|cause| CannotRun { program: program.to_owned(), cause })
 }
 
+/// Succeeds if any file called `name` in `path` passes `check`. Otherwise returns the error of the first such file.
 fn search(name: &OsStr, path: Option<&str>, check: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let path = path.map(OsString::from).or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| DEFAULT_PATH.into());
     let files = std::env::split_paths(&path).map(|folder| folder.join(name)).filter(|file| file.is_file());
-    let best = files.map(|file| check(&file)).min_by_key(Result::is_err);
-    best.unwrap_or_else(|| Err(io::Error::new(ErrorKind::NotFound, format!("it is not in PATH ({})", path.display()))))
+
+    match files.map(|file| check(&file)).min_by_key(Result::is_err) {
+        Some(result) => result,
+        None => Err(io::Error::new(ErrorKind::NotFound, format!("it is not in PATH ({})", path.display()))),
+    }
 }
 
+/// Checks that `file` is executable. If the file is a script, its interpreter is checked too.
 fn check_program(file: &Path, path: Option<&str>) -> io::Result<()> {
     check_executable(file)?;
-    let words = first_line(file).unwrap_or_default();
-    // The quotes show the carriage return of a script with Windows line ends.
-    let named =
-        |name: &Path, error: io::Error| io::Error::new(error.kind(), format!("its interpreter {name:?}: {error}"));
+
+    let words = shebang_words(file).unwrap_or_default();
     let Some((interpreter, arguments)) = words.split_first() else { return Ok(()) };
-    check_executable(interpreter).map_err(|error| named(interpreter, error))?;
-    // Options and variables of `env` may change where it searches.
+    // The debug format reveals the carriage return in the `#!` line of a script with Windows line ends.
+    let interpreter_error =
+        |name: &Path, error: io::Error| io::Error::new(error.kind(), format!("its interpreter {name:?}: {error}"));
+    check_executable(interpreter).map_err(|error| interpreter_error(interpreter, error))?;
+
+    // Only a plain `env NAME` is followed, because options and variable assignments may change where `env` searches.
     let is_name = |word: &str| !word.starts_with('-') && !word.contains(['=', '/']);
     match arguments {
         [name] if interpreter.ends_with("env") && name.to_str().is_some_and(is_name) => {
-            search(name.as_os_str(), path, check_executable).map_err(|error| named(name, error))
+            search(name.as_os_str(), path, check_executable).map_err(|error| interpreter_error(name, error))
         }
         _ => Ok(()),
     }
@@ -146,10 +158,11 @@ fn check_executable(file: &Path) -> io::Result<()> {
     Ok(access(file, Access::EXEC_OK)?)
 }
 
-/// The words after `#!`.
-fn first_line(script: &Path) -> Option<Vec<PathBuf>> {
+/// Returns the words after `#!` in a script's first line, or `None` if the file has no such line.
+fn shebang_words(script: &Path) -> Option<Vec<PathBuf>> {
     let mut head = Vec::new();
-    File::open(script).ok()?.take(HEAD).read_to_end(&mut head).ok()?;
+    File::open(script).ok()?.take(MAX_SHEBANG_LEN).read_to_end(&mut head).ok()?;
+
     let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
     let words = line.split(|byte| b" \t".contains(byte)).filter(|word| !word.is_empty());
     Some(words.map(|word| OsStr::from_bytes(word).into()).collect())

@@ -1,4 +1,5 @@
-//! The decisions of the supervisor. Time is an argument here, and nothing touches a process, a clock or the table.
+//! The supervisor's decisions, as pure state machines. Time is an argument, and no code here touches a process, a clock
+//! or the table.
 
 mod execution;
 mod handoff_timer;

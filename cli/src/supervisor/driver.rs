@@ -1,4 +1,5 @@
-//! Connects an [`CommandExecution`] to its processes, its lease, the clock and the signals of this program.
+//! Runs a command: feeds events from its processes, its lease, the clock and this program's signals into a
+//! [`CommandExecution`], and performs the actions that result.
 
 use std::ffi::OsString;
 use std::io::PipeReader;
@@ -30,84 +31,90 @@ use super::spare::SpareProcesses;
 use super::user::User;
 use crate::connect::KILL_MARGIN;
 
-/// How many of many commands may start at a time. Each start copies all open files of this program. If a thousand began
-/// together, none would run before the last had been spawned, and each spawn would copy the files of all before it.
-static STARTING: Semaphore = Semaphore::const_new(8);
-/// A guard needs a deadline. A parked command does nothing and ends with this program, so its deadline never comes.
-const PARKED: Duration = Duration::from_secs(u32::MAX as u64);
+/// Limits how many jobs and shard commands start concurrently. Each spawn copies all open files of this program. If a
+/// thousand commands started together, none would run before the last was spawned, and each spawn would copy the files
+/// of all earlier commands.
+static START_PERMITS: Semaphore = Semaphore::const_new(8);
+/// A deadline that is never reached, for the guard of a spare. Every guard needs a deadline, but a spare does no work
+/// and exits with this program.
+const SPARE_DEADLINE: Duration = Duration::from_secs(u32::MAX as u64);
 
 type StartFuture<'a> = BoxFuture<'a, anyhow::Result<ProcessTree>>;
 
-/// The command and how it is stopped.
+/// Runs a command under a lease, and stops the command when the lease ends.
 #[derive(Debug, Clone)]
 pub(crate) struct Supervisor {
     command: CommandLine,
-    /// What the log calls the command, if the name of its program would not identify it.
+    /// The command's name in the log, if the name of its program would not identify it.
     name: Option<String>,
     policy: StopPolicy,
     leftovers: LeftoverPolicy,
     label: Option<(OutputLabel, OutputTail)>,
     background: Option<BackgroundProcesses>,
-    guarded: Option<ReleaseOnCrash>,
+    release_on_crash: Option<ReleaseOnCrash>,
     /// How long the lease is kept after the last process is dead.
     settle: Duration,
     pub(crate) running: watch::Sender<Option<RunningCommand>>,
     /// Whether the latest health check of the running command has passed.
     pub(super) passes_check: watch::Sender<bool>,
     stop: StopSignals,
-    /// Shared with all commands that are made from this one.
+    /// Shared with the supervisors that are derived from this supervisor, such as those of hooks and jobs.
     pub(crate) live_commands: LiveCommands,
 }
 
-/// The commands of one lease that still have a process, also those whose future was dropped.
+/// Tracks the commands of one lease that still have a process, including commands whose future was dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct LiveCommands(TaskTracker);
 
 impl Default for LiveCommands {
     fn default() -> Self {
         let commands = TaskTracker::new();
-        // Then a wait ends whenever none is left. Further ones can still be added.
+        // On a closed tracker, `wait` returns whenever the tracker is empty. Commands can still be added.
         commands.close();
         Self(commands)
     }
 }
 
 impl LiveCommands {
-    /// Call it before the first command of a term or shard. A process that has outlived an earlier lease still acts, so
-    /// this lease is held for it, and nothing starts beside it. Returns whether there was one.
+    /// Waits for processes that have outlived an earlier lease, and returns whether there were any.
+    ///
+    /// Call this before the first command of a term or shard. Such processes may still be doing work, so the new lease
+    /// must cover them, and no new command may run beside them.
     pub(crate) async fn wait_for_survivors(&self) -> bool {
-        let is_any_left = !self.0.is_empty();
-        if is_any_left {
+        let has_survivors = !self.0.is_empty();
+        if has_survivors {
             tracing::warn!("nothing starts until the processes of an earlier lease have ended");
             self.0.wait().await;
         }
-        is_any_left
+        has_survivors
     }
 
-    /// Keeps the lease from being released until the result is dropped, and then until no process is left.
-    pub(super) fn hold(&self, lease: LeadershipView) -> DropGuard {
-        let (living, dropped) = (self.0.clone(), CancellationToken::new());
-        let guard = dropped.clone().drop_guard();
+    /// Delays the release of `lease` until the returned guard is dropped and no tracked process is left.
+    pub(super) fn hold_lease(&self, lease: LeadershipView) -> DropGuard {
+        let commands = self.0.clone();
+        let guard_dropped = CancellationToken::new();
+        let guard = guard_dropped.clone().drop_guard();
+
         tokio::spawn(async move {
-            dropped.cancelled().await;
-            living.wait().await;
+            guard_dropped.cancelled().await;
+            commands.wait().await;
             drop(lease);
         });
         guard
     }
 }
 
-/// The processes that a command leaves when it ends by itself, if they may go on.
+/// A handle to the background processes that may keep running after a command has exited by itself.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BackgroundProcesses {
-    /// Gets the exit code of the command when only they are left.
+    /// Receives the command's exit code when only background processes are left.
     pub(crate) detached: watch::Sender<Option<u8>>,
-    /// Kills them at once.
+    /// Cancelling this token kills the processes immediately.
     pub(crate) kill: CancellationToken,
 }
 
 impl Supervisor {
-    /// `name` is that of the election or lock.
+    /// `words` are the program and its arguments, and `name` is the name of the election or lock.
     pub(crate) fn new(
         words: Vec<OsString>,
         options: &StopOptions,
@@ -115,54 +122,60 @@ impl Supervisor {
         owner: &str,
         stop: &StopSignals,
     ) -> Self {
-        Self {
-            command: CommandLine {
-                words,
-                variables: vec![("ELECTION_NAME".into(), name.into()), ("ELECTION_OWNER".into(), owner.into())],
-                allow_new_privileges: options.allow_new_privileges,
-                blocked_signals: stop.blocked_for_command(),
-                ..CommandLine::default()
-            },
+        let command = CommandLine {
+            words,
+            variables: vec![("ELECTION_NAME".into(), name.into()), ("ELECTION_OWNER".into(), owner.into())],
+            allow_new_privileges: options.allow_new_privileges,
+            blocked_signals: stop.blocked_for_command(),
+            ..CommandLine::default()
+        };
+        let supervisor = Self {
+            command,
             name: None,
             policy: StopPolicy { signal: options.stop_signal, timeout: options.stop_timeout },
             leftovers: LeftoverPolicy::AwaitAfterSuccess(options.stop_timeout),
             label: None,
             background: None,
-            guarded: None,
+            release_on_crash: None,
             settle: options.settle,
             running: watch::Sender::new(None),
             passes_check: watch::Sender::new(false),
             stop: stop.clone(),
             live_commands: LiveCommands::default(),
-        }
-        .with_ancestor_lease(name, owner)
+        };
+        supervisor.with_ancestor_lease(name, owner)
     }
 
-    /// The key of the record under which the command runs, where that differs from the name.
+    /// Tells nested `dynamo-elector` processes that they run under the record with this key. [`new`](Self::new) assumes
+    /// that the key is the name, so call this if the two differ.
     pub(crate) fn with_ancestor_lease(self, key: &str, owner: &str) -> Self {
         self.with_variables([AncestorLeases::inherited().variable_with(key, owner)])
     }
 
-    /// Files that the command finds. They are removed with its last process, even if this program is gone.
+    /// Sets the leader file and the token file. The guard removes both after the command's last process has exited,
+    /// even if this program has died.
     pub(crate) fn with_files(mut self, files: &FileOptions) -> Self {
-        self.command.variables.extend(files.token_file.iter().map(|file| ("ELECTION_TOKEN_FILE".into(), file.into())));
+        if let Some(file) = &files.token_file {
+            self.command.variables.push(("ELECTION_TOKEN_FILE".into(), file.into()));
+        }
         self.command.files = files.clone();
         self
     }
 
-    /// If this program dies, its guards release the lease.
+    /// Lets the command's guard release this lease if this program dies.
     pub(crate) fn with_lease(mut self, lease: Option<ReleaseOnCrash>) -> Self {
-        self.guarded = lease;
+        self.release_on_crash = lease;
         self
     }
 
-    /// Counts its processes there. No lease waits for those of a new [`LiveCommands`].
-    pub(crate) fn tracked_in(self, living: LiveCommands) -> Self {
-        Self { live_commands: living, ..self }
+    /// Tracks the command's processes in `live_commands`. Pass a new tracker if no lease should wait for the command.
+    pub(crate) fn tracked_in(self, live_commands: LiveCommands) -> Self {
+        Self { live_commands, ..self }
     }
 
-    /// Another command under the same lease. Each has its own guard, and is stopped without the others.
-    fn beside(&self, words: Vec<OsString>, policy: StopPolicy) -> Self {
+    /// Creates a supervisor for another command under the same lease. Each command has its own guard, and is stopped
+    /// independently.
+    fn derive(&self, words: Vec<OsString>, policy: StopPolicy) -> Self {
         Self {
             command: CommandLine { words, kind: CommandKind::Hook, ..self.command.clone() },
             policy,
@@ -172,16 +185,16 @@ impl Supervisor {
         }
     }
 
-    /// The command of an option such as `--on-elected`. It gets no time to stop.
+    /// Creates a supervisor for the hook of an option such as `--on-elected`. A hook is killed without time to stop.
     pub(super) fn hook(&self, option: &str, words: Vec<OsString>) -> Self {
         let name = match &self.name {
             Some(command) => format!("{command}: {option}"),
             None => option.to_owned(),
         };
-        self.beside(words, StopPolicy::default()).named(name)
+        self.derive(words, StopPolicy::default()).named(name)
     }
 
-    /// Sets what the log calls the command, such as "job backup".
+    /// Sets the command's name in the log, such as "job backup".
     pub(crate) fn named(self, name: String) -> Self {
         Self { name: Some(name), ..self }
     }
@@ -190,22 +203,25 @@ impl Supervisor {
         Self { leftovers, ..self }
     }
 
-    /// One of many equal commands. Each has its own guard, and none has stdin or the terminal.
+    /// Creates a supervisor for one shard's copy of the command. Each copy has its own guard, and gets neither stdin nor
+    /// the terminal.
     pub(crate) fn for_shard(&self) -> Self {
-        let mut sibling = self.beside(self.command.words.clone(), self.policy);
-        sibling.command.kind = CommandKind::Shard;
-        sibling
+        let mut shard = self.derive(self.command.words.clone(), self.policy);
+        shard.command.kind = CommandKind::Shard;
+        shard
     }
 
-    /// One run of a scheduled job. It gets no signals of this program.
+    /// Creates a supervisor for one run of a scheduled job. This program forwards no signals to a job.
     pub(crate) fn job(&self, words: Vec<OsString>, user: Option<&User>) -> Self {
-        let mut job = self.beside(words, self.policy).with_leftovers(LeftoverPolicy::Kill);
-        (job.command.kind, job.command.user) = (CommandKind::Job, user.cloned());
+        let mut job = self.derive(words, self.policy).with_leftovers(LeftoverPolicy::Kill);
+        job.command.kind = CommandKind::Job;
+        job.command.user = user.cloned();
+
         let Some(User { name, home, .. }) = user else { return job };
         job.with_variables([("USER", name), ("LOGNAME", name)]).with_variables([("HOME", home)])
     }
 
-    /// Adds to the environment of the command, and not to that of its guard.
+    /// Adds environment variables for the command. The guard's environment does not change.
     pub(crate) fn with_variables(
         mut self,
         variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
@@ -214,128 +230,140 @@ impl Supervisor {
         self
     }
 
-    /// Marks each line that the command prints.
+    /// Adds `label` to each line that the command prints.
     pub(crate) fn with_label(self, label: OutputLabel) -> Self {
         self.with_tail(label, OutputTail::default())
     }
 
-    /// The same, and keeps the last lines.
+    /// Adds `label` to each line that the command prints, and keeps the last lines in `tail`.
     pub(crate) fn with_tail(self, label: OutputLabel, tail: OutputTail) -> Self {
         Self { label: Some((label, tail)), ..self }
     }
 
-    /// Without it, the processes that a job leaves are killed.
+    /// Lets a job's background processes keep running after the job has exited. By default they are killed.
     pub(crate) fn with_background(self, background: BackgroundProcesses) -> Self {
         Self { background: Some(background), leftovers: LeftoverPolicy::Keep, ..self }
     }
 
-    /// What the command reads from stdin, up to 4,096 bytes.
+    /// Sets the command's stdin, which may have up to 4,096 bytes.
     pub(super) fn with_input(mut self, input: Vec<u8>) -> Self {
         self.command.input = input;
         self
     }
 
-    /// Whether this machine can run the command. Call it before campaigning.
+    /// Checks that this machine can run and kill the command. Call this before campaigning.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         check_system()?;
         check_right_to_kill(self.command.allow_new_privileges)?;
-        Ok(find_program(self.command.words.first().context("there is no command")?, None)?)
+        let program = self.command.words.first().context("there is no command")?;
+        Ok(find_program(program, None)?)
     }
 
-    /// The first word of the command, for people.
+    /// The first word of the command line, for use in messages.
     pub(super) fn program(&self) -> String {
         self.command.words.first().map(|word| word.display().to_string()).unwrap_or_default()
     }
 
-    /// What the log calls the command.
+    /// The command's name in the log.
     pub(super) fn name(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.program())
     }
 
-    /// Starts the processes of one later [`run_with_spare`](Self::run_with_spare). Nothing of the command runs until then, so they need no
-    /// lease.
+    /// Starts the processes for a later [`run_with_spare`](Self::run_with_spare). They need no lease, because the
+    /// command itself is not executed until that call.
     pub(crate) async fn prepare(self) -> anyhow::Result<SpareProcesses> {
         let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
         let command = CommandLine { is_parked: true, ..self.command };
+
         let start = async move {
-            let tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), || boot_time() + PARKED).await?;
-            Ok(SpareProcesses { tree, output, variables: command.variables.len() })
+            let deadline = || boot_time() + SPARE_DEADLINE;
+            let tree = ProcessTree::start(&command, pipes, self.release_on_crash.as_ref(), deadline).await?;
+            Ok(SpareProcesses { tree, output, variable_count: command.variables.len() })
         };
-        SpareProcesses::started_by(start).await
+        SpareProcesses::start_in_task(start).await
     }
 
-    /// If there are files and no command, gives them a guard until the lease ends. It removes them if this program is
-    /// killed or stands still.
+    /// Runs a guard for the leader file and the token file until the lease ends, if there is no command whose guard
+    /// covers them. The guard removes the files if this program is killed or stalls.
     pub(super) async fn guard_files(&self, lease: &impl Lease) {
-        if !self.command.words.is_empty() || self.command.files.paths().next().is_none() {
+        let has_command = !self.command.words.is_empty();
+        if has_command || self.command.files.paths().next().is_none() {
             return;
         }
-        let mut guard = self.beside(vec!["files".into()], StopPolicy::default());
-        (guard.command.kind, guard.command.is_parked) = (CommandKind::FileGuard, true);
+
+        let mut guard = self.derive(vec!["files".into()], StopPolicy::default());
+        guard.command.kind = CommandKind::FileGuard;
+        guard.command.is_parked = true;
+
         match guard.run(lease).await {
             Ok(CommandOutcome::Stopped(_)) => {}
             Ok(CommandOutcome::Exited(_)) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
-            // A term that is over needs no guard.
+            // The error does not matter, because a term that has ended needs no guard.
             Err(_) if !lease.is_valid() => {}
             Err(error) => tracing::warn!("if this process is killed, --leader-file and --token-file stay: {error:#}"),
         }
     }
 
-    /// Runs the command once, and returns when no process of it is left.
+    /// Runs the command once, and returns when all of its processes have exited.
     ///
-    /// Dropping the future kills all of them.
+    /// Dropping the future kills the processes.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<CommandOutcome> {
         self.run_with_spare(None, lease).await
     }
 
-    /// The same with a spare, if it is still of use. Since it was prepared, the command may only have gained variables and
-    /// changed its label.
+    /// Like [`run`](Self::run), but uses the processes of `spare` if they are still alive. Between
+    /// [`prepare`](Self::prepare) and this call, the caller may only add variables and change the label.
     pub(crate) async fn run_with_spare(
         &self,
         spare: Option<SpareProcesses>,
         lease: &impl Lease,
     ) -> anyhow::Result<CommandOutcome> {
         let mut command = self.command.clone();
-        command
-            .variables
-            .extend(lease.fencing_token().map(|token| ("ELECTION_FENCING_TOKEN".into(), token.to_string().into())));
-        let deadline = || self.facts(lease).first_deadline();
+        if let Some(token) = lease.fencing_token() {
+            command.variables.push(("ELECTION_FENCING_TOKEN".into(), token.to_string().into()));
+        }
+        let deadline = || self.snapshot(lease).first_deadline();
+
         if let Some(mut spare) = spare {
             spare.tree.keep_until_dead(self.live_commands.0.token());
-            if spare.tree.start_parked(&command.variables[spare.variables..], deadline()).await {
-                return self.printing(spare.output, lease, async { Ok(spare.tree) }.boxed()).await;
+            let added_variables = &command.variables[spare.variable_count..];
+            if spare.tree.start_parked(added_variables, deadline()).await {
+                return self.execute_and_print(spare.output, lease, async { Ok(spare.tree) }.boxed()).await;
             }
             spare.discard();
         }
-        let is_one_of_many = matches!(command.kind, CommandKind::Job | CommandKind::Shard);
-        let starting = if is_one_of_many { STARTING.acquire().await.ok() } else { None };
+
+        let needs_permit = matches!(command.kind, CommandKind::Job | CommandKind::Shard);
+        let permit = if needs_permit { START_PERMITS.acquire().await.ok() } else { None };
         let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
         let start = async {
-            let _starting = starting;
-            let mut tree = ProcessTree::start(&command, pipes, self.guarded.as_ref(), deadline).await?;
+            let _permit = permit;
+            let mut tree = ProcessTree::start(&command, pipes, self.release_on_crash.as_ref(), deadline).await?;
             tree.keep_until_dead(self.live_commands.0.token());
             anyhow::Ok(tree)
         };
-        self.printing(output, lease, start.boxed()).await
+        self.execute_and_print(output, lease, start.boxed()).await
     }
 
-    async fn printing(
+    async fn execute_and_print(
         &self,
         output: Option<[PipeReader; 2]>,
         lease: &impl Lease,
         start: StartFuture<'_>,
     ) -> anyhow::Result<CommandOutcome> {
-        // Each future that is passed on would have several copies of it on the stack.
+        // Box the large future, because each async function that it is passed to would keep another copy on the stack.
         let run = Box::pin(self.execute(lease, start));
         let Some((output, (label, tail))) = output.zip(self.label.as_ref()) else { return run.await };
-        print_lines(output, label, tail, either(lease.ended(), self.stop.second_signal()), run).await?
+
+        let give_up_printing = either(lease.ended(), self.stop.second_signal());
+        print_lines(output, label, tail, give_up_printing, run).await?
     }
 
-    fn facts(&self, lease: &impl Lease) -> LeaseSnapshot {
+    fn snapshot(&self, lease: &impl Lease) -> LeaseSnapshot {
         match self.command.kind {
-            CommandKind::Main | CommandKind::Shard | CommandKind::FileGuard => facts(lease, self.stop.signal()),
-            // Jobs and hooks may finish during a shutdown.
-            CommandKind::Job | CommandKind::Hook => facts(lease, None),
+            CommandKind::Main | CommandKind::Shard | CommandKind::FileGuard => read_lease(lease, self.stop.signal()),
+            // Jobs and hooks do not see the stop signal, because they may finish during a graceful shutdown.
+            CommandKind::Job | CommandKind::Hook => read_lease(lease, None),
         }
     }
 
@@ -345,31 +373,33 @@ impl Supervisor {
             CommandKind::Hook | CommandKind::Job | CommandKind::FileGuard => futures::stream::pending().boxed(),
         };
         let mut tree = start.await?;
+
         let BackgroundProcesses { detached, kill } = self.background.clone().unwrap_or_default();
-        let (mut ended, mut insisted) =
-            (lease.ended().fuse(), pin!(either(self.stop.second_signal(), kill.cancelled()).fuse()));
+        let mut lease_ended = lease.ended().fuse();
+        let mut force_kill = pin!(either(self.stop.second_signal(), kill.cancelled()).fuse());
         let mut execution = CommandExecution::new(self.policy, self.leftovers);
-        let shown = ClearOnDrop(&self.running);
+        let publisher = RunningPublisher(&self.running);
 
         loop {
             let now = boot_time();
             let event = tokio::select! { biased;
-                () = &mut ended => CommandEvent::MustStop,
-                () = &mut insisted => CommandEvent::ForceKill,
+                () = &mut lease_ended => CommandEvent::MustStop,
+                () = &mut force_kill => CommandEvent::ForceKill,
                 event = tree.next() => event?,
                 signal = self.stop.key_to_forward() => CommandEvent::KeyToForward(signal),
                 Some(signal) = forwarded.next() => CommandEvent::Signal(signal),
                 () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => CommandEvent::Timer,
             };
             if self.command.kind == CommandKind::Main {
-                self.stop.follow_command(event);
+                self.stop.on_command_event(event);
             }
             if event == CommandEvent::ForceKill && self.has_second_signal() {
                 log_second_signal();
             }
 
-            let actions = execution.handle(event, &self.facts(lease));
-            shown.0.send_if_modified(|shown| std::mem::replace(shown, execution.running()) != *shown);
+            let actions = execution.handle(event, &self.snapshot(lease));
+            publisher.publish(execution.running());
+
             for action in actions {
                 match action {
                     CommandAction::KillAt(time) => tree.set_kill_deadline(time).await,
@@ -388,7 +418,7 @@ impl Supervisor {
                     CommandAction::WarnOfTimeout => {
                         tracing::warn!("{} has not stopped in time, and was killed", self.name())
                     }
-                    // The guard prints why.
+                    // If the command could not be started, the guard has printed the cause.
                     CommandAction::Finish(outcome) => return outcome.context("the command could not be started"),
                 }
             }
@@ -399,7 +429,7 @@ impl Supervisor {
         let processes = tree.describe_processes().await;
         tree.kill().await;
 
-        // This is an error so that `-q` shows it: the exit status does not tell that work may be lost.
+        // Logged as an error so that it appears with `-q`, because the exit status does not show that work may be lost.
         tracing::error!(
             "{} has ended, and its background processes were killed because they did not finish in time: {processes}. \
              Wait for them in the command, and keep a daemon in the foreground",
@@ -412,19 +442,20 @@ impl Supervisor {
         self.stop.signal()
     }
 
-    /// Whether a second signal has come, which kills all commands.
+    /// Whether this program has received a second stop signal, which kills all commands.
     pub(crate) fn has_second_signal(&self) -> bool {
         tokio::task::coop::unconstrained(self.stop.second_signal()).now_or_never().is_some()
     }
 
-    /// Adds the state of the lease and of this program to an outcome.
+    /// Combines a command's outcome with the lease's end reason and this program's stop signal.
     pub(crate) fn term_end(&self, lease: &impl Lease, outcome: Result<CommandOutcome, String>) -> TermEnd {
-        // After this program has stood still, the keeper may not have recorded the reason yet.
-        let ran_out = (!lease.is_valid()).then_some(EndReason::Deadline);
-        TermEnd { outcome, reason: lease.end_reason().or(ran_out), signal: self.stop.signal() }
+        // After this program has stalled, the lease may have expired before the keeper thread has recorded the reason.
+        let expired = if lease.is_valid() { None } else { Some(EndReason::Deadline) };
+        TermEnd { outcome, reason: lease.end_reason().or(expired), signal: self.stop.signal() }
     }
 
-    /// Call it before the lease is released. A run that has failed or was dropped may not have killed everything yet.
+    /// Waits until all processes are dead, and then for `--settle`. Call this before the lease is released, because a
+    /// run that has failed or was dropped may still be killing its processes.
     pub(crate) async fn settle(&self, lease: &impl Lease) {
         self.live_commands.0.wait().await;
         if lease.is_valid() {
@@ -433,23 +464,34 @@ impl Supervisor {
     }
 }
 
-/// Logs one line, however many commands the signal kills.
+/// Logs the second stop signal only once, however many commands the signal kills.
 fn log_second_signal() {
     static LOGGED: Once = Once::new();
     LOGGED.call_once(|| tracing::error!("received a second signal: killing all commands without waiting for them"));
 }
 
-fn facts(lease: &impl Lease, signal: Option<i32>) -> LeaseSnapshot {
-    // Read first: if this program stands still meanwhile, the deadline must not move with it.
+fn read_lease(lease: &impl Lease, signal: Option<i32>) -> LeaseSnapshot {
+    // Read the clock before the lease's remaining time. A stall between the two reads then makes the deadline earlier,
+    // never later.
     let now = boot_time();
     let deadline = now.saturating_add(lease.hard_limit_in().saturating_sub(KILL_MARGIN));
     LeaseSnapshot { now, deadline, is_valid: lease.is_valid(), end_reason: lease.end_reason(), signal }
 }
 
-/// Shows the command while it runs.
-struct ClearOnDrop<'a>(&'a watch::Sender<Option<RunningCommand>>);
+/// Publishes the state of the running command, and clears that state when dropped.
+struct RunningPublisher<'a>(&'a watch::Sender<Option<RunningCommand>>);
 
-impl Drop for ClearOnDrop<'_> {
+impl RunningPublisher<'_> {
+    fn publish(&self, running: Option<RunningCommand>) {
+        self.0.send_if_modified(|published| {
+            let has_changed = *published != running;
+            *published = running;
+            has_changed
+        });
+    }
+}
+
+impl Drop for RunningPublisher<'_> {
     fn drop(&mut self) {
         self.0.send_replace(None);
     }
@@ -459,10 +501,10 @@ impl Drop for ClearOnDrop<'_> {
 mod tests {
     use super::*;
 
-    /// Ends at this time of [`boot_time`].
-    struct Slow(Duration);
+    /// A lease that ends at the given [`boot_time`], and stalls while its remaining time is read.
+    struct StallingLease(Duration);
 
-    impl Lease for Slow {
+    impl Lease for StallingLease {
         fn fencing_token(&self) -> Option<u64> {
             None
         }
@@ -471,7 +513,7 @@ mod tests {
             true
         }
 
-        /// The program is stopped right after it has read its clock.
+        /// Simulates a program that is suspended right after it has read the clock.
         fn hard_limit_in(&self) -> Duration {
             let left = self.0.saturating_sub(boot_time());
             std::thread::sleep(Duration::from_millis(100));
@@ -490,6 +532,6 @@ mod tests {
     #[test]
     fn pause_does_not_move_deadline() {
         let end = boot_time() + Duration::from_secs(10);
-        assert!(facts(&Slow(end), None).deadline <= end - KILL_MARGIN);
+        assert!(read_lease(&StallingLease(end), None).deadline <= end - KILL_MARGIN);
     }
 }

@@ -1,4 +1,5 @@
-//! Files that exist while this machine leads, for programs that `dynamo-elector` has not started.
+//! Writes the leader file and the token file, which exist only while this process leads. Programs that
+//! `dynamo-elector` has not started can watch these files.
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -16,11 +17,11 @@ use tokio::sync::oneshot;
 
 use crate::output::{report, report_with_timeout};
 
-/// How long the file system may take. A dead network mount blocks for ever.
-const PATIENCE: Duration = Duration::from_secs(2);
-const SILENT: &str = "the file system of --token-file or --leader-file does not respond";
-/// How long a guard waits for the reader of the log before it ends.
-const LAST_LINE: Duration = Duration::from_millis(100);
+/// How long a file operation may take. A limit is needed because a dead network mount blocks forever.
+const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT_MESSAGE: &str = "the file system of --token-file or --leader-file does not respond";
+/// How long an exiting guard waits to log [`TIMEOUT_MESSAGE`] if stderr is blocked.
+const LOG_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Files and hooks")]
@@ -35,9 +36,21 @@ pub(crate) struct FileOptions {
 }
 
 impl FileOptions {
-    /// In the order in which they are removed.
+    /// The configured paths, in the order in which the files are removed.
     pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.leader_file.iter().chain(&self.token_file)
+    }
+
+    /// Writes the token file before the leader file, so that a program that finds the leader file also finds the token.
+    /// `written` lists the files in the reverse order, for their removal.
+    fn write(&self, token: u64, written: &mut Vec<WrittenFile>) -> anyhow::Result<()> {
+        written.clear();
+        for (path, text) in [(&self.token_file, format!("{token}\n")), (&self.leader_file, String::new())] {
+            let Some(path) = path.clone() else { continue };
+            let file = replace_atomically(&path, &text).with_context(|| cannot_use(&path))?;
+            written.insert(0, WrittenFile { path, file });
+        }
+        Ok(())
     }
 }
 
@@ -47,36 +60,37 @@ enum FileRequest {
     Remove,
 }
 
-/// The thread that writes the files, if there are any. It can be blocked, and does one request after the other. So a
-/// late one never undoes a later one.
+/// A handle to the thread that writes and removes the files. There is no thread if no file is configured.
+///
+/// The file system may block the thread. Requests are handled in order, so a delayed request never undoes a later one.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderFiles(Option<mpsc::Sender<(FileRequest, oneshot::Sender<anyhow::Result<()>>)>>);
 
 impl LeaderFiles {
-    /// Checks that the files can be written, and removes what a killed process has left.
+    /// Checks that the files can be written, and removes stale files that a killed process has left.
     pub(crate) async fn prepare(options: &FileOptions) -> anyhow::Result<Self> {
         if options.paths().next().is_none() {
             return Ok(Self(None));
         }
         ensure!(options.token_file != options.leader_file, "--token-file and --leader-file are the same file");
+
         let (sender, requests) = mpsc::channel::<(FileRequest, oneshot::Sender<_>)>();
         let options = options.clone();
         thread::Builder::new().name("files".to_owned()).spawn(move || {
             let mut written = Vec::new();
-            for (request, done) in requests {
+            for (request, reply) in requests {
                 let result = match request {
-                    FileRequest::Check => {
-                        options.paths().try_for_each(|path| check(path, &options).with_context(|| problem(path)))
-                    }
+                    FileRequest::Check => check_paths(&options),
                     FileRequest::Write { token } => options.write(token, &mut written),
                     FileRequest::Remove => remove_all(&written),
                 };
-                // Nobody may wait for it.
-                if let Err(Err(error)) = done.send(result) {
+                // Log the error here if the caller is not waiting for the reply.
+                if let Err(Err(error)) = reply.send(result) {
                     tracing::error!("{error:#}");
                 }
             }
         })?;
+
         let files = Self(Some(sender));
         files.request(FileRequest::Check).await?;
         Ok(files)
@@ -92,21 +106,21 @@ impl LeaderFiles {
         }
     }
 
-    /// If the thread has failed, the result reports it.
+    /// Queues a request without waiting. If the thread has died, the returned receiver yields an error.
     fn send(&self, request: FileRequest) -> Option<oneshot::Receiver<anyhow::Result<()>>> {
-        let (sender, done) = oneshot::channel();
+        let (sender, reply) = oneshot::channel();
         _ = self.0.as_ref()?.send((request, sender));
-        Some(done)
+        Some(reply)
     }
 
     async fn request(&self, request: FileRequest) -> anyhow::Result<()> {
-        let Some(done) = self.send(request) else { return Ok(()) };
-        let Ok(done) = tokio::time::timeout(PATIENCE, done).await else { bail!(SILENT) };
-        done.context("the thread that writes files has failed")?
+        let Some(reply) = self.send(request) else { return Ok(()) };
+        let Ok(reply) = tokio::time::timeout(FILE_SYSTEM_TIMEOUT, reply).await else { bail!(TIMEOUT_MESSAGE) };
+        reply.context("the thread that writes files has failed")?
     }
 }
 
-/// Removes the files when it is dropped, and does not wait for that.
+/// Requests the removal of the files when dropped, without waiting for the result.
 pub(crate) struct RemoveOnDrop<'a>(pub(crate) &'a LeaderFiles);
 
 impl Drop for RemoveOnDrop<'_> {
@@ -115,123 +129,146 @@ impl Drop for RemoveOnDrop<'_> {
     }
 }
 
-impl FileOptions {
-    /// Whoever finds the leader file also finds the token.
-    fn write(&self, token: u64, written: &mut Vec<WrittenFile>) -> anyhow::Result<()> {
-        written.clear();
-        for (path, text) in [(&self.token_file, format!("{token}\n")), (&self.leader_file, String::new())] {
-            let Some(path) = path.clone() else { continue };
-            let file = replace(&path, &text).with_context(|| problem(&path))?;
-            written.insert(0, WrittenFile { path, file });
-        }
-        Ok(())
-    }
-}
-
-/// A file of this term. It stays open, so that no other one gets its inode number.
+/// A file that was written for the current term. It is kept open, so that no other file can reuse its inode number.
 struct WrittenFile {
     path: PathBuf,
     file: File,
 }
 
 impl WrittenFile {
-    /// The next leader may run on this machine, and have replaced the file.
+    /// Removes the file unless it has been replaced, because the next leader may run on this machine and use this path.
     fn remove(&self) -> io::Result<()> {
         let found = match fs::symlink_metadata(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             found => found?,
         };
         let ours = self.file.metadata()?;
-        if (found.dev(), found.ino()) == (ours.dev(), ours.ino()) { remove(&self.path) } else { Ok(()) }
+
+        let is_same_file = found.dev() == ours.dev() && found.ino() == ours.ino();
+        if is_same_file { remove_if_exists(&self.path) } else { Ok(()) }
     }
 }
 
+/// Tries to remove every file, even after a failure, and returns the first error.
 fn remove_all(files: &[WrittenFile]) -> anyhow::Result<()> {
-    // One that can't be removed does not save the other one.
-    let done: Vec<_> = files.iter().map(|file| file.remove().with_context(|| still_there(&file.path))).collect();
-    done.into_iter().collect()
+    let mut first_error = None;
+    for file in files {
+        if let Err(error) = file.remove().with_context(|| cannot_remove(&file.path)) {
+            first_error.get_or_insert(error);
+        }
+    }
+    first_error.map_or(Ok(()), Err)
 }
 
-fn still_there(path: &Path) -> String {
+fn cannot_remove(path: &Path) -> String {
     format!("can't remove {}, although the term is over", path.display())
 }
 
-fn problem(path: &Path) -> String {
+fn cannot_use(path: &Path) -> String {
     format!("can't use {}", path.display())
 }
 
-/// Readers see the old file or the new one, and nothing in between.
-fn replace(path: &Path, text: &str) -> io::Result<File> {
-    let new = new_file(path);
-    remove(&new)?;
-    // Another user may have put a link there.
-    let mut file = File::create_new(&new)?;
-    // It shows other processes that this one is alive. Some file systems have no locks.
+/// Writes a temporary file and renames it to `path`, so that readers never see a partly written file.
+fn replace_atomically(path: &Path, text: &str) -> io::Result<File> {
+    let temporary = temporary_path(path);
+    remove_if_exists(&temporary)?;
+    // `create_new` does not follow a symbolic link, which another user may have put at this path.
+    let mut file = File::create_new(&temporary)?;
+    // The lock shows other processes that the writer is alive. Errors are ignored, as some file systems have no locks.
     _ = file.try_lock();
-    let done = file.write_all(text.as_bytes()).and_then(|()| fs::rename(&new, path));
-    done.inspect_err(|_| _ = fs::remove_file(&new))?;
+
+    let result = file.write_all(text.as_bytes()).and_then(|()| fs::rename(&temporary, path));
+    if let Err(error) = result {
+        _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
     Ok(file)
 }
 
-/// It must be in the same folder, and have a name that no file of the user has.
-fn new_file(path: &Path) -> PathBuf {
+/// Returns a path in the same folder as `path`, so that a rename is atomic, with a name that no user's file has.
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".dynamo-elector-{}", std::process::id()));
     name.into()
 }
 
-fn remove(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
-fn check(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
-    // The folder must exist, and this user must be allowed to write there.
-    let new = new_file(path);
-    remove(&new)?;
-    File::create_new(&new).context("can't create a file in its folder")?;
-    remove(&new)?;
-    let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
-    // Nobody wants to lose another file, or `/dev/null`.
-    let is_token = |text: String| text.strip_suffix('\n').is_some_and(|number| number.parse::<u64>().is_ok());
-    let has_token = || options.token_file.as_deref() == Some(path) && fs::read_to_string(path).is_ok_and(is_token);
-    let is_ours = metadata.is_file() && (metadata.len() == 0 || has_token());
-    ensure!(is_ours, "it exists, and dynamo-elector has not written it; choose another path");
-    // The process that has written it may be alive, and lead.
-    if !matches!(File::open(path)?.try_lock(), Err(TryLockError::WouldBlock)) {
-        remove(path)?;
+fn check_paths(options: &FileOptions) -> anyhow::Result<()> {
+    for path in options.paths() {
+        check_path(path, options).with_context(|| cannot_use(path))?;
     }
     Ok(())
 }
 
-/// Opens the files of a term. The result removes them, for a process that must end soon.
+fn check_path(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
+    // The folder must exist, and this user must be allowed to write there.
+    let temporary = temporary_path(path);
+    remove_if_exists(&temporary)?;
+    File::create_new(&temporary).context("can't create a file in its folder")?;
+    remove_if_exists(&temporary)?;
+
+    // Refuse an existing file that this program has not written, so that a user's file or `/dev/null` is not deleted.
+    let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
+    let is_token = |text: String| text.strip_suffix('\n').is_some_and(|number| number.parse::<u64>().is_ok());
+    let has_token = || options.token_file.as_deref() == Some(path) && fs::read_to_string(path).is_ok_and(is_token);
+    let is_ours = metadata.is_file() && (metadata.len() == 0 || has_token());
+    ensure!(is_ours, "it exists, and dynamo-elector has not written it; choose another path");
+
+    // Keep a locked file, because the process that has written it is alive and may be leading.
+    let is_locked = matches!(File::open(path)?.try_lock(), Err(TryLockError::WouldBlock));
+    if !is_locked {
+        remove_if_exists(path)?;
+    }
+    Ok(())
+}
+
+/// Opens the current term's files for a guard, and returns a function that removes them. The function returns after
+/// [`FILE_SYSTEM_TIMEOUT`] even if the file system blocks, because the guard must exit soon.
 pub(crate) fn prepare_file_removal(paths: Vec<OsString>) -> anyhow::Result<impl FnOnce()> {
-    let is_empty = paths.is_empty();
-    let (remove, is_wanted) = mpsc::channel::<()>();
-    let (removed, is_done) = mpsc::channel::<()>();
-    let work = move || {
-        let open = |path: PathBuf| {
-            File::open(&path).map(|file| WrittenFile { path: path.clone(), file }).map_err(|error| (path, error))
+    let has_files = !paths.is_empty();
+    // Each channel signals one event, by dropping its sender.
+    let (request_removal, removal_requested) = mpsc::channel::<()>();
+    let (finish_removal, removal_finished) = mpsc::channel::<()>();
+
+    let open_and_remove = move || {
+        let open = |path: PathBuf| match File::open(&path) {
+            Ok(file) => Ok(WrittenFile { path, file }),
+            Err(error) => Err((path, error)),
         };
         let files: Vec<_> = paths.into_iter().map(PathBuf::from).map(open).collect();
-        _ = is_wanted.recv();
-        let remove = |file: Result<WrittenFile, (PathBuf, io::Error)>| match file {
-            Ok(file) => file.remove().with_context(|| still_there(&file.path)),
-            Err((_, error)) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err((path, error)) => Err(error).with_context(|| still_there(&path)),
-        };
-        // All are removed before the log can block this thread.
-        let errors: Vec<_> = files.into_iter().filter_map(|file| remove(file).err()).collect();
-        errors.iter().for_each(|error| report(format_args!("{error:#}")));
-        drop(removed);
+        _ = removal_requested.recv();
+
+        let mut errors = Vec::new();
+        for file in files {
+            let result = match file {
+                Ok(file) => file.remove().with_context(|| cannot_remove(&file.path)),
+                Err((_, error)) if error.kind() == ErrorKind::NotFound => Ok(()),
+                Err((path, error)) => Err(error).with_context(|| cannot_remove(&path)),
+            };
+            errors.extend(result.err());
+        }
+
+        // Errors are logged only after all removals, because a write to stderr may block.
+        for error in &errors {
+            report(format_args!("{error:#}"));
+        }
+        drop(finish_removal);
     };
-    // Most commands have no files, and their guard needs no second thread.
-    if !is_empty {
-        thread::Builder::new().spawn(work).context("can't start the thread that removes files")?;
+    // Most commands have no files, so their guard needs no second thread.
+    if has_files {
+        thread::Builder::new().spawn(open_and_remove).context("can't start the thread that removes files")?;
     }
+
     Ok(move || {
-        drop(remove);
-        if is_done.recv_timeout(PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
-            report_with_timeout(SILENT, LAST_LINE);
+        drop(request_removal);
+        if removal_finished.recv_timeout(FILE_SYSTEM_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            report_with_timeout(TIMEOUT_MESSAGE, LOG_TIMEOUT);
         }
     })
 }
@@ -240,9 +277,9 @@ pub(crate) fn prepare_file_removal(paths: Vec<OsString>) -> anyhow::Result<impl 
 mod tests {
     use super::*;
 
-    /// Meanwhile, this program must renew its lease.
+    /// A blocked file system must not block this program, which has to keep renewing its lease.
     #[tokio::test]
-    async fn blocked_file_system_delays_no_one_for_long() {
+    async fn write_times_out_if_the_file_system_blocks() {
         let (sender, _requests) = mpsc::channel();
         let error = LeaderFiles(Some(sender)).write(1).await.unwrap_err();
         assert!(error.to_string().contains("does not respond"), "{error}");

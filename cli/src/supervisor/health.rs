@@ -1,4 +1,5 @@
-//! Finds a program that runs and does not work: a command, which is stopped, or the program beside a sidecar.
+//! Runs the health checks of `--check`. An unhealthy command is stopped, and a sidecar whose application is unhealthy
+//! does not lead.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use super::driver::Supervisor;
 use super::hooks::Hook;
 use super::lease::{InterruptibleLease, Lease};
 
-/// How long a check may take to die after its time.
-const DEATH: Duration = Duration::from_secs(2);
+/// How long a check may take to exit after it was killed at its timeout.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Health checks")]
@@ -42,63 +43,69 @@ impl CheckOptions {
         self.check.is_some()
     }
 
-    /// How long a command runs whose checks all fail at once.
+    /// How long a command runs until it counts as unhealthy, if every check fails immediately.
     pub(super) fn time_to_fail(&self) -> Duration {
         if self.is_wanted() { self.check_every.saturating_mul(self.check_failures) } else { Duration::ZERO }
     }
 
-    /// `None` without `--check`.
+    /// Creates the hook that runs the check, or returns `None` if `--check` is not set.
     pub(crate) fn hook(&self, command: &Supervisor) -> anyhow::Result<Option<Hook>> {
         let Some(line) = &self.check else { return Ok(None) };
-        // Only the status of a check matters, and a wait for its leftovers would delay the next check.
+        // Kill a check's leftovers immediately. Only its exit status matters, and waiting would delay the next check.
         let command = command.clone().with_leftovers(LeftoverPolicy::Kill);
         Hook::new("--check", line, self.check_timeout, &command).map(Some)
     }
 
-    /// Checks a program that this one does not run, for ever. `changed` gets each change of its health, which is bad at first.
+    /// Checks a sidecar's application forever. The application starts as unhealthy. At each change of its health,
+    /// `changed` is called with whether the application is now healthy.
     pub(crate) async fn watch(&self, check: &Hook, changed: impl Fn(bool) + Send + Sync) -> std::convert::Infallible {
-        let (mut checks, mut is_first) = (HealthState::unproven(self.check_failures), true);
+        let mut health = HealthState::initially_unhealthy(self.check_failures);
+        let mut is_first = true;
+
         loop {
-            let handle = |done: anyhow::Result<()>| {
-                let was_unhealthy = checks.must_stop();
-                checks.handle(done.is_ok(), true);
-                match done {
+            let on_result = |result: anyhow::Result<()>| {
+                let was_unhealthy = health.is_unhealthy();
+                health.record(result.is_ok(), true);
+
+                match result {
                     Err(error) if is_first => tracing::warn!("{error:#}: this process campaigns once the check passes"),
-                    Err(error) if !was_unhealthy => self.log_failure(&error, &checks),
+                    Err(error) if !was_unhealthy => self.log_failure(&error, &health),
                     Ok(()) if was_unhealthy && !is_first => tracing::info!("--check passes"),
                     Ok(()) | Err(_) => {}
                 }
-                if checks.must_stop() != was_unhealthy {
-                    changed(was_unhealthy);
+
+                let is_unhealthy = health.is_unhealthy();
+                if is_unhealthy != was_unhealthy {
+                    changed(!is_unhealthy);
                 }
                 is_first = false;
             };
-            self.check_once(check.run_with_input(Vec::new(), String::new()), handle).await;
-            tokio::time::sleep(checks.pause(self.check_every)).await;
+            self.check_once(check.run_with_input(Vec::new(), String::new()), on_result).await;
+            tokio::time::sleep(health.time_to_next_check(self.check_every)).await;
         }
     }
 
-    /// Passes the result of a check on. One that can't be killed has none, and no other one starts beside it. So it counts
-    /// as failed again and again, until it ends.
+    /// Runs one check, and passes its result to `on_result`. A check that can't be killed keeps further checks from
+    /// starting, so it is reported as a failure after each timeout until it exits.
     async fn check_once(
         &self,
         check: impl Future<Output = anyhow::Result<()>> + Send,
-        mut handle: impl FnMut(anyhow::Result<()>) + Send,
+        mut on_result: impl FnMut(anyhow::Result<()>) + Send,
     ) {
         let mut check = std::pin::pin!(check);
         loop {
-            match timeout(self.check_timeout.saturating_add(DEATH), &mut check).await {
-                Ok(done) => return handle(done),
-                Err(_) => handle(Err(anyhow!("--check has not ended in time, and can't be killed"))),
+            match timeout(self.check_timeout.saturating_add(KILL_TIMEOUT), &mut check).await {
+                Ok(result) => return on_result(result),
+                Err(_) => on_result(Err(anyhow!("--check has not ended in time, and can't be killed"))),
             }
         }
     }
 
-    fn log_failure(&self, error: &anyhow::Error, checks: &HealthState) {
-        tracing::warn!("{error:#} ({} of {} failures in a row)", checks.failures, self.check_failures);
+    fn log_failure(&self, error: &anyhow::Error, health: &HealthState) {
+        tracing::warn!("{error:#} ({} of {} failures in a row)", health.consecutive_failures, self.check_failures);
     }
 
-    /// Runs the command like [`Supervisor::run`], and stops it when it is unhealthy.
+    /// Runs the command like [`Supervisor::run`], and stops the command if it becomes unhealthy.
     pub(crate) async fn run(
         &self,
         check: Option<&Hook>,
@@ -106,17 +113,20 @@ impl CheckOptions {
         lease: &impl Lease,
     ) -> anyhow::Result<CommandOutcome> {
         let Some(check) = check else { return command.run(lease).await };
-        let (unhealthy, ended) = (CancellationToken::new(), CancellationToken::new());
+        let unhealthy = CancellationToken::new();
+        let command_ended = CancellationToken::new();
+
         let run = async {
             let outcome = command.run(&InterruptibleLease::new(lease, unhealthy.clone().cancelled_owned())).await;
-            ended.cancel();
+            command_ended.cancel();
             outcome
         };
-        let lease = InterruptibleLease::new(lease, ended.clone().cancelled_owned());
-        tokio::join!(run, self.watch_command(command, check, &lease, &unhealthy)).0
+        let check_lease = InterruptibleLease::new(lease, command_ended.clone().cancelled_owned());
+        let (outcome, ()) = tokio::join!(run, self.watch_command(command, check, &check_lease, &unhealthy));
+        outcome
     }
 
-    /// Checks until the command is `unhealthy`, has ended, or must stop for another reason.
+    /// Checks the command until `lease` ends, or until the command is unhealthy, which cancels `unhealthy`.
     async fn watch_command(
         &self,
         command: &Supervisor,
@@ -124,26 +134,33 @@ impl CheckOptions {
         lease: &impl Lease,
         unhealthy: &CancellationToken,
     ) {
-        let mut checks = HealthState::new(self.check_failures);
+        let mut health = HealthState::initially_healthy(self.check_failures);
         command.passes_check.send_replace(false);
-        while !checks.must_stop() && timeout(self.check_every, lease.ended()).await.is_err() {
-            let handle = |done: anyhow::Result<()>| {
-                // The end of the lease kills a check, so its result says nothing.
-                if checks.must_stop() || lease.ended().now_or_never().is_some() {
+
+        while !health.is_unhealthy() {
+            let has_lease_ended = timeout(self.check_every, lease.ended()).await.is_ok();
+            if has_lease_ended {
+                break;
+            }
+
+            let on_result = |result: anyhow::Result<()>| {
+                // The end of the lease kills a running check, so a result after that end is meaningless.
+                if health.is_unhealthy() || lease.ended().now_or_never().is_some() {
                     return;
                 }
-                let runs = command.running.borrow().is_some();
-                command.passes_check.send_replace(runs && done.is_ok());
-                if checks.handle(done.is_ok(), runs)
-                    && let Err(error) = done
-                {
-                    self.log_failure(&error, &checks);
+
+                let is_running = command.running.borrow().is_some();
+                command.passes_check.send_replace(is_running && result.is_ok());
+
+                let is_counted_failure = health.record(result.is_ok(), is_running);
+                if is_counted_failure && let Err(error) = result {
+                    self.log_failure(&error, &health);
                 }
-                if checks.must_stop() {
+                if health.is_unhealthy() {
                     unhealthy.cancel();
                 }
             };
-            self.check_once(check.run(lease), handle).await;
+            self.check_once(check.run(lease), on_result).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What happens at the begin and at the end of a term.
+//! Runs hooks, and wraps the work of each term in `--on-elected`, the leader files and `--on-lost`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,12 +37,13 @@ impl HookOptions {
         self.on_elected.is_some() || self.on_lost.is_some() || self.files.paths().next().is_some()
     }
 
-    /// Like [`Supervisor::check`], but `--on-elected` may still install the program, or mount its folder.
+    /// Like [`Supervisor::check`], but a missing program causes only a warning if `--on-elected` may still install the
+    /// program or mount its folder.
     pub(crate) fn check_command(&self, command: &Supervisor) -> anyhow::Result<()> {
         let program = command.program();
-        let may_come = self.on_elected.as_ref().is_some_and(|line| program.contains('/') || line.contains(&program));
+        let may_be_provided = self.on_elected.as_ref().is_some_and(|line| program.contains('/') || line.contains(&program));
         match command.check() {
-            Err(error) if may_come && error.is::<CannotRun>() => {
+            Err(error) if may_be_provided && error.is::<CannotRun>() => {
                 tracing::warn!("{error}; --on-elected must provide it")
             }
             checked => checked?,
@@ -51,7 +52,7 @@ impl HookOptions {
     }
 }
 
-/// A line for the shell, with a limit of time.
+/// A shell command with a timeout.
 #[derive(Debug, Clone)]
 pub(crate) struct Hook {
     supervisor: Supervisor,
@@ -65,19 +66,21 @@ impl Hook {
         timeout: Duration,
         supervisor: &Supervisor,
     ) -> anyhow::Result<Self> {
-        let supervisor = supervisor.hook(option, Shell::find(None, None).context(option)?.words(line));
+        let shell = Shell::find(None, None).context(option)?;
+        let supervisor = supervisor.hook(option, shell.words(line));
         supervisor.check().context(option)?;
         Ok(Self { supervisor, timeout })
     }
 
-    /// Succeeds if the hook does. No process of it is left then.
+    /// Runs the hook until all of its processes have exited. Returns an error unless its exit code is 0.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<()> {
         let name = self.supervisor.name();
         let limit = tokio::time::sleep(self.timeout).shared();
         let outcome =
             self.supervisor.run(&InterruptibleLease::new(lease, limit.clone())).await.context(name.clone())?;
 
-        // The time limit sends SIGKILL. So after status 0, it can only have hit background processes.
+        // Exit code 0 is a success even after the timeout. The timeout sends SIGKILL, so it can then only have killed
+        // background processes.
         if outcome.code() != 0 {
             ensure!(limit.now_or_never().is_none(), "{name} has not ended within {:?}", self.timeout);
             bail!("{name} has ended with {}", crate::exit::describe(outcome.code()));
@@ -85,33 +88,32 @@ impl Hook {
         Ok(())
     }
 
-    /// Runs it whether or not this process leads, with these variables and up to 4,096 bytes on stdin.
+    /// Runs the hook whether or not this process leads, with extra variables and up to 4,096 bytes on stdin.
     pub(crate) async fn run_with_input(&self, variables: Vec<(&str, String)>, input: String) -> anyhow::Result<()> {
         let supervisor = self.supervisor.clone().with_variables(variables).with_input(input.into_bytes());
         Self { supervisor, ..*self }.run_without_lease(None).await
     }
 
-    /// No term waits for its processes.
+    /// Tracks the hook's processes separately, so that they delay neither the release of a lease nor the next term.
     async fn run_without_lease(self, fencing_token: Option<u64>) -> anyhow::Result<()> {
         let hook = Self { supervisor: self.supervisor.tracked_in(LiveCommands::default()), ..self };
-        hook.run(&NoLease { fencing_token, time: hook.timeout }).await
+        hook.run(&NoLease { fencing_token, hard_limit: hook.timeout }).await
     }
 }
 
-/// The terms of one election.
+/// Runs the terms of one election, each with its hooks and leader files.
 #[derive(Debug)]
 pub(crate) struct TermRunner {
-    /// Without a command, it never runs.
+    /// The supervisor of the main command. Its command line is empty if the subcommand has no main command.
     command: Supervisor,
     files: LeaderFiles,
     on_elected: Option<Hook>,
     on_lost: Option<Hook>,
-    /// Locked from the begin of a term until `on_lost` has ended. So hooks of two terms never run at the same time.
-    current: Arc<Mutex<()>>,
+    /// Held from the start of a term until `on_lost` has finished, so that hooks of two terms never run concurrently.
+    term_lock: Arc<Mutex<()>>,
 }
 
 impl TermRunner {
-    /// `supervisor` is that of the command, if there is one.
     pub(crate) fn new(files: LeaderFiles, options: &HookOptions, supervisor: &Supervisor) -> anyhow::Result<Self> {
         let hook = |option, line: &Option<String>| {
             line.as_ref().map(|line| Hook::new(option, line, options.hook_timeout, supervisor)).transpose()
@@ -121,90 +123,107 @@ impl TermRunner {
             files,
             on_elected: hook("--on-elected", &options.on_elected)?,
             on_lost: hook("--on-lost", &options.on_lost)?,
-            current: Arc::default(),
+            term_lock: Arc::default(),
         })
     }
 
-    /// Does the work of a term, with the files and hooks around it.
+    /// Runs `work` for one term, and starts `--on-lost` in the background when the term is over.
     pub(crate) async fn run<T: Send>(
         &self,
         view: &LeadershipView,
         work: impl Future<Output = anyhow::Result<T>> + Send,
     ) -> anyhow::Result<T> {
-        let term = view.guard(Arc::clone(&self.current).lock_owned()).await?;
-        // If the lease is lost, this future may be dropped before it ends. That is the end of the term too.
-        let _held = self.command.live_commands.hold(view.clone());
-        let (_ends, ended) = oneshot::channel::<()>();
+        let term_guard = view.guard(Arc::clone(&self.term_lock).lock_owned()).await?;
+
+        // The elector may drop this future if the lease is lost. So the next two values act when they are dropped: the
+        // first lets the lease go once all processes are dead, and the second starts `--on-lost`.
+        let _lease_hold = self.command.live_commands.hold_lease(view.clone());
+        let (_term_running, term_ended) = oneshot::channel::<()>();
+
         if let Some(hook) = self.on_lost.clone() {
             let fencing_token = Some(view.fencing_token());
             tokio::spawn(async move {
-                _ = ended.await;
-                // A process that can't be killed must not keep this machine from the next term.
-                let done =
-                    tokio::time::timeout(hook.timeout.saturating_mul(2), hook.run_without_lease(fencing_token)).await;
-                if let Ok(Err(error)) = done {
+                _ = term_ended.await;
+                // The outer timeout keeps a hook that can't be killed from blocking the next term.
+                let timeout = hook.timeout.saturating_mul(2);
+                let result = tokio::time::timeout(timeout, hook.run_without_lease(fencing_token)).await;
+                if let Ok(Err(error)) = result {
                     tracing::error!("{error:#}");
                 }
-                drop(term);
+                drop(term_guard);
             });
         }
-        let done = self.lead(view, work).await;
+
+        let result = self.lead(view, work).await;
         self.command.settle(view).await;
-        done
+        result
     }
 
+
+    /// Runs `--on-elected`, writes the leader files, runs `work`, and removes the files.
     async fn lead<T: Send>(
         &self,
         view: &LeadershipView,
         work: impl Future<Output = anyhow::Result<T>> + Send,
     ) -> anyhow::Result<T> {
-        if self.command.live_commands.wait_for_survivors().await {
+        let has_waited = self.command.live_commands.wait_for_survivors().await;
+        if has_waited {
             view.ensure(Duration::ZERO)?;
         }
+
         if let Some(hook) = &self.on_elected {
-            let done = hook.run(view).await;
-            // The end of a term kills the hook, which is no failure.
+            let result = hook.run(view).await;
+            // Check the lease first. The end of the term kills the hook, which must not count as a failure of the hook.
             view.ensure(Duration::ZERO)?;
-            done?;
+            result?;
         }
-        // The elector drops this future if the lease was lost long ago. The guard removes the files too, but only if it has
-        // the time.
+
+        // Remove the files even if the elector drops this future, as it does when the lease was lost long ago. The guard
+        // process removes the files too, but it may be killed before it gets to that.
         let _files = RemoveOnDrop(&self.files);
         let mut work = std::pin::pin!(async {
             self.files.write(view.fencing_token()).await?;
-            let done = CancellationToken::new();
-            let lease = InterruptibleLease::new(view, done.clone().cancelled_owned());
-            tokio::join!(biased; work.inspect(|_| done.cancel()), Box::pin(self.command.guard_files(&lease))).0
+
+            let work_ended = CancellationToken::new();
+            let lease = InterruptibleLease::new(view, work_ended.clone().cancelled_owned());
+            let work = work.inspect(|_| work_ended.cancel());
+            let (result, ()) = tokio::join!(biased; work, Box::pin(self.command.guard_files(&lease)));
+            result
         });
+
         let mut command = self.command.running.subscribe();
-        let done = tokio::select! { biased;
-            done = &mut work => Some(done),
+        let early_result = tokio::select! { biased;
+            result = &mut work => Some(result),
             () = view.cancelled() => None,
-            // A health check may have stopped it.
+            // A failed health check stops the command without ending the term.
             _ = command.wait_for(|command| command.is_some_and(|command| command.is_stopping)) => None,
         };
-        // Others see the end when the work does, and before the release.
-        let rest = async {
-            match done {
-                Some(done) => done,
+
+        // Remove the files while the work is still stopping, so that other programs learn of the end as early as the
+        // work does, and before the lease is released.
+        let finish_work = async {
+            match early_result {
+                Some(result) => result,
                 None => work.await,
             }
         };
-        tokio::join!(self.files.remove(), rest).1
+        let ((), result) = tokio::join!(self.files.remove(), finish_work);
+        result
     }
 
-    /// Waits for the last hook. Nothing is left of a term when this program ends.
-    pub(crate) async fn close(&self, insisted: impl Future<Output = ()>) {
+    /// Removes the leader files and waits for the last `--on-lost`, so that neither outlives this program.
+    /// `second_signal` ends the wait early.
+    pub(crate) async fn close(&self, second_signal: impl Future<Output = ()>) {
         self.files.remove().await;
-        either(insisted, self.current.lock().map(drop)).await;
+        either(second_signal, self.term_lock.lock().map(drop)).await;
     }
 }
 
-/// For a hook that depends on no lease, such as that of a term that is over.
+/// A stand-in lease that never ends, for hooks such as `--on-lost` that run without a real lease.
 struct NoLease {
     fencing_token: Option<u64>,
-    /// How long the guard lets the hook run if this program stands still.
-    time: Duration,
+    /// How long the guard lets the hook run if this program stalls.
+    hard_limit: Duration,
 }
 
 impl Lease for NoLease {
@@ -217,7 +236,7 @@ impl Lease for NoLease {
     }
 
     fn hard_limit_in(&self) -> Duration {
-        self.time
+        self.hard_limit
     }
 
     fn ended(&self) -> BoxFuture<'static, ()> {

@@ -1,6 +1,6 @@
-//! Prints the output of many commands in whole lines, each with its origin.
+//! Merges the output of concurrent commands into whole lines, and labels each line with its origin.
 //!
-//! A slow reader blocks the command, and never the task that supervises it.
+//! If this program's output is read slowly, only the command blocks. The task that supervises the command never does.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::pin::pin;
@@ -15,54 +15,58 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Longer lines are split.
-const LONGEST: usize = 16 * 1_024;
-/// A pipe keeps a write of this size in one piece. Stdout, stderr and the log may share one.
-const ATOMIC: usize = 4_096;
-/// How long the last lines of a command may delay the end of its lease.
-const LAST_LINES: Duration = Duration::from_secs(1);
-/// How many lines a [`OutputTail`] has at most.
+/// A line with more bytes than this is split.
+const MAX_LINE_LEN: usize = 16 * 1_024;
+/// Writes to a pipe are atomic up to this size. That keeps lines whole if stdout, stderr and the log share a pipe.
+const PIPE_BUF: usize = 4_096;
+/// How long the printing of a command's remaining output may go on after its lease has ended.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of lines that [`OutputTail::lines`] returns.
 const TAIL_LINES: usize = 20;
 
 static STDOUT: LazyLock<Mutex<Stdout>> = LazyLock::new(|| Mutex::new(tokio::io::stdout()));
 static STDERR: LazyLock<Mutex<Stderr>> = LazyLock::new(|| Mutex::new(tokio::io::stderr()));
 
-/// How a line shows its origin.
+/// How a line of output is marked with the command that has printed it.
 #[derive(Debug, Clone)]
 pub(crate) enum OutputLabel {
-    /// `prefix: line`, with the bytes of the command.
+    /// Each line is printed as `prefix: line`, with the command's bytes unchanged.
     Prefix(String),
-    /// An object with these fields, `timestamp`, `stream` and `message`.
+    /// Each line is printed as a JSON object with these fields, plus `timestamp`, `stream` and `message`.
     Json(Map<String, Value>),
-    /// It does not. The bytes are passed on as they come.
+    /// The output is not labelled or split into lines, but passed through as it arrives.
     Raw,
 }
 
-/// The end of what a command has printed, on both streams. It fits into a pipe.
+/// Keeps the last lines of a command's stdout and stderr. The lines fit into a pipe, so they can be a hook's input.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OutputTail(Arc<std::sync::Mutex<Vec<u8>>>);
 
 impl OutputTail {
     fn add(&self, parts: &[&[u8]]) {
         let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        text.extend(parts.iter().flat_map(|part| &part[part.len().saturating_sub(ATOMIC)..]));
-        if text.len() > 2 * ATOMIC {
-            let old = text.len() - ATOMIC;
-            text.drain(..old);
+        for part in parts {
+            text.extend_from_slice(&part[part.len().saturating_sub(PIPE_BUF)..]);
+        }
+
+        if text.len() > 2 * PIPE_BUF {
+            let excess = text.len() - PIPE_BUF;
+            text.drain(..excess);
         }
     }
 
-    /// The last lines, as valid UTF-8. The first one may have lost its start.
+    /// Returns the last lines as valid UTF-8. The start of the first line may be cut off.
     pub(crate) fn lines(&self) -> String {
         let text = String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned();
-        let lines: usize = text.split_inclusive('\n').rev().take(TAIL_LINES).map(str::len).sum();
-        let start = (text.len() - lines.min(ATOMIC)..text.len()).find(|at| text.is_char_boundary(*at));
+        let tail_len: usize = text.split_inclusive('\n').rev().take(TAIL_LINES).map(str::len).sum();
+        let earliest_start = text.len() - tail_len.min(PIPE_BUF);
+        let start = (earliest_start..text.len()).find(|at| text.is_char_boundary(*at));
         start.map_or("", |start| &text[start..]).to_owned()
     }
 }
 
 impl OutputLabel {
-    fn mark(&self, stream: &str, line: &[u8]) -> Vec<u8> {
+    fn format_line(&self, stream: &str, line: &[u8]) -> Vec<u8> {
         match self {
             Self::Prefix(prefix) => [prefix.as_bytes(), b": ", line, b"\n"].concat(),
             Self::Raw => line.to_vec(),
@@ -77,14 +81,15 @@ impl OutputLabel {
     }
 }
 
-/// The pipes for stdout and stderr of a command.
+/// Creates the pipes for a command's stdout and stderr, in that order.
 pub(super) fn pipes() -> io::Result<([PipeReader; 2], [PipeWriter; 2])> {
-    let ((out, stdout), (err, stderr)) = (io::pipe()?, io::pipe()?);
-    Ok(([out, err], [stdout, stderr]))
+    let (stdout_reader, stdout_writer) = io::pipe()?;
+    let (stderr_reader, stderr_writer) = io::pipe()?;
+    Ok(([stdout_reader, stderr_reader], [stdout_writer, stderr_writer]))
 }
 
-/// Prints what comes from the [`pipes`] of `run`. Returns when it is done and its lines are printed, or soon after `ended`
-/// if they can't be.
+/// Awaits `run` while printing the command's output from its [`pipes`]. Returns when `run` is done and all output is
+/// printed. If the printing is blocked, it is abandoned shortly after `ended` completes.
 pub(super) async fn print_lines<F: Future<Output: Send> + Send>(
     [out, err]: [PipeReader; 2],
     label: &OutputLabel,
@@ -95,19 +100,23 @@ pub(super) async fn print_lines<F: Future<Output: Send> + Send>(
     let dead = CancellationToken::new();
     let out = copy(Receiver::from_owned_fd(out.into())?, &STDOUT, "stdout", label, tail, &dead);
     let err = copy(Receiver::from_owned_fd(err.into())?, &STDERR, "stderr", label, tail, &dead);
-    let (mut printed, mut run) = (pin!(maybe_done(join(out, err))), pin!(run));
-    let done = tokio::select! { biased;
-        done = &mut run => done,
+    let mut printed = pin!(maybe_done(join(out, err)));
+    let mut run = pin!(run);
+
+    let output = tokio::select! { biased;
+        output = &mut run => output,
         () = &mut printed => run.await,
     };
+
     dead.cancel();
     tokio::select! { biased;
         () = printed => {}
-        () = ended.then(|()| tokio::time::sleep(LAST_LINES)) => {}
+        () = ended.then(|()| tokio::time::sleep(FLUSH_TIMEOUT)) => {}
     }
-    Ok(done)
+    Ok(output)
 }
 
+/// Copies one stream of a command to `target`, until the pipe closes or all of the command's processes are dead.
 async fn copy(
     mut pipe: Receiver,
     target: &Mutex<impl AsyncWrite + Unpin + Send>,
@@ -116,27 +125,33 @@ async fn copy(
     tail: &OutputTail,
     dead: &CancellationToken,
 ) {
-    let (mut text, mut is_last) = (Vec::new(), false);
+    let mut text = Vec::new();
+    let mut is_last = false;
     while !is_last {
-        text.reserve(ATOMIC);
+        text.reserve(PIPE_BUF);
         is_last = tokio::select! { biased;
             () = dead.cancelled() => {
-                // The pipe may never close: `ssh` passes it to a shared connection.
-                text.reserve(rustix::io::ioctl_fionread(&pipe).map_or(0, |size| size.try_into().unwrap_or(0)));
+                // Read only the bytes that are in the pipe now. The pipe may never close, for example because `ssh` has
+                // passed it to the process of a shared connection.
+                let available = rustix::io::ioctl_fionread(&pipe).map_or(0, |size| size.try_into().unwrap_or(0));
+                text.reserve(available);
                 _ = rustix::io::read(&pipe, rustix::buffer::spare_capacity(&mut text));
                 true
             }
             read = pipe.read_buf(&mut text) => !matches!(read, Ok(1..)),
         };
+
         if matches!(label, OutputLabel::Raw) {
             tail.add(&[&text]);
             print(target, &std::mem::take(&mut text)).await;
         }
-        let (mut rest, mut batch) = (&text[..], Vec::new());
-        while let Some((line, after)) = first_line(rest, is_last) {
+
+        let mut rest = &text[..];
+        let mut batch = Vec::new();
+        while let Some((line, after)) = split_first_line(rest, is_last) {
             tail.add(&[line, b"\n"]);
-            let line = label.mark(stream, line);
-            if batch.len() + line.len() > ATOMIC {
+            let line = label.format_line(stream, line);
+            if batch.len() + line.len() > PIPE_BUF {
                 print(target, &std::mem::take(&mut batch)).await;
             }
             batch.extend(line);
@@ -147,19 +162,22 @@ async fn copy(
     }
 }
 
-/// The first line without its end, and what follows. `None` if more must be read.
-fn first_line(text: &[u8], is_last: bool) -> Option<(&[u8], &[u8])> {
-    match text.iter().take(LONGEST + 1).position(|byte| *byte == b'\n') {
+/// Splits `text` into its first line, without the newline, and the rest. Returns `None` if the line is incomplete.
+/// `is_last` means that no more text will follow.
+fn split_first_line(text: &[u8], is_last: bool) -> Option<(&[u8], &[u8])> {
+    match text.iter().take(MAX_LINE_LEN + 1).position(|byte| *byte == b'\n') {
         Some(end) => Some((&text[..end], &text[end + 1..])),
-        None if text.len() > LONGEST => {
+        None if text.len() > MAX_LINE_LEN => {
             let begins_character = |at: &usize| text[*at] & 0xc0 != 0x80;
-            Some(text.split_at((LONGEST - 3..=LONGEST).rfind(begins_character).unwrap_or(LONGEST)))
+            let end = (MAX_LINE_LEN - 3..=MAX_LINE_LEN).rfind(begins_character).unwrap_or(MAX_LINE_LEN);
+            Some(text.split_at(end))
         }
-        None => (is_last && !text.is_empty()).then_some((text, &[])),
+        None if is_last && !text.is_empty() => Some((text, &[])),
+        None => None,
     }
 }
 
-/// Commands go on if the reader is gone.
+/// Ignores write errors, so that commands keep running if this program's output is a closed pipe.
 async fn print(target: &Mutex<impl AsyncWrite + Unpin + Send>, lines: &[u8]) {
     if !lines.is_empty() {
         let mut target = target.lock().await;
@@ -175,18 +193,23 @@ mod tests {
     #[test]
     fn tail_has_the_last_lines_and_fits_into_a_pipe() {
         let tail = OutputTail::default();
-        (1..=5_000).for_each(|number| tail.add(&[number.to_string().as_bytes(), b"\n"]));
+        for number in 1..=5_000 {
+            tail.add(&[number.to_string().as_bytes(), b"\n"]);
+        }
         assert_eq!(tail.lines(), (4_981..=5_000).map(|number| format!("{number}\n")).collect::<String>());
-        tail.add(&[&[0xff; 3 * ATOMIC], b"end\n"]);
-        assert!(tail.lines().len() <= ATOMIC && tail.lines().ends_with("\u{fffd}end\n"));
+
+        tail.add(&[&[0xff; 3 * PIPE_BUF], b"end\n"]);
+        assert!(tail.lines().len() <= PIPE_BUF);
+        assert!(tail.lines().ends_with("\u{fffd}end\n"));
     }
 
     #[test]
     fn long_lines_are_split_between_characters() {
-        let lengths = |text: String| first_line(text.as_bytes(), false).map(|(line, rest)| (line.len(), rest.len()));
-        assert_eq!(lengths("x".repeat(LONGEST)), None);
-        assert_eq!(lengths("x".repeat(LONGEST) + "\n"), Some((LONGEST, 0)));
-        assert_eq!(lengths("x".repeat(LONGEST) + "y\n"), Some((LONGEST, 2)));
-        assert_eq!(lengths("x".repeat(LONGEST - 1) + "€"), Some((LONGEST - 1, 3)));
+        let lengths =
+            |text: String| split_first_line(text.as_bytes(), false).map(|(line, rest)| (line.len(), rest.len()));
+        assert_eq!(lengths("x".repeat(MAX_LINE_LEN)), None);
+        assert_eq!(lengths("x".repeat(MAX_LINE_LEN) + "\n"), Some((MAX_LINE_LEN, 0)));
+        assert_eq!(lengths("x".repeat(MAX_LINE_LEN) + "y\n"), Some((MAX_LINE_LEN, 2)));
+        assert_eq!(lengths("x".repeat(MAX_LINE_LEN - 1) + "€"), Some((MAX_LINE_LEN - 1, 3)));
     }
 }

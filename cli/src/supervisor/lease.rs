@@ -1,4 +1,5 @@
-//! What a command depends on: a term, a lock, or a part of one. Any number of commands can share a lease.
+//! A common interface for the leases under which a command can run: a term, a shard or a lock. Any number of commands
+//! can share a lease.
 
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use dynamo_elector::{EndReason, LeadershipView, Lock};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 
-/// What the command depends on.
 pub(crate) trait Lease: Sync {
     fn fencing_token(&self) -> Option<u64>;
-    /// `false` if it is lost. It stays valid while the command stops on request.
+    /// Returns `false` once the lease is lost. The lease stays valid during a voluntary stop.
     fn is_valid(&self) -> bool;
-    /// How long until another process may have it.
+    /// The time until another process may acquire the lease.
     fn hard_limit_in(&self) -> Duration;
+    /// Completes when the command must stop.
     fn ended(&self) -> BoxFuture<'static, ()>;
     fn end_reason(&self) -> Option<EndReason>;
 }
@@ -84,7 +85,7 @@ impl Lease for Lock {
     }
 }
 
-/// A lease for work that must also stop when something else happens.
+/// Wraps a lease, and also tells the command to stop when the future `end` completes, for example at a timeout.
 pub(crate) struct InterruptibleLease<'a, L> {
     lease: &'a L,
     end: Shared<BoxFuture<'static, ()>>,
@@ -118,6 +119,7 @@ impl<L: Lease> Lease for InterruptibleLease<'_, L> {
     }
 }
 
+/// Waits until either of two futures completes.
 pub(crate) async fn either(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
     tokio::select! {
         () = one => {}

@@ -1,4 +1,4 @@
-//! The settings of how a command is stopped.
+//! The command-line options that control how a command is stopped.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -36,19 +36,20 @@ pub(crate) struct StopOptions {
 }
 
 impl StopOptions {
-    /// For `serve`, which has hooks, but none of these options.
+    /// The defaults for the hooks of `serve`, which does not offer these options on its command line.
     pub(crate) fn for_hooks() -> Self {
         Self { stop_timeout: Duration::from_secs(5), ..Self::default() }
     }
 }
 
-/// As `kill` and Docker read it.
+/// Parses a signal as `kill` and Docker do: by number, or by name with or without `SIG`.
 fn signal(text: &str) -> Result<i32, String> {
     let text = text.trim().to_ascii_uppercase();
     let signal = match text.parse::<i32>() {
         Ok(number) => Signal::try_from(number),
         Err(_) => format!("SIG{}", text.trim_start_matches("SIG")).parse(),
     };
+
     match signal {
         Ok(Signal::SIGSTOP | Signal::SIGTSTP | Signal::SIGTTIN | Signal::SIGTTOU | Signal::SIGCONT) => {
             Err("this signal suspends or resumes a process: use one that ends it, such as TERM".to_owned())
@@ -62,9 +63,14 @@ impl FromStr for RestartLimit {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('/').and_then(|(number, within)| {
-            Some(Self { number: number.trim().parse().ok()?, within: crate::input::duration(within).ok()? })
-        });
-        parts.filter(|limit| limit.number > 0).ok_or_else(|| "use a form such as 5/60s".to_owned())
+        let invalid = || "use a form such as 5/60s".to_owned();
+        let (number, within) = text.split_once('/').ok_or_else(invalid)?;
+        let number = number.trim().parse().map_err(|_| invalid())?;
+        let within = crate::input::duration(within).map_err(|_| invalid())?;
+
+        if number == 0 {
+            return Err(invalid());
+        }
+        Ok(Self { number, within })
     }
 }

@@ -1,6 +1,7 @@
-//! `run --trial`: a process is not ready until its command has worked, so that a rollout stops at a bad release.
+//! Implements `run --trial`. A new process is not ready until its command has run successfully as the leader, so that a
+//! rollout stops at a bad release.
 //!
-//! A process whose trial fails exits, and its platform retries with its own backoff.
+//! If the trial fails, the process exits, and the platform restarts it with the platform's own backoff.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,98 +17,117 @@ use crate::output::ms_since;
 
 /// The target of this file's log lines. Users see it in the JSON log, so it does not follow the module path.
 const LOG_TARGET: &str = "dynamo_elector::supervisor::trial";
-/// How often a process on trial looks at what it knows of the election. That sends no request.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often the elector's status is polled during the trial. The status is in memory, so a poll sends no request.
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Whether a command of this process has worked yet.
+/// Keeps this process from being ready until its command has passed the trial.
 #[derive(Debug)]
 pub(crate) struct ReadinessGate {
-    time: Duration,
+    /// How long the command must run to pass the trial.
+    min_run_time: Duration,
     needs_check: bool,
-    /// Why this process is not ready. `None` is final.
-    unproven: watch::Sender<Option<String>>,
-    turns: Mutex<HandoffTimer>,
+    /// Why this process is not ready. Once the trial is passed, this stays `None`.
+    not_ready_reason: watch::Sender<Option<String>>,
+    handoff_timer: Mutex<HandoffTimer>,
 }
 
 impl ReadinessGate {
-    /// Without a `time`, it is passed from the start.
+    /// `time` is the value of `--trial`. Without that option, the process is ready from the start.
     pub(crate) fn new(time: Option<Duration>, check: &CheckOptions) -> Self {
         let needs_check = check.is_wanted();
         let and_check = if needs_check { " and passed --check" } else { "" };
-        let unproven = time.map(|time| format!("--trial: the command has not yet run for {time:?}{and_check}"));
-        let time = time.unwrap_or_default();
-        let turns = Mutex::new(HandoffTimer::new(time.max(check.time_to_fail())));
-        Self { time, needs_check, unproven: watch::Sender::new(unproven), turns }
+        let reason = time.map(|time| format!("--trial: the command has not yet run for {time:?}{and_check}"));
+
+        let min_run_time = time.unwrap_or_default();
+        let handoff_timer = Mutex::new(HandoffTimer::new(min_run_time.max(check.time_to_fail())));
+        Self { min_run_time, needs_check, not_ready_reason: watch::Sender::new(reason), handoff_timer }
     }
 
-    /// Why this process is not ready yet.
+    /// Subscribes to the reason why this process is not ready. The reason becomes `None` when the trial is passed.
     pub(crate) fn not_ready_reason(&self) -> watch::Receiver<Option<String>> {
-        self.unproven.subscribe()
+        self.not_ready_reason.subscribe()
     }
 
     fn is_passed(&self) -> bool {
-        self.unproven.borrow().is_none()
+        self.not_ready_reason.borrow().is_none()
     }
 
-    fn turns(&self) -> MutexGuard<'_, HandoffTimer> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    fn handoff_timer(&self) -> MutexGuard<'_, HandoffTimer> {
+        self.handoff_timer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Watches one `run` of the command.
+    /// Awaits one `run` of the command, and marks this process as ready if the command passes the trial meanwhile.
     pub(crate) async fn watch<T>(&self, command: &Supervisor, run: impl Future<Output = T> + Send) -> T {
-        let judge = async {
-            if !self.is_passed() && self.works(command).await && self.unproven.send_replace(None).is_some() {
-                tracing::info!(target: LOG_TARGET, "the trial is passed, so this process is ready");
+        let trial = async {
+            if !self.is_passed() && self.run_trial(command).await {
+                let previous_reason = self.not_ready_reason.send_replace(None);
+                if previous_reason.is_some() {
+                    tracing::info!(target: LOG_TARGET, "the trial is passed, so this process is ready");
+                }
             }
             std::future::pending().await
         };
+
         tokio::select! { biased;
-            done = Box::pin(run) => done,
-            never = judge => never,
+            output = Box::pin(run) => output,
+            never = trial => never,
         }
     }
 
-    async fn works(&self, command: &Supervisor) -> bool {
-        let runs = |running: &Option<RunningCommand>| running.is_some_and(|command| !command.is_stopping);
-        _ = command.running.subscribe().wait_for(runs).await;
-        sleep(self.time).await;
+    /// Waits until the command has run long enough and has passed its health check. Returns whether the command is then
+    /// still running, and not being stopped.
+    async fn run_trial(&self, command: &Supervisor) -> bool {
+        let is_working = |running: &Option<RunningCommand>| running.is_some_and(|command| !command.is_stopping);
+        _ = command.running.subscribe().wait_for(is_working).await;
+        sleep(self.min_run_time).await;
         _ = command.passes_check.subscribe().wait_for(|passes| *passes || !self.needs_check).await;
-        runs(&command.running.borrow())
+        is_working(&command.running.borrow())
     }
 
-    /// Call it after each term of an election. Returns the reason if the trial has failed with that term.
+    /// Call this after each term. Returns an error message if the end of the term has failed the trial.
     pub(crate) fn term_ended(&self, end: &TermEnd) -> Option<String> {
-        (!self.is_passed() && self.turns().term_ended(end)).then(|| format!("the trial has failed: {}", end.cause()))
+        if self.is_passed() {
+            return None;
+        }
+        let has_failed = self.handoff_timer().term_ended(end);
+        if has_failed { Some(format!("the trial has failed: {}", end.cause())) } else { None }
     }
 
     /// Asks other leaders to hand off to this process, until the trial is passed.
     pub(crate) async fn request_handoffs(&self, elector: &Elector, locks: &LockClient) {
-        let epoch = Instant::now();
+        let start = Instant::now();
         while !self.is_passed() {
             let status = elector.status().latest();
             let another_leads =
                 status.role != Role::Leader && status.leader_expires_in().is_some_and(|time| !time.is_zero());
-            // While an operator has paused the election, nobody could follow a leader that steps down.
-            if let Some(leader) = status.leader.as_ref().filter(|_| another_leads && status.election_pause.is_none()) {
+
+            // No handoff is requested while the election is paused, because no process could then succeed the leader.
+            if another_leads
+                && status.election_pause.is_none()
+                && let Some(leader) = &status.leader
+            {
                 let age = Duration::from_millis(leader.acquired_at.as_deref().and_then(ms_since).unwrap_or(0));
-                if self.turns().should_ask(leader.fencing_token, age, epoch.elapsed()) {
-                    ask(elector, locks, leader.fencing_token).await;
+                if self.handoff_timer().should_ask(leader.fencing_token, age, start.elapsed()) {
+                    request_handoff(elector, locks, leader.fencing_token).await;
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 }
 
-/// Nominates this process to follow the term with this fencing token. Its elector accepts if it is able to lead.
-async fn ask(elector: &Elector, locks: &LockClient, token: Option<u64>) {
+/// Nominates this process as the successor of the term with this fencing token. This process's elector accepts the
+/// nomination if it is able to lead.
+async fn request_handoff(elector: &Elector, locks: &LockClient, token: Option<u64>) {
     let name = elector.name();
     tracing::info!(target: LOG_TARGET, %name, "asking the leader to hand off, for the trial");
+
     let mut operator = locks.operator(locks.owner()).reason("the trial of a new process").wait(Duration::ZERO);
-    // A later leader may be on trial itself.
+    // Limit the request to the observed term, because a later leader may be running its own trial.
     if let Some(token) = token {
         operator = operator.only_term(token);
     }
+
     if let Err(error) = Box::pin(operator.transfer(name, locks.owner())).await {
         tracing::info!(target: LOG_TARGET, %name, "the trial waits: {error}");
     }

@@ -1,6 +1,6 @@
-//! The signals of this program: some stop it, and the others are for its command.
+//! Handles the signals that this program receives. Stop signals shut it down, and others are forwarded to its command.
 //!
-//! The kernel drops a signal for the first process of a container unless that process handles or blocks it.
+//! This program may be PID 1 of a container. The kernel drops each signal that PID 1 neither handles nor blocks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -20,10 +20,10 @@ use crate::output::report_in_background;
 
 /// The signal mask with which this process was started.
 static INHERITED_MASK: OnceLock<SigSet> = OnceLock::new();
-/// The listener of this process, which [`die_if_interrupted`] needs after the verb has returned.
+/// This process's signal listener, which [`die_if_interrupted`] needs after the subcommand has returned.
 static LISTENER: OnceLock<StopSignals> = OnceLock::new();
 
-/// Those that the command gets from this program. Without a command, they have no effect.
+/// The signals that are forwarded to the command. They have no effect while no command runs.
 const FORWARDED: &[i32] = &[
     SIGHUP,
     SIGUSR1,
@@ -38,29 +38,30 @@ const FORWARDED: &[i32] = &[
     libc::SIGPWR,
 ];
 
-/// Those that stop this program in order.
-fn stopping() -> impl Iterator<Item = i32> {
-    let named = [SIGTERM, SIGINT, SIGQUIT].into_iter();
-    // Safe Rust can't forward them. They end a process by default, and some images stop with one.
+/// The signals that shut this program down gracefully.
+fn stop_signals() -> impl Iterator<Item = i32> {
+    let signals = [SIGTERM, SIGINT, SIGQUIT].into_iter();
+    // Real-time signals are stop signals, because safe Rust can't forward them. They end a process by default, and some
+    // images use one as their STOPSIGNAL.
     #[cfg(target_os = "linux")]
-    let named = named.chain(libc::SIGRTMIN()..=libc::SIGRTMAX());
-    named
+    let signals = signals.chain(libc::SIGRTMIN()..=libc::SIGRTMAX());
+    signals
 }
 
-/// Keeps all signals pending until [`StopSignals::listen`] or [`release_signals`].
+/// Blocks all signals, so that they stay pending until [`StopSignals::listen`] or [`release_signals`] is called.
 pub(crate) fn hold_signals() {
-    // It fails only for a wrong argument.
+    // Changing the signal mask fails only for an invalid argument.
     if let Ok(inherited) = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK) {
         INHERITED_MASK.get_or_init(|| inherited);
     }
 }
 
-/// For a verb that supervises nothing.
+/// Unblocks all signals, for a subcommand that supervises nothing.
 pub(crate) fn release_signals() {
     _ = SigSet::all().thread_unblock();
 }
 
-/// Blocks these signals in the calling thread, and no others.
+/// Sets the calling thread's signal mask to exactly these signals.
 pub(super) fn block_only(signals: &[i32]) {
     _ = set_of(signals).thread_set_mask();
 }
@@ -69,39 +70,41 @@ fn set_of(signals: &[i32]) -> SigSet {
     signals.iter().filter_map(|signal| nix::sys::signal::Signal::try_from(*signal).ok()).collect()
 }
 
-/// Ends this process by SIGINT if Ctrl-C has interrupted it, so that a calling script stops too. Call it last, with the
-/// status that the process would exit with.
+/// Kills this process with SIGINT if Ctrl-C has interrupted it, so that a calling script stops too. Call this just
+/// before exiting, with the intended exit code.
 pub(crate) fn die_if_interrupted(code: u8) {
     let Some(listener) = LISTENER.get() else { return };
     listener.read_pending();
 
-    // The first process of a container can't die of its own signal.
+    // PID 1 of a container can't kill itself with a signal.
     if listener.requests.borrow().must_die_of_sigint(code) && std::process::id() != 1 {
-        // It fails only for an unknown signal.
+        // This call fails only for an unknown signal.
         _ = signal_hook::low_level::emulate_default_handler(SIGINT);
     }
 }
 
-/// Requests to stop: a signal, or the end of the terminal. The first one stops in order, the second one at once.
+/// Listens for requests to stop this program, which are stop signals and the hangup of the terminal. The first request
+/// starts a graceful shutdown, and the second kills all commands.
 #[derive(Debug, Clone)]
 pub(crate) struct StopSignals {
     requests: watch::Sender<StopRequests>,
-    /// What the signal handler has stored, and `requests` does not know yet.
+    /// The signals that the signal handler has stored, and that have not been moved to `requests` yet.
     pending: Arc<Mutex<SignalsInfo<WithRawSiginfo>>>,
-    /// The signal handler sets this flag, which saves a system call in each step of each command.
+    /// Set by the signal handler. Checking this flag before `pending` saves a system call in each step of each command.
     has_pending: Arc<AtomicBool>,
     forwarded: Vec<i32>,
     blocked_for_command: Vec<i32>,
 }
 
 impl StopSignals {
-    /// Call it before anything that takes time. `chosen` is `--stop-signal`.
+    /// Starts listening. Call this before any slow operation, because signals are blocked until then. `chosen` is the
+    /// value of `--stop-signal`.
     pub(crate) fn listen(chosen: Option<i32>) -> std::io::Result<Self> {
         Self::start(chosen, CtrlCTarget::Program, &[])
     }
 
-    /// The same for `lock`. Its command handles Ctrl-C itself, and inherits which signals are ignored or blocked. The stop
-    /// signal is the exception, because it must reach the command.
+    /// Like [`listen`](Self::listen), but for `lock`. The command handles Ctrl-C itself, and inherits which signals are
+    /// ignored or blocked. The stop signal is never inherited as ignored or blocked, because it must reach the command.
     pub(crate) fn listen_for_lock(chosen: Option<i32>) -> std::io::Result<Self> {
         let stop_signal = chosen.unwrap_or(SIGTERM);
         let mut inheritable = vec![SIGINT, SIGQUIT, SIGTERM];
@@ -113,23 +116,25 @@ impl StopSignals {
         Ok(listener)
     }
 
-    /// A handler would keep commands from inheriting that a signal is ignored. So an ignored signal gets no handler, unless
-    /// it stops this program and is not `inheritable`.
-    fn start(chosen: Option<i32>, keys_for: CtrlCTarget, inheritable: &[i32]) -> std::io::Result<Self> {
-        let ignored = ignored();
+    /// Installs the signal handlers. A signal that this program was started to ignore gets no handler, because commands
+    /// would then no longer inherit it as ignored. The exception is a stop signal that is not in `inheritable`.
+    fn start(chosen: Option<i32>, ctrl_c_target: CtrlCTarget, inheritable: &[i32]) -> std::io::Result<Self> {
+        let ignored = ignored_mask();
         let is_ignored = |signal: &i32| ignored >> (signal - 1) & 1 == 1;
-        // The image's STOPSIGNAL arrives here. If it were only forwarded, the command would end and start again.
+
+        // In a container, the chosen stop signal is probably the image's STOPSIGNAL, which PID 1 receives. If that
+        // signal were only forwarded, the command would exit and be restarted.
         let chosen = chosen.filter(|signal| std::process::id() == 1 && FORWARDED.contains(signal));
         let (ignored_stops, stops): (Vec<i32>, Vec<i32>) =
-            stopping().chain(chosen).partition(|signal| inheritable.contains(signal) && is_ignored(signal));
+            stop_signals().chain(chosen).partition(|signal| inheritable.contains(signal) && is_ignored(signal));
         let mut forwarded = FORWARDED.to_vec();
         forwarded.retain(|signal| !is_ignored(signal) && !stops.contains(signal));
 
-        // The actions of a signal run in the order of their registration: store it, set the flag, wake the task.
+        // A signal's handlers run in the order of their registration: store the signal, set the flag, wake the task.
         let pending = SignalsInfo::<WithRawSiginfo>::new(std::iter::empty::<i32>())?;
         let has_pending = Arc::default();
         for &signal in &stops {
-            // An emulator may keep a real-time signal for itself.
+            // A failure is tolerated, because an emulator may reserve a real-time signal for itself.
             if pending.add_signal(signal).is_ok() {
                 signal_hook::flag::register(signal, Arc::clone(&has_pending))?;
             }
@@ -140,7 +145,7 @@ impl StopSignals {
         }
 
         let listener = Self {
-            requests: watch::Sender::new(StopRequests::new(keys_for)),
+            requests: watch::Sender::new(StopRequests::new(ctrl_c_target)),
             pending: Arc::new(Mutex::new(pending)),
             has_pending,
             forwarded,
@@ -151,7 +156,8 @@ impl StopSignals {
         listener.receive_ignored(&ignored_stops)?;
         LISTENER.get_or_init(|| listener.clone());
 
-        // With SIGTTOU blocked, this program can write to the terminal, and take it back, while the command has it.
+        // Block SIGTTOU, so that this program can write to the terminal and take it back while the command is in the
+        // foreground.
         (set_of(&ignored_stops) | SIGTTOU).thread_set_mask()?;
         Ok(listener)
     }
@@ -159,17 +165,19 @@ impl StopSignals {
     async fn handle(self, mut signals: BoxStream<'static, i32>, had_terminal: bool) {
         while let Some(signal) = signals.next().await {
             self.read_pending();
-            // The kernel and a shell may both send SIGHUP, so it is never a second request.
-            if signal == SIGHUP && had_terminal && !has_terminal() && self.signal().is_none() {
+
+            // A hangup never counts as a second request, because the kernel and the shell may both send SIGHUP.
+            let is_hangup = signal == SIGHUP && had_terminal && !has_terminal();
+            if is_hangup && self.signal().is_none() {
                 self.receive(signal, SignalSender::Process);
             } else if signal == SIGTSTP {
-                refuse_to_stop();
+                refuse_to_suspend();
             }
         }
     }
 
-    /// Lets `kill -INT` stop this program although SIGINT stays ignored, as it is after `&` in a script. Linux queues an
-    /// ignored signal while it is blocked.
+    /// Lets `kill -INT` stop this program although SIGINT stays ignored, as it is after `&` in a script. This works
+    /// because Linux queues an ignored signal while the signal is blocked.
     #[cfg(target_os = "linux")]
     fn receive_ignored(&self, signals: &[i32]) -> std::io::Result<()> {
         use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -186,7 +194,7 @@ impl StopSignals {
                     Ok(Some(info)) if info.ssi_code != libc::SI_KERNEL => {
                         listener.receive(info.ssi_signo.cast_signed(), SignalSender::Process);
                     }
-                    // The caller has asked for Ctrl-C to be ignored.
+                    // A signal from the terminal is dropped, because the parent process wanted Ctrl-C to be ignored.
                     Ok(_) | Err(nix::Error::EINTR) => {}
                     Err(error) => return tracing::error!("can't receive the signals that were ignored: {error}"),
                 }
@@ -199,7 +207,8 @@ impl StopSignals {
         self.requests.send_modify(|requests| requests.receive(signal, sender, boot_time()));
     }
 
-    /// Not only the task calls this, because a command that got the same signal may end before the task runs.
+    /// Moves the signals that the handler has stored to `requests`. Readers call this too, and not only the listener's
+    /// task, because a command that has received the same signal may exit before that task runs.
     fn read_pending(&self) {
         if !self.has_pending.swap(false, Ordering::SeqCst) {
             return;
@@ -210,14 +219,16 @@ impl StopSignals {
         }
     }
 
-    /// Takes each event of the main command, because the meaning of Ctrl-C depends on whether that command runs.
-    pub(super) fn follow_command(&self, event: CommandEvent) {
+    /// Must be called with each event of the main command, because the meaning of Ctrl-C depends on whether that
+    /// command is running.
+    pub(super) fn on_command_event(&self, event: CommandEvent) {
         self.read_pending();
         match event {
             CommandEvent::Started { .. } => self.requests.send_modify(StopRequests::command_started),
             CommandEvent::Key(signal) => {
                 self.receive(signal, SignalSender::Keyboard);
-                // A calling script must get the key too. The copy for this program counts as an echo.
+                // Send the signal to this program's process group, because a calling script must see the key too. This
+                // program receives that signal as well, and discards it as an echo.
                 signal_own_group(if signal == SIGINT { Signal::INT } else { Signal::QUIT });
                 self.read_pending();
             }
@@ -233,18 +244,18 @@ impl StopSignals {
         }
     }
 
-    /// The first one, if there was one.
+    /// The first stop signal, if any has been received.
     pub(crate) fn signal(&self) -> Option<i32> {
         self.read_pending();
         self.requests.borrow().first()
     }
 
-    /// Waits for the first one.
+    /// Waits for the first stop signal.
     pub(crate) async fn received(&self) -> i32 {
         self.wait_for(StopRequests::first).await
     }
 
-    /// Waits for a key that is meant for the main command.
+    /// Waits for a Ctrl-C or `Ctrl-\` that must be forwarded to the main command, and returns its signal.
     pub(super) async fn key_to_forward(&self) -> i32 {
         self.wait_for(StopRequests::key_to_forward).await
     }
@@ -256,12 +267,12 @@ impl StopSignals {
             if let Some(signal) = find(&requests.borrow_and_update()) {
                 return signal;
             }
-            // The channel stays open, since `self` has its sender.
+            // `changed` can't fail, because `self` holds the channel's sender.
             _ = requests.changed().await;
         }
     }
 
-    /// Waits for the second one.
+    /// Waits for the second stop signal.
     pub(crate) async fn second_signal(&self) {
         _ = self.requests.subscribe().wait_for(StopRequests::has_second).await;
     }
@@ -271,15 +282,18 @@ impl StopSignals {
         self.requests.borrow().has_left_key_to_command()
     }
 
-    /// Does `work`, unless a signal comes before it is done.
+    /// Awaits `work`. Returns the stop signal as an error if that signal arrives before the work is done.
     pub(crate) async fn unless_received<T>(&self, work: impl Future<Output = T>) -> Result<T, i32> {
         tokio::select! { biased;
             signal = self.received() => Err(signal),
-            done = work => self.signal().map_or(Ok(done), Err),
+            output = work => match self.signal() {
+                Some(signal) => Err(signal),
+                None => Ok(output),
+            },
         }
     }
 
-    /// The signals for a command, from now on.
+    /// Subscribes to the signals that are forwarded to a command. Earlier signals are not included.
     pub(super) fn forwarded(&self) -> BoxStream<'static, i32> {
         stream_of(self.forwarded.iter().copied())
     }
@@ -290,8 +304,8 @@ impl StopSignals {
 }
 
 pub(super) fn sender_of(info: &libc::siginfo_t) -> SignalSender {
-    let has_key = matches!(info.si_signo, SIGINT | SIGQUIT);
-    if has_key && is_from_terminal(info) { SignalSender::Keyboard } else { SignalSender::Process }
+    let is_keyboard_signal = matches!(info.si_signo, SIGINT | SIGQUIT);
+    if is_keyboard_signal && is_from_terminal(info) { SignalSender::Keyboard } else { SignalSender::Process }
 }
 
 #[cfg(target_os = "linux")]
@@ -299,8 +313,8 @@ fn is_from_terminal(info: &libc::siginfo_t) -> bool {
     info.si_code == libc::SI_KERNEL
 }
 
-/// macOS does not mark the terminal's signals: their sender is the terminal emulator, or unknown. So a signal counts as
-/// typed if this process is in the foreground, and the sender is not in its session.
+/// macOS does not mark signals from the terminal: their sender is the terminal emulator, or unknown. So a signal counts
+/// as typed if this process is in the foreground and the sender is outside this process's session.
 #[cfg(not(target_os = "linux"))]
 fn is_from_terminal(info: &libc::siginfo_t) -> bool {
     use rustix::process::{Pid, getpgrp, getsid};
@@ -312,17 +326,17 @@ fn is_from_terminal(info: &libc::siginfo_t) -> bool {
 
 fn stream_of(numbers: impl Iterator<Item = i32>) -> BoxStream<'static, i32> {
     let streams = numbers.filter_map(|number| {
-        // An emulator may keep a real-time signal for itself.
+        // A signal that can't be handled is skipped, because an emulator may reserve a real-time signal for itself.
         let mut signal = signal(SignalKind::from_raw(number)).ok()?;
         Some(stream::poll_fn(move |context| signal.poll_recv(context)).map(move |()| number))
     });
     stream::select_all(streams).boxed()
 }
 
-/// A suspended command would stand still while its lease is renewed, and no other process could lead.
-fn refuse_to_stop() {
+/// Undoes Ctrl-Z. A suspended command would do no work while its lease is renewed, so no other process could take over.
+fn refuse_to_suspend() {
     report_in_background("can't be suspended, because it may hold a lease. Press Ctrl-C to end it.");
-    // The terminal may have stopped the command and others in this group.
+    // Resume the command and the other processes of this group, which the terminal may have suspended.
     signal_own_group(Signal::CONT);
 }
 
@@ -332,24 +346,25 @@ fn signal_own_group(signal: Signal) {
     }
 }
 
-/// Whether a terminal controls this process. Its stdin may be a file.
+/// Whether this process has a controlling terminal. Testing stdin would not do, because stdin may be redirected.
 fn has_terminal() -> bool {
     std::fs::File::open("/dev/tty").is_ok()
 }
 
-/// The mask of signals that this program was started to ignore, as by `nohup`. Without a handler of this program, the
-/// command ignores them too.
+/// The bit mask of the signals that this program was started to ignore, for example by `nohup`. The command ignores
+/// these signals too, unless this program installs handlers for them.
 #[cfg(target_os = "linux")]
-fn ignored() -> u64 {
+fn ignored_mask() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
 }
 
-/// Without `/proc`, safe Rust can't read a disposition. So a shell tries out the one that `nohup` changes.
+/// Without `/proc`, safe Rust can't read a signal's disposition. So only SIGHUP, which `nohup` ignores, is tested: a
+/// child shell sends SIGHUP to itself, and survives if the signal is ignored.
 #[cfg(not(target_os = "linux"))]
-fn ignored() -> u64 {
-    // The shell inherits the signal mask too. Changing it fails only for a wrong argument.
+fn ignored_mask() -> u64 {
+    // Unblock SIGHUP, because the shell inherits the signal mask. Changing the mask fails only for an invalid argument.
     let hangup = set_of(&[SIGHUP]);
     _ = hangup.thread_unblock();
     let status = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).env_clear().status();

@@ -1,4 +1,4 @@
-//! Processes that are started before their command may run, and how many of them this machine can afford.
+//! Spares, which are a command's processes started ahead of time, and the number of spares that this machine can afford.
 
 use std::io::PipeReader;
 use std::path::Path;
@@ -11,113 +11,145 @@ use tokio_util::task::TaskTracker;
 use super::decide::CommandEvent;
 use super::process::{GuardKind, ProcessTree};
 
-/// What a spare takes: processes, open files of this program, and bytes. The static program needs far fewer bytes.
-const PROCESSES: u64 = 2;
-const FILES: u64 = 6;
-const BYTES: u64 = 2 << 20;
-/// Spares leave at least so many processes to the commands. Nobody knows how many a command needs, and one that can't
-/// fork has failed, whereas a job without a spare only starts some milliseconds later.
+const PROCESSES_PER_SPARE: u64 = 2;
+/// The number of files that this program keeps open for each spare.
+const FILES_PER_SPARE: u64 = 6;
+/// An upper estimate of a spare's memory. A statically linked build needs far less.
+const BYTES_PER_SPARE: u64 = 2 << 20;
+/// Spares leave at least this many processes for commands. The margin is large because a command's needs are unknown
+/// and a command that can't fork fails, whereas a job without a spare only starts a few milliseconds later.
 const RESERVED_PROCESSES: u64 = 1_000;
-/// The files of a control group with a limit and with its use, what a spare takes of it, and what all of them leave.
-const GROUP_LIMITS: [(&str, &str, u64, u64); 3] = [
-    ("pids.max", "pids.current", PROCESSES, RESERVED_PROCESSES),
-    ("memory.max", "memory.current", BYTES, 0),
-    ("memory.limit_in_bytes", "memory.usage_in_bytes", BYTES, 0),
+const CGROUP_LIMITS: [CgroupLimit; 3] = [
+    CgroupLimit {
+        limit_file: "pids.max",
+        usage_file: "pids.current",
+        per_spare: PROCESSES_PER_SPARE,
+        reserved: RESERVED_PROCESSES,
+    },
+    CgroupLimit { limit_file: "memory.max", usage_file: "memory.current", per_spare: BYTES_PER_SPARE, reserved: 0 },
+    CgroupLimit {
+        limit_file: "memory.limit_in_bytes",
+        usage_file: "memory.usage_in_bytes",
+        per_spare: BYTES_PER_SPARE,
+        reserved: 0,
+    },
 ];
-/// How long a discarded spare may take to end by itself.
-const END: Duration = Duration::from_secs(5);
+/// How long to wait for the processes of a discarded spare to exit.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The spares that are starting or ending.
-static UNOWNED: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
+/// The tasks that are starting or discarding spares.
+static SPARE_TASKS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
+
+/// A resource that a control group can limit.
+struct CgroupLimit {
+    limit_file: &'static str,
+    usage_file: &'static str,
+    per_spare: u64,
+    /// The amount that spares must leave for commands.
+    reserved: u64,
+}
 
 /// A guard, and a process that waits to become the command.
 #[derive(Debug)]
 pub(crate) struct SpareProcesses {
     pub(super) tree: ProcessTree,
-    /// The other ends of its stdout and stderr.
+    /// The read ends of the pipes for the command's stdout and stderr.
     pub(super) output: Option<[PipeReader; 2]>,
-    /// How many variables the command has already.
-    pub(super) variables: usize,
+    /// The number of environment variables that the spare was started with. Later variables are sent when it runs.
+    pub(super) variable_count: usize,
 }
 
 impl SpareProcesses {
-    /// Finishes `start` even if the caller stops waiting, and then discards the result.
-    pub(super) async fn started_by(
+    /// Runs `start` in its own task. If the caller stops waiting, the task finishes the start and discards the spare.
+    pub(super) async fn start_in_task(
         start: impl Future<Output = anyhow::Result<Self>> + Send + 'static,
     ) -> anyhow::Result<Self> {
-        let (answer, started) = tokio::sync::oneshot::channel();
-        UNOWNED.spawn(async move {
-            if let Err(Ok(spare)) = answer.send(start.await) {
+        let (sender, started) = tokio::sync::oneshot::channel();
+        SPARE_TASKS.spawn(async move {
+            if let Err(Ok(spare)) = sender.send(start.await) {
                 spare.discard();
             }
         });
         started.await?
     }
 
-    /// Whether somebody has killed it.
+    /// Whether the spare's guard has exited, for example because another process has killed it.
     pub(crate) fn is_dead(&mut self) -> bool {
         self.tree.has_guard_ended()
     }
 
-    /// Dropping it would end it too, but with a thread for each.
+    /// Kills the spare's processes in a task. Dropping the spare would kill them too, but needs one thread per spare.
     pub(crate) fn discard(mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let end = async move {
             self.tree.kill().await;
             let dead = async { while self.tree.next().await.is_ok_and(|event| event != CommandEvent::AllDead) {} };
-            _ = tokio::time::timeout(END, dead).await;
+            _ = tokio::time::timeout(DISCARD_TIMEOUT, dead).await;
         };
-        UNOWNED.spawn_on(end, &runtime);
+        SPARE_TASKS.spawn_on(end, &runtime);
     }
 
-    /// Waits until none is starting or ending. No process may outlive this program.
+    /// Waits until no spare is being started or discarded, so that no process outlives this program.
     pub(crate) async fn all_ended() {
-        UNOWNED.close();
-        UNOWNED.wait().await;
+        SPARE_TASKS.close();
+        SPARE_TASKS.wait().await;
     }
 }
 
-/// How many spares may be added to the `held` ones. Together they take half of what is left under the tightest limit. The
-/// other half is for the commands.
+/// Returns how many spares may be started in addition to the `held` spares that exist. All spares together use at most
+/// half of what is available under the tightest resource limit. The other half is left for commands.
 pub(crate) fn room_for_spares(held: usize) -> usize {
-    // A portable guard wakes up to read the clock, so hundreds of idle ones would not be free.
+    // The portable guard polls the clock, so hundreds of idle guards would waste CPU time.
     if GuardKind::chosen() == GuardKind::Portable {
         return 0;
     }
 
-    let open = std::fs::read_dir("/proc/self/fd").map_or(u64::MAX, |files| files.count() as u64);
-    let files = getrlimit(Resource::Nofile).current.map(|limit| limit.saturating_sub(open) / FILES);
-    let most = within_machine(Path::new("/"), getrlimit(Resource::Nproc).current).into_iter().chain(files).min();
-    most.map_or(0, |most| usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(held) / 2)
+    let open_files = std::fs::read_dir("/proc/self/fd").map_or(u64::MAX, |files| files.count() as u64);
+    let file_limit = getrlimit(Resource::Nofile).current;
+    let room_for_files = file_limit.map(|limit| limit.saturating_sub(open_files) / FILES_PER_SPARE);
+
+    let rooms = room_under_each_limit(Path::new("/"), getrlimit(Resource::Nproc).current);
+    let Some(room) = rooms.into_iter().chain(room_for_files).min() else { return 0 };
+    usize::try_from(room).unwrap_or(usize::MAX).saturating_sub(held) / 2
 }
 
-/// How many spares would fill the available memory, this limit on the user's processes, and each limit of this process's
-/// control groups.
-fn within_machine(root: &Path, processes: Option<u64>) -> Vec<u64> {
-    let text = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    // A file without a limit says `max`.
-    let number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
-    let kib = text("proc/meminfo".as_ref()).split_once("MemAvailable:").and_then(|(_, rest)| number(rest));
-    let mut most = Vec::from_iter(kib.map(|kib| kib * 1_024 / BYTES));
-    // The limit counts all threads of the user, also those in other containers. Only the number for all users, the
-    // second one in `0.20 0.18 0.12 1/80 11206`, is sure to include them.
-    let threads = text("proc/loadavg".as_ref()).split_once('/').and_then(|(_, rest)| number(rest));
-    let taken = threads.map_or(u64::MAX, |threads| threads.saturating_add(RESERVED_PROCESSES));
-    most.extend(processes.map(|limit| limit.saturating_sub(taken) / PROCESSES));
-    // Each line is `number:controllers:path`. Version 2 names no controllers.
-    for line in text("proc/self/cgroup".as_ref()).lines() {
+/// Returns how many more spares fit under each of these limits: the available memory, the user's `process_limit`, and
+/// the limits of this process's control groups. `root` is the root of the file system, which tests replace.
+fn room_under_each_limit(root: &Path, process_limit: Option<u64>) -> Vec<u64> {
+    let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    // A control group without a limit has `max` in its file, which yields `None` here.
+    let first_number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
+    let mut rooms = Vec::new();
+
+    let meminfo = read("proc/meminfo".as_ref());
+    if let Some(kib) = meminfo.split_once("MemAvailable:").and_then(|(_, rest)| first_number(rest)) {
+        rooms.push(kib * 1_024 / BYTES_PER_SPARE);
+    }
+
+    // The process limit counts all threads of the user, including those in other containers. Only the machine's total
+    // is sure to include those threads. It is the number after the slash in `0.20 0.18 0.12 1/80 11206`.
+    let loadavg = read("proc/loadavg".as_ref());
+    let threads = loadavg.split_once('/').and_then(|(_, rest)| first_number(rest));
+    let unavailable = threads.map_or(u64::MAX, |threads| threads.saturating_add(RESERVED_PROCESSES));
+    if let Some(limit) = process_limit {
+        rooms.push(limit.saturating_sub(unavailable) / PROCESSES_PER_SPARE);
+    }
+
+    // Each line is `number:controllers:path`. With cgroup v2, the list of controllers is empty.
+    for line in read("proc/self/cgroup".as_ref()).lines() {
         let Some((controllers, path)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(":/")) else {
             continue;
         };
-        for group in Path::new(path).ancestors().map(|group| Path::new("sys/fs/cgroup").join(controllers).join(group)) {
-            let read = |file| number(&text(&group.join(file)));
-            let left = |(limit, used, each, reserved): (_, _, u64, u64)| {
-                Some(read(limit)?.saturating_sub(read(used).unwrap_or(0)).saturating_sub(reserved) / each)
-            };
-            most.extend(GROUP_LIMITS.into_iter().filter_map(left));
+        for group in Path::new(path).ancestors() {
+            let folder = Path::new("sys/fs/cgroup").join(controllers).join(group);
+            for CgroupLimit { limit_file, usage_file, per_spare, reserved } in CGROUP_LIMITS {
+                let Some(limit) = first_number(&read(&folder.join(limit_file))) else { continue };
+                let usage = first_number(&read(&folder.join(usage_file))).unwrap_or(0);
+                rooms.push(limit.saturating_sub(usage).saturating_sub(reserved) / per_spare);
+            }
         }
     }
-    most
+    rooms
 }
 
 #[cfg(test)]
@@ -125,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_in_both_versions_and_in_outer_groups_counts() {
+    fn limits_of_both_cgroup_versions_and_of_parent_groups_count() {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in [
             ("proc/meminfo", "MemTotal:  9999999 kB\nMemAvailable:   2097152 kB\n"),
@@ -143,6 +175,6 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        assert_eq!(within_machine(root.path(), Some(1_100)), [1_024, 10, 192, 32, 45]);
+        assert_eq!(room_under_each_limit(root.path(), Some(1_100)), [1_024, 10, 192, 32, 45]);
     }
 }

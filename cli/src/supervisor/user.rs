@@ -1,4 +1,4 @@
-//! The user of a command, if it is not simply that of this program.
+//! Looks up a Unix user and switches to it, for jobs that run as another user than this program.
 
 use std::ffi::OsString;
 
@@ -19,12 +19,14 @@ impl User {
         let failed = |error| format!("can't look up the user {name:.80}: {error}; check /etc/passwd and /etc/group");
         let user = unistd::User::from_name(name).map_err(failed)?;
         let user = user.ok_or_else(|| format!("this machine has no user {name:.80}: create it, or name another"))?;
+
         #[cfg(target_os = "linux")]
         let groups =
             unistd::getgrouplist(&std::ffi::CString::new(name).unwrap_or_default(), user.gid).map_err(failed)?;
         #[cfg(not(target_os = "linux"))]
         let groups = [user.gid];
         let groups = groups.into_iter().map(unistd::Gid::as_raw).collect();
+
         Ok(Self { name: user.name, home: user.dir.into(), id: user.uid.as_raw(), group: user.gid.as_raw(), groups })
     }
 
@@ -32,32 +34,37 @@ impl User {
         unistd::geteuid().as_raw() == self.id
     }
 
-    /// Whether this process may start commands as this user, and kill them.
+    /// Checks that this process may start commands as this user, and may kill them.
     pub(crate) fn check(&self) -> Result<(), String> {
         if cfg!(not(target_os = "linux")) && !self.is_current() {
             return Err(format!("only on Linux can a job run as another user: start this process as {}", self.name));
         }
 
-        // Only root loses its capabilities when it becomes another user.
-        let is_able = unistd::geteuid().is_root();
+        // Capabilities alone are not enough. Only root loses them when it switches users, so otherwise the command
+        // would keep them.
+        let can_switch_user = unistd::geteuid().is_root();
         #[cfg(target_os = "linux")]
-        let is_able = is_able && {
+        let can_switch_user = can_switch_user && {
             use rustix::thread::{CapabilitySet as Set, capabilities};
             capabilities(None).is_ok_and(|sets| sets.effective.contains(Set::SETUID | Set::SETGID | Set::KILL))
         };
+        if can_switch_user || self.is_current() {
+            return Ok(());
+        }
+
         let remedy = "start it as that user, or as root with the capabilities SETUID, SETGID and KILL";
-        (is_able || self.is_current())
-            .then_some(())
-            .ok_or_else(|| format!("this process may not act as {}: {remedy}", self.name))
+        Err(format!("this process may not act as {}: {remedy}", self.name))
     }
 
-    /// There is no way back.
+    /// Permanently switches this process to the user and the user's groups.
     #[cfg(target_os = "linux")]
     pub(super) fn assume(&self) -> nix::Result<()> {
         if self.is_current() {
             return Ok(());
         }
-        unistd::setgroups(&self.groups.iter().copied().map(unistd::Gid::from_raw).collect::<Vec<_>>())?;
+
+        let groups: Vec<_> = self.groups.iter().copied().map(unistd::Gid::from_raw).collect();
+        unistd::setgroups(&groups)?;
         unistd::setgid(self.group.into())?;
         unistd::setuid(self.id.into())
     }

@@ -1,15 +1,18 @@
-//! One execution of a command: what to signal, and when to kill.
+//! The state machine for one execution of a command. It decides which signals to send, and when to kill.
 //!
 //! ```text
-//! Working ──▶ AwaitingLeftovers ──▶ Stopping ──▶ Killing       phases may be skipped, but no way leads back
+//! Working ──▶ AwaitingLeftovers ──▶ Stopping ──▶ Killing       phases may be skipped, but are never revisited
 //! ```
 //!
-//! 1. Each step passes the deadline of the lease on to the guard process.
-//! 2. If another process may act already, the command has no time to stop.
-//! 3. Otherwise all its processes get that time, also those that outlive the first one.
-//! 4. An execution finishes only when no process is left.
+//! The *first process* is the process that was started for the command. *Leftovers* are the descendants that outlive
+//! the first process.
 //!
-//! Executions share no state, so any number of them can depend on one lease.
+//! 1. Each step passes the lease's deadline on to the guard process.
+//! 2. If another process may already hold the lease, the command is killed without time to stop.
+//! 3. Otherwise all of the command's processes get time to stop, including leftovers.
+//! 4. An execution finishes only when none of its processes is left.
+//!
+//! Executions share no state, so any number of them can run under one lease.
 
 use std::time::Duration;
 
@@ -18,42 +21,45 @@ use signal_hook::consts::{SIGCONT, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
 use crate::exit;
 
-/// How long the guard may take to kill everything. Then this program does it.
-const GUARD_TIME: Duration = Duration::from_millis(25);
-/// The same for what a command has left in the background, unless something else stops it meanwhile.
-const REST_TIME: Duration = Duration::from_secs(1);
-/// How often the lease is read. The shortest one is renewed each half second.
-const PERIOD: Duration = Duration::from_millis(100);
+/// How long the guard may take to kill all processes. After this time, this program kills the guard and the processes.
+const GUARD_KILL_TIMEOUT: Duration = Duration::from_millis(25);
+/// How long the guard may take to kill the leftovers of a command that has exited by itself. A stop request shortens
+/// this time to [`GUARD_KILL_TIMEOUT`].
+const LEFTOVER_KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the lease's deadline is read. The shortest lease is renewed every half second.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How a command is stopped. By default, it is killed at once.
+/// How a command is stopped. The default policy kills the command immediately.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StopPolicy {
-    /// The user's choice of the signal that asks it to stop.
+    /// The stop signal, if the user has chosen one with `--stop-signal`.
     pub(crate) signal: Option<i32>,
-    /// How long it may take to stop, if the lease is not at stake.
+    /// How long the command may take to stop while the lease is still being renewed.
     pub(crate) timeout: Duration,
 }
 
-/// What happens to the processes that are left when the first process ends by itself.
+/// What happens to the remaining processes when the first process exits by itself.
 ///
-/// Scripts leave helpers without meaning to: Bash does not wait for the `gzip` in `tee >(gzip >file)`.
+/// Scripts often leave processes by accident. For example, Bash does not wait for the `gzip` in `tee >(gzip >file)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeftoverPolicy {
-    /// They are killed immediately.
+    /// Kill the leftovers immediately.
     Kill,
-    /// They get this time to finish.
+    /// Give the leftovers this time to finish.
     Await(Duration),
-    /// They get this time after status 0. After a failure they are killed immediately, so that failover is not delayed.
+    /// Give the leftovers this time after exit code 0. Kill them immediately after a failure, so that failover is not
+    /// delayed.
     AwaitAfterSuccess(Duration),
-    /// They go on until they end, or must stop as the command would have to.
+    /// Let the leftovers run until they exit, or until the command itself would have to stop.
     Keep,
 }
 
-/// What the driver reads before each step. Times are those of the clock that counts suspends.
+/// The state of the lease, the clock and the stop signal, which the driver reads before each step. All times are from
+/// the boot-time clock, which keeps counting while the machine is suspended.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaseSnapshot {
     pub(crate) now: Duration,
-    /// When all processes must be dead.
+    /// The time by which all of the command's processes must be dead.
     pub(crate) deadline: Duration,
     pub(crate) is_valid: bool,
     pub(crate) end_reason: Option<EndReason>,
@@ -61,62 +67,82 @@ pub(crate) struct LeaseSnapshot {
     pub(crate) signal: Option<i32>,
 }
 
+impl LeaseSnapshot {
+    /// The deadline for a command that is about to start. If the lease is already lost, the deadline is in the past, so
+    /// that the command never starts.
+    pub(crate) fn first_deadline(&self) -> Duration {
+        if self.is_valid { self.deadline } else { Duration::ZERO }
+    }
+
+    fn may_have_another_holder(&self) -> bool {
+        use EndReason::{ClockWentBack, RecordGone, ReleasedByAnother, TakenOver, TokenRegressed};
+
+        let is_lost_early = matches!(
+            self.end_reason,
+            Some(TakenOver | ReleasedByAnother | RecordGone | TokenRegressed | ClockWentBack)
+        );
+        self.now >= self.deadline || is_lost_early
+    }
+}
+
+/// An input of [`CommandExecution::handle`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandEvent {
-    /// The time of [`CommandExecution::wake_at`] has come.
+    /// The time that [`CommandExecution::wake_at`] returned has been reached.
     Timer,
-    /// The lease, or the purpose of the command, has ended.
+    /// The lease has ended, or the command must stop for another reason, such as a timeout.
     MustStop,
-    /// This program has got a second signal to stop.
+    /// The command must be killed immediately, for example because this program has received a second stop signal.
     ForceKill,
-    /// This program has got a signal that is meant for the command.
+    /// This program has received a signal that it forwards to the command.
     Signal(i32),
-    /// The first process runs. With the terminal, Ctrl-C reaches it directly.
+    /// The first process has started. If it has the terminal, Ctrl-C reaches it directly.
     Started { pid: i32, has_terminal: bool },
     /// The terminal has sent this signal to the command's process group, to which this program does not belong.
     Key(i32),
-    /// The terminal has sent this signal, and it is meant for the command.
+    /// The terminal has sent this signal for a key that the command should handle, and may not have received.
     KeyToForward(i32),
-    /// The first process has ended. `has_leftovers`: other processes live on.
+    /// The first process has exited.
     Exited { code: u8, is_by_signal: bool, has_leftovers: bool },
-    /// No process is left.
+    /// None of the command's processes is left.
     AllDead,
 }
 
+/// An output of [`CommandExecution::handle`], which the driver performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandAction {
-    /// Moves the time at which the guard kills everything.
+    /// Set the deadline at which the guard kills all processes.
     KillAt(Duration),
-    /// Signals the first process.
+    /// Send this signal to the first process.
     Signal(i32),
-    /// Signals all processes that have outlived the first one.
+    /// Send this signal to all processes that have outlived the first process.
     SignalLeftovers(i32),
-    /// Signals the group of the first process, unless the terminal has done so.
+    /// Send this signal to the first process's group, unless the terminal has already done so.
     ForwardKey(i32),
-    /// Has the guard kill everything.
+    /// Tell the guard to kill all processes.
     Kill,
-    /// The same, and names the processes that have not finished in their time.
+    /// Tell the guard to kill all processes, and log the leftovers that have not finished in time.
     KillLeftovers,
-    /// Takes the terminal from the leftovers, as a shell would, so that Ctrl-C can end the wait for them.
+    /// Take the terminal back from the leftovers, as a shell would, so that Ctrl-C can end the wait for them.
     TakeTerminal,
-    /// Kills the guard, and then what it has left.
+    /// Kill the guard, and then the processes that the guard has not killed.
     KillGuard,
-    /// Reports that the command has left processes in the background.
+    /// Log that the command's background processes were killed.
     WarnOfBackground,
-    /// Reports that the command has ended by itself with this code, and that its background processes go on.
+    /// Report that the first process has exited with this code, and that its background processes keep running.
     Detach(u8),
-    /// Reports that the time to stop is over.
+    /// Log that the command was killed because it did not stop in time.
     WarnOfTimeout,
-    /// `None`: the command could not be started.
+    /// End the execution. There is no outcome if the command could not be started.
     Finish(Option<CommandOutcome>),
 }
 
 /// How a command has ended, with the exit code of its first process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandOutcome {
-    /// By itself, while the lease was valid.
+    /// The command has exited by itself, while the lease was valid.
     Exited(u8),
-    /// After a request to stop. Even with code 0, its work may be incomplete.
+    /// The command has ended after a request to stop. Its work may be incomplete, even with exit code 0.
     Stopped(u8),
 }
 
@@ -127,31 +153,30 @@ impl CommandOutcome {
     }
 }
 
-/// The command, as other programs see it.
+/// The state of a running command, as published to health checks and the HTTP endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RunningCommand {
     pub(crate) pid: i32,
-    /// It was asked to stop.
     pub(crate) is_stopping: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExecutionPhase {
     Working,
-    /// The first process has ended by itself, and the others may finish.
+    /// The first process has exited by itself, and the leftovers have time to finish.
     AwaitingLeftovers {
         until: Duration,
     },
     Stopping {
-        /// `None` when the stop signal has been sent.
-        ask_at: Option<Duration>,
+        /// When to send the stop signal, or `None` once the signal has been sent.
+        signal_at: Option<Duration>,
         kill_at: Duration,
-        /// The lease was valid when the stop began.
+        /// Whether the lease was valid when the stop began.
         was_valid: bool,
     },
     Killing {
-        /// `None` when the guard has been killed.
-        guard_until: Option<Duration>,
+        /// When to give up on the guard and kill it, or `None` once the guard has been killed.
+        kill_guard_at: Option<Duration>,
     },
 }
 
@@ -171,22 +196,6 @@ pub(crate) struct CommandExecution {
     leftovers: LeftoverPolicy,
 }
 
-impl LeaseSnapshot {
-    /// The deadline of a command that has not started yet. It must not start if the lease was lost meanwhile.
-    pub(crate) fn first_deadline(&self) -> Duration {
-        if self.is_valid { self.deadline } else { Duration::ZERO }
-    }
-
-    fn another_may_act(&self) -> bool {
-        use EndReason::{ClockWentBack, RecordGone, ReleasedByAnother, TakenOver, TokenRegressed};
-        self.now >= self.deadline
-            || matches!(
-                self.end_reason,
-                Some(TakenOver | ReleasedByAnother | RecordGone | TokenRegressed | ClockWentBack)
-            )
-    }
-}
-
 impl CommandExecution {
     pub(crate) fn new(policy: StopPolicy, leftovers: LeftoverPolicy) -> Self {
         Self {
@@ -198,46 +207,48 @@ impl CommandExecution {
         }
     }
 
-    /// One step. The driver performs the actions in order.
-    pub(crate) fn handle(&mut self, event: CommandEvent, facts: &LeaseSnapshot) -> Vec<CommandAction> {
-        let mut actions = vec![CommandAction::KillAt(facts.deadline)];
+    /// Advances the state machine by one event. The driver must perform the returned actions in order.
+    pub(crate) fn handle(&mut self, event: CommandEvent, lease: &LeaseSnapshot) -> Vec<CommandAction> {
+        let mut actions = vec![CommandAction::KillAt(lease.deadline)];
+
         if let ExecutionPhase::AwaitingLeftovers { until } = self.phase {
             let must_stop = matches!(event, CommandEvent::MustStop | CommandEvent::ForceKill);
-            if must_stop || !facts.is_valid || facts.signal.is_some() {
-                actions.extend(self.stop_leftovers(until, facts));
+            if must_stop || !lease.is_valid || lease.signal.is_some() {
+                actions.extend(self.stop_leftovers(until, lease));
             }
         }
 
+        let is_killing = matches!(self.phase, ExecutionPhase::Killing { .. });
         match event {
             CommandEvent::Timer | CommandEvent::Key(_) => {}
-            CommandEvent::MustStop | CommandEvent::ForceKill
-                if matches!(self.phase, ExecutionPhase::Killing { .. }) =>
-            {
-                self.hurry(facts)
-            }
-            CommandEvent::MustStop => self.begin_stop(facts),
-            CommandEvent::ForceKill => actions.extend(self.kill(facts)),
-            CommandEvent::Signal(signal) => actions.push(self.signal(signal)),
+            CommandEvent::MustStop | CommandEvent::ForceKill if is_killing => self.shorten_kill_timeout(lease),
+            CommandEvent::MustStop => self.begin_stop(lease),
+            CommandEvent::ForceKill => actions.extend(self.kill(lease)),
+            CommandEvent::Signal(signal) => actions.push(self.signal_action(signal)),
             CommandEvent::KeyToForward(signal) => actions.push(CommandAction::ForwardKey(signal)),
             CommandEvent::Started { pid, has_terminal } => {
-                (self.first, self.has_terminal) = (FirstProcessState::Running(pid), has_terminal);
+                self.first = FirstProcessState::Running(pid);
+                self.has_terminal = has_terminal;
             }
-            CommandEvent::Exited { code, has_leftovers, .. } => actions.extend(self.exited(code, has_leftovers, facts)),
-            CommandEvent::AllDead => return vec![CommandAction::Finish(self.outcome(facts))],
+            CommandEvent::Exited { code, has_leftovers, .. } => {
+                actions.extend(self.on_exit(code, has_leftovers, lease));
+            }
+            CommandEvent::AllDead => return vec![CommandAction::Finish(self.final_outcome(lease))],
         }
-        actions.extend(self.due(facts));
+
+        actions.extend(self.due_actions(lease));
         actions
     }
 
-    /// When the next step is needed without any event.
+    /// The time at which the driver must send [`CommandEvent::Timer`], unless another event comes first.
     pub(crate) fn wake_at(&self, now: Duration) -> Duration {
         let timer = match self.phase {
             ExecutionPhase::Working => None,
             ExecutionPhase::AwaitingLeftovers { until } => Some(until),
-            ExecutionPhase::Stopping { ask_at, kill_at, .. } => ask_at.or(Some(kill_at)),
-            ExecutionPhase::Killing { guard_until } => guard_until,
+            ExecutionPhase::Stopping { signal_at, kill_at, .. } => signal_at.or(Some(kill_at)),
+            ExecutionPhase::Killing { kill_guard_at } => kill_guard_at,
         };
-        timer.unwrap_or(Duration::MAX).min(now + PERIOD)
+        timer.unwrap_or(Duration::MAX).min(now + LEASE_POLL_INTERVAL)
     }
 
     pub(crate) fn running(&self) -> Option<RunningCommand> {
@@ -249,121 +260,141 @@ impl CommandExecution {
         }
     }
 
-    fn begin_stop(&mut self, facts: &LeaseSnapshot) {
+    fn begin_stop(&mut self, lease: &LeaseSnapshot) {
         if self.phase != ExecutionPhase::Working {
             return;
         }
-        let time = self.time_to_stop(facts);
-        // Ctrl-C has asked already. After a second signal, many programs give up their work at once.
-        let delay = if self.has_terminal && facts.signal == Some(SIGINT) { time / 2 } else { Duration::ZERO };
+
+        let time = self.time_to_stop(lease);
+        // Delay the stop signal if the command has already received Ctrl-C, because many programs abort their graceful
+        // shutdown at a second signal.
+        let has_received_ctrl_c = self.has_terminal && lease.signal == Some(SIGINT);
+        let delay = if has_received_ctrl_c { time / 2 } else { Duration::ZERO };
+
         self.phase = ExecutionPhase::Stopping {
-            ask_at: Some(facts.now.saturating_add(delay)),
-            kill_at: facts.now.saturating_add(time),
-            was_valid: facts.is_valid,
+            signal_at: Some(lease.now.saturating_add(delay)),
+            kill_at: lease.now.saturating_add(time),
+            was_valid: lease.is_valid,
         };
     }
 
-    fn time_to_stop(&self, facts: &LeaseSnapshot) -> Duration {
-        // Unless the lease is lost, it is renewed until all processes are dead.
-        let is_lost = facts.end_reason.is_some_and(EndReason::is_forced);
-        if is_lost { facts.deadline.saturating_sub(facts.now) } else { self.policy.timeout }
+    fn time_to_stop(&self, lease: &LeaseSnapshot) -> Duration {
+        // A lease that is not lost is renewed until all processes are dead, so its deadline does not limit the stop.
+        let is_lost = lease.end_reason.is_some_and(EndReason::is_forced);
+        if is_lost { lease.deadline.saturating_sub(lease.now) } else { self.policy.timeout }
     }
 
-    /// Cuts the wait for leftovers short. Their work may be incomplete, so the command counts as stopped.
-    fn stop_leftovers(&mut self, until: Duration, facts: &LeaseSnapshot) -> Option<CommandAction> {
+    /// Ends the wait for leftovers early. The command then counts as stopped, because their work may be incomplete.
+    fn stop_leftovers(&mut self, until: Duration, lease: &LeaseSnapshot) -> Option<CommandAction> {
         debug_assert!(matches!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(_))));
         if let FirstProcessState::Ended(outcome) = &mut self.first {
             *outcome = CommandOutcome::Stopped(outcome.code());
         }
 
-        let kill_at = until.min(facts.now.saturating_add(self.time_to_stop(facts)));
-        if kill_at <= facts.now && facts.is_valid {
-            self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
+        let kill_at = until.min(lease.now.saturating_add(self.time_to_stop(lease)));
+        if kill_at <= lease.now && lease.is_valid {
+            self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + GUARD_KILL_TIMEOUT) };
             return Some(CommandAction::KillLeftovers);
         }
-        self.phase = ExecutionPhase::Stopping { ask_at: Some(facts.now), kill_at, was_valid: facts.is_valid };
+        self.phase = ExecutionPhase::Stopping { signal_at: Some(lease.now), kill_at, was_valid: lease.is_valid };
         None
     }
 
-    fn hurry(&mut self, facts: &LeaseSnapshot) {
-        if let ExecutionPhase::Killing { guard_until: Some(at) } = &mut self.phase {
-            *at = (*at).min(facts.now + GUARD_TIME);
+    fn shorten_kill_timeout(&mut self, lease: &LeaseSnapshot) {
+        if let ExecutionPhase::Killing { kill_guard_at: Some(at) } = &mut self.phase {
+            *at = (*at).min(lease.now + GUARD_KILL_TIMEOUT);
         }
     }
 
-    fn exited(&mut self, code: u8, has_leftovers: bool, facts: &LeaseSnapshot) -> Vec<CommandAction> {
-        let outcome = self.ended_with(code, facts);
+    fn on_exit(&mut self, code: u8, has_leftovers: bool, lease: &LeaseSnapshot) -> Vec<CommandAction> {
+        let outcome = self.classify_exit(code, lease);
         self.first = FirstProcessState::Ended(outcome);
+        if !has_leftovers {
+            return Vec::new();
+        }
+
         match outcome {
-            _ if !has_leftovers => Vec::new(),
-            CommandOutcome::Exited(code) => self.handle_leftovers(code, facts),
-            // A wrapper such as `sh -c` or `npm start` dies of the signal, and does not pass it on.
+            CommandOutcome::Exited(code) => self.apply_leftover_policy(code, lease),
+            // Send the stop signal to the leftovers too, because a wrapper such as `sh -c` or `npm start` dies of the
+            // signal without forwarding it.
             CommandOutcome::Stopped(_) => {
-                self.begin_stop(facts);
-                if let ExecutionPhase::Stopping { ask_at, .. } = &mut self.phase {
-                    ask_at.get_or_insert(facts.now);
+                self.begin_stop(lease);
+                if let ExecutionPhase::Stopping { signal_at, .. } = &mut self.phase {
+                    signal_at.get_or_insert(lease.now);
                 }
                 Vec::new()
             }
         }
     }
 
-    fn handle_leftovers(&mut self, code: u8, facts: &LeaseSnapshot) -> Vec<CommandAction> {
+    fn apply_leftover_policy(&mut self, code: u8, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         let time = match self.leftovers {
             LeftoverPolicy::Keep => return vec![CommandAction::Detach(code)],
             LeftoverPolicy::Await(time) => time,
             LeftoverPolicy::AwaitAfterSuccess(time) if code == 0 => time,
             LeftoverPolicy::AwaitAfterSuccess(_) | LeftoverPolicy::Kill => {
-                // If the guard does not get it done, this program takes over, as after any other stop.
-                self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + REST_TIME) };
+                // If the guard fails to kill the leftovers in time, this program kills them, as after any other stop.
+                self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + LEFTOVER_KILL_TIMEOUT) };
                 return vec![CommandAction::Kill, CommandAction::WarnOfBackground];
             }
         };
 
-        self.phase = ExecutionPhase::AwaitingLeftovers { until: facts.now.saturating_add(time) };
+        self.phase = ExecutionPhase::AwaitingLeftovers { until: lease.now.saturating_add(time) };
         if self.has_terminal { vec![CommandAction::TakeTerminal] } else { Vec::new() }
     }
 
-    fn ended_with(&self, code: u8, facts: &LeaseSnapshot) -> CommandOutcome {
-        // A terminal or a service manager signals the command too, before the term ends.
-        let is_by_itself = self.phase == ExecutionPhase::Working && facts.is_valid && facts.signal.is_none();
+    fn classify_exit(&self, code: u8, lease: &LeaseSnapshot) -> CommandOutcome {
+        // A terminal or a service manager signals the command together with this program. So after a stop signal, an
+        // exit counts as a stop even if this program has not begun to stop the command.
+        let is_by_itself = self.phase == ExecutionPhase::Working && lease.is_valid && lease.signal.is_none();
         if is_by_itself { CommandOutcome::Exited(code) } else { CommandOutcome::Stopped(code) }
     }
 
-    fn outcome(&self, facts: &LeaseSnapshot) -> Option<CommandOutcome> {
+    fn final_outcome(&self, lease: &LeaseSnapshot) -> Option<CommandOutcome> {
         match self.first {
             FirstProcessState::Ended(outcome) => Some(outcome),
             FirstProcessState::Starting if self.phase == ExecutionPhase::Working => None,
-            // The kernel has killed it with its guard.
+            // No exit was reported, so the first process was killed together with its guard.
             FirstProcessState::Starting | FirstProcessState::Running(_) => {
-                Some(self.ended_with(exit::of_signal(SIGKILL), facts))
+                Some(self.classify_exit(exit::of_signal(SIGKILL), lease))
             }
         }
     }
 
-    fn due(&mut self, facts: &LeaseSnapshot) -> Vec<CommandAction> {
+    /// Returns the actions that the current time or a lost lease requires, and moves to the matching phase.
+    fn due_actions(&mut self, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         match self.phase {
-            ExecutionPhase::AwaitingLeftovers { until } if facts.now >= until => {
-                self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + REST_TIME) };
+            ExecutionPhase::AwaitingLeftovers { until } if lease.now >= until => {
+                self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + LEFTOVER_KILL_TIMEOUT) };
                 vec![CommandAction::KillLeftovers]
             }
-            // After a voluntary end, the reason does not show how the lease was lost.
-            ExecutionPhase::Stopping { was_valid, .. } if facts.another_may_act() || was_valid && !facts.is_valid => {
-                self.kill(facts).into_iter().collect()
+            // If the lease is lost during a voluntary stop, `end_reason` keeps the voluntary reason. Another process
+            // may then hold the lease already, so the command is killed.
+            ExecutionPhase::Stopping { was_valid, .. }
+                if lease.may_have_another_holder() || was_valid && !lease.is_valid =>
+            {
+                Vec::from_iter(self.kill(lease))
             }
-            ExecutionPhase::Stopping { kill_at, ask_at, .. } if facts.now >= kill_at => {
-                self.kill(facts).into_iter().chain(ask_at.is_none().then_some(CommandAction::WarnOfTimeout)).collect()
+            ExecutionPhase::Stopping { kill_at, signal_at, .. } if lease.now >= kill_at => {
+                let mut actions = Vec::from_iter(self.kill(lease));
+                let was_signalled = signal_at.is_none();
+                if was_signalled {
+                    actions.push(CommandAction::WarnOfTimeout);
+                }
+                actions
             }
-            ExecutionPhase::Stopping { ask_at: Some(at), kill_at, was_valid } if facts.now >= at => {
-                self.phase = ExecutionPhase::Stopping { ask_at: None, kill_at, was_valid };
-                // Images of nginx and PHP-FPM stop with SIGQUIT, since SIGTERM would cut their requests off.
-                let usual = if facts.signal == Some(SIGQUIT) { SIGQUIT } else { SIGTERM };
-                // A suspended process handles no signal.
-                vec![self.signal(self.policy.signal.unwrap_or(usual)), self.signal(SIGCONT)]
+            ExecutionPhase::Stopping { signal_at: Some(at), kill_at, was_valid } if lease.now >= at => {
+                self.phase = ExecutionPhase::Stopping { signal_at: None, kill_at, was_valid };
+                // SIGQUIT is passed on, because the images of nginx and PHP-FPM use it for a graceful shutdown. SIGTERM
+                // would abort their requests.
+                let default_signal = if lease.signal == Some(SIGQUIT) { SIGQUIT } else { SIGTERM };
+                let stop_signal = self.policy.signal.unwrap_or(default_signal);
+                // SIGCONT follows, because a suspended process can't handle the stop signal.
+                vec![self.signal_action(stop_signal), self.signal_action(SIGCONT)]
             }
-            // The guard may be suspended.
-            ExecutionPhase::Killing { guard_until: Some(at) } if facts.now >= at => {
-                self.phase = ExecutionPhase::Killing { guard_until: None };
+            // The guard has not killed the processes in time, perhaps because it is suspended.
+            ExecutionPhase::Killing { kill_guard_at: Some(at) } if lease.now >= at => {
+                self.phase = ExecutionPhase::Killing { kill_guard_at: None };
                 vec![CommandAction::KillGuard]
             }
             ExecutionPhase::Working
@@ -373,17 +404,17 @@ impl CommandExecution {
         }
     }
 
-    fn kill(&mut self, facts: &LeaseSnapshot) -> Option<CommandAction> {
+    fn kill(&mut self, lease: &LeaseSnapshot) -> Option<CommandAction> {
         match self.phase {
             ExecutionPhase::Working | ExecutionPhase::AwaitingLeftovers { .. } | ExecutionPhase::Stopping { .. } => {
-                self.phase = ExecutionPhase::Killing { guard_until: Some(facts.now + GUARD_TIME) };
+                self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + GUARD_KILL_TIMEOUT) };
                 Some(CommandAction::Kill)
             }
             ExecutionPhase::Killing { .. } => None,
         }
     }
 
-    fn signal(&self, signal: i32) -> CommandAction {
+    fn signal_action(&self, signal: i32) -> CommandAction {
         match self.first {
             FirstProcessState::Starting | FirstProcessState::Running(_) => CommandAction::Signal(signal),
             FirstProcessState::Ended(_) => CommandAction::SignalLeftovers(signal),

@@ -1,50 +1,62 @@
-//! `run --trial`: when a new process asks for a handoff, and which end of a term fails its trial.
+//! Decides for `run --trial` when a new process asks the leader for a handoff, and when the trial has failed.
 //!
-//! A wrong decision here costs a handoff or delays one. It never lets two commands run.
+//! A wrong decision here only causes a needless handoff or delays a handoff. It never lets two commands run.
 
 use std::time::Duration;
 
 use super::execution::CommandOutcome;
 use super::restart_policy::TermEnd;
 
-/// How long the command of a term may take to start.
-const START: Duration = Duration::from_secs(1);
+/// The time that is allowed for a new leader to start its command.
+const COMMAND_START_TIME: Duration = Duration::from_secs(1);
 
-/// Decides when a process on trial asks the leader for a term.
+/// Decides when a process that has not passed its trial asks the leader to hand off.
 #[derive(Debug)]
 pub(crate) struct HandoffTimer {
-    /// How long another leader is left alone, because it may be on trial too.
-    turn: Duration,
-    /// The fencing token of the latest term of another process, and when this process may ask for its end.
-    other: Option<(Option<u64>, Duration)>,
+    /// How long another process may lead before it is asked to hand off. That leader may be running its own trial.
+    grace_period: Duration,
+    /// The latest term that another process was seen to hold.
+    leader: Option<ObservedTerm>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ObservedTerm {
+    fencing_token: Option<u64>,
+    /// The earliest time of the next request to end this term.
+    ask_at: Duration,
 }
 
 impl HandoffTimer {
-    /// `verdict`: how long a command runs until it has passed or failed.
-    pub(crate) fn new(verdict: Duration) -> Self {
-        Self { turn: verdict.saturating_add(START), other: None }
+    /// `trial_time` is how long a command must run until it has either passed or failed the trial.
+    pub(crate) fn new(trial_time: Duration) -> Self {
+        Self { grace_period: trial_time.saturating_add(COMMAND_START_TIME), leader: None }
     }
 
-    /// A term has ended before the trial was passed. Returns whether the trial has failed with it.
+    /// Records that a term of this process has ended before the trial was passed. Returns whether the trial has failed.
     pub(crate) fn term_ended(&mut self, end: &TermEnd) -> bool {
-        // If a trial needs longer than a turn, as after a slow hook, new processes would interrupt each other for ever.
-        self.turn = self.turn.saturating_mul(2);
-        // A command that exits with 0 immediately does no work either.
-        let ended_by_itself = matches!(end.outcome, Ok(CommandOutcome::Exited(_)));
-        end.signal.is_none() && (ended_by_itself || end.reason.is_none())
+        // Back off. If a trial takes longer than the grace period, for example because of a slow hook, new processes
+        // would otherwise interrupt each other's trials forever.
+        self.grace_period = self.grace_period.saturating_mul(2);
+
+        // Exit code 0 fails the trial too, because a command that exits immediately does no work.
+        let has_exited_by_itself = matches!(end.outcome, Ok(CommandOutcome::Exited(_)));
+        end.signal.is_none() && (has_exited_by_itself || end.reason.is_none())
     }
 
-    /// Whether to ask now for the end of the term with this fencing token. Its `age` is by two machines' wall clocks.
-    pub(crate) fn should_ask(&mut self, token: Option<u64>, age: Duration, now: Duration) -> bool {
-        let ask_at = match self.other {
-            Some((known, ask_at)) if known == token => ask_at,
-            Some(_) => now.saturating_add(self.turn),
-            // This term may have begun before this process, so only the wall clock knows its age.
-            None => now.saturating_add(self.turn.saturating_sub(age)),
+    /// Whether to ask the leader with this fencing token for a handoff now. The term's `age` may be wrong, because it
+    /// compares the wall clocks of two machines.
+    pub(crate) fn should_ask(&mut self, fencing_token: Option<u64>, age: Duration, now: Duration) -> bool {
+        let ask_at = match self.leader {
+            Some(term) if term.fencing_token == fencing_token => term.ask_at,
+            Some(_) => now.saturating_add(self.grace_period),
+            // The first observed term may have begun before this process started, so only the wall clock gives its age.
+            None => now.saturating_add(self.grace_period.saturating_sub(age)),
         };
-        let asks = now >= ask_at;
-        self.other = Some((token, if asks { now.saturating_add(self.turn) } else { ask_at }));
-        asks
+
+        let should_ask = now >= ask_at;
+        let next_ask_at = if should_ask { now.saturating_add(self.grace_period) } else { ask_at };
+        self.leader = Some(ObservedTerm { fencing_token, ask_at: next_ask_at });
+        should_ask
     }
 }
 
@@ -58,29 +70,29 @@ mod tests {
         Duration::from_secs(number)
     }
 
-    /// A turn has 10 s.
-    fn turns() -> HandoffTimer {
+    /// Returns a timer with a grace period of 10 s.
+    fn timer() -> HandoffTimer {
         HandoffTimer::new(s(9))
     }
 
-    /// Each row has the time, the leader's fencing token and age, and whether that leader is asked.
+    /// Each row has the time, the leader's fencing token, the term's age, and whether a handoff is requested.
     #[track_caller]
-    fn assert_asks(mut turns: HandoffTimer, rows: &[(u64, u64, u64, bool)]) {
+    fn assert_asks(mut timer: HandoffTimer, rows: &[(u64, u64, u64, bool)]) {
         for &(at, token, age, expected) in rows {
-            assert_eq!(turns.should_ask(Some(token), s(age), s(at)), expected, "at {at}");
+            assert_eq!(timer.should_ask(Some(token), s(age), s(at)), expected, "at {at}");
         }
     }
 
     #[test]
-    fn each_leader_has_a_turn_and_a_request_is_repeated_after_one() {
-        assert_asks(turns(), &[(0, 1, 500, true), (9, 1, 509, false), (10, 1, 510, true)]);
-        assert_asks(turns(), &[(0, 1, 4, false), (5, 1, 9, false), (6, 1, 10, true)]);
+    fn each_leader_gets_a_grace_period_and_requests_repeat_at_that_interval() {
+        assert_asks(timer(), &[(0, 1, 500, true), (9, 1, 509, false), (10, 1, 510, true)]);
+        assert_asks(timer(), &[(0, 1, 4, false), (5, 1, 9, false), (6, 1, 10, true)]);
         // The wall clock of the second leader is far behind.
-        assert_asks(turns(), &[(0, 1, 500, true), (3, 2, 500, false), (12, 2, 509, false), (13, 2, 510, true)]);
+        assert_asks(timer(), &[(0, 1, 500, true), (3, 2, 500, false), (12, 2, 509, false), (13, 2, 510, true)]);
     }
 
     #[test]
-    fn only_an_end_of_its_own_fails_the_trial() {
+    fn trial_fails_unless_it_was_interrupted_from_outside() {
         for (outcome, reason, signal, has_failed) in [
             (Ok(CommandOutcome::Exited(1)), None, None, true),
             (Ok(CommandOutcome::Exited(0)), None, None, true),
@@ -91,15 +103,15 @@ mod tests {
             (Ok(CommandOutcome::Exited(143)), None, Some(15), false),
         ] {
             let end = TermEnd { outcome, reason, signal };
-            assert_eq!(turns().term_ended(&end), has_failed, "{end:?}");
+            assert_eq!(timer().term_ended(&end), has_failed, "{end:?}");
         }
     }
 
     #[test]
-    fn turns_grow_after_an_interruption() {
-        let mut turns = turns();
+    fn grace_period_doubles_after_an_interrupted_trial() {
+        let mut timer = timer();
         let end = TermEnd { outcome: Ok(CommandOutcome::Stopped(0)), reason: Some(EndReason::Resigned), signal: None };
-        turns.term_ended(&end);
-        assert_asks(turns, &[(0, 2, 0, false), (19, 2, 19, false), (20, 2, 20, true)]);
+        timer.term_ended(&end);
+        assert_asks(timer, &[(0, 2, 0, false), (19, 2, 19, false), (20, 2, 20, true)]);
     }
 }

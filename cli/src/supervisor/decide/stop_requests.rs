@@ -1,4 +1,5 @@
-//! What each SIGTERM, SIGINT or SIGQUIT means: a request to stop, an echo of one, or a key for the command.
+//! Classifies each SIGTERM, SIGINT or SIGQUIT as a request to stop this program, as an *echo* (a duplicate of an earlier
+//! signal), or as a key press that the command handles itself.
 
 use std::time::Duration;
 
@@ -8,23 +9,22 @@ use crate::exit;
 
 /// Wrappers such as `timeout`, make and npm forward a signal that their whole process group has already received. A signal
 /// that a process sends within this time after the first one counts as such an echo.
-const ECHO_TIME: Duration = Duration::from_millis(400);
+const ECHO_WINDOW: Duration = Duration::from_millis(400);
 
-/// Who has sent a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SignalSender {
-    /// Somebody has typed Ctrl-C or `Ctrl-\`.
+    /// The user has typed Ctrl-C or `Ctrl-\`.
     Keyboard,
     Process,
 }
 
-/// Whom Ctrl-C and `Ctrl-\` address while a command runs.
+/// Whether this program or the command handles Ctrl-C and `Ctrl-\` while the command runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum CtrlCTarget {
-    /// They stop this program, which would otherwise restart the command.
+    /// The keys stop this program, which would otherwise restart the command.
     #[default]
     Program,
-    /// The command decides what they mean. For example, psql only cancels its query.
+    /// The command decides what the keys mean. For example, psql only cancels its query.
     Command,
 }
 
@@ -34,24 +34,25 @@ struct ReceivedSignal {
     at: Duration,
 }
 
-/// The signals that this program has received.
+/// The stop signals and key presses that this program has received.
 #[derive(Debug, Default)]
 pub(crate) struct StopRequests {
-    keys_for: CtrlCTarget,
+    ctrl_c_target: CtrlCTarget,
     is_command_running: bool,
     first: Option<ReceivedSignal>,
     has_second: bool,
-    /// The latest key that was left to the command.
+    /// The latest key press that was left to the command to handle.
     key_for_command: Option<ReceivedSignal>,
-    /// A key that the command may not have received, because it may be outside the terminal's foreground group.
+    /// The signal of a key press that must be forwarded, because the command may be outside the terminal's foreground
+    /// process group.
     key_to_forward: Option<i32>,
-    /// Ctrl-C was typed, and no command has answered it with an exit status of its own.
+    /// Ctrl-C was typed, and the command has not handled it by exiting with a status of its own choice.
     is_interrupted: bool,
 }
 
 impl StopRequests {
-    pub(crate) fn new(keys_for: CtrlCTarget) -> Self {
-        Self { keys_for, ..Self::default() }
+    pub(crate) fn new(ctrl_c_target: CtrlCTarget) -> Self {
+        Self { ctrl_c_target, ..Self::default() }
     }
 
     pub(crate) fn receive(&mut self, signal: i32, sender: SignalSender, now: Duration) {
@@ -66,7 +67,7 @@ impl StopRequests {
         let received = ReceivedSignal { signal, at: now };
         if self.first.is_some() {
             self.has_second = true;
-        } else if is_key && self.is_command_running && self.keys_for == CtrlCTarget::Command {
+        } else if is_key && self.is_command_running && self.ctrl_c_target == CtrlCTarget::Command {
             self.key_for_command = Some(received);
             self.key_to_forward = Some(signal);
         } else {
@@ -76,9 +77,9 @@ impl StopRequests {
 
     fn is_echo(&self, signal: i32, now: Duration) -> bool {
         match (self.first, self.key_for_command) {
-            // The signals may differ, because some wrappers answer each signal with SIGTERM.
-            (Some(first), _) => now < first.at + ECHO_TIME,
-            (None, Some(key)) => signal == key.signal && now < key.at + ECHO_TIME,
+            // An echo may be a different signal, because some wrappers send SIGTERM whichever signal they receive.
+            (Some(first), _) => now < first.at + ECHO_WINDOW,
+            (None, Some(key)) => signal == key.signal && now < key.at + ECHO_WINDOW,
             (None, None) => false,
         }
     }
@@ -95,7 +96,7 @@ impl StopRequests {
         self.key_to_forward = None;
     }
 
-    /// The command's first process has ended. `is_by_signal` tells a death by SIGINT from `exit 130`.
+    /// Records the exit of the command's first process. `is_by_signal` distinguishes a death by SIGINT from `exit 130`.
     pub(crate) fn command_ended(&mut self, code: u8, is_by_signal: bool) {
         self.is_command_running = false;
 
@@ -115,7 +116,7 @@ impl StopRequests {
         self.first.map(|first| first.signal)
     }
 
-    /// Whether a second request has come, which kills all commands.
+    /// Whether a second request to stop has been received, which kills all commands.
     pub(crate) fn has_second(&self) -> bool {
         self.has_second
     }
@@ -127,7 +128,7 @@ impl StopRequests {
     /// Whether this program must die of SIGINT instead of exiting with `code`. After Ctrl-C, Bash continues its script
     /// unless its child has died of the signal.
     pub(crate) fn must_die_of_sigint(&self, code: u8) -> bool {
-        match self.keys_for {
+        match self.ctrl_c_target {
             CtrlCTarget::Command => self.is_interrupted,
             // A service that has shut down gracefully keeps its status 0.
             CtrlCTarget::Program => self.is_interrupted && code > exit::SIGNAL,
@@ -142,8 +143,8 @@ mod tests {
     use super::SignalSender::{Keyboard, Process};
     use super::*;
 
-    fn at_terminal(keys_for: CtrlCTarget, signals: &[(i32, SignalSender, u64)]) -> StopRequests {
-        let mut requests = StopRequests::new(keys_for);
+    fn after_signals(ctrl_c_target: CtrlCTarget, signals: &[(i32, SignalSender, u64)]) -> StopRequests {
+        let mut requests = StopRequests::new(ctrl_c_target);
         requests.command_started();
         for &(signal, sender, ms) in signals {
             requests.receive(signal, sender, Duration::from_millis(ms));
@@ -155,9 +156,9 @@ mod tests {
     fn only_a_late_or_typed_signal_is_a_second_request() {
         for gap in 0..1_000 {
             for (signal, sender) in [(SIGTERM, Process), (SIGINT, Process), (SIGINT, Keyboard)] {
-                // The echo in between must not extend the time.
+                // The echo at `gap / 3` must not extend the window in which signals count as echoes.
                 let signals = [(SIGINT, Keyboard, 0), (SIGINT, Process, gap / 3), (signal, sender, gap)];
-                let requests = at_terminal(CtrlCTarget::Program, &signals);
+                let requests = after_signals(CtrlCTarget::Program, &signals);
                 assert_eq!(requests.first(), Some(SIGINT));
                 assert_eq!(requests.has_second(), gap >= 400 || sender == Keyboard, "{signals:?}");
             }
@@ -173,7 +174,7 @@ mod tests {
             ((SIGINT, Process, 400), Some(SIGINT)),
             ((SIGTERM, Process, 30), Some(SIGTERM)),
         ] {
-            let requests = at_terminal(CtrlCTarget::Command, &[(SIGINT, Keyboard, 0), next]);
+            let requests = after_signals(CtrlCTarget::Command, &[(SIGINT, Keyboard, 0), next]);
             assert_eq!(requests.first(), request, "{next:?}");
             assert!(!requests.has_second(), "{next:?}");
         }
@@ -181,8 +182,9 @@ mod tests {
 
     #[test]
     fn program_dies_of_ctrl_c_unless_the_command_has_handled_it() {
-        // The command's code, whether a signal caused it, this program's code, and whether it dies.
-        for row @ (keys_for, sender, code, is_by_signal, own_code, dies) in [
+        // The last four columns are the command's exit code, whether a signal has caused that code, this program's exit
+        // code, and whether this program dies of SIGINT.
+        for row @ (ctrl_c_target, sender, code, is_by_signal, own_code, dies) in [
             (CtrlCTarget::Command, Keyboard, 130, true, 130, true),
             (CtrlCTarget::Command, Keyboard, 130, false, 130, false),
             (CtrlCTarget::Command, Keyboard, 0, false, 0, false),
@@ -193,7 +195,7 @@ mod tests {
             (CtrlCTarget::Program, Keyboard, 0, false, 0, false),
             (CtrlCTarget::Program, Keyboard, 130, false, 130, false),
         ] {
-            let mut requests = at_terminal(keys_for, &[(SIGINT, sender, 0)]);
+            let mut requests = after_signals(ctrl_c_target, &[(SIGINT, sender, 0)]);
             requests.command_ended(code, is_by_signal);
             assert_eq!(requests.must_die_of_sigint(own_code), dies, "{row:?}");
         }

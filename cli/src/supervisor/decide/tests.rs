@@ -1,4 +1,4 @@
-//! Tables of single cases, and properties of random histories with simulated processes.
+//! Table tests of the supervisor's state machines, and property tests with simulated leases and processes.
 
 use std::time::Duration;
 
@@ -20,19 +20,20 @@ const fn ms(number: u64) -> Duration {
 const POLICY: StopPolicy = StopPolicy { signal: None, timeout: ms(1_000) };
 const HELD: LeaseSnapshot =
     LeaseSnapshot { now: ms(0), deadline: ms(3_000), is_valid: true, end_reason: None, signal: None };
-const ASK: &[CommandAction] = &[Signal(SIGTERM), Signal(SIGCONT)];
-const ASK_REST: &[CommandAction] = &[SignalLeftovers(SIGTERM), SignalLeftovers(SIGCONT)];
-const LEAVES_REST: CommandEvent = CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers: true };
+const STOP_FIRST: &[CommandAction] = &[Signal(SIGTERM), Signal(SIGCONT)];
+const STOP_LEFTOVERS: &[CommandAction] = &[SignalLeftovers(SIGTERM), SignalLeftovers(SIGCONT)];
+const EXIT_WITH_LEFTOVERS: CommandEvent = CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers: true };
 
 fn lost(reason: EndReason) -> LeaseSnapshot {
     LeaseSnapshot { is_valid: false, end_reason: Some(reason), ..HELD }
 }
 
-fn got(signal: i32) -> LeaseSnapshot {
+fn signalled(signal: i32) -> LeaseSnapshot {
     LeaseSnapshot { signal: Some(signal), ..HELD }
 }
 
-/// Each row: the time, what is read, what happens, and what must be done. The command has started in a terminal.
+/// Runs a command that has started in a terminal. Each row has the time, the lease's state, an event, and the expected
+/// actions.
 #[track_caller]
 fn assert_steps(policy: StopPolicy, rows: &[(u64, LeaseSnapshot, CommandEvent, &[CommandAction])]) {
     assert_steps_of(CommandExecution::new(policy, LeftoverPolicy::Kill), rows);
@@ -41,9 +42,9 @@ fn assert_steps(policy: StopPolicy, rows: &[(u64, LeaseSnapshot, CommandEvent, &
 #[track_caller]
 fn assert_steps_of(mut execution: CommandExecution, rows: &[(u64, LeaseSnapshot, CommandEvent, &[CommandAction])]) {
     execution.handle(CommandEvent::Started { pid: 7, has_terminal: true }, &HELD);
-    for &(at, facts, event, expected) in rows {
-        let mut actions = execution.handle(event, &LeaseSnapshot { now: ms(at), ..facts });
-        actions.retain(|action| *action != CommandAction::KillAt(facts.deadline));
+    for &(at, snapshot, event, expected) in rows {
+        let mut actions = execution.handle(event, &LeaseSnapshot { now: ms(at), ..snapshot });
+        actions.retain(|action| *action != CommandAction::KillAt(snapshot.deadline));
         assert_eq!(actions, expected, "{event:?} at {at}");
     }
 }
@@ -54,7 +55,7 @@ fn stop_escalates_from_signal_to_kill_of_guard() {
         POLICY,
         &[
             (0, HELD, CommandEvent::Signal(SIGHUP), &[Signal(SIGHUP)]),
-            (0, HELD, MustStop, ASK),
+            (0, HELD, MustStop, STOP_FIRST),
             (999, HELD, Timer, &[]),
             (1_000, HELD, Timer, &[Kill, WarnOfTimeout]),
             (1_024, HELD, ForceKill, &[]),
@@ -65,26 +66,29 @@ fn stop_escalates_from_signal_to_kill_of_guard() {
 }
 
 #[test]
-fn rest_gets_signal_and_remaining_time_only_during_stop() {
+fn leftovers_get_stop_signal_and_remaining_time_only_during_stop() {
     assert_steps(
         POLICY,
         &[
-            (0, HELD, MustStop, ASK),
-            (60, HELD, LEAVES_REST, ASK_REST),
+            (0, HELD, MustStop, STOP_FIRST),
+            (60, HELD, EXIT_WITH_LEFTOVERS, STOP_LEFTOVERS),
             (999, HELD, Timer, &[]),
             (1_000, HELD, Timer, &[Kill, WarnOfTimeout]),
             (1_001, HELD, AllDead, &[Finish(Some(Stopped(0)))]),
         ],
     );
-    assert_steps(POLICY, &[(0, got(SIGTERM), LEAVES_REST, ASK_REST), (9, got(SIGTERM), MustStop, &[])]);
     assert_steps(
         POLICY,
-        &[(0, HELD, LEAVES_REST, &[Kill, WarnOfBackground]), (1, HELD, AllDead, &[Finish(Some(Exited(0)))])],
+        &[(0, signalled(SIGTERM), EXIT_WITH_LEFTOVERS, STOP_LEFTOVERS), (9, signalled(SIGTERM), MustStop, &[])],
+    );
+    assert_steps(
+        POLICY,
+        &[(0, HELD, EXIT_WITH_LEFTOVERS, &[Kill, WarnOfBackground]), (1, HELD, AllDead, &[Finish(Some(Exited(0)))])],
     );
 }
 
 #[test]
-fn leftovers_get_their_time_unless_a_failure_must_fail_over() {
+fn leftovers_get_time_to_finish_unless_that_delays_failover() {
     let fails = CommandEvent::Exited { code: 1, is_by_signal: false, has_leftovers: true };
     let of_lock = CommandExecution::new(POLICY, LeftoverPolicy::Await(ms(1_000)));
     assert_steps_of(
@@ -101,23 +105,23 @@ fn leftovers_get_their_time_unless_a_failure_must_fail_over() {
     let of_run = || CommandExecution::new(POLICY, LeftoverPolicy::AwaitAfterSuccess(ms(1_000)));
     assert_steps_of(of_run(), &[(0, HELD, fails, &[Kill, WarnOfBackground])]);
     for next in [
-        (9, HELD, MustStop, ASK_REST),
+        (9, HELD, MustStop, STOP_LEFTOVERS),
         (9, HELD, ForceKill, &[Kill]),
         (9, lost(TakenOver), MustStop, &[Kill]),
         (9, HELD, AllDead, &[Finish(Some(Exited(0)))]),
         (9, lost(Deadline), AllDead, &[Finish(Some(Stopped(0)))]),
-        (9, got(SIGTERM), AllDead, &[Finish(Some(Stopped(0)))]),
+        (9, signalled(SIGTERM), AllDead, &[Finish(Some(Stopped(0)))]),
     ] {
-        assert_steps_of(of_run(), &[(0, HELD, LEAVES_REST, &[TakeTerminal]), next]);
+        assert_steps_of(of_run(), &[(0, HELD, EXIT_WITH_LEFTOVERS, &[TakeTerminal]), next]);
     }
 }
 
 #[test]
-fn guard_that_does_not_kill_the_background_is_replaced() {
+fn guard_is_killed_if_it_fails_to_kill_leftovers() {
     assert_steps(
         POLICY,
         &[
-            (0, HELD, LEAVES_REST, &[Kill, WarnOfBackground]),
+            (0, HELD, EXIT_WITH_LEFTOVERS, &[Kill, WarnOfBackground]),
             (999, HELD, Timer, &[]),
             (1_000, HELD, Timer, &[KillGuard]),
             (1_001, HELD, AllDead, &[Finish(Some(Exited(0)))]),
@@ -127,11 +131,12 @@ fn guard_that_does_not_kill_the_background_is_replaced() {
 
 #[test]
 fn stop_signal_follows_option_and_received_signal() {
-    assert_steps(POLICY, &[(0, got(SIGQUIT), MustStop, &[Signal(SIGQUIT), Signal(SIGCONT)])]);
-    assert_steps(StopPolicy { signal: Some(SIGTERM), ..POLICY }, &[(0, got(SIGQUIT), MustStop, ASK)]);
-    let ctrl_c = got(SIGINT);
-    assert_steps(POLICY, &[(0, ctrl_c, MustStop, &[]), (499, ctrl_c, Timer, &[]), (500, ctrl_c, Timer, ASK)]);
-    assert_steps(POLICY, &[(0, ctrl_c, LEAVES_REST, &[]), (500, ctrl_c, Timer, ASK_REST)]);
+    assert_steps(POLICY, &[(0, signalled(SIGQUIT), MustStop, &[Signal(SIGQUIT), Signal(SIGCONT)])]);
+    assert_steps(StopPolicy { signal: Some(SIGTERM), ..POLICY }, &[(0, signalled(SIGQUIT), MustStop, STOP_FIRST)]);
+
+    let ctrl_c = signalled(SIGINT);
+    assert_steps(POLICY, &[(0, ctrl_c, MustStop, &[]), (499, ctrl_c, Timer, &[]), (500, ctrl_c, Timer, STOP_FIRST)]);
+    assert_steps(POLICY, &[(0, ctrl_c, EXIT_WITH_LEFTOVERS, &[]), (500, ctrl_c, Timer, STOP_LEFTOVERS)]);
 }
 
 #[test]
@@ -140,28 +145,32 @@ fn lease_decides_time_to_stop() {
     for reason in [TakenOver, ReleasedByAnother, RecordGone, TokenRegressed, ClockWentBack] {
         assert_steps(POLICY, &[(0, lost(reason), MustStop, &[Kill])]);
     }
+
     let cut_off = lost(Deadline);
     assert_steps(
         POLICY,
-        &[(0, cut_off, MustStop, ASK), (2_999, cut_off, Timer, &[]), (3_000, cut_off, Timer, &[Kill])],
+        &[(0, cut_off, MustStop, STOP_FIRST), (2_999, cut_off, Timer, &[]), (3_000, cut_off, Timer, &[Kill])],
     );
+
     let endless = StopPolicy { timeout: Duration::MAX, ..POLICY };
-    assert_steps(endless, &[(1, HELD, MustStop, ASK), (2, lost(Resigned), Timer, &[Kill])]);
-    assert_steps(endless, &[(1, HELD, MustStop, ASK), (2, HELD, ForceKill, &[Kill])]);
+    assert_steps(endless, &[(1, HELD, MustStop, STOP_FIRST), (2, lost(Resigned), Timer, &[Kill])]);
+    assert_steps(endless, &[(1, HELD, MustStop, STOP_FIRST), (2, HELD, ForceKill, &[Kill])]);
     assert_steps(StopPolicy::default(), &[(0, HELD, MustStop, &[Kill])]);
-    assert_eq!([HELD, cut_off].map(|facts| facts.first_deadline()), [HELD.deadline, ms(0)]);
+
+    assert_eq!(HELD.first_deadline(), HELD.deadline);
+    assert_eq!(cut_off.first_deadline(), ms(0));
     assert_eq!(CommandExecution::new(POLICY, LeftoverPolicy::Kill).handle(AllDead, &HELD), [Finish(None)]);
 }
 
-/// What happens to one lease.
-struct History {
+/// When and why a simulated lease ends, and when it becomes invalid.
+struct SimulatedLease {
     ends_at: Duration,
     reason: EndReason,
     lost_at: Duration,
 }
 
-impl History {
-    fn facts(&self, now: Duration) -> LeaseSnapshot {
+impl SimulatedLease {
+    fn snapshot(&self, now: Duration) -> LeaseSnapshot {
         let end_reason = (now >= self.ends_at).then_some(self.reason);
         LeaseSnapshot {
             now,
@@ -173,13 +182,17 @@ impl History {
     }
 }
 
-/// Runs a random command whose guard enforces no deadline. Steps happen only at events and at `wake_at`.
-fn simulate(rng: &mut Rng, lease: &History) -> CommandOutcome {
+/// Simulates a random command under a guard that enforces no deadline, so that only the state machine can stop the
+/// command. The state machine is stepped only at events and at the times that `wake_at` returns.
+fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
     let timeout = ms(rng.u64(1..2_000));
-    // It may have a time limit of its own.
+    // The command may have to stop before the lease ends, because it has a timeout of its own.
     let stop_at = lease.ends_at.min(ms(rng.u64(1..6_000)));
-    let (exit_at, has_leftovers, is_guard_stuck) = (ms(rng.u64(1..6_000)), rng.bool(), rng.bool());
+    let exit_at = ms(rng.u64(1..6_000));
+    let has_leftovers = rng.bool();
+    let is_guard_stuck = rng.bool();
     let dead_at = exit_at + ms(if has_leftovers { rng.u64(..6_000) } else { 0 });
+
     let mut events = vec![
         (ms(0), CommandEvent::Started { pid: 7, has_terminal: rng.bool() }),
         (stop_at, MustStop),
@@ -187,21 +200,26 @@ fn simulate(rng: &mut Rng, lease: &History) -> CommandOutcome {
         (dead_at, AllDead),
     ];
     events.sort_by_key(|(at, _)| *at);
+
     let leftovers = rng.choice([LeftoverPolicy::Kill, LeftoverPolicy::Await(timeout)]).unwrap();
     let work_ends_at = if leftovers == LeftoverPolicy::Kill { exit_at } else { dead_at.min(exit_at + timeout) };
     let mut execution = CommandExecution::new(StopPolicy { signal: None, timeout }, leftovers);
-    let (mut now, mut done) = (ms(0), Vec::new());
+    let mut now = ms(0);
+    let mut done = Vec::new();
+
     loop {
         let wake_at = execution.wake_at(now);
         assert!(wake_at > now, "the driver would spin");
         let event;
         (now, event) = if events[0].0 <= wake_at { events.remove(0) } else { (wake_at, Timer) };
-        let facts = lease.facts(now);
-        assert!(now <= facts.deadline + ms(25), "a process has outlived the lease");
+
+        let snapshot = lease.snapshot(now);
+        assert!(now <= snapshot.deadline + ms(25), "a process has outlived the lease");
         assert!(lease.reason != TakenOver || now <= lease.lost_at + ms(125), "a process runs beside the next leader");
         assert!(stop_at >= lease.lost_at || now <= stop_at + timeout + ms(25), "the stop takes too long");
-        let actions = execution.handle(event, &facts);
-        assert!(event == AllDead || actions[0] == CommandAction::KillAt(facts.deadline));
+
+        let actions = execution.handle(event, &snapshot);
+        assert!(event == AllDead || actions[0] == CommandAction::KillAt(snapshot.deadline));
         for action in actions {
             match action {
                 Finish(outcome) => {
@@ -209,15 +227,20 @@ fn simulate(rng: &mut Rng, lease: &History) -> CommandOutcome {
                     assert_eq!(outcome == Some(Exited(0)), work_ends_at < stop_at, "{outcome:?}");
                     return outcome.unwrap();
                 }
-                Signal(_) | SignalLeftovers(_) => assert!(now >= stop_at && !done.contains(&action), "{action:?}"),
-                Kill if facts.is_valid && exit_at >= stop_at => {
+                Signal(_) | SignalLeftovers(_) => {
+                    assert!(now >= stop_at, "{action:?} is sent too early");
+                    assert!(!done.contains(&action), "{action:?} is sent twice");
+                }
+                Kill if snapshot.is_valid && exit_at >= stop_at => {
                     assert_eq!(now, stop_at + timeout, "the time to stop was cut");
                     assert!(done.contains(&if exit_at < now { SignalLeftovers(SIGTERM) } else { Signal(SIGTERM) }));
                 }
                 KillLeftovers => assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut"),
                 _ => {}
             }
-            if action == KillGuard || matches!(action, Kill | KillLeftovers) && !is_guard_stuck {
+
+            let kills_all = action == KillGuard || matches!(action, Kill | KillLeftovers) && !is_guard_stuck;
+            if kills_all {
                 events = vec![(now, AllDead)];
             }
             done.push(action);
@@ -230,22 +253,27 @@ fn commands_of_one_lease_get_their_time_and_never_outlive_it() {
     let mut outcomes = Vec::new();
     for seed in 0..3_000 {
         let mut rng = Rng::with_seed(seed);
-        let (ends_at, reason) = (ms(rng.u64(1..3_000)), rng.choice([Resigned, Deadline, TakenOver]).unwrap());
+        let ends_at = ms(rng.u64(1..3_000));
+        let reason = rng.choice([Resigned, Deadline, TakenOver]).unwrap();
         let lost_at = ends_at + ms(if reason.is_forced() { 0 } else { rng.u64(1..4_000) });
-        let lease = History { ends_at, reason, lost_at };
+        let lease = SimulatedLease { ends_at, reason, lost_at };
+
         let commands = std::panic::catch_unwind(move || [(); 4].map(|()| simulate(&mut rng, &lease)));
         outcomes.extend(commands.unwrap_or_else(|_| panic!("seed {seed}")));
     }
-    assert!([Exited(0), Stopped(0), Stopped(137)].iter().all(|outcome| outcomes.contains(outcome)));
+
+    for outcome in [Exited(0), Stopped(0), Stopped(137)] {
+        assert!(outcomes.contains(&outcome), "{outcome:?}");
+    }
 }
 
 fn end(outcome: Option<CommandOutcome>, reason: Option<EndReason>, signal: Option<i32>) -> TermEnd {
     TermEnd { outcome: outcome.ok_or_else(|| "a hook has failed".to_owned()), reason, signal }
 }
 
-/// `None`: it campaigns again.
-fn code(campaign: &RestartPolicy) -> Option<u8> {
-    match campaign.next() {
+/// The exit code that the policy has decided on, or `None` if the program campaigns again.
+fn code(policy: &RestartPolicy) -> Option<u8> {
+    match policy.next() {
         AfterTerm::Campaign => None,
         AfterTerm::Exit(exit) => Some(exit.code),
         AfterTerm::Fail => Some(125),
@@ -254,7 +282,8 @@ fn code(campaign: &RestartPolicy) -> Option<u8> {
 
 #[test]
 fn exit_code_follows_end_of_term() {
-    // Whether it counts as failed; the code of `run`, `--on-success exit` and `--restart never`; that of `lock`.
+    // Each row has the end of a term, whether the term counts as failed, the exit codes of `run` in the three `modes`
+    // below, and the exit code of `lock`.
     let rows = [
         (end(Some(Exited(0)), None, None), false, [None, Some(0), None], 0),
         (end(Some(Exited(0)), Some(Resigned), None), false, [None, Some(0), None], 0),
@@ -274,44 +303,49 @@ fn exit_code_follows_end_of_term() {
         (Restart::Resign, OnSuccess::Exit),
         (Restart::Never, OnSuccess::Campaign),
     ];
+
     for (end, has_failed, of_run, of_lock) in rows {
         let codes = modes.map(|(restart, on_success)| {
-            let mut campaign = RestartPolicy::new(restart, on_success, "5/60s".parse().unwrap());
-            assert_eq!(campaign.handle(end.clone(), ms(0)).is_err(), has_failed, "{end:?}");
-            code(&campaign)
+            let mut policy = RestartPolicy::new(restart, on_success, "5/60s".parse().unwrap());
+            assert_eq!(policy.handle(end.clone(), ms(0)).is_err(), has_failed, "{end:?}");
+            code(&policy)
         });
-        assert_eq!((codes, exit_of_lock(end.clone()).map_or(125, |exit| exit.code)), (of_run, of_lock), "{end:?}");
+        assert_eq!(codes, of_run, "{end:?}");
+        assert_eq!(exit_of_lock(end.clone()).map_or(125, |exit| exit.code), of_lock, "{end:?}");
     }
 }
 
 #[test]
-fn job_ends_with_zero_only_after_success_and_for_good() {
+fn one_shot_command_exits_with_zero_only_after_success_and_the_code_is_final() {
     for seed in 0..2_000 {
         let mut rng = Rng::with_seed(seed);
         let restart = rng.choice([Restart::Resign, Restart::InPlace, Restart::Never]).unwrap();
-        let mut campaign = RestartPolicy::new(restart, OnSuccess::Exit, "3/60s".parse().unwrap());
+        let mut policy = RestartPolicy::new(restart, OnSuccess::Exit, "3/60s".parse().unwrap());
         for term in 1..=5 {
             let outcome = rng.choice([None, Some(Exited(0)), Some(Exited(1)), Some(Stopped(0))]).unwrap();
             let reason = rng.choice([None, None, Some(Resigned), Some(Deadline)]).unwrap();
-            let before = code(&campaign);
-            _ = campaign.handle(end(outcome, reason, (rng.u8(..5) == 0).then_some(SIGTERM)), ms(term));
+            let signal = if rng.u8(..5) == 0 { Some(SIGTERM) } else { None };
+
+            let before = code(&policy);
+            _ = policy.handle(end(outcome, reason, signal), ms(term));
             match before {
-                Some(_) => assert_eq!(code(&campaign), before, "seed {seed}"),
-                None => assert_eq!(code(&campaign) == Some(0), outcome == Some(Exited(0)), "seed {seed}"),
+                Some(_) => assert_eq!(code(&policy), before, "seed {seed}"),
+                None => assert_eq!(code(&policy) == Some(0), outcome == Some(Exited(0)), "seed {seed}"),
             }
-            assert!(term < 3 || code(&campaign).is_some(), "seed {seed}: it goes on beyond its limit");
+            assert!(term < 3 || code(&policy).is_some(), "seed {seed}: it goes on beyond its limit");
         }
     }
 }
 
 #[test]
 fn restart_limit_counts_failures_of_its_window() {
-    let mut campaign = RestartPolicy::new(Restart::Resign, OnSuccess::Campaign, "3/10s".parse().unwrap());
+    let mut policy = RestartPolicy::new(Restart::Resign, OnSuccess::Campaign, "3/10s".parse().unwrap());
     let codes = [0, 4, 10, 13].map(|second| {
-        campaign.handle(end(Some(Exited(1)), None, None), Duration::from_secs(second)).unwrap_err();
-        code(&campaign)
+        policy.handle(end(Some(Exited(1)), None, None), Duration::from_secs(second)).unwrap_err();
+        code(&policy)
     });
     assert_eq!(codes, [None, None, None, Some(122)]);
+
     for wrong in ["", "5", "0/1s", "5/", "x/1s", "5/1 parsec"] {
         assert!(wrong.parse::<RestartLimit>().is_err(), "{wrong}");
     }
@@ -319,22 +353,24 @@ fn restart_limit_counts_failures_of_its_window() {
 
 #[test]
 fn only_failed_checks_in_a_row_stop_a_running_command() {
-    let mut checks = HealthState::new(2);
-    for (passed, runs) in [(false, false), (false, true), (true, true), (false, true), (true, false)] {
-        checks.handle(passed, runs);
-        assert!(!checks.must_stop(), "{checks:?}");
+    let mut health = HealthState::initially_healthy(2);
+    for (passed, is_running) in [(false, false), (false, true), (true, true), (false, true), (true, false)] {
+        health.record(passed, is_running);
+        assert!(!health.is_unhealthy(), "{health:?}");
     }
-    assert!(checks.handle(false, true) && checks.must_stop());
+
+    assert!(health.record(false, true));
+    assert!(health.is_unhealthy());
 }
 
 #[test]
-fn kept_background_goes_on_and_is_stopped_like_a_command() {
+fn kept_background_processes_keep_running_and_are_stopped_like_a_command() {
     let mut execution = CommandExecution::new(POLICY, LeftoverPolicy::Keep);
     execution.handle(CommandEvent::Started { pid: 7, has_terminal: false }, &HELD);
     let rows: [(u64, CommandEvent, &[CommandAction]); 5] = [
-        (0, LEAVES_REST, &[CommandAction::Detach(0)]),
+        (0, EXIT_WITH_LEFTOVERS, &[CommandAction::Detach(0)]),
         (500, Timer, &[]),
-        (1_000, MustStop, ASK_REST),
+        (1_000, MustStop, STOP_LEFTOVERS),
         (2_000, Timer, &[Kill, WarnOfTimeout]),
         (2_010, AllDead, &[Finish(Some(Exited(0)))]),
     ];
