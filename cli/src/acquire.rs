@@ -1,23 +1,25 @@
-//! A limited wait for a lock, which gets each lock that a try gets.
+//! Waits for a lock with a time limit. Even the shortest wait acquires a lock that a single attempt would acquire.
 
 use std::time::Duration;
 
 use dynamo_elector::{Acquire, Error, ErrorKind, Lock, LockClient};
 
-/// A try reads the record and claims it. With a fence record it reads and writes that too.
-const REQUESTS_OF_A_TRY: u32 = 4;
+/// One attempt reads the lock's record and claims it, and may also read and write the fence record.
+const REQUESTS_PER_ATTEMPT: u32 = 4;
 
-/// The library's limit also ends a request in flight, so a wait below two round trips fails even on a free lock. Such a
-/// wait is followed by a try. The try comes last, because it would otherwise pass the callers that wait already.
+/// The library's time limit also aborts a request in flight, so a wait of less than two round trips fails even if the
+/// lock is free. Such a short wait is therefore followed by one attempt without waiting. That attempt comes last,
+/// because it would otherwise overtake the callers that are already waiting.
 pub(crate) async fn wait_up_to(
     wait: Duration,
     locks: &LockClient,
     acquire: impl Fn() -> Acquire + Send + Sync,
 ) -> Result<Lock, Error> {
-    let is_shorter_than_a_try = !wait.is_zero() && wait < locks.timing().operation_timeout() * REQUESTS_OF_A_TRY;
+    let is_shorter_than_attempt = !wait.is_zero() && wait < locks.timing().operation_timeout() * REQUESTS_PER_ATTEMPT;
     let had_no_answer = |kind| matches!(kind, ErrorKind::Unavailable | ErrorKind::Throttled | ErrorKind::Credentials);
+
     match acquire().wait_up_to(wait).await {
-        Err(error) if is_shorter_than_a_try && had_no_answer(error.kind()) => {
+        Err(error) if is_shorter_than_attempt && had_no_answer(error.kind()) => {
             acquire().wait_up_to(Duration::ZERO).await
         }
         result => result,

@@ -1,48 +1,49 @@
-//! Exit codes. They are a contract with scripts: the help and `docs/run.md` list them.
+//! The exit codes of this program. Scripts depend on them, and `--help` and `docs/run.md` list them.
 
 use nix::sys::signal::Signal;
 
-/// A query: nobody leads, or there is no such record.
+/// A query has found no leader, or no record.
 pub(crate) const NO_LEADER: u8 = 1;
-/// A query: nothing has this name. A typo must not pass for good news.
+/// A query has found nothing with the given name. This is a failure so that a typo does not look like success.
 pub(crate) const NO_SUCH_NAME: u8 = 1;
-/// A check: it has findings.
+/// A check has found problems.
 pub(crate) const FINDINGS: u8 = 1;
-/// A change: it was not confirmed, or there is nothing to change.
+/// A change was not confirmed, or there was nothing to change.
 pub(crate) const UNCHANGED: u8 = 1;
-/// A query or a change: the answer could not be had, or the change could not be made.
+/// An error has prevented a query from being answered, or a change from being made.
 pub(crate) const UNKNOWN: u8 = 2;
-/// The command failed too often in a short time, or failed its trial.
+/// The command has reached `--restart-limit`, or has failed its `--trial`.
 pub(crate) const TOO_MANY_RESTARTS: u8 = 122;
-/// The lock was lost or the term has ended, and a command that runs once was stopped.
+/// A command that runs only once was stopped, because the lock was lost or the term has ended.
 pub(crate) const LOST: u8 = 123;
-/// The lock was not free in time.
+/// The lock did not become free in time.
 pub(crate) const NOT_ACQUIRED: u8 = 124;
-/// A wrong setting, missing permissions, or a failure of this program.
+/// This program itself has failed, for example because of a wrong setting or missing permissions.
 pub(crate) const FAILED: u8 = 125;
-/// The command exists and can't be executed.
+/// The command exists but can't be executed.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
-/// There is no such command.
+/// The command does not exist.
 pub(crate) const NOT_FOUND: u8 = 127;
-/// Plus the number of the signal that has ended the command.
+/// If a signal has ended the command, the exit code is this value plus the signal's number.
 pub(crate) const SIGNAL: u8 = 128;
 
-/// As shells report a process that this signal has ended.
+/// The exit code that a shell reports for a process that was killed by `signal`.
 pub(crate) fn of_signal(signal: i32) -> u8 {
     u8::try_from(signal).map_or(FAILED, |signal| SIGNAL.saturating_add(signal))
 }
 
-/// The code of a command that this program has not stopped, for people. A shell reports a signal by its code too, so the
-/// two can't be told apart.
+/// Describes the exit code of a command that this program has not stopped. The text gives both the code and the signal
+/// that it may stand for, because a shell script reports a child's death by a signal as an exit code.
 pub(crate) fn describe(code: u8) -> String {
-    match code.checked_sub(SIGNAL).and_then(|number| Signal::try_from(i32::from(number)).ok()) {
+    let signal = code.checked_sub(SIGNAL).and_then(|number| Signal::try_from(i32::from(number)).ok());
+    match signal {
         Some(Signal::SIGKILL) => format!("exit code {code} (SIGKILL, perhaps for lack of memory)"),
         Some(signal) => format!("exit code {code} ({signal})"),
         None => format!("exit code {code}"),
     }
 }
 
-/// As shells report a program that can't be executed.
+/// The exit code that a shell reports when `exec` fails with `error`.
 pub(crate) fn of_exec(error: &std::io::Error) -> u8 {
     if error.kind() == std::io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
 }

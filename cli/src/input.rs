@@ -1,4 +1,4 @@
-//! Options and variables as people write them.
+//! Parses option values and environment variables, and accepts the variations that users commonly write.
 
 use std::time::Duration;
 
@@ -8,30 +8,31 @@ use clap::{Arg, ArgAction, Args, Command};
 
 use crate::output::{format_duration, warn};
 
-/// Sums of a few such durations still fit into 64 bits of nanoseconds.
-const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
+/// Durations are capped at 100 years, so that the sum of a few durations still fits into 64 bits of nanoseconds.
+const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 24 * 60 * 60);
 
-/// The library has the same limit.
+/// The maximum number of slots of a lock. The library has the same limit.
 pub(crate) const MAX_SLOTS: u8 = 64;
 
-/// For all options of all verbs: an empty variable is unset, choices have any case, and `1` or `yes` sets a flag.
+/// Relaxes the parsing of all options of all subcommands: an empty environment variable counts as unset, choices are
+/// case-insensitive, and values such as `1` or `yes` set a flag.
 pub(crate) fn lenient(command: Command) -> Command {
-    let option = |option: Arg| {
+    let relax = |mut option: Arg| {
         let variable = option.get_env().and_then(std::env::var_os);
-        let option = match variable {
-            Some(value) if value.as_encoded_bytes().trim_ascii().is_empty() => option.env(None),
-            _ => option,
-        };
+        if variable.is_some_and(|value| value.as_encoded_bytes().trim_ascii().is_empty()) {
+            option = option.env(None);
+        }
+
         match option.get_action() {
             ArgAction::SetTrue => option.value_parser(BoolishValueParser::new()),
             ArgAction::Set => option.ignore_case(true),
             _ => option,
         }
     };
-    command.mut_args(option).mut_subcommands(lenient)
+    command.mut_args(relax).mut_subcommands(lenient)
 }
 
-// `run` has `--name`, so people write it for the other verbs too.
+// `--name` is accepted in place of the positional argument, because users know that option from `run`.
 #[derive(Debug, Args)]
 pub(crate) struct Name {
     /// The name of the election or lock.
@@ -48,7 +49,8 @@ impl Name {
     }
 }
 
-/// Such as `30s`, `1h 30m` or `0.5`: a number alone counts seconds, as for `sleep` and `flock`.
+/// Parses a duration such as `30s`, `1h 30m` or `0.5`. A number without a unit means seconds, as for `sleep` and
+/// `flock`. Warns if such a number was probably meant as milliseconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let duration = duration_without_unit_hint(text)?;
     if let Ok(number) = text.trim().parse()
@@ -62,58 +64,67 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Long times in seconds are whole minutes, such as 3600. Times in milliseconds are round, such as 1500 or 30000.
+/// Guesses the unit that the user meant. Large numbers of seconds are usually whole minutes, such as 3600, whereas
+/// numbers of milliseconds are usually multiples of 500, such as 1500 or 30000.
 fn looks_like_milliseconds(number: u64) -> bool {
     number >= 500 && (number.is_multiple_of(500) || !number.is_multiple_of(60))
 }
 
-/// The same without a warning about the unit, for programs that send a duration with each request.
+/// Like [`duration`], but without the warning about milliseconds, which an HTTP client would trigger with each request.
 pub(crate) fn duration_without_unit_hint(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let exact = humantime::parse_duration(text);
     if exact.is_ok() && text.contains('M') {
         warn(format_args!("in {text}, M means months; write m for minutes"));
     }
+
     let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
-    match exact.or_else(|_| humantime::parse_duration(&(text.to_lowercase() + unit))) {
-        // People write 1000y for "never".
-        Ok(duration) if duration <= LONGEST * 10_000 => Ok(duration.min(LONGEST)),
+    let parsed = exact.or_else(|_| humantime::parse_duration(&(text.to_lowercase() + unit)));
+    match parsed {
+        // A very long duration is capped instead of refused, because users write `1000y` to mean "never".
+        Ok(duration) if duration <= MAX_DURATION * 10_000 => Ok(duration.min(MAX_DURATION)),
         Ok(_) | Err(humantime::DurationError::NumberOverflow) => Err("the limit is a million years".to_owned()),
         Err(_) => Err("use a form such as 500ms, 30s, 5m or 1h".to_owned()),
     }
 }
 
-/// A name that can't begin or end with white space, such as the carriage return of a file of variables.
+/// Parses a name that must not be empty. Surrounding white space is trimmed, such as the carriage return from an
+/// environment file with Windows line ends.
 pub(crate) fn word(text: &str) -> Result<String, String> {
-    Some(text.trim().to_owned()).filter(|word| !word.is_empty()).ok_or_else(|| "it is empty".to_owned())
+    let word = text.trim();
+    if word.is_empty() { Err("it is empty".to_owned()) } else { Ok(word.to_owned()) }
 }
 
-/// The number of locks of which any one will do.
+/// Parses the number of a lock's slots, which is how many processes may hold the lock concurrently.
 pub(crate) fn slots(text: &str) -> Result<u8, String> {
-    text.trim()
-        .parse()
-        .ok()
-        .filter(|slots| (1..=MAX_SLOTS).contains(slots))
-        .ok_or_else(|| format!("use a number from 1 to {MAX_SLOTS}"))
+    match text.trim().parse() {
+        Ok(slots @ 1..=MAX_SLOTS) => Ok(slots),
+        _ => Err(format!("use a number from 1 to {MAX_SLOTS}")),
+    }
 }
 
-/// The keys of the slots of a lock, in their order. Without slots, the name is the key.
+/// Returns the record key of each slot of a lock, in order. A lock without slots has its name as its only key.
 pub(crate) fn slot_keys(name: &str, slots: Option<u8>) -> Vec<String> {
-    // An empty name is refused as a key. With a slot's number behind it, it would pass for one.
-    let slots = slots.filter(|_| !name.is_empty());
-    slots.map_or_else(|| vec![name.to_owned()], |slots| (0..slots).map(|slot| format!("{name}/{slot}")).collect())
+    match slots {
+        // An empty name gets no slot number, because `/0` would pass the later check that refuses empty keys.
+        Some(slots) if !name.is_empty() => (0..slots).map(|slot| format!("{name}/{slot}")).collect(),
+        _ => vec![name.to_owned()],
+    }
 }
 
-/// Other texts stay as they are: a policy may have `*` or the placeholder of a template.
+/// Parses an AWS region, and converts it to lower case. Text that is no region name is kept unchanged, because the
+/// region in an IAM policy may be `*` or a template's placeholder.
 pub(crate) fn region(text: &str) -> Result<String, String> {
-    word(text).map(|word| if is_region(&word) { word.to_lowercase() } else { word })
+    let word = word(text)?;
+    Ok(if is_region(&word) { word.to_lowercase() } else { word })
 }
 
 pub(crate) fn is_region(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 
-/// A path or key with this invisible end is another one. It is not trimmed, since all replicas may share it.
+/// Warns of environment variables that end with a carriage return, which invisibly changes a path or a key. The value
+/// is not trimmed, because all other replicas may be using the untrimmed value.
 pub(crate) fn warn_of_carriage_returns() {
     for (name, value) in std::env::vars_os() {
         if name.as_encoded_bytes().starts_with(b"DYNAMO_ELECTOR_") && value.as_encoded_bytes().ends_with(b"\r") {
@@ -122,7 +133,8 @@ pub(crate) fn warn_of_carriage_returns() {
     }
 }
 
-/// Only this machine is reached without TLS unless the URL asks for that.
+/// Parses an endpoint URL. The scheme may be omitted only for localhost, so that a remote host is never reached
+/// without TLS by accident.
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     let text = text.trim();
     let uri = text.parse::<Uri>().unwrap_or_default();
@@ -133,14 +145,15 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     }
 }
 
-/// The text of a file, also with a byte order mark or in UTF-16, as editors and PowerShell save it.
+/// Decodes a text file. Besides plain UTF-8, it accepts UTF-8 and UTF-16 with a byte order mark, which some editors and
+/// PowerShell write.
 pub(crate) fn text(bytes: &[u8]) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+    let from_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
     };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
     }
 }
