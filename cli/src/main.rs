@@ -116,7 +116,7 @@ fn run_subcommand() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Runs a subcommand that supervises nothing, such as `status`. No log is set up, because errors are part of the output.
+/// Runs a subcommand that supervises nothing, such as `status`. It has no log, because its errors are its output.
 fn run_query(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
@@ -158,7 +158,8 @@ fn run_service<T>(
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let log_writer = LogWriter::start()?;
-    let subscriber = tracing_subscriber::fmt().with_writer(log_writer.clone()).with_max_level(log.level(default_verbosity));
+    let subscriber =
+        tracing_subscriber::fmt().with_writer(log_writer.clone()).with_max_level(log.level(default_verbosity));
     // The subscriber would print its own errors with `eprintln!`, which panics if stderr is a closed pipe.
     let subscriber = subscriber.log_internal_errors(false).with_ansi(false);
     match log.log_format {
@@ -170,7 +171,8 @@ fn run_service<T>(
         }
     }
 
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build()?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build()?;
     // Keep one blocking thread alive, to kill the processes of a guard that has died. A new thread may be impossible to
     // start then, because the command may have reached the limit on processes.
     runtime.spawn(async {

@@ -40,8 +40,8 @@ pub(super) fn split(line: &str, has_user: bool) -> Result<(String, &str), String
     let day = if field_count == 7 { 3 } else { 2 };
     let weekday = day + 2;
     check_days(&fields[day], &fields[weekday])?;
-    // With seven fields, the library requires weekday names. Numbers are not converted if the day is `?`, because such a
-    // line comes from Quartz, where Sunday is 1. The library then refuses the numbers and asks for names.
+    // With seven fields, the library requires weekday names. Numbers are not converted if the day is `?`, because such
+    // a line comes from Quartz, where Sunday is 1. The library then refuses the numbers and asks for names.
     if field_count == 7 && fields[day] != "?" {
         fields[weekday] = fields[weekday].split(',').map(with_weekday_names).collect::<Vec<_>>().join(",");
     }
@@ -58,8 +58,10 @@ pub(super) fn split(line: &str, has_user: bool) -> Result<(String, &str), String
 fn advice_for_six(six: &str) -> String {
     // A form with Quartz's weekday numbers counts as valid here. It is refused later, with advice of its own.
     let is_usable = |seven: &str| {
-        let fields =
-            seven.split(' ').enumerate().map(|(at, field)| if at == 5 { with_weekday_names(field) } else { field.into() });
+        let fields = seven
+            .split(' ')
+            .enumerate()
+            .map(|(at, field)| if at == 5 { with_weekday_names(field) } else { field.into() });
         is_valid(&fields.collect::<Vec<_>>().join(" ")) || split(seven, false).is_ok_and(|(times, _)| is_valid(&times))
     };
     let forms =

@@ -1,6 +1,6 @@
 //! Describes the command to run, and checks that its program can be executed.
 //!
-//! The check is done before campaigning, because a candidate that can't start its command would win and fail repeatedly.
+//! The check precedes the campaign, because a candidate that can't start its command would win and fail repeatedly.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -86,8 +86,8 @@ impl std::error::Error for CannotRun {}
 pub(crate) struct Shell(Vec<OsString>);
 
 impl Shell {
-    /// Finds the `chosen` shell, or else a default shell. Several defaults are tried, because small images may have only
-    /// `busybox`, or no `/bin/sh`. If `path` is given, it is searched instead of this program's `PATH`.
+    /// Finds the `chosen` shell, or else a default shell. Several defaults are tried, because small images may have
+    /// only `busybox`, or no `/bin/sh`. If `path` is given, it is searched instead of this program's `PATH`.
     pub(crate) fn find(chosen: Option<&str>, path: Option<&str>) -> anyhow::Result<Self> {
         if let Some(shell) = chosen {
             find_program(shell.as_ref(), path)?;

@@ -203,8 +203,8 @@ impl Supervisor {
         Self { leftovers, ..self }
     }
 
-    /// Creates a supervisor for one shard's copy of the command. Each copy has its own guard, and gets neither stdin nor
-    /// the terminal.
+    /// Creates a supervisor for one shard's copy of the command. Each copy has its own guard, and gets neither stdin
+    /// nor the terminal.
     pub(crate) fn for_shard(&self) -> Self {
         let mut shard = self.derive(self.command.words.clone(), self.policy);
         shard.command.kind = CommandKind::Shard;

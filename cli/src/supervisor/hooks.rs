@@ -41,7 +41,8 @@ impl HookOptions {
     /// program or mount its folder.
     pub(crate) fn check_command(&self, command: &Supervisor) -> anyhow::Result<()> {
         let program = command.program();
-        let may_be_provided = self.on_elected.as_ref().is_some_and(|line| program.contains('/') || line.contains(&program));
+        let may_be_provided =
+            self.on_elected.as_ref().is_some_and(|line| program.contains('/') || line.contains(&program));
         match command.check() {
             Err(error) if may_be_provided && error.is::<CannotRun>() => {
                 tracing::warn!("{error}; --on-elected must provide it")
@@ -135,8 +136,8 @@ impl TermRunner {
     ) -> anyhow::Result<T> {
         let term_guard = view.guard(Arc::clone(&self.term_lock).lock_owned()).await?;
 
-        // The elector may drop this future if the lease is lost. So the next two values act when they are dropped: the
-        // first lets the lease go once all processes are dead, and the second starts `--on-lost`.
+        // The elector may drop this future if the lease is lost, so the end of the term is signalled by drops. Dropping
+        // `_lease_hold` allows the release once all processes are dead. Dropping `_term_running` starts `--on-lost`.
         let _lease_hold = self.command.live_commands.hold_lease(view.clone());
         let (_term_running, term_ended) = oneshot::channel::<()>();
 
@@ -159,7 +160,6 @@ impl TermRunner {
         result
     }
 
-
     /// Runs `--on-elected`, writes the leader files, runs `work`, and removes the files.
     async fn lead<T: Send>(
         &self,
@@ -178,8 +178,8 @@ impl TermRunner {
             result?;
         }
 
-        // Remove the files even if the elector drops this future, as it does when the lease was lost long ago. The guard
-        // process removes the files too, but it may be killed before it gets to that.
+        // Remove the files even if the elector drops this future, as it does when the lease was lost long ago. The
+        // guard process removes the files too, but it may be killed before it has done so.
         let _files = RemoveOnDrop(&self.files);
         let mut work = std::pin::pin!(async {
             self.files.write(view.fencing_token()).await?;

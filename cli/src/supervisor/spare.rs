@@ -1,4 +1,5 @@
-//! Spares, which are a command's processes started ahead of time, and the number of spares that this machine can afford.
+//! Starts and discards spares, which are a command's processes started ahead of time, and calculates how many spares
+//! this machine can afford.
 
 use std::io::PipeReader;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Classifies each SIGTERM, SIGINT or SIGQUIT as a request to stop this program, as an *echo* (a duplicate of an earlier
-//! signal), or as a key press that the command handles itself.
+//! Classifies each SIGTERM, SIGINT or SIGQUIT as a request to stop this program, as an *echo* (a duplicate of an
+//! earlier signal), or as a key press that the command handles itself.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use signal_hook::consts::SIGINT;
 
 use crate::exit;
 
-/// Wrappers such as `timeout`, make and npm forward a signal that their whole process group has already received. A signal
-/// that a process sends within this time after the first one counts as such an echo.
+/// Wrappers such as `timeout`, make and npm forward a signal that their whole process group has already received. A
+/// signal that a process sends within this time after the first signal counts as such an echo.
 const ECHO_WINDOW: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
