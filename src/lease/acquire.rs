@@ -24,7 +24,7 @@ use crate::error::{Error, ErrorKind};
 use crate::panics::catch_panic;
 use crate::protocol::{
     Campaign, CampaignStep, Choice, ClaimFailure, ClaimStep, Client, Conditions, Consistency, Failure, Holder,
-    Instruction, Moment, Rank, Reentry, RequestError, SentAt, Setback, Urgency, Version, Write, WriteKind,
+    Instruction, Moment, Rank, Reentry, RequestError, SentAt, TakeBackReason, Urgency, Version, Write, WriteKind,
 };
 use crate::store::{Instruct, LeaseFormat, LockRecord, PastTerm, RecordFields, StoredItem, Use};
 
@@ -489,12 +489,14 @@ impl<'a> Acquisition<'a> {
                 ClaimStep::Drive => _ = self.unless_interrupted(caller, driver.advance()).await,
                 ClaimStep::Finish => _ = driver.finish().await,
                 ClaimStep::Seal { seen } => self.seal(driver, seen, caller).await,
-                ClaimStep::TakeBack(setback) => {
+                ClaimStep::TakeBack(reason) => {
                     driver.never_handed_out();
-                    match setback {
-                        Setback::Failed | Setback::NotSealed => self.report(LeaseEvent::Claimed { outcome: "failed" }),
-                        Setback::Outdated => self.report(LeaseEvent::Claimed { outcome: "refused" }),
-                        Setback::CutShort => {}
+                    match reason {
+                        TakeBackReason::Failed | TakeBackReason::NotSealed => {
+                            self.report(LeaseEvent::Claimed { outcome: "failed" })
+                        }
+                        TakeBackReason::Outdated => self.report(LeaseEvent::Claimed { outcome: "refused" }),
+                        TakeBackReason::CutShort => {}
                     }
                 }
                 ClaimStep::Fail(failure) => caller.answer(Err(self.error(failure))),

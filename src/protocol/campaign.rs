@@ -28,7 +28,7 @@ mod steps;
 mod waiting;
 
 pub(crate) use self::policy::{CampaignPolicy, Creation, Goal, LockGoal, Reentry, Tokens};
-pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Setback, Table};
+pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Table, TakeBackReason};
 use super::candidate::{CLAIM_TRIES, Candidate, Next, SLOWDOWN};
 use super::client::{Client, KnownKey};
 use super::end_reason::ReleaseOutcome;
@@ -70,11 +70,11 @@ enum Stage {
         began: Moment,
     },
     /// The next step takes the claim back.
-    GivenUp(Setback),
+    GivenUp(TakeBackReason),
     /// The same, when the caller has gone.
     Withdrawn,
     /// The claim may have been applied, and would then block the key for a lease. So it is released.
-    TakingBack(Setback),
+    TakingBack(TakeBackReason),
     /// The same, when the caller has gone or has its answer.
     Leaving,
 }
@@ -676,16 +676,16 @@ impl<E: RequestError> Campaign<E> {
                 if holder.phase() == Phase::Holding {
                     return self.hand_out(began, client);
                 }
-                self.note_setback(Failure::TooSlow, client);
-                self.take_back(Setback::CutShort, holder, client.now)
+                self.note_failure(Failure::TooSlow, client);
+                self.take_back(TakeBackReason::CutShort, holder, client.now)
             }
-            Stage::GivenUp(setback) => self.take_back(setback, holder, client.now),
+            Stage::GivenUp(reason) => self.take_back(reason, holder, client.now),
             Stage::Withdrawn => {
                 holder.take_back(client.now);
                 self.stage = Stage::Leaving;
-                ClaimStep::TakeBack(Setback::CutShort)
+                ClaimStep::TakeBack(TakeBackReason::CutShort)
             }
-            Stage::TakingBack(setback) => self.await_release(setback, is_over, client),
+            Stage::TakingBack(reason) => self.await_release(reason, is_over, client),
             Stage::Leaving if is_over => ClaimStep::Over,
             Stage::Leaving => ClaimStep::Finish,
             Stage::Following | Stage::HeldBack | Stage::Preparing | Stage::ReadingFence(_) | Stage::Prepared { .. } => {
@@ -707,8 +707,8 @@ impl<E: RequestError> Campaign<E> {
             (false, true) => out_of_time(self, client),
             (false, false) => return ClaimStep::Drive,
         };
-        self.note_setback(failure, client);
-        self.take_back(Setback::CutShort, holder, client.now)
+        self.note_failure(failure, client);
+        self.take_back(TakeBackReason::CutShort, holder, client.now)
     }
 
     /// The caller's time is over during a claim. The store is not to blame if the time went into waiting for the lock, or
@@ -739,8 +739,8 @@ impl<E: RequestError> Campaign<E> {
             waiter.report_failure(&failure, client);
         }
         if is_spent || !failure.is_transient() {
-            self.note_setback(failure, client);
-            self.stage = Stage::GivenUp(Setback::Failed);
+            self.note_failure(failure, client);
+            self.stage = Stage::GivenUp(TakeBackReason::Failed);
         }
     }
 
@@ -754,8 +754,8 @@ impl<E: RequestError> Campaign<E> {
             Ok(()) => Stage::Sealed { began },
             Err(error) => {
                 self.failed(Failure::Request(error.clone()), client);
-                self.note_setback(Failure::Request(error), client);
-                Stage::GivenUp(Setback::NotSealed)
+                self.note_failure(Failure::Request(error), client);
+                Stage::GivenUp(TakeBackReason::NotSealed)
             }
         };
     }
@@ -827,21 +827,21 @@ impl<E: RequestError> Campaign<E> {
             return ClaimStep::Refused;
         }
         // The record now names this client, and would keep all others out for a lease.
-        self.note_setback(Failure::TooSlow, client);
-        self.take_back(Setback::Outdated, holder, client.now)
+        self.note_failure(Failure::TooSlow, client);
+        self.take_back(TakeBackReason::Outdated, holder, client.now)
     }
 
-    fn note_setback(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
+    fn note_failure(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
         // An election never gives a failure to its caller.
         self.claim_failure = (!self.policy.is_election()).then(|| failure.clone());
         self.last_failure = Some(failure);
         self.report_progress(client);
     }
 
-    fn take_back(&mut self, setback: Setback, holder: &mut Holder, now: Moment) -> ClaimStep<E> {
+    fn take_back(&mut self, reason: TakeBackReason, holder: &mut Holder, now: Moment) -> ClaimStep<E> {
         holder.take_back(now);
-        self.stage = Stage::TakingBack(setback);
-        ClaimStep::TakeBack(setback)
+        self.stage = Stage::TakingBack(reason);
+        ClaimStep::TakeBack(reason)
     }
 
     /// A claim is being taken back. Decides whether another one follows, and how long the caller waits for that.
@@ -849,10 +849,10 @@ impl<E: RequestError> Campaign<E> {
     /// In an outage a release takes as long as a lease. So the caller of a lock gets its answer as soon as no time is left
     /// for another claim. For example, a caller with a limit of 3 s whose claim got no response is told so after 3 s,
     /// and the release goes on without it.
-    fn await_release(&mut self, setback: Setback, is_released: bool, client: &Client<'_, E>) -> ClaimStep<E> {
+    fn await_release(&mut self, reason: TakeBackReason, is_released: bool, client: &Client<'_, E>) -> ClaimStep<E> {
         if self.policy.is_election() {
             // R7: a candidate always claims again, and only when nothing of the last claim is left.
-            return if is_released { self.try_again(setback, client) } else { ClaimStep::Finish };
+            return if is_released { self.try_again(reason, client) } else { ClaimStep::Finish };
         }
         // Before `tries_again`, which forgets the failure.
         let needs_operator = self.last_failure.as_ref().is_some_and(|failure| !failure.is_transient());
@@ -860,7 +860,7 @@ impl<E: RequestError> Campaign<E> {
         let is_try_over = self.wait_deadline.is_try() && !(is_released && self.tries_again(client));
         let may_claim_again = !is_try_over && !needs_operator;
         if may_claim_again && is_released {
-            return self.try_again(setback, client);
+            return self.try_again(reason, client);
         }
         let caller_has_time = !client.is_closing && !self.wait_deadline.is_over(client.now);
         if may_claim_again && caller_has_time {
@@ -871,8 +871,8 @@ impl<E: RequestError> Campaign<E> {
         ClaimStep::Fail(if client.is_closing { Failure::ShutDown } else { failure })
     }
 
-    fn try_again(&mut self, setback: Setback, client: &Client<'_, E>) -> ClaimStep<E> {
-        if setback == Setback::NotSealed {
+    fn try_again(&mut self, reason: TakeBackReason, client: &Client<'_, E>) -> ClaimStep<E> {
+        if reason == TakeBackReason::NotSealed {
             // The lock is free only now, so the backoff that lets others claim it begins now.
             self.candidate.claim_failed(ClaimFailure::NotSealed, client.now, client.random.backoff());
         }

@@ -89,7 +89,7 @@ pub(crate) enum ClaimStep<E> {
     /// Seal the token above `seen`, and call [`Campaign::sealed`](super::Campaign::sealed). It is interrupted as `Drive` is.
     Seal { seen: Option<u64> },
     /// The holder has begun to take its claim back. Step again.
-    TakeBack(Setback),
+    TakeBack(TakeBackReason),
     /// Give the caller this error, and step again: the claim is still being taken back.
     Fail(Failure<E>),
     /// Give the caller the lease. The campaign is over.
@@ -104,7 +104,7 @@ pub(crate) enum ClaimStep<E> {
 
 /// Why a claim is taken back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Setback {
+pub(crate) enum TakeBackReason {
     /// Its writes have failed.
     Failed,
     /// It was applied, but its token could not be sealed.

@@ -9,7 +9,7 @@ use crate::client::{Failed, LOCK, policy};
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
     Absence, Campaign, CampaignPolicy, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, Goal, Holder,
-    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, PollRequest, ReadResult, SentAt, Setback, Table,
+    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, PollRequest, ReadResult, SentAt, Table, TakeBackReason,
     Takeover, Tokens, Verdict, WaitPolicy,
 };
 use crate::simulator::node::{Awaits, Caller, InFlight, Leasing, Request};
@@ -233,11 +233,11 @@ impl World {
             match caller.campaign.step_claim(&mut leasing.holder, leasing.observed, client) {
                 ClaimStep::Drive | ClaimStep::Finish => return,
                 ClaimStep::Seal { seen } => self.begin_seal(index, seen, now),
-                ClaimStep::TakeBack(setback) => {
+                ClaimStep::TakeBack(reason) => {
                     leasing.seal = None;
-                    self.stats.counts.claims_given_up += u64::from(setback == Setback::Failed);
-                    self.stats.counts.unsealed += u64::from(setback == Setback::NotSealed);
-                    self.stats.counts.claims_cut_short += u64::from(setback == Setback::CutShort);
+                    self.stats.counts.claims_given_up += u64::from(reason == TakeBackReason::Failed);
+                    self.stats.counts.unsealed += u64::from(reason == TakeBackReason::NotSealed);
+                    self.stats.counts.claims_cut_short += u64::from(reason == TakeBackReason::CutShort);
                 }
                 ClaimStep::Fail(_) => self.stats.counts.callers_turned_away += 1,
                 ClaimStep::HandOut => {

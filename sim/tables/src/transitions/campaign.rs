@@ -357,8 +357,8 @@ fn follower_probes_its_permission_rarely_and_until_it_is_known() {
 fn lease_is_handed_out_only_with_a_seal_and_while_it_is_valid() {
     for (sealed, after, expected) in [
         (Ok(()), V - 1, ClaimStep::HandOut),
-        (Ok(()), V, ClaimStep::TakeBack(Setback::CutShort)),
-        (Err(THROTTLED), 0, ClaimStep::TakeBack(Setback::NotSealed)),
+        (Ok(()), V, ClaimStep::TakeBack(TakeBackReason::CutShort)),
+        (Err(THROTTLED), 0, ClaimStep::TakeBack(TakeBackReason::NotSealed)),
     ] {
         let mut process = Process::default();
         let mut campaign =
@@ -383,7 +383,7 @@ fn claim_is_released_unless_the_store_has_rejected_it() {
         let mut campaign = process.after_read(election(), released("a"));
         let mut holder = process.claims(&mut campaign);
         process.claim_fails(&mut campaign, &mut holder, error);
-        assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::TakeBack(Setback::Failed));
+        assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::TakeBack(TakeBackReason::Failed));
         assert_eq!(holder.phase(), phase);
     }
 }
@@ -396,7 +396,10 @@ fn caller_is_answered_in_time_while_its_claim_is_still_taken_back() {
     assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::Drive);
     process.now = 500;
     let steps = [(); 3].map(|()| process.step_claim(&mut campaign, &mut holder));
-    assert_eq!(steps, [ClaimStep::TakeBack(Setback::CutShort), ClaimStep::Fail(Failure::TooSlow), ClaimStep::Finish]);
+    assert_eq!(
+        steps,
+        [ClaimStep::TakeBack(TakeBackReason::CutShort), ClaimStep::Fail(Failure::TooSlow), ClaimStep::Finish]
+    );
     holder.begin(SentAt(at(500)), version("r"));
     holder.on_response(&version("r"), &Response::Applied, at(500), 0.0);
     assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::Over);
@@ -412,7 +415,7 @@ fn claim_of_a_caller_that_has_gone_is_never_handed_out() {
     let steps = [(); 2].map(|()| process.step_claim(&mut campaign, &mut holder));
     assert_eq!(
         (steps, holder.phase()),
-        ([ClaimStep::TakeBack(Setback::CutShort), ClaimStep::Finish], Phase::Releasing)
+        ([ClaimStep::TakeBack(TakeBackReason::CutShort), ClaimStep::Finish], Phase::Releasing)
     );
 }
 
