@@ -275,8 +275,8 @@ impl Contention {
         self.open_turns.holds_back(token, now)
     }
 
-    /// Records that this client has released the lock. `yields` is the result of [`yields`](Self::yields), and `known`
-    /// must already include the release.
+    /// Records that this client has released the lock. `yields` says whether other clients go first now, as decided by
+    /// [`yields`](Self::yields). `known` is this client's view of the record after the release.
     pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration) {
         let noticed_by = now.after(self.time_to_notice(now.since(self.streak.since), poll));
         if yields {

@@ -71,9 +71,10 @@ impl Waiter {
     /// Called when the head, whose deadline is `end`, finds the lock free. Returns whether it has made way for a new
     /// caller that would time out in the queue.
     ///
-    /// A short wait should get any lock that `try_acquire` would get. That applies if the head found the lock free only
-    /// by reading for the new caller, or if the head would yield to other clients for longer than the new caller can.
-    /// The new caller goes first only if its deadline is earlier than the head's, and at most [`MOST_PAUSE`] away.
+    /// A caller with a short deadline must not time out on a free lock just because it is queued behind the head. So
+    /// the new caller goes first if the head's read was made for the new caller, or if the head is about to let other
+    /// clients go first for longer than the new caller would. In both cases the new caller's deadline must be earlier
+    /// than the head's, and at most [`MOST_PAUSE`] away.
     pub(crate) fn yields_free_lock<E>(&mut self, end: Moment, client: &mut Client<'_, E>) -> bool {
         let has_read_for_other = std::mem::take(&mut self.has_read_for_other);
         let KnownKey { queue, fresh_reads, contention, .. } = client.key;
