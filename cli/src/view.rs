@@ -1,17 +1,18 @@
-//! What people see of elections. The web pages and `top` show the same.
+//! The model of elections that is shown to people. The web pages and `top` both render this model.
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Which elections are there? | [`table`], or the process that takes part in them |
-//! | When are their records read? | [`table_reads`], [`read_schedule`] |
-//! | Does the leader live? | [`liveness`] |
-//! | Who leads, and what is wrong? | [`snapshot`], [`problem`], [`failed_terms`], [`headline`] |
-//! | What has just changed? | [`leader_changes`] |
-//! | How was it before? | [`terms`], [`observed_history`], [`polled_term`], [`read_cache`] |
+//! | Which elections are there? | [`table`] and [`scan`], or the electors of this process |
+//! | What is kept for each election? | [`tracked_election`] |
+//! | When are the records read? | [`table_reads`], [`read_schedule`], [`read_cache`] |
+//! | Is the leader alive? | [`liveness`] |
+//! | Who leads, and what is wrong? | [`snapshot`], [`record`], [`problem`], [`failed_terms`], [`headline`] |
+//! | Which changes of leader does `watch` print? | [`leader_changes`] |
+//! | Which terms came before? | [`terms`], [`observed_history`], [`polled_term`] |
 //! | Who owns which shard? | [`groups`] |
-//! | What do scheduled jobs do? | [`schedules`], [`job`] |
-//! | Is this name a group or a semaphore? | [`non_election_names`] |
-//! | What becomes of an operator's request? | [`requests`] |
+//! | How are the scheduled jobs doing? | [`schedules`], [`job`] |
+//! | Does a name belong to a shard group or a semaphore? | [`non_election_names`] |
+//! | What is the outcome of an operator's request? | [`requests`] |
 
 pub(crate) mod failed_terms;
 pub(crate) mod groups;
@@ -51,7 +52,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 pub(crate) use headline::headline;
 pub(crate) use lease::{RemainingLease, Renewal};
-use read_cache::{MAX_WAIT, TERMS_AGE};
+use read_cache::{MAX_TERMS_AGE, READ_TIMEOUT};
 pub(crate) use requests::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest, default_operator_name};
 use requests::{RequestSubject, RequestTracker};
 pub(crate) use snapshot::{ElectionSnapshot, ElectionState};
@@ -59,43 +60,50 @@ pub(crate) use table::{TableOptions, TableView};
 pub(crate) use terms::{Term, TermEnd};
 use tracked_election::{StatusSource, TrackedElection};
 
-/// How often leases are looked at. Shorter than the shortest heartbeat, so that none is missed. Costs no request.
+/// How often the status of each election is sampled, which sends no request. This is shorter than the shortest
+/// heartbeat period, so that no heartbeat is missed.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
-/// How many elections are reviewed at a time.
-const REVIEWS: usize = 32;
+/// How many elections are refreshed concurrently.
+const MAX_CONCURRENT_REFRESHES: usize = 32;
 
 type ElectionEvents = SelectAll<BoxStream<'static, (Arc<TrackedElection>, Option<Transition>)>>;
 
-/// All elections that this process follows.
+/// All elections, shard groups and schedules that this process tracks.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// What they belong to: a process, or a table.
+    /// Names the process or the table that the elections belong to.
     pub(crate) title: String,
     elections: Mutex<BTreeMap<String, Arc<TrackedElection>>>,
     pub(crate) groups: groups::TrackedGroups,
     pub(crate) schedules: schedules::TrackedSchedules,
     pub(crate) locks: LockClient,
     pub(crate) requests: RequestTracker,
-    /// Why the table could not be listed.
-    error: Mutex<Option<String>>,
-    /// How many read units the last scan of the table has consumed, and the time until the next one.
-    scans: Mutex<Option<(f64, Duration)>>,
-    /// Rises with each change that people should see at once.
+    /// Why the last scan of the table failed.
+    scan_error: Mutex<Option<String>>,
+    /// The read units that the last successful scan consumed, and the delay until the next scan.
+    scan_cost: Mutex<Option<(f64, Duration)>>,
+    /// A counter that is incremented with each change that must be displayed immediately.
     changed: watch::Sender<u64>,
 }
 
 impl View {
     pub(crate) fn new(title: String, locks: &LockClient) -> Arc<Self> {
-        let (elections, error) = (Mutex::default(), Mutex::default());
-        let (locks, changed) = (locks.clone(), watch::Sender::new(0));
-        let requests = RequestTracker::new(changed.clone());
-        let groups = groups::TrackedGroups::new(changed.clone());
-        let schedules = schedules::TrackedSchedules::new(changed.clone());
-        Arc::new(Self { title, elections, groups, schedules, locks, requests, error, scans: Mutex::default(), changed })
+        let changed = watch::Sender::new(0);
+        Arc::new(Self {
+            title,
+            elections: Mutex::default(),
+            groups: groups::TrackedGroups::new(changed.clone()),
+            schedules: schedules::TrackedSchedules::new(changed.clone()),
+            locks: locks.clone(),
+            requests: RequestTracker::new(changed.clone()),
+            scan_error: Mutex::default(),
+            scan_cost: Mutex::default(),
+            changed,
+        })
     }
 
-    /// The elections that this process takes part in. The future follows them until they have stopped. Call this before
-    /// they start, so that no term is missing.
+    /// Returns a view of this process's own elections, and a future that updates the view until all electors have
+    /// stopped. Call this before the electors start, so that no term is missed.
     pub(crate) fn of_process(
         locks: &LockClient,
         electors: Vec<Elector>,
@@ -103,34 +111,36 @@ impl View {
         let view = Self::new(format!("process {}", locks.owner()), locks);
         let mut events = ElectionEvents::new();
         for elector in electors {
-            let followed = Arc::new(TrackedElection::of_elector(&elector, locks));
-            events.push(followed.events(elector.transitions(), elector.status()));
-            view.lock().insert(elector.name().to_owned(), followed);
+            let election = Arc::new(TrackedElection::from_elector(&elector, locks));
+            events.push(election.events(elector.transitions(), elector.status()));
+            view.lock().insert(elector.name().to_owned(), election);
         }
-        let follower = Arc::clone(&view);
-        (view, async move {
-            let mut samples = samples();
-            loop {
-                tokio::select! {
-                    event = events.next() => match event {
-                        Some((election, event)) => follower.note(&election, event.as_ref()),
-                        None => return,
-                    },
-                    _ = samples.tick() => follower.sample(),
-                }
-            }
-        })
+
+        let updates = Arc::clone(&view).follow_events(events);
+        (view, updates)
     }
 
-    /// Sorted by name.
+    async fn follow_events(self: Arc<Self>, mut events: ElectionEvents) {
+        let mut ticks = sample_interval();
+        loop {
+            tokio::select! {
+                event = events.next() => {
+                    let Some((election, transition)) = event else { return };
+                    election.update(transition.as_ref());
+                    self.notify();
+                }
+                _ = ticks.tick() => self.sample_all(),
+            }
+        }
+    }
+
+    /// Snapshots of all elections, sorted by name.
     pub(crate) fn elections(&self) -> Vec<ElectionSnapshot> {
-        let elections: Vec<_> = self.lock().values().cloned().collect();
-        elections.iter().map(|election| self.snapshot(election)).collect()
+        self.all_tracked().iter().map(|election| self.snapshot(election)).collect()
     }
 
     pub(crate) fn election(&self, name: &str) -> Option<ElectionSnapshot> {
-        let election = self.lock().get(name).cloned();
-        election.map(|election| self.snapshot(&election))
+        self.tracked(name).map(|election| self.snapshot(&election))
     }
 
     fn snapshot(&self, election: &TrackedElection) -> ElectionSnapshot {
@@ -139,94 +149,92 @@ impl View {
         snapshot
     }
 
-    /// The terms of an election, latest first. This is the only source of the history that people see.
+    /// The terms of an election, latest first. This sends no request.
     pub(crate) fn terms(&self, name: &str) -> Vec<Term> {
-        let election = self.lock().get(name).cloned();
-        election.map(|election| election.terms()).unwrap_or_default()
+        self.tracked(name).map(|election| election.terms()).unwrap_or_default()
     }
 
-    /// The same, and whether some may be missing. Waits for the table if its terms are old.
+    /// Like [`terms`](Self::terms), but first reads the table if the cached terms are old. Also returns whether terms
+    /// may be missing.
     pub(crate) async fn fresh_terms(&self, name: &str) -> (Vec<Term>, bool) {
-        let Some((election, key)) = self.readable(name) else { return (Vec::new(), false) };
-        let (terms, record) = tokio::join!(
-            election.recorded.read_terms(&self.locks, &key, TERMS_AGE, MAX_WAIT),
-            election.resolve(&self.locks)
+        let Some((election, key)) = self.tracked_with_key(name) else { return (Vec::new(), false) };
+        let (have_terms_changed, has_record_changed) = tokio::join!(
+            election.cache.refresh_terms(&self.locks, &key, MAX_TERMS_AGE, READ_TIMEOUT),
+            election.read_if_in_doubt(&self.locks)
         );
-        if terms || record {
+        if have_terms_changed || has_record_changed {
             self.notify();
         }
-        let has_gaps = election.memory().has_gaps;
+
+        let has_gaps = election.history().has_gaps;
         (election.terms(), has_gaps)
     }
 
-    /// Reads what the status of an election lacks, for the next [`snapshot`](Self::election) and [`terms`](Self::terms).
-    /// Requests that follow each other cost one read.
+    /// Reads the record and the history of an election, for the next call of [`election`](Self::election) or
+    /// [`terms`](Self::terms). The reads are cached, so calls in quick succession cost only one read.
     pub(crate) async fn refresh(self: &Arc<Self>, name: &str) {
-        let Some((election, key)) = self.readable(name) else { return };
-        self.schedules.get(name).inspect(schedules::TrackedSchedule::review);
+        let Some((election, key)) = self.tracked_with_key(name) else { return };
+        if let Some(schedule) = self.schedules.get(name) {
+            schedule.start_read_if_due();
+        }
+
         if matches!(election.source, StatusSource::Table { .. }) {
             let view = Arc::clone(self);
             let reads = tokio::spawn(async move {
                 view.read_record_if_due(&election).await;
                 view.read_terms_if_due(&election).await;
             });
-            // The reads go on if the table is slow, and announce their results as a change.
-            _ = tokio::time::timeout(MAX_WAIT, reads).await;
+            // If the table is slow, the task keeps running after the timeout, and announces its results as a change.
+            _ = tokio::time::timeout(READ_TIMEOUT, reads).await;
             return;
         }
 
-        let is_resolved = election.resolve(&self.locks).await;
-        if election.recorded.read(&self.locks, &key).await || is_resolved {
+        let has_record_changed = election.read_if_in_doubt(&self.locks).await;
+        let has_cache_changed = election.cache.refresh(&self.locks, &key).await;
+        if has_record_changed || has_cache_changed {
             self.notify();
         }
     }
 
-    /// Reads what is due of all elections, so that their snapshots show failed terms and new leaders.
+    /// Performs the reads that are due for all elections, so that their snapshots show failed terms and new leaders.
     pub(crate) async fn refresh_due(&self) {
-        let elections: Vec<_> = self.lock().values().cloned().collect();
-        let review = |election: Arc<TrackedElection>| async move {
+        let refresh = |election: Arc<TrackedElection>| async move {
             if matches!(election.source, StatusSource::Table { .. }) {
-                let is_lock = election.recorded.record().is_some_and(|record| record::is_lock(&record));
+                let is_lock = election.cache.record().is_some_and(|record| record::is_lock(&record));
                 if election.is_active() && !is_lock {
                     self.read_terms_if_due(&election).await;
                 }
-            } else if election.review(&self.locks).await {
+            } else if election.refresh_due(&self.locks).await {
                 self.notify();
             }
         };
-        futures::stream::iter(elections).for_each_concurrent(REVIEWS, review).await;
+        futures::stream::iter(self.all_tracked()).for_each_concurrent(MAX_CONCURRENT_REFRESHES, refresh).await;
     }
 
-    /// [`refresh`](Self::refresh) in the background.
+    /// Runs [`refresh`](Self::refresh) in a background task.
     pub(crate) fn refresh_soon(self: &Arc<Self>, name: &str) {
-        let (view, name) = (Arc::clone(self), name.to_owned());
+        let view = Arc::clone(self);
+        let name = name.to_owned();
         tokio::spawn(async move { view.refresh(&name).await });
-    }
-
-    /// `None` for keys that no election can have.
-    fn readable(&self, name: &str) -> Option<(Arc<TrackedElection>, Key)> {
-        let election = self.lock().get(name).cloned()?;
-        let key = election.key.clone()?;
-        Some((election, key))
     }
 
     /// The latest heartbeats of an election, oldest first.
     pub(crate) fn renewals(&self, name: &str) -> Vec<Renewal> {
-        let election = self.lock().get(name).cloned();
-        election.map(|election| election.memory().renewals()).unwrap_or_default()
+        self.tracked(name).map(|election| election.history().renewals()).unwrap_or_default()
     }
 
-    /// Why the list of elections may be old.
+    /// Why the last scan of the table failed. The list of elections may then be out of date.
     pub(crate) fn error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.scan_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the search for new names costs. `None` if the table is not scanned.
+    /// A sentence that says how often the table is scanned, and what that costs. `None` if the table is not scanned.
     pub(crate) fn scan_text(&self) -> Option<String> {
-        let (units, pause) = (*self.scans.lock().unwrap_or_else(PoisonError::into_inner))?;
-        let (a_day, pause) = (units * 86_400.0 / pause.as_secs_f64(), crate::output::format_duration(pause));
+        let (units, delay) = (*self.scan_cost.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let per_day = units * 86_400.0 / delay.as_secs_f64();
+        let period = crate::output::format_duration(delay);
         Some(format!(
-            "New names and free locks are checked by a table scan every {pause} ({a_day:.0} read units per day)."
+            "New names and free locks are checked by a table scan every {period} ({per_day:.0} read units per day)."
         ))
     }
 
@@ -234,48 +242,59 @@ impl View {
         self.changed.subscribe()
     }
 
-    /// Reads whether a process leads an election of the table. `None` if none ever has.
+    /// Reads whether an election's record is held. `None` if the table has no such record.
     pub(crate) async fn is_led(&self, name: &str) -> Result<Option<bool>, Error> {
-        Ok(self.locks.get(self.key(name)).await?.map(|record| !record.is_released()))
+        let record = self.locks.get(self.key(name)).await?;
+        Ok(record.map(|record| !record.is_released()))
+    }
+
+    /// Starts an operator's request in the background. The election need not be one that this view tracks.
+    pub(crate) fn instruct(&self, name: &str, request: ElectionRequest) -> Result<TrackedRequest, TrackRequestError> {
+        let subject = RequestSubject::Election(request.clone());
+        self.requests.follow(name, subject, |wait| request.carry_out(self.locks.clone(), self.key(name), wait))
+    }
+
+    /// The running and recently ended requests for an election, latest first.
+    pub(crate) fn recent_requests(&self, name: &str) -> Vec<TrackedRequest> {
+        self.requests.recent(name, |subject| matches!(subject, RequestSubject::Election(_)))
     }
 
     fn key(&self, name: &str) -> Key {
         self.lock().get(name).and_then(|election| election.key.clone()).unwrap_or_else(|| Key::new(name))
     }
 
-    /// Instructs an election of the table, also one that is not followed here. Returns before that is over.
-    pub(crate) fn instruct(&self, name: &str, order: ElectionRequest) -> Result<TrackedRequest, TrackRequestError> {
-        let subject = RequestSubject::Election(order.clone());
-        self.requests.follow(name, subject, |wait| order.carry_out(self.locks.clone(), self.key(name), wait))
+    fn tracked(&self, name: &str) -> Option<Arc<TrackedElection>> {
+        self.lock().get(name).cloned()
     }
 
-    /// The requests for an election that people should know of, latest first.
-    pub(crate) fn recent_requests(&self, name: &str) -> Vec<TrackedRequest> {
-        self.requests.recent(name, |subject| matches!(subject, RequestSubject::Election(_)))
+    /// `None` if the election is not tracked, or has no valid key with which to read it.
+    fn tracked_with_key(&self, name: &str) -> Option<(Arc<TrackedElection>, Key)> {
+        let election = self.tracked(name)?;
+        let key = election.key.clone()?;
+        Some((election, key))
+    }
+
+    fn all_tracked(&self) -> Vec<Arc<TrackedElection>> {
+        self.lock().values().cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedElection>>> {
         self.elections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, election: &TrackedElection, transition: Option<&Transition>) {
-        election.note(transition);
-        self.notify();
-    }
-
-    fn sample(&self) {
+    fn sample_all(&self) {
         for election in self.lock().values() {
-            election.note(None);
+            election.update(None);
         }
     }
 
     fn notify(&self) {
-        self.changed.send_modify(|number| *number += 1);
+        self.changed.send_modify(|count| *count += 1);
     }
 }
 
-fn samples() -> tokio::time::Interval {
-    let mut samples = interval(SAMPLE_PERIOD);
-    samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    samples
+fn sample_interval() -> tokio::time::Interval {
+    let mut ticks = interval(SAMPLE_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }

@@ -1,4 +1,4 @@
-//! Groups of shards. A group is read only while somebody looks at it.
+//! Reads and caches the state of shard groups. A group is read only while a page or `top` displays it.
 
 mod group;
 pub(crate) mod records;
@@ -18,17 +18,17 @@ use super::liveness::{Liveness, RecordRead, WatchPolicy};
 use super::problem::Problem;
 pub(crate) use group::{Group, Member, Shard};
 
-/// The pause between two readings of a group. Each reads the map and all members.
+/// How long the cached state of a group is used. Each refresh reads the map and the records of all members.
 const MAX_AGE: Duration = Duration::from_millis(1_500);
-/// An older reading says nothing about the present.
-const STALE: Duration = Duration::from_secs(6);
+/// A group that was last read longer ago than this is shown as unknown.
+const STALE_AFTER: Duration = Duration::from_secs(6);
 
-/// A group, or why it is not known.
+/// The state of a group, or the message that says why the state is unknown.
 pub(crate) type GroupReadResult = Result<Arc<Group>, String>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct TrackedGroups {
-    followed: Arc<Mutex<BTreeMap<String, Arc<TrackedGroup>>>>,
+    groups: Arc<Mutex<BTreeMap<String, Arc<TrackedGroup>>>>,
     changed: watch::Sender<u64>,
 }
 
@@ -38,130 +38,155 @@ struct TrackedGroup {
     key: Key,
     locks: LockClient,
     admin: ShardAdmin,
-    /// The last look at each member's slot. Locked during a reading.
-    looks: tokio::sync::Mutex<BTreeMap<u32, RecordRead>>,
+    /// The last read of each member's record, by slot. This mutex is held while the group is read.
+    slot_reads: tokio::sync::Mutex<BTreeMap<u32, RecordRead>>,
     latest: watch::Sender<Option<(Instant, GroupReadResult)>>,
 }
 
 impl TrackedGroup {
-    async fn read(&self, looks: &mut BTreeMap<u32, RecordRead>) -> Result<Group, Error> {
-        let (began, mut status) = (Instant::now(), self.admin.status().await?);
-        // This process may have been suspended with old answers, in which leases would seem expired.
+    async fn read(&self, slot_reads: &mut BTreeMap<u32, RecordRead>) -> Result<Group, Error> {
+        let began = Instant::now();
+        let mut status = self.admin.status().await?;
+        // If this process was suspended during the read, the responses are old, and leases may only seem expired.
         if began.elapsed() > MAX_AGE && status.members.iter().any(|member| member.is_expired) {
             status = self.admin.status().await?;
         }
+
         let mut group = Group::new(&self.name, &status);
         if !group.problems.is_empty() || !group.has_owners() {
             return Ok(group);
         }
-        // One member is enough, since a member that lives evicts those that do not.
+
+        // One live member is enough to trust the map, because that member evicts the dead members.
         for &Member { slot, .. } in &group.members {
-            let key = records::beside(&self.key, &records::slot(self.key.partition(), slot));
-            let look = RecordRead::fetch(&self.locks, &key, looks.get(&slot)).await?;
-            looks.insert(slot, look.clone());
-            if look.liveness() == Liveness::Alive {
+            let key = records::with_partition(&self.key, &records::slot_name(self.key.partition(), slot));
+            let read = RecordRead::fetch(&self.locks, &key, slot_reads.get(&slot)).await?;
+            slot_reads.insert(slot, read.clone());
+            if read.liveness() == Liveness::Alive {
                 return Ok(group);
             }
         }
         group.problems.push(Problem::new("No heartbeat of a member was seen, so all may be dead"));
         Ok(group)
     }
+
+    /// `None` until the group has been read for the first time.
+    fn latest_result(&self) -> Option<GroupReadResult> {
+        let (at, result) = self.latest.borrow().clone()?;
+        if at.elapsed() > STALE_AFTER && result.is_ok() {
+            let ago = crate::output::ago(at.elapsed());
+            return Some(Err(format!("It was last read {ago}, so its state is unknown.")));
+        }
+        Some(result)
+    }
 }
 
 impl TrackedGroups {
-    /// `changed` rises with each reading that differs from the one before.
+    /// The counter in `changed` is incremented whenever a read finds that a group has changed.
     pub(super) fn new(changed: watch::Sender<u64>) -> Self {
-        Self { followed: Arc::default(), changed }
+        Self { groups: Arc::default(), changed }
     }
 
-    /// Follows these groups and no others.
+    /// Tracks exactly these groups. A group that is already tracked keeps its cached state.
     pub(crate) fn set(&self, locks: &LockClient, groups: impl IntoIterator<Item = (String, Key)>) {
-        let mut followed = self.lock();
-        let follow = |(name, key): (String, Key)| {
-            let (admin, locks) = (ShardAdmin::new(locks, key.clone()).ok()?, locks.clone());
-            let (looks, latest) = (BTreeMap::new().into(), watch::Sender::new(None));
-            let new = TrackedGroup { name: name.clone(), key, locks, admin, looks, latest };
-            let group = followed.remove(&name).unwrap_or_else(|| Arc::new(new));
-            Some((name, group))
-        };
-        *followed = groups.into_iter().filter_map(follow).collect();
+        let mut tracked = self.lock();
+        let mut known = std::mem::take(&mut *tracked);
+        for (name, key) in groups {
+            let Ok(admin) = ShardAdmin::new(locks, key.clone()) else { continue };
+            let group = known.remove(&name).unwrap_or_else(|| {
+                Arc::new(TrackedGroup {
+                    name: name.clone(),
+                    key,
+                    locks: locks.clone(),
+                    admin,
+                    slot_reads: tokio::sync::Mutex::default(),
+                    latest: watch::Sender::new(None),
+                })
+            });
+            tracked.insert(name, group);
+        }
     }
 
-    /// Those that have been read, sorted by name.
+    /// The cached state of each group that has been read, sorted by name.
     pub(crate) fn latest(&self) -> Vec<(String, GroupReadResult)> {
-        let latest = |group: &Arc<TrackedGroup>| {
-            let (at, reading) = group.latest.borrow().clone()?;
-            let stale =
-                || Err(format!("It was last read {}, so its state is unknown.", crate::output::ago(at.elapsed())));
-            Some((group.name.clone(), if at.elapsed() > STALE && reading.is_ok() { stale() } else { reading }))
-        };
-        self.lock().values().filter_map(latest).collect()
+        self.lock().values().filter_map(|group| Some((group.name.clone(), group.latest_result()?))).collect()
     }
 
     pub(crate) fn admin(&self, name: &str) -> Option<ShardAdmin> {
         self.lock().get(name).map(|group| group.admin.clone())
     }
 
-    /// Waits for the table if the last reading is old. `None` if there is no such group.
+    /// Returns the state of a group, and reads the table first if the cache is old. `None` if there is no such group.
     pub(crate) async fn read(&self, name: &str) -> Option<GroupReadResult> {
         let group = self.lock().get(name).cloned()?;
-        self.refresh(&group, &mut *group.looks.lock().await).await;
-        group.latest.borrow().clone().map(|(_, reading)| reading)
+        self.refresh(&group, &mut *group.slot_reads.lock().await).await;
+        group.latest.borrow().clone().map(|(_, result)| result)
     }
 
-    /// Reads the groups that are due. That goes on if the result is dropped.
+    /// Starts a task that reads each group whose cached state is old. Dropping the handle does not cancel the task.
     pub(crate) fn refresh_due(&self) -> tokio::task::JoinHandle<()> {
-        let (groups, all) = (self.clone(), self.lock().values().cloned().collect::<Vec<_>>());
+        let this = self.clone();
+        let groups: Vec<_> = self.lock().values().cloned().collect();
         tokio::spawn(async move {
-            let mut readings = Vec::new();
-            for group in &all {
-                if let Ok(mut looks) = group.looks.try_lock() {
-                    let groups = &groups;
-                    readings.push(async move { groups.refresh(group, &mut looks).await });
+            let mut refreshes = Vec::new();
+            for group in &groups {
+                // Skip a group that another task is already reading.
+                if let Ok(mut slot_reads) = group.slot_reads.try_lock() {
+                    let this = &this;
+                    refreshes.push(async move { this.refresh(group, &mut slot_reads).await });
                 }
             }
-            futures::future::join_all(readings).await;
+            futures::future::join_all(refreshes).await;
         })
     }
 
-    async fn refresh(&self, group: &TrackedGroup, looks: &mut BTreeMap<u32, RecordRead>) {
+    async fn refresh(&self, group: &TrackedGroup, slot_reads: &mut BTreeMap<u32, RecordRead>) {
         if group.latest.borrow().as_ref().is_some_and(|(at, _)| at.elapsed() < MAX_AGE) {
             return;
         }
-        let reading = group.read(looks).await.map(Arc::new).map_err(|error| error.to_string());
-        let before = group.latest.send_replace(Some((Instant::now(), reading.clone())));
-        if before.is_none_or(|(at, before)| before != reading || at.elapsed() > STALE) {
-            self.changed.send_modify(|number| *number += 1);
+
+        let result = group.read(slot_reads).await.map(Arc::new).map_err(|error| error.to_string());
+        let before = group.latest.send_replace(Some((Instant::now(), result.clone())));
+        if before.is_none_or(|(at, before)| before != result || at.elapsed() > STALE_AFTER) {
+            self.changed.send_modify(|count| *count += 1);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedGroup>>> {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The group as it was read, if `watch` finds a member alive. Otherwise nobody evicts the dead, so it is [`read_verified`].
+/// Returns `group` unchanged if no shard has an owner, or if any member is alive. Otherwise no member is left to evict
+/// the dead members from the map, so the group is read again with [`read_verified`].
 pub(crate) async fn verify_unless_member_alive(
     locks: &LockClient,
     group: Group,
-    watch: WatchPolicy,
+    policy: WatchPolicy,
 ) -> Result<Group, Error> {
-    let is_alive = |(_, liveness): (u32, Liveness)| std::future::ready(liveness == Liveness::Alive);
+    if !group.has_owners() {
+        return Ok(group);
+    }
+
     let slots: Vec<_> = group.members.iter().map(|member| member.slot).collect();
-    if !group.has_owners() || watch_slots(locks, &group.name, slots, watch).try_any(is_alive).await? {
+    let is_alive = |(_, liveness): (u32, Liveness)| std::future::ready(liveness == Liveness::Alive);
+    if watch_slots(locks, &group.name, slots, policy).try_any(is_alive).await? {
         return Ok(group);
     }
     read_verified(locks, &group.name, WatchPolicy::FOR_HEARTBEAT).await
 }
 
-/// Reads a group after each member has sent a heartbeat, or its lease has expired.
-pub(crate) async fn read_verified(locks: &LockClient, name: &str, watch: WatchPolicy) -> Result<Group, Error> {
+/// Watches each member until it has sent a heartbeat or its lease has expired, and then reads the group.
+pub(crate) async fn read_verified(locks: &LockClient, name: &str, policy: WatchPolicy) -> Result<Group, Error> {
     let admin = ShardAdmin::new(locks, name)?;
     let slots = admin.status().await?.members.into_iter().map(|member| member.slot);
-    let verdicts: BTreeMap<_, _> = watch_slots(locks, name, slots, watch).try_collect().await?;
+    let liveness_by_slot: BTreeMap<_, _> = watch_slots(locks, name, slots, policy).try_collect().await?;
+
     let mut status = admin.status().await?;
     for member in &mut status.members {
-        member.is_expired |= verdicts.get(&member.slot) == Some(&Liveness::Silent);
+        if liveness_by_slot.get(&member.slot) == Some(&Liveness::Silent) {
+            member.is_expired = true;
+        }
     }
     Ok(Group::new(name, &status))
 }
@@ -170,15 +195,20 @@ fn watch_slots(
     locks: &LockClient,
     group: &str,
     slots: impl IntoIterator<Item = u32>,
-    watch: WatchPolicy,
+    policy: WatchPolicy,
 ) -> FuturesUnordered<impl Future<Output = Result<(u32, Liveness), Error>>> {
-    let liveness = |slot| async move {
-        Ok::<_, Error>((slot, RecordRead::watch(locks, &Key::new(records::slot(group, slot)), watch).await?.liveness()))
+    let watch_slot = |slot| async move {
+        let key = Key::new(records::slot_name(group, slot));
+        let read = RecordRead::watch(locks, &key, policy).await?;
+        Ok::<_, Error>((slot, read.liveness()))
     };
-    slots.into_iter().map(liveness).collect()
+    slots.into_iter().map(watch_slot).collect()
 }
 
-/// What matters most, if something is wrong.
-pub(crate) fn problem(reading: &GroupReadResult) -> Option<&String> {
-    reading.as_ref().map_or_else(Some, |group| group.problems.first().map(|problem| &problem.what))
+/// The group's most important problem, or the reason why the group could not be read.
+pub(crate) fn problem(result: &GroupReadResult) -> Option<&String> {
+    match result {
+        Ok(group) => group.problems.first().map(|problem| &problem.what),
+        Err(message) => Some(message),
+    }
 }

@@ -1,4 +1,4 @@
-//! What people are told of a scheduled job. `jobs list`, the pages and `top` use the same words.
+//! Describes a scheduled job and its runs in words. `jobs list`, the pages and `top` share these descriptions.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,20 +6,20 @@ use dynamo_elector::schedule::{JobStatus, RunState, RunStatus};
 
 use crate::output::{ago, format_duration, time_until};
 
-/// A job that has been due for longer is overdue.
-const PUNCTUAL: Duration = Duration::from_secs(5);
+/// A job is overdue when it has been due for longer than this.
+const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
-/// What people need to know first, the most urgent one first.
+/// The overall state of a job. The variants are ordered by urgency, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobHealth {
     Damaged,
-    /// Its record is from the future.
+    /// A leader whose clock was ahead has marked future occurrences as done, so they will not run.
     Stalled,
-    /// After an edit of its unnamed line, its pause may no longer apply to the command that was meant.
+    /// The job is paused, but its unnamed crontab line was edited since. So the pause may apply to the wrong command.
     Silenced,
     Overdue,
     Failing,
-    /// It has missed an occurrence, and no run has succeeded since.
+    /// The job has missed an occurrence, and no run has succeeded since.
     Behind,
     Paused,
     Healthy,
@@ -49,11 +49,11 @@ impl JobHealth {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JobView<'a> {
     pub(crate) status: &'a JobStatus,
-    /// How long ago its record was asked for. It may have run since.
+    /// How long ago the job's record was read. The job may have run since then.
     pub(crate) age: Duration,
-    /// It is known that no process leads.
+    /// Whether it is certain that no process leads the job's election.
     pub(crate) has_no_leader: bool,
-    /// An operator has retired its election, so no run is expected.
+    /// Whether an operator has retired the job's election, so that no run is expected.
     pub(crate) is_retired: bool,
     /// The fencing token of the latest term, if it is known.
     pub(crate) term: Option<u64>,
@@ -65,7 +65,8 @@ impl<'a> JobView<'a> {
     }
 
     pub(crate) fn overdue(self) -> Option<Duration> {
-        self.next_due().map(since).filter(|late| *late > PUNCTUAL + self.age && !self.waits_for_drain())
+        let late = since(self.next_due()?);
+        if late > OVERDUE_AFTER + self.age && !self.waits_for_drain() { Some(late) } else { None }
     }
 
     fn waits_for_drain(self) -> bool {
@@ -73,8 +74,8 @@ impl<'a> JobView<'a> {
         is_due && self.status.waits_for_drain.is_some_and(|end| since(end) <= self.age)
     }
 
-    /// Why an operator must look at its pause again.
-    fn doubt_about_pause(self) -> Option<String> {
+    /// Explains why an operator must confirm or lift the job's pause. `None` if the pause needs no review.
+    fn pause_warning(self) -> Option<String> {
         let pause = self.status.paused.as_ref()?;
         match (self.status.is_removed, pause.is_outdated) {
             (true, true) => Some(
@@ -99,7 +100,7 @@ impl<'a> JobView<'a> {
         match self.status {
             _ if self.is_retired => JobHealth::Removed,
             job if job.error.is_some() => JobHealth::Damaged,
-            _ if self.doubt_about_pause().is_some() => JobHealth::Silenced,
+            _ if self.pause_warning().is_some() => JobHealth::Silenced,
             job if job.paused.is_some() => JobHealth::Paused,
             job if job.is_removed => JobHealth::Removed,
             job if job.ahead_until.is_some() => JobHealth::Stalled,
@@ -121,13 +122,15 @@ impl<'a> JobView<'a> {
         }
     }
 
-    /// The newest one first.
+    /// The job's open and ended runs, newest first.
     pub(crate) fn runs(self) -> impl Iterator<Item = RunView<'a>> {
-        // A leader does not look at the record of a job that it does not have.
-        let is_left = move |run: &RunStatus| run.fencing_token.zip(self.term).is_some_and(|(own, term)| own < term);
+        // A run from an earlier term can stay open forever, because a new leader that lacks the job in its crontab
+        // never updates the job's record.
+        let is_of_earlier_term =
+            move |run: &RunStatus| run.fencing_token.zip(self.term).is_some_and(|(own, term)| own < term);
         self.status.past.iter().chain(&self.status.open).rev().map(move |status| {
             let state = match status.state {
-                RunState::Running if self.has_no_leader || is_left(status) => RunState::Interrupted,
+                RunState::Running if self.has_no_leader || is_of_earlier_term(status) => RunState::Interrupted,
                 state => state,
             };
             let reason = match state {
@@ -148,7 +151,7 @@ impl<'a> JobView<'a> {
         self.status.last_success.map_or_else(|| "-".to_owned(), |at| ago(since(at)))
     }
 
-    /// Such as `3h ago on web-2: exit code 7`.
+    /// Describes the last failed run, such as `3h ago on web-2: exit code 7`.
     pub(crate) fn last_failure(self) -> Option<String> {
         let run = self.status.last_failed_run.as_ref()?;
         let host = run.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
@@ -156,7 +159,7 @@ impl<'a> JobView<'a> {
         Some(format!("{}{host}{reason}", ago(since(run.ended))))
     }
 
-    /// Such as `5 skipped: too late (last 2 h ago), 2 skipped: paused (last 9 d ago)`.
+    /// Counts the skipped runs by reason, such as `5 skipped: too late (last 2 h ago)`.
     pub(crate) fn missed(self) -> Option<String> {
         let reasons = self.status.missed_by_reason.iter().map(|missed| {
             let latest = missed.latest.map(|at| format!(" (last {})", ago(since(at)))).unwrap_or_default();
@@ -167,7 +170,9 @@ impl<'a> JobView<'a> {
             };
             format!("{} skipped: {reason}{latest}", missed.number)
         });
-        Some(reasons.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+
+        let text = reasons.collect::<Vec<_>>().join(", ");
+        if text.is_empty() { None } else { Some(text) }
     }
 
     /// One short line for a list of problems, such as `bill is failing (last success 3 h ago)`.
@@ -179,17 +184,18 @@ impl<'a> JobView<'a> {
                 format!("{name} is failing (last success {})", self.last_success())
             }
             JobHealth::Behind => format!("{name} skipped a run"),
-            condition => format!("{name} is {}", condition.word()),
+            health => format!("{name} is {}", health.word()),
         }
     }
 
-    /// What has gone wrong at any time.
+    /// Describes the job's last failure and its skipped runs, however long ago they were.
     pub(crate) fn history(self) -> impl Iterator<Item = String> + use<> {
         let failure = self.last_failure().map(|text| format!("last failure {text}"));
         failure.into_iter().chain(self.missed())
     }
 
-    /// The [details](Self::details) and the [history](Self::history), without giving a reason twice.
+    /// Joins the [details](Self::details) and the [history](Self::history). The reason for the last failure is in both,
+    /// and is given only once.
     pub(crate) fn report(self) -> String {
         let reason = self.status.last_failed_run.as_ref().and_then(|run| run.reason.as_ref());
         self.details()
@@ -200,35 +206,48 @@ impl<'a> JobView<'a> {
             .join("; ")
     }
 
-    /// Everything unusual at present.
+    /// One phrase for each unusual aspect of the job's current state.
     pub(crate) fn details(self) -> Vec<String> {
         let job = self.status;
-        let (pause, all) = (job.paused.as_ref(), job.backfill_left + job.backfill_started);
-        let details = [
-            job.error.clone(),
-            self.has_no_leader.then(|| if self.is_retired { "retired" } else { "no leader" }.to_owned()),
-            job.is_removed.then(|| "removed".to_owned()),
-            pause.map(|pause| {
-                let colon = if pause.reason.is_empty() { "" } else { ": " };
-                format!("paused by {} {}{colon}{}", pause.by, ago(since(pause.since)), pause.reason)
-            }),
-            pause
-                .filter(|pause| !pause.is_confirmed && !self.has_no_leader)
-                .map(|_| "waiting for the leader".to_owned()),
-            self.doubt_about_pause(),
-            job.ahead_until.map(|end| {
-                format!(
-                    "a clock that was ahead has marked the next {} as done: trigger it meanwhile",
-                    format_duration(until(end))
-                )
-            }),
-            (job.is_behind && !job.is_removed).then(|| "skipped a run".to_owned()),
-            (job.backfill_left > 0).then(|| format!("{} left to backfill, of {all}", job.backfill_left)),
-            (job.triggers_left > 0).then(|| format!("{} triggered", job.triggers_left)),
-            (job.failures > 1).then(|| format!("{} failures in a row", job.failures)),
-            job.last_failure.clone(),
-        ];
-        details.into_iter().flatten().collect()
+        let mut details = Vec::new();
+
+        details.extend(job.error.clone());
+        if self.has_no_leader {
+            details.push(if self.is_retired { "retired" } else { "no leader" }.to_owned());
+        }
+        if job.is_removed {
+            details.push("removed".to_owned());
+        }
+
+        if let Some(pause) = &job.paused {
+            let colon = if pause.reason.is_empty() { "" } else { ": " };
+            details.push(format!("paused by {} {}{colon}{}", pause.by, ago(since(pause.since)), pause.reason));
+            if !pause.is_confirmed && !self.has_no_leader {
+                details.push("waiting for the leader".to_owned());
+            }
+        }
+        details.extend(self.pause_warning());
+
+        if let Some(end) = job.ahead_until {
+            let time = format_duration(until(end));
+            details.push(format!("a clock that was ahead has marked the next {time} as done: trigger it meanwhile"));
+        }
+        if job.is_behind && !job.is_removed {
+            details.push("skipped a run".to_owned());
+        }
+        if job.backfill_left > 0 {
+            let total = job.backfill_left + job.backfill_started;
+            details.push(format!("{} left to backfill, of {total}", job.backfill_left));
+        }
+        if job.triggers_left > 0 {
+            details.push(format!("{} triggered", job.triggers_left));
+        }
+
+        if job.failures > 1 {
+            details.push(format!("{} failures in a row", job.failures));
+        }
+        details.extend(job.last_failure.clone());
+        details
     }
 }
 
@@ -240,14 +259,17 @@ pub(crate) struct RunView<'a> {
 }
 
 impl RunView<'_> {
-    /// The time since its end, or since its start until then.
+    /// The time since the run ended. For a run in progress, the time since it started.
     pub(crate) fn age(self) -> Duration {
         since(self.status.ended.unwrap_or(self.status.started))
     }
 
-    /// Of its last attempt. Nobody knows when an interrupted one has ended.
+    /// The duration of the run's last attempt. `None` for an interrupted run, whose real end time is unknown.
     pub(crate) fn took(self) -> Option<Duration> {
-        self.status.ended.filter(|_| self.state != RunState::Interrupted)?.duration_since(self.status.started).ok()
+        if self.state == RunState::Interrupted {
+            return None;
+        }
+        self.status.ended?.duration_since(self.status.started).ok()
     }
 
     pub(crate) fn has_failed(self) -> bool {
@@ -255,12 +277,12 @@ impl RunView<'_> {
     }
 }
 
-/// Zero for a time in the future.
+/// The time that has passed since `time`. Zero if `time` is in the future.
 pub(crate) fn since(time: SystemTime) -> Duration {
     (-time_until(time)).try_into().unwrap_or_default()
 }
 
-/// Zero for a time in the past.
+/// The time that remains until `time`. Zero if `time` is in the past.
 pub(crate) fn until(time: SystemTime) -> Duration {
     time_until(time).try_into().unwrap_or_default()
 }

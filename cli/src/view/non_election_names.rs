@@ -1,4 +1,4 @@
-//! Recognises names that belong to a group of shards or a semaphore, for which the verbs for elections are wrong.
+//! Recognises the names of shard groups and semaphores, which the verbs for elections must not be used on.
 
 use dynamo_elector::{Error, LockClient};
 
@@ -6,10 +6,12 @@ use super::groups::records::{is_group, is_held_slot, possible_group};
 use crate::input::slot_keys;
 use crate::output::shell_quote;
 
-/// Scripts ask for absent names in loops, and reading all 64 slots each time could throttle a small table.
-const SLOTS_READ: u8 = 4;
+/// How many of the 64 possible slots of a semaphore are probed. Scripts query absent names in loops, so reading all
+/// slots each time could throttle a small table.
+const PROBED_SLOTS: u8 = 4;
 
-/// Groups and semaphores have no record under their own names, so it would look as if nothing ran.
+/// Returns a hint at the right verbs if `name` is a shard group or a semaphore. Neither has a record under its own
+/// name, so without the hint the user would conclude that nothing is running.
 ///
 /// The hint is optional, so a record that can't be read counts as absent.
 pub(crate) async fn hint_at_other_kind(locks: &LockClient, name: &str) -> Option<String> {
@@ -21,7 +23,7 @@ pub(crate) async fn hint_at_other_kind(locks: &LockClient, name: &str) -> Option
         ));
     }
 
-    for slot in slot_keys(name, Some(SLOTS_READ)) {
+    for slot in slot_keys(name, Some(PROBED_SLOTS)) {
         if locks.get(slot.as_str()).await.ok()?.is_some() {
             return Some(format!(
                 "{name} looks like a semaphore, whose slots are separate locks such as {slot}: `list {}` shows them",
@@ -32,13 +34,14 @@ pub(crate) async fn hint_at_other_kind(locks: &LockClient, name: &str) -> Option
     None
 }
 
-/// The group whose slot, checkpoint or map has this name.
+/// If `name` is a member slot, a checkpoint or the map of a shard group, returns the name of that group.
 ///
-/// Operators must not change such a record directly: a paused slot can't be evicted, an unlocked one makes two owners,
-/// and an emptied map loses its fencing tokens.
+/// Operators must not change such a record directly. The member in a paused slot can't be evicted, unlocking a slot
+/// gives its shards two owners, and emptying the map loses the fencing tokens.
 pub(crate) async fn group_of_record<'a>(locks: &LockClient, name: &'a str) -> Result<Option<&'a str>, Error> {
     let Some(group) = possible_group(name) else { return Ok(None) };
-    // This role may be denied the map, and a map may be lost while its members run.
+    // Check the slot itself too, because the IAM role may have no access to the map, or the map may have been deleted
+    // while its members are running.
     if is_group(locks, group).await? || locks.get(name).await?.as_ref().is_some_and(is_held_slot) {
         return Ok(Some(group));
     }

@@ -1,4 +1,7 @@
-//! What this process remembers of an election.
+//! The terms and heartbeats of an election that this process has observed itself.
+//!
+//! An election with an elector or an observer is observed through statuses and transitions. An election of `ui` or
+//! `top` is observed by polling its record.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,12 +13,13 @@ use tokio::time::Instant;
 use super::lease::{RemainingLease, Renewal};
 use super::liveness::{LeaseEnd, Liveness, ObservedLease, RecordRead, StatusTracker};
 use super::polled_term::PolledTerm;
-use super::terms::{self, CAPACITY, CurrentLeadership, Term, age};
+use super::terms::{self, CurrentLeadership, MAX_TERMS, Term, age};
 
-/// How many heartbeats are kept: ten minutes of the default timing.
+/// How many heartbeats are kept. With the default timing, they cover ten minutes.
 const MAX_RENEWALS: usize = 240;
 
-/// A term as the transitions have it. They know how own terms ended, and have terms that were too short for a sample.
+/// A term that a transition has reported. Transitions add two things to the status samples: the reasons why this
+/// process's own terms ended, and terms that were too short to appear in a sample.
 #[derive(Debug, Clone)]
 struct TransitionTerm {
     term: Term,
@@ -23,50 +27,58 @@ struct TransitionTerm {
     demoted: Option<Instant>,
 }
 
+/// All queues are ordered oldest first.
 #[derive(Debug, Clone)]
 pub(super) struct ObservedHistory {
-    pub(super) witness: StatusTracker,
-    /// The leases before that of the witness, oldest first.
-    earlier: VecDeque<ObservedLease>,
-    told: VecDeque<TransitionTerm>,
-    /// For an election without a status: the terms that reads have shown, oldest first, and the last of those reads.
-    read_terms: VecDeque<PolledTerm>,
-    pub(super) last_read: Option<RecordRead>,
+    pub(super) tracker: StatusTracker,
+    /// The leases that came before the tracker's latest lease.
+    earlier_leases: VecDeque<ObservedLease>,
+    transition_terms: VecDeque<TransitionTerm>,
+    /// The terms of an election that is polled because it has no status.
+    polled_terms: VecDeque<PolledTerm>,
+    /// The latest read of an election that is polled. Always `None` for an election with a status.
+    pub(super) last_poll: Option<RecordRead>,
     renewals: VecDeque<Renewal>,
-    /// How many heartbeats and changes of leaders were seen.
-    pub(super) beats: u64,
-    /// When the last transition was seen.
+    /// How many heartbeats and changes of leader were observed.
+    pub(super) heartbeat_count: u64,
+    /// When the last transition or change of leader was observed.
     pub(super) changed: Option<Instant>,
-    /// Whether terms may be missing, because this process was too slow.
+    /// Whether terms may be missing, because this process fell behind and lost transitions.
     pub(super) has_gaps: bool,
 }
 
 impl ObservedHistory {
-    /// `poll`: how often a free record is read.
-    pub(super) fn new(poll: Duration) -> Self {
+    /// `poll_period` is how often the elector or observer reads a free record.
+    pub(super) fn new(poll_period: Duration) -> Self {
         Self {
-            witness: StatusTracker::new(poll),
-            earlier: VecDeque::new(),
-            told: VecDeque::new(),
-            read_terms: VecDeque::new(),
-            last_read: None,
+            tracker: StatusTracker::new(poll_period),
+            earlier_leases: VecDeque::new(),
+            transition_terms: VecDeque::new(),
+            polled_terms: VecDeque::new(),
+            last_poll: None,
             renewals: VecDeque::new(),
-            beats: 0,
+            heartbeat_count: 0,
             changed: None,
             has_gaps: false,
         }
     }
 
-    /// `owner` is this process.
-    pub(super) fn add(&mut self, owner: &str, transition: &Transition) {
+    /// `own_name` is the owner name of this process.
+    pub(super) fn on_transition(&mut self, own_name: &str, transition: &Transition) {
         let now = Instant::now();
         self.changed = Some(now);
-        let own = self.told.iter_mut().rfind(|told| told.term.owner == owner);
-        match (transition, own) {
-            (Transition::Elected { fencing_token, .. }, _) => self.tell(Term::new(owner, Some(*fencing_token), None)),
-            (Transition::LeaderChanged { leader: Some(leader), .. }, _) => self.tell(Term::of_leader(leader)),
+
+        let own_term = self.transition_terms.iter_mut().rfind(|reported| reported.term.owner == own_name);
+        match (transition, own_term) {
+            (Transition::Elected { fencing_token, .. }, _) => {
+                self.add_transition_term(Term::new(own_name, Some(*fencing_token), None));
+            }
+            (Transition::LeaderChanged { leader: Some(leader), .. }, _) => {
+                self.add_transition_term(Term::from_leader(leader));
+            }
             (Transition::Demoted { reason, .. }, Some(own)) => {
-                (own.term.end_reason, own.demoted) = (Some(*reason), Some(now));
+                own.term.end_reason = Some(*reason);
+                own.demoted = Some(now);
             }
             (Transition::Released { outcome, .. }, Some(own)) => own.term.release = Some(*outcome),
             (Transition::Missed(_), _) => self.has_gaps = true,
@@ -74,141 +86,182 @@ impl ObservedHistory {
         }
     }
 
-    fn tell(&mut self, term: Term) {
-        // A leader is reported again if it changes what it advertises, and after a blind time.
-        if term.fencing_token.is_some() && !self.told.iter().any(|told| told.term.is_same(&term)) {
-            keep(&mut self.told, TransitionTerm { term, began: Instant::now(), demoted: None }, CAPACITY);
+    fn add_transition_term(&mut self, term: Term) {
+        // The same term is reported again when its leader changes the advertised data, and after an outage.
+        let is_known = self.transition_terms.iter().any(|reported| reported.term.is_same(&term));
+        if term.fencing_token.is_some() && !is_known {
+            let reported = TransitionTerm { term, began: Instant::now(), demoted: None };
+            push_bounded(&mut self.transition_terms, reported, MAX_TERMS);
         }
     }
 
-    /// Looks at the lease. `full` is what is left of it just after a heartbeat.
-    pub(super) fn sample(&mut self, status: &Arc<Status>, full: Duration) {
-        let before = self.witness.lease.clone();
-        let replaced = self.witness.sample(status, full);
-        let Some(lease) = &self.witness.lease else { return };
-        match before.filter(|_| replaced.is_none()) {
-            None => (self.beats, self.changed) = (self.beats + 1, Some(Instant::now())),
-            Some(before) if before.beat != lease.beat => {
-                self.beats += 1;
-                // After a heartbeat that was not seen coming, nobody knows how much was left.
-                if let Some(at) = lease.beat.filter(|_| before.is_beat_last) {
-                    let margin = RemainingLease { left: before.until.saturating_duration_since(at), full }.share();
-                    keep(&mut self.renewals, Renewal { at, margin }, MAX_RENEWALS);
-                }
+    /// Records the heartbeat or the new term that `status` shows. `full_lease` is the time that a lease has left just
+    /// after a heartbeat.
+    pub(super) fn on_status(&mut self, status: &Arc<Status>, full_lease: Duration) {
+        let before = self.tracker.lease.clone();
+        let replaced = self.tracker.on_status(status, full_lease);
+        let Some(lease) = &self.tracker.lease else { return };
+
+        let (Some(before), None) = (before, &replaced) else {
+            // A new term has begun.
+            self.heartbeat_count += 1;
+            self.changed = Some(Instant::now());
+            if let Some(replaced) = replaced {
+                push_bounded(&mut self.earlier_leases, replaced, MAX_TERMS);
             }
-            Some(_) => {}
-        }
-        if let Some(replaced) = replaced {
-            keep(&mut self.earlier, replaced, CAPACITY);
-        }
-    }
-
-    /// Takes the latest read of an election that has no status.
-    pub(super) fn note_read(&mut self, look: &RecordRead) {
-        if self.last_read.as_ref().is_some_and(|last| last.sent >= look.sent) {
+            return;
+        };
+        if before.heartbeat == lease.heartbeat {
             return;
         }
-        if let Some(before) = self.last_read.replace(look.clone()) {
-            let has_fallen_silent = before.is_active() && !look.is_active();
-            if has_fallen_silent || term_in(&before) != term_in(look) {
-                self.changed = Some(Instant::now());
-            }
-            if before.held().map(LockRecord::version) != look.held().map(LockRecord::version) {
-                self.beats += 1;
-            }
-        }
 
-        if let Some(term) = self.read_terms.back_mut().filter(|term| term.is_open())
-            && let Some(renewal) = term.note(look)
+        self.heartbeat_count += 1;
+        // If this process may have missed the previous heartbeat, it can't tell how much of the lease was left.
+        if before.is_heartbeat_latest
+            && let Some(at) = lease.heartbeat
         {
-            keep(&mut self.renewals, renewal, MAX_RENEWALS);
-        }
-        if !self.read_terms.back().is_some_and(PolledTerm::is_open)
-            && let Some(term) = PolledTerm::new(look)
-        {
-            keep(&mut self.read_terms, term, CAPACITY);
+            let remaining = RemainingLease { left: before.expires.saturating_duration_since(at), full: full_lease };
+            push_bounded(&mut self.renewals, Renewal { at, margin: remaining.share() }, MAX_RENEWALS);
         }
     }
 
-    /// Oldest first.
+    /// Records the heartbeat or the new term that `read` shows, for an election that has no status.
+    pub(super) fn on_poll(&mut self, read: &RecordRead) {
+        if self.last_poll.as_ref().is_some_and(|last| last.sent >= read.sent) {
+            return;
+        }
+        if let Some(before) = self.last_poll.replace(read.clone()) {
+            let has_become_inactive = before.is_active() && !read.is_active();
+            if has_become_inactive || term_state(&before) != term_state(read) {
+                self.changed = Some(Instant::now());
+            }
+            if before.held_record().map(LockRecord::version) != read.held_record().map(LockRecord::version) {
+                self.heartbeat_count += 1;
+            }
+        }
+
+        if let Some(term) = self.polled_terms.back_mut().filter(|term| term.is_open())
+            && let Some(renewal) = term.on_read(read)
+        {
+            push_bounded(&mut self.renewals, renewal, MAX_RENEWALS);
+        }
+        if !self.polled_terms.back().is_some_and(PolledTerm::is_open)
+            && let Some(term) = PolledTerm::new(read)
+        {
+            push_bounded(&mut self.polled_terms, term, MAX_TERMS);
+        }
+    }
+
+    /// The observed heartbeats, oldest first.
     pub(super) fn renewals(&self) -> Vec<Renewal> {
         self.renewals.iter().copied().collect()
     }
 
-    /// Latest first. `recorded`: the ended terms in the table.
+    /// Merges the observed terms with `recorded`, the ended terms in the table. The latest term comes first.
     pub(super) fn terms(
         &self,
         recorded: &[PastTerm],
-        look: Option<&RecordRead>,
-        present: CurrentLeadership,
+        read: Option<&RecordRead>,
+        current: CurrentLeadership,
     ) -> Vec<Term> {
-        if self.last_read.is_some() {
-            let seen = self.read_terms.iter().filter_map(|term| term.term(present.liveness));
-            return terms::merge(seen.collect(), recorded, present);
+        if self.last_poll.is_some() {
+            let observed = self.polled_terms.iter().filter_map(|term| term.to_term(current.liveness));
+            return terms::merge(observed.collect(), recorded, current);
         }
 
-        let leases = self.earlier.iter().chain(&self.witness.lease);
-        let mut seen: Vec<Term> = leases.clone().map(|lease| term_of(lease, look)).collect();
-        let leader = self.witness.lease.as_ref().filter(|lease| lease.end.is_none());
-        if let Some(latest) = seen.last_mut().filter(|_| leader.is_some() && present.liveness == Liveness::Alive) {
+        let mut observed: Vec<Term> = self.leases().map(|lease| term_of_lease(lease, read)).collect();
+        let has_open_lease = self.tracker.lease.as_ref().is_some_and(|lease| lease.end.is_none());
+        if has_open_lease
+            && current.liveness == Liveness::Alive
+            && let Some(latest) = observed.last_mut()
+        {
             latest.is_alive = true;
         }
-        for told in &self.told {
-            if !seen.iter().any(|term| term.is_same(&told.term)) {
-                let began = told.began.elapsed().max(age(told.term.acquired_at.as_deref()).unwrap_or_default());
-                seen.push(Term { began_ago: began, ..told.term.clone() });
-            }
-            if let Some((term, demoted)) = seen.iter_mut().find(|term| term.is_same(&told.term)).zip(told.demoted) {
-                // A process that was suspended learns of its end late.
-                term.ended_ago = term.ended_ago.max(Some(demoted.elapsed()));
-                (term.end_reason, term.release, term.is_end_known) = (told.term.end_reason, told.term.release, true);
-            }
-        }
-        // No observer has seen the end of a holder that was dead from the start.
-        let is_unseen = |look: &&RecordRead| !leases.clone().any(|lease| lease.is_in(look) && lease.end.is_some());
-        if let Some(dead) =
-            look.filter(is_unseen).and_then(Term::from_read).filter(|_| present.liveness == Liveness::Silent)
+        self.merge_transition_terms(&mut observed);
+
+        // If the holder was already dead when this process started, no status has shown its end. Use the direct read.
+        if current.liveness == Liveness::Silent
+            && let Some(read) = read
+            && !self.leases().any(|lease| lease.is_term_in(read) && lease.end.is_some())
+            && let Some(dead) = Term::from_read(read)
         {
-            seen.retain(|term| (&term.owner, term.fencing_token) != (&dead.owner, dead.fencing_token));
-            seen.push(dead);
+            observed.retain(|term| term.owner != dead.owner || term.fencing_token != dead.fencing_token);
+            observed.push(dead);
         }
-        terms::merge(seen, recorded, present)
+        terms::merge(observed, recorded, current)
+    }
+
+    fn leases(&self) -> impl Iterator<Item = &ObservedLease> {
+        self.earlier_leases.iter().chain(&self.tracker.lease)
+    }
+
+    /// Adds the terms that only transitions have reported, and the ends of this process's own terms.
+    fn merge_transition_terms(&self, observed: &mut Vec<Term>) {
+        for reported in &self.transition_terms {
+            if !observed.iter().any(|term| term.is_same(&reported.term)) {
+                let acquired_ago = age(reported.term.acquired_at.as_deref()).unwrap_or_default();
+                let began_ago = reported.began.elapsed().max(acquired_ago);
+                observed.push(Term { began_ago, ..reported.term.clone() });
+            }
+
+            if let Some(demoted) = reported.demoted
+                && let Some(term) = observed.iter_mut().find(|term| term.is_same(&reported.term))
+            {
+                // Keep the earlier end, because a suspended process receives its demotion late.
+                term.ended_ago = term.ended_ago.max(Some(demoted.elapsed()));
+                term.is_end_known = true;
+                term.end_reason = reported.term.end_reason;
+                term.release = reported.term.release;
+            }
+        }
     }
 }
 
-/// The owner and fencing token of the latest term, and whether it was released.
-fn term_in(look: &RecordRead) -> Option<(&str, Option<u64>, bool)> {
-    let record = look.record.as_deref()?;
+/// The owner and the fencing token in the record, and whether the record is released.
+fn term_state(read: &RecordRead) -> Option<(&str, Option<u64>, bool)> {
+    let record = read.record.as_deref()?;
     Some((record.owner(), record.fencing_token(), record.is_released()))
 }
 
-fn term_of(lease: &ObservedLease, look: Option<&RecordRead>) -> Term {
-    let (mut term, seen) = (Term::of_leader(&lease.leader), lease.first_seen.elapsed());
-    // The leader's clock is more exact than our reads, but counts only as far as they allow.
-    let earliest = lease.began_within.map_or(Duration::MAX, |time| seen + time);
-    let read = look.filter(|look| lease.is_in(look)).and_then(RecordRead::acquired_ago);
-    term.began_ago = read.or_else(|| age(term.acquired_at.as_deref())).map_or(seen, |age| age.clamp(seen, earliest));
-    term.seen_alive_ago = lease.beat.map(|beat| beat.elapsed());
-    term.last_beat = term.seen_alive_ago.filter(|_| lease.is_beat_last);
+fn term_of_lease(lease: &ObservedLease, read: Option<&RecordRead>) -> Term {
+    let mut term = Term::from_leader(&lease.leader);
+
+    // The leader's timestamp is more precise than this process's reads, but its clock may be wrong. So the start is
+    // clamped to the interval in which the reads show that the term began.
+    let min_age = lease.first_seen.elapsed();
+    let max_age = lease.began_within.map_or(Duration::MAX, |time| min_age + time);
+    let age_by_read = read.filter(|read| lease.is_term_in(read)).and_then(RecordRead::acquired_ago);
+    let age_by_timestamp = age_by_read.or_else(|| age(term.acquired_at.as_deref()));
+    term.began_ago = age_by_timestamp.map_or(min_age, |age| age.clamp(min_age, max_age));
+
+    term.seen_alive_ago = lease.heartbeat.map(|heartbeat| heartbeat.elapsed());
+    if lease.is_heartbeat_latest {
+        term.last_heartbeat_ago = term.seen_alive_ago;
+    }
+
     match lease.end {
         Some((_, at)) if lease.is_own => {
-            (term.ended_ago, term.is_end_known) = (Some(at.min(lease.until).elapsed()), true)
+            term.ended_ago = Some(at.min(lease.expires).elapsed());
+            term.is_end_known = true;
         }
         Some((LeaseEnd::Released, at)) => {
-            (term.ended_ago, term.is_end_known, term.is_seen_released) = (Some(at.elapsed()), true, true);
+            term.ended_ago = Some(at.elapsed());
+            term.is_end_known = true;
+            term.is_seen_released = true;
         }
-        Some((LeaseEnd::Expired(written), _)) => {
+        Some((LeaseEnd::Expired(last_write), _)) => {
             term.release = Some(ReleaseOutcome::Expired);
-            term.last_beat = term.last_beat.or_else(|| written.map(|at| at.elapsed()));
+            term.last_heartbeat_ago = term.last_heartbeat_ago.or_else(|| last_write.map(|at| at.elapsed()));
         }
         Some((LeaseEnd::Unknown, _)) | None => {}
     }
     term
 }
 
-fn keep<T>(latest: &mut VecDeque<T>, item: T, capacity: usize) {
-    if latest.len() == capacity {
-        latest.pop_front();
+/// Appends `item`, and drops the oldest item if the queue is full.
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, capacity: usize) {
+    if queue.len() == capacity {
+        queue.pop_front();
     }
-    latest.push_back(item);
+    queue.push_back(item);
 }

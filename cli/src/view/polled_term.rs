@@ -1,81 +1,89 @@
-//! A term that `ui` or `top` knows from its own reads of the record.
+//! A term that `ui` or `top` observes by polling the record.
 
 use tokio::time::Instant;
 
 use super::lease::{RemainingLease, Renewal};
 use super::liveness::{Liveness, RecordRead};
-use super::read_schedule::period;
+use super::read_schedule::heartbeat_period;
 use super::terms::{Term, age};
 
 #[derive(Debug, Clone)]
 pub(super) struct PolledTerm {
     first_read: Instant,
-    /// The last read in which the term held the record.
-    held: RecordRead,
-    /// The read after that, once the term is over.
-    after: Option<RecordRead>,
+    /// The last read that found the record held by this term.
+    last_held: RecordRead,
+    /// The first read that found this term over.
+    after_end: Option<RecordRead>,
 }
 
 impl PolledTerm {
-    /// `None` if the record is free, or if nothing shows yet whether its holder is alive.
-    pub(super) fn new(look: &RecordRead) -> Option<Self> {
-        if !look.is_active() && look.liveness() != Liveness::Silent {
+    /// `None` if the record is free, or if there is no evidence yet whether its holder is alive or dead.
+    pub(super) fn new(read: &RecordRead) -> Option<Self> {
+        if !read.is_active() && read.liveness() != Liveness::Silent {
             return None;
         }
-        Some(Self { first_read: look.sent, held: look.clone(), after: None })
+        Some(Self { first_read: read.sent, last_held: read.clone(), after_end: None })
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.after.is_none()
+        self.after_end.is_none()
     }
 
-    /// Takes the next read. Returns the heartbeat that it shows, unless another heartbeat may have come in between.
-    pub(super) fn note(&mut self, look: &RecordRead) -> Option<Renewal> {
-        let Some(record) = look.held().filter(|_| self.is_in(look)) else {
-            self.after = Some(look.clone());
-            return None;
+    /// Processes the next read, and returns the new heartbeat that it shows. Returns `None` if the two reads are so far
+    /// apart that a heartbeat between them may have been missed.
+    pub(super) fn on_read(&mut self, read: &RecordRead) -> Option<Renewal> {
+        let record = match read.held_record() {
+            Some(record) if self.is_term_in(read) => record,
+            _ => {
+                self.after_end = Some(read.clone());
+                return None;
+            }
         };
-        let before = std::mem::replace(&mut self.held, look.clone());
-        let is_renewed = before.held()?.version() != record.version();
-        let is_consecutive = look.sent.duration_since(before.sent) < period(record) * 5 / 4;
+
+        let before = std::mem::replace(&mut self.last_held, read.clone());
+        let is_renewed = before.held_record()?.version() != record.version();
+        let is_consecutive = read.sent.duration_since(before.sent) < heartbeat_period(record) * 5 / 4;
         if !is_renewed || !is_consecutive {
             return None;
         }
 
-        let interval = before.heartbeat_age().saturating_sub(look.heartbeat_age());
+        let interval = before.heartbeat_age().saturating_sub(read.heartbeat_age());
         let lease = RemainingLease { left: record.lease().saturating_sub(interval), full: record.lease() };
-        Some(Renewal { at: look.sent, margin: lease.share() })
+        Some(Renewal { at: read.sent, margin: lease.share() })
     }
 
-    fn is_in(&self, look: &RecordRead) -> bool {
-        let Some((own, other)) = self.held.held().zip(look.record.as_deref()) else { return false };
+    /// Whether the record in `read` belongs to this term.
+    fn is_term_in(&self, read: &RecordRead) -> bool {
+        let Some((own, other)) = self.last_held.held_record().zip(read.record.as_deref()) else { return false };
         own.owner() == other.owner() && own.fencing_token() == other.fencing_token()
     }
 
-    /// `verdict` is the present one of the election.
-    pub(super) fn term(&self, liveness: Liveness) -> Option<Term> {
-        let mut term = Term::from_read(&self.held)?;
+    /// `liveness` describes the election's current holder, which may belong to a later term.
+    pub(super) fn to_term(&self, liveness: Liveness) -> Option<Term> {
+        let mut term = Term::from_read(&self.last_held)?;
         term.is_alive = self.is_open() && liveness == Liveness::Alive;
         if term.acquired_at.is_none() {
-            // Other lock clients write no times.
+            // Third-party clients write no timestamps, so the term counts from the first read that showed it.
             term.began_ago = self.first_read.elapsed();
-            term.is_time_doubtful = !self.held.has_changed();
+            term.is_time_doubtful = !self.last_held.has_changed();
         }
-        term.seen_alive_ago = Some(self.held.heartbeat_age());
+        term.seen_alive_ago = Some(self.last_held.heartbeat_age());
 
-        // While this process did not read the record, more heartbeats may have come.
-        let half_lease = self.held.held()?.lease() / 2;
-        let is_end_seen = self.after.as_ref().is_some_and(|after| after.sent - self.held.sent < half_lease);
-        if !is_end_seen && self.held.liveness() != Liveness::Silent {
-            term.last_beat = None;
+        // The last heartbeat that was read is known to be the term's last only if the next read came soon after, or
+        // the lease expired.
+        let half_lease = self.last_held.held_record()?.lease() / 2;
+        let is_end_seen = self.after_end.as_ref().is_some_and(|after| after.sent - self.last_held.sent < half_lease);
+        if !is_end_seen && self.last_held.liveness() != Liveness::Silent {
+            term.last_heartbeat_ago = None;
         }
 
-        if let Some(after) = &self.after
-            && let Some(released) = after.record.as_deref().filter(|_| self.is_in(after))
+        if let Some(after) = &self.after_end
+            && self.is_term_in(after)
+            && let Some(released) = &after.record
         {
             term.is_seen_released = true;
             term.end_reason = released.end_reason();
-            term.ended_ago = age(released.ended_at()).map(|ended| ended.min(self.held.heartbeat_age()));
+            term.ended_ago = age(released.ended_at()).map(|ended| ended.min(self.last_held.heartbeat_age()));
             term.is_end_known = term.ended_ago.is_some();
         }
         Some(term)

@@ -1,13 +1,13 @@
-//! Something that needs an operator's attention.
+//! A problem that needs an operator's attention, with advice on how to solve it.
 
 use std::fmt;
 
-/// Lists and titles show only `what`. The page behind them, and the commands, add the advice.
+/// Lists and titles show only `what`. The detail pages and the verbs also show the advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// One short line, without a full stop.
+    /// Describes the problem in one short line, without a full stop.
     pub(crate) what: String,
-    /// Whole sentences.
+    /// Tells the operator what to do, in whole sentences.
     pub(crate) advice: Option<String>,
 }
 

@@ -1,18 +1,23 @@
-//! The name under which views show a process.
+//! The display name of a process.
 
 use dynamo_elector::LockRecord;
 
-/// A process under the name that its user gave it: its `--owner`, or else its `--id`. The default owner name follows,
-/// because it tells the host and the process.
+/// The name that the user gave the process: its `--owner`, or else its `--id`. An `--id` is followed by the generated
+/// owner name, because that name identifies the host and the process ID.
 pub(crate) fn title(owner: &str, candidate_name: Option<&str>) -> String {
-    // A default owner name is `HOST-PID-RANDOM`, and the default candidate name is that host.
-    let is_default = |pid: &str, random: &str| {
-        pid.parse::<u32>().is_ok() && random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit())
-    };
-    match (&owner.rsplitn(3, '-').collect::<Vec<_>>()[..], candidate_name) {
-        (&[random, pid, host], Some(name)) if is_default(pid, random) && name != host => format!("{name} ({owner})"),
+    match (host_of_generated_owner(owner), candidate_name) {
+        // The default candidate name is the host's name, so only a different name was chosen by the user.
+        (Some(host), Some(name)) if name != host => format!("{name} ({owner})"),
         _ => owner.to_owned(),
     }
+}
+
+/// Returns the host, if `owner` has the form of a generated owner name: `HOST-PID-RANDOM`.
+fn host_of_generated_owner(owner: &str) -> Option<&str> {
+    let (rest, random) = owner.rsplit_once('-')?;
+    let (host, pid) = rest.rsplit_once('-')?;
+    let is_random = random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_random && pid.parse::<u32>().is_ok() { Some(host) } else { None }
 }
 
 pub(crate) fn title_of(record: &LockRecord) -> String {

@@ -1,5 +1,6 @@
-//! What the table has beside the status of an election: its ended terms, also those from before this process, and what
-//! operators have asked its leader for.
+//! Caches two reads of an election: its record, and its history of ended terms.
+//!
+//! They supply facts that a status lacks, such as operators' requests and the terms from before this process started.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,19 +9,19 @@ use dynamo_elector::{Error, ErrorKind, Instruction, Key, LockClient, LockRecord,
 use tokio::time::{Instant, timeout};
 
 use super::liveness::RecordRead;
-use super::record::asked;
+use super::record::operator_request_text;
 use crate::output::ErrorText;
 
-/// How long an answer of the table is used. Requests in between cost nothing.
-pub(super) const TERMS_AGE: Duration = Duration::from_secs(10);
-/// The same for instructions. Nominations do not last long.
-pub(super) const ASKED_AGE: Duration = Duration::from_secs(2);
-/// For this long after a read, nobody doubts a pause. Pages that show it read more often.
-const PAUSE_AGE: Duration = Duration::from_secs(5);
-/// How long a response waits for the table.
-pub(super) const MAX_WAIT: Duration = Duration::from_secs(1);
+/// How long the cached history of terms is used before the table is read again.
+pub(super) const MAX_TERMS_AGE: Duration = Duration::from_secs(10);
+/// How long the cached record is used. This is short, because a nomination stays in the record only briefly.
+pub(super) const MAX_RECORD_AGE: Duration = Duration::from_secs(2);
+/// How long a pause in the cached record is trusted. Pages that show a pause read the record more often than this.
+const MAX_PAUSE_AGE: Duration = Duration::from_secs(5);
+/// How long an HTTP response may be delayed by a read of the table.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The latest answers of the table about one election.
+/// The latest responses of the table about one election.
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
     terms: CachedRead<Arc<[PastTerm]>>,
@@ -28,145 +29,176 @@ pub(super) struct ReadCache {
 }
 
 impl ReadCache {
-    /// The ended terms, the newest one last. Without an answer in time, those of the last one.
+    /// The ended terms from the last successful read, oldest first.
     pub(super) fn terms(&self) -> Arc<[PastTerm]> {
-        self.terms.latest()
+        self.terms.value()
     }
 
-    /// The pause of the election. A leader that stays does not read it by itself.
+    /// The election's pause, if a recent read has found one. A leader that keeps its term during a pause does not read
+    /// the record, so its status lacks the pause.
     pub(super) fn pause(&self) -> Option<Arc<Instruction>> {
-        self.look().filter(|look| look.sent.elapsed() < PAUSE_AGE)?.record?.pause().cloned().map(Arc::new)
+        let read = self.last_read().filter(|read| read.sent.elapsed() < MAX_PAUSE_AGE)?;
+        read.record?.pause().cloned().map(Arc::new)
     }
 
-    /// The record, as it was read last.
     pub(super) fn record(&self) -> Option<Arc<LockRecord>> {
-        self.look()?.record
+        self.last_read()?.record
     }
 
-    /// The last read of the record that got an answer.
-    pub(super) fn look(&self) -> Option<RecordRead> {
-        self.record.latest()
+    /// The last successful read of the record.
+    pub(super) fn last_read(&self) -> Option<RecordRead> {
+        self.record.value()
     }
 
-    /// Takes the record from a scan, unless a later read is known.
-    pub(super) fn offer(&self, look: RecordRead) {
-        let mut latest = self.record.lock();
-        if latest.0.is_none_or(|received| received < look.sent) {
-            *latest = (Some(look.sent), Some(look.after(latest.1.as_ref())));
+    /// Stores a record that a scan has found, unless the cache has a later read.
+    pub(super) fn insert_scanned(&self, read: RecordRead) {
+        let mut entry = self.record.entry();
+        if entry.updated.is_none_or(|updated| updated < read.sent) {
+            entry.updated = Some(read.sent);
+            entry.value = Some(read.with_previous(entry.value.as_ref()));
         }
     }
 
-    /// The failure of the last read of the record, unless a scan has found the record since.
+    /// Why the last read of the record failed. `None` if that read succeeded, or a scan has found the record since.
     pub(super) fn failure(&self) -> Option<ReadFailure> {
         let failure = self.record.failure().clone()?;
-        if self.look().is_some_and(|look| look.sent > failure.at) { None } else { Some(failure) }
+        if self.last_read().is_some_and(|read| read.sent > failure.at) { None } else { Some(failure) }
     }
 
-    pub(super) fn have_terms_failed(&self) -> bool {
+    pub(super) fn has_terms_read_failed(&self) -> bool {
         self.terms.failure().is_some()
     }
 
-    /// Whether the terms were read after this time, or ever.
+    /// Whether the terms were read after `time`. For `None`, whether they were ever read.
     pub(super) fn are_terms_read_since(&self, time: Option<Instant>) -> bool {
-        self.terms.lock().0 > time
+        self.terms.entry().updated > time
     }
 
-    /// Whether the terms and the record were read after this time, or ever.
+    /// Whether both the terms and the record were read after `time`. For `None`, whether both were ever read.
     pub(super) fn is_read_since(&self, time: Option<Instant>) -> bool {
-        self.are_terms_read_since(time) && self.record.lock().0 > time
+        self.are_terms_read_since(time) && self.record.entry().updated > time
     }
 
-    /// Reads the terms if they are older than `age`. Returns whether they have changed.
-    pub(super) async fn read_terms(&self, locks: &LockClient, key: &Key, age: Duration, time_limit: Duration) -> bool {
-        self.terms.read(age, time_limit, async { Ok(locks.past_terms(key).await?.into()) }).await
+    /// Reads the terms if the cached copy is older than `max_age`. Returns whether the terms have changed.
+    pub(super) async fn refresh_terms(
+        &self,
+        locks: &LockClient,
+        key: &Key,
+        max_age: Duration,
+        time_limit: Duration,
+    ) -> bool {
+        let read = async { Ok(locks.past_terms(key).await?.into()) };
+        self.terms.refresh(max_age, time_limit, read).await
     }
 
-    /// Reads the record if it is older than `age`. Returns whether more than a heartbeat has changed.
-    pub(super) async fn read_record(&self, locks: &LockClient, key: &Key, age: Duration, time_limit: Duration) -> bool {
-        let shown = || {
-            let record = self.record().map(|it| (asked(&it), it.pause().cloned(), it.fencing_token()));
-            let holder = self.record().map(|it| (it.owner().to_owned(), it.data().map(<[u8]>::to_vec)));
-            (record, holder, self.look().map(|look| look.liveness()), self.failure().is_some())
+    /// Reads the record if the cached copy is older than `max_age`. Returns whether the pages must be redrawn, which a
+    /// mere heartbeat does not require.
+    pub(super) async fn refresh_record(
+        &self,
+        locks: &LockClient,
+        key: &Key,
+        max_age: Duration,
+        time_limit: Duration,
+    ) -> bool {
+        let visible_state = || {
+            let record = self.record();
+            let record = record.as_deref();
+            let instructions = record.map(|record| (operator_request_text(record), record.pause().cloned()));
+            let term = record.map(|record| (record.owner().to_owned(), record.fencing_token()));
+            let data = record.and_then(LockRecord::data).map(<[u8]>::to_vec);
+            let liveness = self.last_read().map(|read| read.liveness());
+            (instructions, term, data, liveness, self.failure().is_some())
         };
-        let before = shown();
-        self.record
-            .read(age, time_limit, async { RecordRead::fetch(locks, key, self.look().as_ref()).await.map(Some) })
-            .await;
-        shown() != before
+
+        let before = visible_state();
+        let read = async { RecordRead::fetch(locks, key, self.last_read().as_ref()).await.map(Some) };
+        self.record.refresh(max_age, time_limit, read).await;
+        visible_state() != before
     }
 
-    /// Reads everything that is old. Returns whether it has changed.
-    pub(super) async fn read(&self, locks: &LockClient, key: &Key) -> bool {
-        let (terms, record) = tokio::join!(
-            self.read_terms(locks, key, TERMS_AGE, MAX_WAIT),
-            self.read_record(locks, key, ASKED_AGE, MAX_WAIT)
+    /// Reads the terms and the record, if their cached copies are too old. Returns whether either has changed.
+    pub(super) async fn refresh(&self, locks: &LockClient, key: &Key) -> bool {
+        let (have_terms_changed, has_record_changed) = tokio::join!(
+            self.refresh_terms(locks, key, MAX_TERMS_AGE, READ_TIMEOUT),
+            self.refresh_record(locks, key, MAX_RECORD_AGE, READ_TIMEOUT)
         );
-        terms || record
+        have_terms_changed || has_record_changed
     }
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct ReadFailure {
     pub(super) at: Instant,
-    /// `None` if no answer came in time.
+    /// `None` if the read timed out.
     pub(super) message: Option<String>,
-    pub(super) is_damage: bool,
+    pub(super) is_record_damaged: bool,
 }
 
 impl ReadFailure {
+    /// `error` is `None` if the read timed out.
     fn new(error: Option<&Error>) -> Self {
         Self {
             at: Instant::now(),
             message: error.map(|error| ErrorText::from(error).message),
-            is_damage: error.is_some_and(|error| error.kind() == ErrorKind::MalformedRecord),
+            is_record_damaged: error.is_some_and(|error| error.kind() == ErrorKind::MalformedRecord),
         }
     }
 }
 
+/// The result of one kind of read, shared by concurrent callers. A failed read keeps the previous value.
 #[derive(Debug, Default)]
 struct CachedRead<T> {
-    latest: Mutex<(Option<Instant>, T)>,
-    read: tokio::sync::Mutex<Option<Instant>>,
+    entry: Mutex<CacheEntry<T>>,
+    /// When the last read ended, even if it failed. This mutex is held during a read.
+    last_attempt: tokio::sync::Mutex<Option<Instant>>,
     failure: Mutex<Option<ReadFailure>>,
 }
 
+#[derive(Debug, Default)]
+struct CacheEntry<T> {
+    updated: Option<Instant>,
+    value: T,
+}
+
 impl<T: Clone + PartialEq> CachedRead<T> {
-    fn latest(&self) -> T {
-        self.lock().1.clone()
+    fn value(&self) -> T {
+        self.entry().value.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Option<Instant>, T)> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entry(&self) -> MutexGuard<'_, CacheEntry<T>> {
+        self.entry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn failure(&self) -> MutexGuard<'_, Option<ReadFailure>> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn read(
+    /// Runs `read`, unless the value or the last attempt is younger than `max_age`. Returns whether the value changed.
+    async fn refresh(
         &self,
         max_age: Duration,
         time_limit: Duration,
-        answer: impl Future<Output = Result<T, Error>>,
+        read: impl Future<Output = Result<T, Error>>,
     ) -> bool {
-        // One request reads, and the others wait for it.
-        let mut read = self.read.lock().await;
-        if (*read).max(self.lock().0).is_some_and(|read| read.elapsed() < max_age) {
+        // Concurrent callers wait here for the first caller's read, and then find a fresh value.
+        let mut last_attempt = self.last_attempt.lock().await;
+        let last_activity = (*last_attempt).max(self.entry().updated);
+        if last_activity.is_some_and(|at| at.elapsed() < max_age) {
             return false;
         }
 
-        let answer = timeout(time_limit, answer).await;
-        *read = Some(Instant::now());
-        *self.failure() = match &answer {
+        let result = timeout(time_limit, read).await;
+        *last_attempt = Some(Instant::now());
+        *self.failure() = match &result {
             Ok(Ok(_)) => None,
             Ok(Err(error)) => Some(ReadFailure::new(Some(error))),
             Err(_) => Some(ReadFailure::new(None)),
         };
 
-        let Ok(Ok(answer)) = answer else { return false };
-        let mut latest = self.lock();
-        let has_changed = latest.1 != answer;
-        *latest = (*read, answer);
+        let Ok(Ok(value)) = result else { return false };
+        let mut entry = self.entry();
+        let has_changed = entry.value != value;
+        *entry = CacheEntry { updated: *last_attempt, value };
         has_changed
     }
 }
@@ -180,25 +212,31 @@ mod tests {
 
     #[tokio::test]
     async fn table_is_read_once_for_many_requests() {
-        let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
+        let engine = Embedded::in_memory().unwrap();
+        let faults = Faults::none();
         let client = engine.client_with_faults(&faults);
-        let locks = LockClient::builder(&client, "locks").share_http_client(true).create_table().simulated(1);
-        let locks = locks.build().await.unwrap();
+        let builder = LockClient::builder(&client, "locks").share_http_client(true).create_table().simulated(1);
+        let locks = builder.build().await.unwrap();
         let elector = Elector::builder(&locks, "jobs").build().unwrap();
         elector.campaign().await.unwrap().resign().await;
-        let (recorded, from, key) = (ReadCache::default(), faults.calls().len(), Key::new("jobs"));
+
+        let key = Key::new("jobs");
+        let cache = ReadCache::default();
+        let calls_before = faults.calls().len();
         for _ in 0..100 {
-            recorded.read(&locks, &key).await;
-            assert_eq!(recorded.terms().len(), 1);
+            cache.refresh(&locks, &key).await;
+            assert_eq!(cache.terms().len(), 1);
         }
-        assert_eq!(faults.calls().len() - from, 3, "the record of the election, twice, and its history");
+        assert_eq!(faults.calls().len() - calls_before, 3, "the record of the election, twice, and its history");
+
+        // A failed read is not repeated immediately either.
         faults.set(|_| Fault::LoseRequest);
-        let unknown = ReadCache::default();
-        unknown.read(&locks, &key).await;
+        let empty_cache = ReadCache::default();
+        empty_cache.refresh(&locks, &key).await;
         for _ in 0..100 {
-            let read = tokio::task::unconstrained(unknown.read(&locks, &key));
-            assert!(futures::FutureExt::now_or_never(read).is_some(), "an outage delays one response");
-            assert_eq!(unknown.terms().len(), 0);
+            let refresh = tokio::task::unconstrained(empty_cache.refresh(&locks, &key));
+            assert!(futures::FutureExt::now_or_never(refresh).is_some(), "an outage delays one response");
+            assert_eq!(empty_cache.terms().len(), 0);
         }
     }
 }

@@ -1,7 +1,7 @@
-//! When `ui` and `top` read a record: once per heartbeat of its holder, just after that heartbeat.
+//! Decides when `ui` and `top` read a record: once per heartbeat of its holder, just after that heartbeat.
 //!
-//! The record contains the time of its last write and the heartbeat period, so no read is spent on finding the rhythm. A
-//! wrong clock shifts the reads, but does not change their number.
+//! The record contains the time of its last write and the heartbeat period, so the next heartbeat can be predicted
+//! without extra reads. A wrong clock shifts the reads, but does not change their number.
 
 use std::time::Duration;
 
@@ -9,55 +9,58 @@ use dynamo_elector::LockRecord;
 use jiff::SignedDuration;
 use tokio::time::Instant;
 
-use super::liveness::{PAUSE, RecordRead};
+use super::liveness::{RecordRead, WATCH_POLL_PERIOD};
 
-/// The period for a record without a live holder. It is the heartbeat period of the default timing.
+/// How often a record without a live holder is read. This is the heartbeat period of the default timing.
 pub(super) const VACANT_PERIOD: Duration = Duration::from_millis(2_500);
-/// How long a heartbeat may take to reach the table, and still be found by the read that is meant for it.
+/// A read is sent this long after the predicted heartbeat, so that the heartbeat has time to reach the table.
 const WRITE_TIME: Duration = Duration::from_millis(250);
 
-/// The holder's heartbeat period. Other lock clients don't announce theirs, so the usual share of the lease is assumed.
-pub(super) fn period(record: &LockRecord) -> Duration {
-    record.heartbeat().unwrap_or(record.lease() / 4).clamp(PAUSE, Duration::from_secs(3_600))
+/// The holder's heartbeat period. Third-party clients don't record their period, so a quarter of the lease is assumed.
+pub(super) fn heartbeat_period(record: &LockRecord) -> Duration {
+    record.heartbeat().unwrap_or(record.lease() / 4).clamp(WATCH_POLL_PERIOD, Duration::from_secs(3_600))
 }
 
-/// When to send the read after this one.
-pub(super) fn next_read(look: &RecordRead) -> Instant {
-    let Some(record) = look.held().filter(|_| !look.liveness().is_vacant()) else {
-        return look.sent + VACANT_PERIOD;
+/// When to send the read that follows `read`.
+pub(super) fn next_read(read: &RecordRead) -> Instant {
+    let record = match read.held_record() {
+        Some(record) if !read.liveness().is_vacant() => record,
+        _ => return read.sent + VACANT_PERIOD,
     };
-    if !look.is_active() {
-        return look.sent + period(record).min(VACANT_PERIOD);
+    if !read.is_active() {
+        return read.sent + heartbeat_period(record).min(VACANT_PERIOD);
     }
 
-    let pause = pause_until_next_heartbeat(period(record), look.sent_after_write);
-    // Only a read at the end of the lease can show that the lease has expired.
-    let lease_left = record.lease().checked_sub(look.unchanged_for()).unwrap_or(pause);
-    look.sent + pause.min(lease_left)
+    let delay = delay_until_next_heartbeat(heartbeat_period(record), read.sent_after_write);
+    // Also read at the end of the lease, because no earlier read can show that the lease has expired.
+    let lease_left = record.lease().checked_sub(read.unchanged_for()).unwrap_or(delay);
+    read.sent + delay.min(lease_left)
 }
 
-/// `since_write`: from the time in the record to the last read. It is negative if the holder's clock is ahead.
-fn pause_until_next_heartbeat(period: Duration, since_write: Option<SignedDuration>) -> Duration {
+/// `since_write` is the time from the record's timestamp to the last read. It is negative if the holder's clock is
+/// ahead.
+fn delay_until_next_heartbeat(period: Duration, since_write: Option<SignedDuration>) -> Duration {
     let Some(since_write) = since_write else { return period };
     let lag = WRITE_TIME.min(period / 4);
     let seconds = (lag.as_secs_f64() - since_write.as_secs_f64()).rem_euclid(period.as_secs_f64());
-    let pause = Duration::from_secs_f64(seconds);
-    // A read that came a little early counts for its heartbeat.
-    if pause < period / 2 { pause + period } else { pause }
+    let delay = Duration::from_secs_f64(seconds);
+
+    // If the last read came slightly early, skip to the next heartbeat instead of reading twice in one period.
+    if delay < period / 2 { delay + period } else { delay }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The times of 100 reads in milliseconds, for heartbeats at 0, 2,500, 5,000 and so on.
+    /// Simulates 100 reads, and returns their times in milliseconds. The heartbeats are at 0, 2,500, 5,000 and so on.
     fn reads(first: i64, clock_offset: i64) -> Vec<i64> {
         let mut times = vec![first];
         for index in 0..99 {
             let since_write = SignedDuration::from_millis(times[index] % 2_500 - clock_offset);
-            let pause = pause_until_next_heartbeat(Duration::from_millis(2_500), Some(since_write));
-            // Timers fire late.
-            times.push(times[index] + i64::try_from(pause.as_millis()).unwrap() + 5);
+            let delay = delay_until_next_heartbeat(Duration::from_millis(2_500), Some(since_write));
+            // Add 5 ms, because timers fire late.
+            times.push(times[index] + i64::try_from(delay.as_millis()).unwrap() + 5);
         }
         times
     }
@@ -71,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_follow_heartbeats_closely_with_right_clocks() {
+    fn reads_follow_heartbeats_closely_with_correct_clocks() {
         for first in (0..2_500).step_by(50) {
             let times = reads(first, 0);
             assert!(times[1..].iter().all(|time| (250..260).contains(&(time % 2_500))), "{times:?}");

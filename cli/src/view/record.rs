@@ -1,4 +1,4 @@
-//! A record of the table, as this program shows it.
+//! Presents a record of the table: its text and JSON forms for the verbs, and sentences that describe its state.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::output::{ErrorText, ago, format_duration, millis, ms_since, shell_quo
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RecordState {
-    /// A process leads, and has written within the last lease.
+    /// A process leads, and has written the record within the last lease duration.
     Held,
-    /// The record names a leader, but nothing shows whether that lives.
+    /// The record names a leader, but there is no evidence whether that process is alive.
     Unknown,
     Released,
-    /// The leader has sent no heartbeat for a lease.
+    /// The leader has sent no heartbeat for a whole lease.
     Expired,
     /// There is no record.
     #[default]
@@ -28,36 +28,36 @@ pub(crate) enum RecordState {
     Damaged,
 }
 
-/// A record, or why there is none.
+/// A record as the verbs print it. This also describes a record that is absent or damaged.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct RecordView {
-    /// `None` if a damaged record hides it.
+    /// `None` if the record is so damaged that its key can't be read.
     pub(crate) name: Option<String>,
     pub(crate) state: RecordState,
     pub(crate) leader: Option<Leader>,
-    /// Whose lease has expired.
+    /// The holder whose lease has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_leader: Option<Leader>,
-    /// Of the latest term.
+    /// The fencing token of the latest term.
     pub(crate) fencing_token: Option<u64>,
     pub(crate) lease_ms: Option<u64>,
     pub(crate) heartbeat_ms: Option<u64>,
-    /// Who has paused the election, and why. Nobody leads until it is resumed.
+    /// An operator's pause of the election. No new term begins until the election is resumed.
     pub(crate) pause: Option<Instruction>,
     pub(crate) error: Option<ErrorText>,
-    /// Why it needs attention.
+    /// Why the election needs an operator's attention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
-    /// Who has led last, if a service has stopped.
+    /// A sentence about the last leader, if that leader has left and no successor has followed.
     #[serde(skip)]
     pub(crate) stopped: Option<String>,
-    /// Its holder, or its last one, takes part in no election.
+    /// Whether the record is a plain lock instead of an election.
     #[serde(skip)]
     pub(crate) is_lock: bool,
-    /// New in each write.
+    /// The record's version, which each write changes.
     #[serde(skip)]
     pub(crate) version: Option<String>,
-    /// When a holder that has not released it wrote last.
+    /// The age of the holder's last write as text. `None` if the record is released.
     #[serde(skip)]
     pub(crate) written: Option<String>,
 }
@@ -65,26 +65,26 @@ pub(crate) struct RecordView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Leader {
     pub(crate) owner: String,
-    /// For `transfer`. `None` for locks, which can't be handed off.
+    /// The name by which `transfer` addresses this process. `None` for the holder of a plain lock.
     pub(crate) candidate_name: Option<String>,
-    /// `None` also for data that is no text.
+    /// `None` if the leader advertises nothing, or data that is not UTF-8.
     pub(crate) advertised: Option<String>,
     pub(crate) fencing_token: Option<u64>,
-    /// By the wall clocks of two machines: for people alone.
+    /// This age compares the wall clocks of two machines, so it is only good for display.
     pub(crate) acquired_ms_ago: Option<u64>,
 }
 
 impl Leader {
-    /// `None` if the record is free.
-    pub(super) fn new(look: &RecordRead) -> Option<Self> {
-        let record = look.held()?;
-        let text = |data: &[u8]| std::str::from_utf8(data).ok().map(str::to_owned);
+    /// `None` if the record is released or absent.
+    pub(super) fn from_read(read: &RecordRead) -> Option<Self> {
+        let record = read.held_record()?;
+        let advertised = record.data().and_then(|data| std::str::from_utf8(data).ok());
         Some(Self {
             owner: record.owner().to_owned(),
             candidate_name: record.candidate_name().map(str::to_owned),
-            advertised: record.data().and_then(text),
+            advertised: advertised.map(str::to_owned),
             fencing_token: record.fencing_token(),
-            acquired_ms_ago: look.acquired_ago().map(millis),
+            acquired_ms_ago: read.acquired_ago().map(millis),
         })
     }
 
@@ -109,7 +109,7 @@ impl From<&LeaderInfo> for Leader {
     }
 }
 
-/// Whether its holder, or its last one, takes part in no election.
+/// Whether the record is a plain lock: its current or last holder has no candidate name.
 pub(super) fn is_lock(record: &LockRecord) -> bool {
     record.candidate_name().is_none() && !record.owner().is_empty()
 }
@@ -119,13 +119,14 @@ pub(super) fn is_retired(record: &LockRecord) -> bool {
     record.is_released() && record.acquired_at().is_none() && record.heartbeat().is_none()
 }
 
-/// Reads whether an election is retired. After an error it counts as in use, so that no problem is hidden.
+/// Reads whether an election is retired. If the read fails, the election counts as in use, so that no problem is
+/// hidden.
 pub(crate) async fn read_is_retired(locks: &LockClient, name: &str) -> bool {
     matches!(locks.get(name).await, Ok(Some(record)) if is_retired(&record))
 }
 
-/// Why the last leader of a service has left, if no candidate has followed. A job that has finished needs no successor, and
-/// after `unlock`, `retire` or `pause` an operator knows that there is none.
+/// Why the last leader has left, if the election now lacks a successor. `None` if no successor is expected: the work
+/// has finished, or an operator has run `unlock`, `retire` or `pause`.
 pub(super) fn stop_reason(record: &LockRecord) -> Option<EndReason> {
     if !record.is_released() || is_lock(record) || record.pause().is_some() {
         return None;
@@ -133,8 +134,8 @@ pub(super) fn stop_reason(record: &LockRecord) -> Option<EndReason> {
     record.end_reason().filter(|reason| *reason != EndReason::WorkEnded)
 }
 
-/// Describes a service whose leader has left without a successor.
-pub(super) fn stopped(record: &LockRecord) -> Option<Problem> {
+/// Describes an election whose leader has left without a successor.
+pub(super) fn stopped_problem(record: &LockRecord) -> Option<Problem> {
     let verb = match stop_reason(record)? {
         EndReason::ShutDown => "was shut down",
         _ => "stepped down",
@@ -143,21 +144,23 @@ pub(super) fn stopped(record: &LockRecord) -> Option<Problem> {
     Some(Problem::with_advice(what, failed_terms::restart_or_retire(record.key().partition())))
 }
 
-/// What the expired lease of an election means, and what helps.
-pub(super) fn silence(look: &RecordRead) -> Option<Problem> {
-    let record = look.held()?;
-    let since = look.written_text().map(|text| format!(" (the last one {text})")).unwrap_or_default();
+/// Describes an election whose leader's lease has expired.
+pub(super) fn expired_problem(read: &RecordRead) -> Option<Problem> {
+    let record = read.held_record()?;
+    let since = read.written_text().map(|text| format!(" (the last one {text})")).unwrap_or_default();
     let unlock = unlock_command(record.key().partition(), record.owner(), record.fencing_token());
     Some(Problem::with_advice(
         format!("No leader: {} sends no more heartbeats{since}", title_of(record)),
         format!(
             "It has died or can't write to the table, and no standby has taken over. Its log shows whether writes are \
-             throttled or denied. If it is gone, start a candidate, or run `{unlock}` if the election is no longer used."
+             throttled or denied. If it is gone, start a candidate, or run `{unlock}` if the election is no longer \
+             used."
         ),
     ))
 }
 
-/// The arguments that release this term alone. Each advice to unlock has this form, since it is followed later.
+/// The arguments of an `unlock` that releases only this term. All advice to unlock uses this form, because a new term
+/// may have begun by the time the operator follows the advice.
 pub(crate) fn unlock_command(name: &str, owner: &str, fencing_token: Option<u64>) -> String {
     match fencing_token {
         Some(token) => format!("unlock {} --fencing-token {token}", shell_quote(name)),
@@ -165,21 +168,25 @@ pub(crate) fn unlock_command(name: &str, owner: &str, fencing_token: Option<u64>
     }
 }
 
-/// Who has written an instruction. Of a damaged one, nobody knows.
+/// The operator who has written an instruction. A damaged instruction has no author's name.
 pub(crate) fn author(instruction: &Instruction) -> &str {
     if instruction.by.is_empty() { "an operator" } else { &instruction.by }
 }
 
-/// For the end of a sentence.
+/// The instruction's reason as the suffix of a sentence, such as `: new kernel`. Empty if no reason was given.
 pub(crate) fn reason(instruction: &Instruction) -> String {
     instruction.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
 }
 
-/// What an operator wants of the leader.
-pub(super) fn asked(record: &LockRecord) -> Option<String> {
-    let request = record.step_down_request();
-    let instruction = request.or_else(|| record.nomination()).filter(|_| !record.is_released())?;
-    let what = match (&instruction.candidate, request) {
+/// Describes the pending request to step down, or else the pending nomination.
+pub(super) fn operator_request_text(record: &LockRecord) -> Option<String> {
+    if record.is_released() {
+        return None;
+    }
+
+    let step_down = record.step_down_request();
+    let instruction = step_down.or_else(|| record.nomination())?;
+    let what = match (&instruction.candidate, step_down) {
         (Some(candidate), Some(_)) => format!("the leader to hand off to {candidate}"),
         (Some(candidate), None) => format!("{candidate} to lead next"),
         (None, _) => "the leader to hand off".to_owned(),
@@ -188,47 +195,54 @@ pub(super) fn asked(record: &LockRecord) -> Option<String> {
 }
 
 impl RecordView {
-    /// For the verbs that change records.
+    /// Presents a record without watching its holder, for the verbs that change records.
     pub(crate) fn new(record: &LockRecord, store: &StoreOptions) -> Self {
         Self::from_record(record, &name(record, store), Liveness::after_change(record))
     }
 
-    pub(crate) fn from_read(look: &RecordRead, name: &str) -> Self {
-        Self::with_verdict(look, name, look.liveness())
+    pub(crate) fn from_read(read: &RecordRead, name: &str) -> Self {
+        Self::with_liveness(read, name, read.liveness())
     }
 
     pub(crate) fn from_record(record: &LockRecord, name: &str, liveness: Liveness) -> Self {
-        Self::with_verdict(&RecordRead::of(record), name, liveness)
+        Self::with_liveness(&RecordRead::from_record(record), name, liveness)
     }
 
-    fn with_verdict(look: &RecordRead, name: &str, liveness: Liveness) -> Self {
-        let Some(record) = &look.record else { return Self::absent(name) };
+    fn with_liveness(read: &RecordRead, name: &str, liveness: Liveness) -> Self {
+        let Some(record) = &read.record else { return Self::absent(name) };
         let (state, problem) = match liveness {
-            Liveness::Free => (RecordState::Released, failed_terms::find(record, &[])),
+            Liveness::Free => (RecordState::Released, failed_terms::find_problem(record, &[])),
             Liveness::Alive => (RecordState::Held, None),
-            // An expired lock is a free lock, and after a pause nobody is expected to lead.
+            // An expired lock is simply free, and a paused election is not expected to have a leader.
             Liveness::Silent if is_lock(record) || record.pause().is_some() => (RecordState::Expired, None),
-            Liveness::Silent => (RecordState::Expired, silence(look)),
-            Liveness::Unknown => (
-                RecordState::Unknown,
-                Some(Problem::with_advice(format!("No heartbeat of {} was seen", title_of(record)), "It may be dead.")),
-            ),
+            Liveness::Silent => (RecordState::Expired, expired_problem(read)),
+            Liveness::Unknown => {
+                let what = format!("No heartbeat of {} was seen", title_of(record));
+                (RecordState::Unknown, Some(Problem::with_advice(what, "It may be dead.")))
+            }
         };
+
+        let (leader, last_leader) = match liveness {
+            Liveness::Alive | Liveness::Unknown => (Leader::from_read(read), None),
+            Liveness::Silent => (None, Leader::from_read(read)),
+            Liveness::Free => (None, None),
+        };
+
         Self {
             name: Some(name.to_owned()),
-            problem: problem.map(|problem| problem.to_string()),
-            stopped: stopped(record).map(|problem| problem.what),
-            is_lock: is_lock(record),
-            leader: Leader::new(look).filter(|_| !liveness.is_vacant()),
-            last_leader: Leader::new(look).filter(|_| liveness == Liveness::Silent),
-            written: look.written_text(),
+            state,
+            leader,
+            last_leader,
             fencing_token: record.fencing_token(),
             lease_ms: Some(millis(record.lease())),
             heartbeat_ms: record.heartbeat().map(millis),
             pause: record.pause().cloned(),
-            version: Some(record.version().to_owned()),
-            state,
             error: None,
+            problem: problem.map(|problem| problem.to_string()),
+            stopped: stopped_problem(record).map(|problem| problem.what),
+            is_lock: is_lock(record),
+            version: Some(record.version().to_owned()),
+            written: read.written_text(),
         }
     }
 
@@ -236,12 +250,12 @@ impl RecordView {
         Self { name: Some(name.to_owned()), ..Self::default() }
     }
 
-    /// `None` if the error concerns more than one record.
+    /// Presents the record that `error` reports as malformed. `None` for any other kind of error.
     pub(crate) fn damaged(error: &Error, store: &StoreOptions) -> Option<Self> {
         if error.kind() != ErrorKind::MalformedRecord {
             return None;
         }
-        let name = error.key().map(|key| as_given(&key, store).to_string());
+        let name = error.key().map(|key| without_default_sort(&key, store).to_string());
         Some(Self { name, error: Some(error.into()), state: RecordState::Damaged, ..Self::default() })
     }
 
@@ -254,7 +268,7 @@ impl RecordView {
         }
     }
 
-    /// Who the record names, dead or alive.
+    /// The process that holds the record, even if its lease has expired.
     pub(crate) fn holder(&self) -> Option<&Leader> {
         self.leader.as_ref().or(self.last_leader.as_ref())
     }
@@ -270,7 +284,7 @@ impl RecordView {
         }
     }
 
-    /// Who has paused the election, and why.
+    /// Says who has paused the election, and why.
     pub(crate) fn pause_text(&self) -> Option<String> {
         let pause = self.pause.as_ref()?;
         Some(format!("paused by {}{}", author(pause), reason(pause)))
@@ -280,30 +294,39 @@ impl RecordView {
         self.fencing_token.map_or_else(|| "-".to_owned(), |token| token.to_string())
     }
 
-    /// One line for each property.
+    /// The label and the value of each property that the record has.
     pub(crate) fn details(&self) -> Vec<[String; 2]> {
-        let mut lines = vec![("name", self.name.clone().unwrap_or_default()), ("state", self.state_text().to_owned())];
-        if let Some(leader) = self.holder() {
-            lines.push((if self.leader.is_some() { "owner" } else { "last owner" }, leader.owner.clone()));
-            lines.extend(leader.candidate_name.iter().map(|name| ("candidate", name.clone())));
-            lines.push(("acquired", leader.acquired()));
-            lines.extend(self.written.clone().map(|text| ("heartbeat", text)));
-            lines.extend(leader.advertised.iter().map(|text| ("advertised", text.clone())));
+        let mut lines = Vec::new();
+        let mut add = |label: &str, value: Option<String>| {
+            if let Some(value) = value {
+                lines.push([label.to_owned(), value]);
+            }
+        };
+
+        add("name", Some(self.name.clone().unwrap_or_default()));
+        add("state", Some(self.state_text().to_owned()));
+        if let Some(holder) = self.holder() {
+            add(if self.leader.is_some() { "owner" } else { "last owner" }, Some(holder.owner.clone()));
+            add("candidate", holder.candidate_name.clone());
+            add("acquired", Some(holder.acquired()));
+            add("heartbeat", self.written.clone());
+            add("advertised", holder.advertised.clone());
         }
-        lines.extend(self.fencing_token.map(|token| ("fencing token", token.to_string())));
-        lines.extend(self.pause.as_ref().map(|pause| ("paused by", pause.by.clone())));
-        let reason = self.pause.as_ref().and_then(|pause| pause.reason.clone());
-        lines.extend(reason.map(|reason| ("reason", reason)));
-        lines.extend(self.lease_ms.map(|ms| ("lease", format_duration(Duration::from_millis(ms)))));
-        lines.extend(self.problem.clone().map(|problem| ("problem", problem)));
+        add("fencing token", self.fencing_token.map(|token| token.to_string()));
+        if let Some(pause) = &self.pause {
+            add("paused by", Some(pause.by.clone()));
+            add("reason", pause.reason.clone());
+        }
+        add("lease", self.lease_ms.map(|ms| format_duration(Duration::from_millis(ms))));
+        add("problem", self.problem.clone());
         if self.problem.is_none() {
-            lines.extend(self.stopped.clone().map(|text| ("details", text)));
+            add("details", self.stopped.clone());
         }
-        lines.into_iter().map(|(title, text)| [title.to_owned(), text]).collect()
+        lines
     }
 }
 
-/// As it is given to commands. The sort key follows if it is another one than that of the settings.
+/// The record's name as users type it. The sort key is appended only if it differs from the configured sort key.
 pub(crate) fn name(record: &LockRecord, store: &StoreOptions) -> String {
     let key = record.key();
     match key.sort_value() {
@@ -312,7 +335,7 @@ pub(crate) fn name(record: &LockRecord, store: &StoreOptions) -> String {
     }
 }
 
-/// As on the command line: the client adds the usual sort key by itself.
-pub(super) fn as_given(key: &Key, store: &StoreOptions) -> Key {
+/// Removes the configured sort key from `key`. Users leave that sort key out, because the client adds it by itself.
+pub(super) fn without_default_sort(key: &Key, store: &StoreOptions) -> Key {
     if key.sort_value() == store.sort_value.as_deref() { Key::new(key.partition()) } else { key.clone() }
 }

@@ -1,12 +1,13 @@
-//! Operators' requests. Each is carried out here, and ends in an [`RequestOutcome`] that the callers only render.
+//! Carries out operators' requests. Each request ends in a [`RequestOutcome`], which the verbs, the HTTP API, the pages
+//! and `top` only have to render.
 //!
 //! | question | answered by |
 //! | --- | --- |
 //! | What does a request write, and when has its effect happened? | [`election`], [`job`], [`shards`] |
-//! | Does the leader follow a request to step down? | [`step_down`] |
+//! | Does the leader obey a request to step down? | [`step_down`] |
 //! | How long does a request wait? | [`wait`] |
 //! | How can a request end? | [`outcome`] |
-//! | Which requests does a server or `top` follow? | [`background`] |
+//! | Which requests is a server or `top` running? | [`background`] |
 
 mod background;
 mod election;
@@ -21,9 +22,12 @@ pub(crate) use election::{ElectionChange, ElectionRequest, OutcomeWithRecord};
 pub(crate) use outcome::{OutcomeKind, RequestOutcome};
 pub(crate) use wait::RequestWait;
 
-/// The user and the machine.
+/// The name under which requests are recorded by default: `USER@HOST`, or only the host if `$USER` is empty.
 pub(crate) fn default_operator_name() -> String {
     let user = std::env::var("USER").ok().filter(|user| !user.is_empty());
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    user.map_or_else(|| host.clone(), |user| format!("{user}@{host}"))
+    match user {
+        Some(user) => format!("{user}@{host}"),
+        None => host,
+    }
 }

@@ -1,152 +1,199 @@
-//! Finds the records of a table by their names.
+//! Scans the table for the elections, locks, shard groups and schedules whose names match a filter.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use dynamo_elector::{Key, LockClient, LockRecord};
+use dynamo_elector::{Error, Key, LockClient, LockRecord};
 use futures::StreamExt;
 use globset::{Glob, GlobMatcher};
 use tokio::time::Instant;
 
-use super::groups::records::{beside, group_of_map, group_of_slot};
+use super::groups::records::{group_of_map, group_of_slot, with_partition};
 use super::liveness::{Liveness, RecordRead};
-use super::record::{RecordView, as_given, name};
+use super::record::{RecordView, name, without_default_sort};
 use crate::connect::StoreOptions;
 use crate::connect::scan_meter::consumed;
 
-/// The end of the scratch key of `doctor --self-test`.
+/// The suffix of the scratch key that `doctor --self-test` writes.
 pub(crate) const SELF_TEST_SUFFIX: &str = "#self-test";
 
-/// A table whose scan takes more read units is scanned less often, so that all larger tables cost the same. Once a minute,
-/// these are 15 million a month.
+/// The budget of read units for one scan period. A table that needs more units is scanned less often, so that all large
+/// tables cost the same. With one scan a minute, the budget is 15 million units a month.
 const UNITS_PER_PERIOD: f64 = 350.0;
-/// What a small record costs, for stores that report no capacity. Their scans take time too.
+/// The assumed read units of one record, for stores that report no consumed capacity. Large scans of such stores must
+/// be spaced out too, because they take time.
 const UNITS_PER_RECORD: f64 = 0.07;
 
-/// How many records without a living holder are worth reads of their own. A table can have thousands, so more are left to
-/// the scans.
+/// How many records without a live holder are read individually. A table can have thousands of such records, so the
+/// rest are read only by scans.
 pub(crate) const MAX_EXTRA_RECORDS: usize = 10;
-/// The seconds between scans while more holders than that are in doubt. After the first pause most living ones have sent a
-/// heartbeat, and after the others the usual leases have run out.
-const RECHECKS: [u64; 4] = [3, 10, 13, 14];
+/// The seconds between extra scans while more than [`MAX_EXTRA_RECORDS`] holders are in doubt. After the first delay
+/// most live holders have sent a heartbeat. After the later delays, the leases of the usual timings have expired.
+const RECHECK_DELAYS: [u64; 4] = [3, 10, 13, 14];
 
 pub(crate) fn glob(text: &str) -> Result<GlobMatcher, String> {
     Glob::new(text).map(|glob| glob.compile_matcher()).map_err(|error| error.to_string())
 }
 
-/// Whether a record has this name, or one that fits. Names may have brackets, too.
+/// Whether `name` matches the pattern or equals it literally. A name may contain glob characters such as brackets.
 pub(crate) fn matches_name(glob: &GlobMatcher, name: &str) -> bool {
     glob.glob().glob() == name || glob.is_match(name)
 }
 
 pub(crate) struct ScannedRecord {
-    /// `None` if a damaged record hides it.
+    /// `None` if the record is so damaged that its key can't be read.
     pub(crate) key: Option<Key>,
     /// `None` if the record is damaged.
     pub(crate) read: Option<RecordRead>,
-    /// With the verdict at the time of the read.
+    /// Shows the holder's liveness at the time of the scan.
     pub(crate) record: RecordView,
 }
 
 impl ScannedRecord {
-    /// Whether nothing shows that its holder has lived lately, or that it is dead.
+    /// Whether the record has a holder that has never been seen writing, but is not proven dead either.
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.record.liveness() == Liveness::Unknown && self.read.as_ref().is_some_and(|look| !look.has_changed())
+        self.record.liveness() == Liveness::Unknown && self.read.as_ref().is_some_and(|read| !read.has_changed())
+    }
+
+    /// Whether the record is the lease of a member of one of these groups, and is neither damaged nor paused.
+    fn is_healthy_slot(&self, groups: &[Key]) -> bool {
+        let is_slot = self.key.as_ref().and_then(group_of_slot).is_some_and(|group| groups.contains(&group));
+        is_slot && self.record.error.is_none() && self.record.pause.is_none()
     }
 }
 
-/// All are sorted by name.
+/// Each list is sorted by name.
 pub(crate) struct ScanResult {
     pub(crate) records: Vec<ScannedRecord>,
-    /// Groups of shards.
+    /// The names and keys of the shard groups.
     pub(crate) groups: Vec<(String, Key)>,
-    /// Elections with scheduled jobs.
+    /// The names and keys of the elections that have scheduled jobs.
     pub(crate) schedules: Vec<(String, Key)>,
 }
 
-/// Scans a table repeatedly, and judges each record by what the scans before have shown.
+/// Scans a table repeatedly, and compares each record with the previous scan to tell whether its holder is alive.
 #[derive(Default)]
 pub(crate) struct Scanner {
-    looks: HashMap<Key, RecordRead>,
-    /// How many holders the last scan has left in doubt.
+    previous_reads: HashMap<Key, RecordRead>,
+    /// How many records of the last scan are [in doubt](ScannedRecord::is_in_doubt).
     pub(crate) holders_in_doubt: usize,
-    rechecks: usize,
-    /// The read units of the last scan. One that has failed may have read nearly all.
+    rechecks_done: usize,
+    /// The read units that the last scan consumed. A failed scan counts too, because it may have read most of the
+    /// table.
     pub(super) units: f64,
 }
 
 impl Scanner {
-    /// What has one of these names.
+    /// Scans the table once, and returns the entries whose names are wanted. The internal records of schedules and
+    /// shard groups are left out, unless `include_internal` is set.
     pub(crate) async fn scan(
         &mut self,
         locks: &LockClient,
         store: &StoreOptions,
-        all: bool,
+        include_internal: bool,
         is_wanted: impl Fn(&str) -> bool,
     ) -> anyhow::Result<ScanResult> {
-        let (mut found, mut groups, mut scheduled) = (Vec::<ScannedRecord>::new(), Vec::new(), HashSet::new());
-        let (began, consumed_before, mut items) = (Instant::now(), consumed(), locks.list().enumerate());
+        let mut records = Vec::new();
+        let mut group_keys = Vec::new();
+        let mut schedule_keys = HashSet::new();
+        let began = Instant::now();
+        let consumed_before = consumed();
+        let mut items = locks.list().enumerate();
         self.units = 0.0;
+
         while let Some((index, item)) = items.next().await {
             let reported = consumed() - consumed_before;
             self.units = if reported > 0.0 { reported } else { (index + 1) as f64 * UNITS_PER_RECORD };
-            scheduled.extend(item.as_ref().ok().and_then(election_of_schedule).map(|key| as_given(&key, store)));
-            groups.extend(item.as_ref().ok().and_then(group_of_map).map(|group| as_given(&group, store)));
-            let listed = match item {
-                Ok(record) if !all && is_hidden(&record) => continue,
-                Ok(record) => {
-                    let (key, name) = (as_given(record.key(), store), name(&record, store));
-                    let look = RecordRead::new(Some(record), began).after(self.looks.get(&key));
-                    ScannedRecord { key: Some(key), record: RecordView::from_read(&look, &name), read: Some(look) }
+
+            if let Ok(record) = &item {
+                schedule_keys.extend(election_of_schedule(record).map(|key| without_default_sort(&key, store)));
+                group_keys.extend(group_of_map(record).map(|key| without_default_sort(&key, store)));
+                if !include_internal && is_internal(record) {
+                    continue;
                 }
-                Err(error) => ScannedRecord {
-                    key: error.key().map(|key| as_given(&key, store)),
-                    read: None,
-                    record: RecordView::damaged(&error, store).ok_or(error)?,
-                },
-            };
-            // A damaged record without a name could be any of them.
-            found.extend(listed.record.name.as_deref().is_none_or(&is_wanted).then_some(listed));
+            }
+
+            let scanned = self.convert_item(item, began, store)?;
+            // A damaged record without a readable name is always kept, because it may be one of the wanted records.
+            if scanned.record.name.as_deref().is_none_or(&is_wanted) {
+                records.push(scanned);
+            }
         }
         self.units = self.units.max(consumed() - consumed_before);
-        found.sort_by(|one, other| one.record.name.cmp(&other.record.name));
-        // A damaged or paused slot needs an operator.
-        found.retain(|ScannedRecord { key, record, .. }| {
-            let is_slot = key.as_ref().and_then(group_of_slot).is_some_and(|group| groups.contains(&group));
-            all || !is_slot || record.error.is_some() || record.pause.is_some()
-        });
-        self.looks = found.iter().filter_map(|it| it.key.clone().zip(it.read.clone())).collect();
-        self.holders_in_doubt = found.iter().filter(|listed| listed.is_in_doubt()).count();
+
+        records.sort_by(|one, other| one.record.name.cmp(&other.record.name));
+        if !include_internal {
+            // Damaged and paused slots stay in the list, because they need an operator's attention.
+            records.retain(|scanned| !scanned.is_healthy_slot(&group_keys));
+        }
+        self.previous_reads =
+            records.iter().filter_map(|scanned| scanned.key.clone().zip(scanned.read.clone())).collect();
+        self.holders_in_doubt = records.iter().filter(|scanned| scanned.is_in_doubt()).count();
+
         let mut groups: Vec<_> =
-            groups.into_iter().map(|key| (key.to_string(), key)).filter(|(name, _)| is_wanted(name)).collect();
+            group_keys.into_iter().map(|key| (key.to_string(), key)).filter(|(name, _)| is_wanted(name)).collect();
         groups.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let schedules =
-            found.iter().filter_map(|it| Some((it.record.name.clone()?, scheduled.take(it.key.as_ref()?)?)));
-        Ok(ScanResult { schedules: schedules.collect(), records: found, groups })
+
+        let mut schedules = Vec::new();
+        for scanned in &records {
+            if let (Some(name), Some(key)) = (&scanned.record.name, &scanned.key)
+                && let Some(key) = schedule_keys.take(key)
+            {
+                schedules.push((name.clone(), key));
+            }
+        }
+        Ok(ScanResult { records, groups, schedules })
     }
 
-    /// The time until an extra scan, if too many holders are in doubt to read each record.
+    /// An error that reports a malformed record becomes a damaged record. Any other error is returned.
+    fn convert_item(
+        &self,
+        item: Result<LockRecord, Error>,
+        scan_began: Instant,
+        store: &StoreOptions,
+    ) -> Result<ScannedRecord, Error> {
+        match item {
+            Ok(record) => {
+                let key = without_default_sort(record.key(), store);
+                let name = name(&record, store);
+                let read = RecordRead::new(Some(record), scan_began).with_previous(self.previous_reads.get(&key));
+                Ok(ScannedRecord { key: Some(key), record: RecordView::from_read(&read, &name), read: Some(read) })
+            }
+            Err(error) => {
+                let key = error.key().map(|key| without_default_sort(&key, store));
+                let record = RecordView::damaged(&error, store).ok_or(error)?;
+                Ok(ScannedRecord { key, read: None, record })
+            }
+        }
+    }
+
+    /// The delay until an extra scan, if too many holders are in doubt to read their records individually.
     pub(crate) fn next_recheck(&mut self) -> Option<Duration> {
-        let seconds = RECHECKS.get(self.rechecks).filter(|_| self.holders_in_doubt > MAX_EXTRA_RECORDS)?;
-        self.rechecks += 1;
+        if self.holders_in_doubt <= MAX_EXTRA_RECORDS {
+            return None;
+        }
+        let seconds = RECHECK_DELAYS.get(self.rechecks_done)?;
+        self.rechecks_done += 1;
         Some(Duration::from_secs(*seconds))
     }
 
-    /// The time until the next regular scan. `every` is that of a small table.
-    pub(crate) fn pause(&self, every: Duration) -> Duration {
-        Duration::try_from_secs_f64(every.as_secs_f64() * (self.units / UNITS_PER_PERIOD).max(1.0)).unwrap_or(every)
+    /// The delay until the next regular scan. This is `period` for a small table, and longer for a large table.
+    pub(crate) fn pause(&self, period: Duration) -> Duration {
+        let slowdown = (self.units / UNITS_PER_PERIOD).max(1.0);
+        Duration::try_from_secs_f64(period.as_secs_f64() * slowdown).unwrap_or(period)
     }
 }
 
-fn is_hidden(record: &LockRecord) -> bool {
+/// Whether the record belongs to a schedule, a shard group or a self-test, and so is no election or lock of a user.
+fn is_internal(record: &LockRecord) -> bool {
     let is_of_schedule = record.is_released() && record.is_of_schedule();
     is_of_schedule || record.is_of_shards() || record.key().partition().ends_with(SELF_TEST_SUFFIX)
 }
 
-/// The election whose list of jobs this is.
+/// If `record` is the list of an election's scheduled jobs, returns the key of that election.
 fn election_of_schedule(record: &LockRecord) -> Option<Key> {
-    let election = record.key().partition().strip_suffix("#schedule").filter(|_| record.is_of_schedule())?;
-    Some(beside(record.key(), election))
+    let election = record.key().partition().strip_suffix("#schedule")?;
+    if record.is_of_schedule() { Some(with_partition(record.key(), election)) } else { None }
 }
 
 #[cfg(test)]
@@ -154,8 +201,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_tables_are_read_no_faster_than_one_of_350_read_units() {
-        let scanners = [0.0, 350.0, 525.0, 70_000.0].map(|units| Scanner { units, ..Scanner::default() });
-        assert_eq!(scanners.map(|scanner| scanner.pause(Duration::from_secs(60)).as_secs()), [60, 60, 90, 12_000]);
+    fn scan_period_grows_above_350_read_units() {
+        let period = Duration::from_secs(60);
+        for (units, expected_seconds) in [(0.0, 60), (350.0, 60), (525.0, 90), (70_000.0, 12_000)] {
+            let scanner = Scanner { units, ..Scanner::default() };
+            assert_eq!(scanner.pause(period).as_secs(), expected_seconds, "{units} read units");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The scheduled jobs of elections. They are read only while somebody looks at them.
+//! Reads and caches the scheduled jobs of elections. The jobs are read only while a page or `top` displays them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,20 +13,20 @@ use super::job::{JobHealth, JobView};
 use super::requests::job::{JobAction, JobRequest};
 use super::snapshot::ElectionSnapshot;
 
-/// How long a reading is used: at least, and for each of its jobs. So a schedule costs about 25 reads a second at most.
-const MIN_AGE: Duration = Duration::from_secs(2);
-const AGE_PER_JOB: Duration = Duration::from_millis(40);
-/// The same if only its summary is shown.
-const LISTED_AGE: Duration = Duration::from_secs(30);
-/// How many jobs in trouble a summary names.
-const NAMED: usize = 3;
-/// How long a response waits for the table.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The shortest delay between two reads of a schedule.
+const MIN_READ_DELAY: Duration = Duration::from_secs(2);
+/// The delay between reads grows by this much per job, so that a schedule costs at most about 25 reads a second.
+const READ_DELAY_PER_JOB: Duration = Duration::from_millis(40);
+/// How long the cached jobs are used if only their summary is displayed.
+const MAX_SUMMARY_AGE: Duration = Duration::from_secs(30);
+/// How many troubled jobs a summary lists by name.
+const MAX_NAMED_JOBS: usize = 3;
+/// How long an HTTP response may be delayed by a read of the jobs.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// By the names of their elections.
 #[derive(Debug)]
 pub(crate) struct TrackedSchedules {
-    all: Mutex<BTreeMap<String, Arc<TrackedSchedule>>>,
+    by_election: Mutex<BTreeMap<String, Arc<TrackedSchedule>>>,
     changed: watch::Sender<u64>,
 }
 
@@ -34,92 +34,103 @@ pub(crate) struct TrackedSchedules {
 pub(crate) struct TrackedSchedule {
     admin: ScheduleAdmin,
     latest: watch::Sender<JobsSnapshot>,
-    /// When the next read may begin. It is locked during a read.
-    due: Arc<tokio::sync::Mutex<Instant>>,
+    /// The earliest time of the next read. This mutex is held during a read.
+    next_read: Arc<tokio::sync::Mutex<Instant>>,
     changed: watch::Sender<u64>,
 }
 
+/// The jobs of one schedule, from the last successful read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobsSnapshot {
     jobs: Arc<[JobStatus]>,
-    /// When they were asked for.
-    began: Option<Instant>,
-    /// Why there is no newer reading.
+    /// When the read of `jobs` began. `None` until a read has succeeded.
+    read_at: Option<Instant>,
+    /// Why the latest read failed.
     pub(crate) error: Option<String>,
 }
 
 impl TrackedSchedules {
     pub(super) fn new(changed: watch::Sender<u64>) -> Self {
-        Self { all: Mutex::default(), changed }
+        Self { by_election: Mutex::default(), changed }
     }
 
-    /// These elections have a schedule.
+    /// Tracks the schedules of exactly these elections. A schedule that is already tracked keeps its cached jobs.
     pub(crate) fn set(&self, locks: &LockClient, elections: impl IntoIterator<Item = (String, Key)>) {
-        let mut all = self.lock();
-        let new = |key| {
-            let (admin, due) = (ScheduleAdmin::new(locks, key).ok()?, Arc::new(Instant::now().into()));
-            Some(Arc::new(TrackedSchedule {
-                admin,
-                latest: watch::Sender::default(),
-                due,
-                changed: self.changed.clone(),
-            }))
-        };
-        let kept = |(name, key): (String, Key)| all.get(&name).cloned().or_else(|| new(key)).map(|it| (name, it));
-        *all = elections.into_iter().filter_map(kept).collect();
+        let mut tracked = self.lock();
+        let known = std::mem::take(&mut *tracked);
+        for (name, key) in elections {
+            if let Some(schedule) = known.get(&name) {
+                tracked.insert(name, Arc::clone(schedule));
+            } else if let Ok(admin) = ScheduleAdmin::new(locks, key) {
+                tracked.insert(name, Arc::new(TrackedSchedule::new(admin, self.changed.clone())));
+            }
+        }
     }
 
     pub(crate) fn get(&self, election: &str) -> Option<Arc<TrackedSchedule>> {
         self.lock().get(election).cloned()
     }
 
-    /// Reads in the background what is too old for a list of all elections.
+    /// Starts a background read of each schedule whose summary is too old for the list of all elections.
     pub(crate) fn refresh_due(&self) {
-        let is_old =
-            |schedule: &&Arc<TrackedSchedule>| schedule.latest().began.is_none_or(|began| began.elapsed() > LISTED_AGE);
-        self.lock().values().filter(is_old).for_each(TrackedSchedule::review);
+        for schedule in self.lock().values() {
+            if schedule.latest().read_at.is_none_or(|at| at.elapsed() > MAX_SUMMARY_AGE) {
+                schedule.start_read_if_due();
+            }
+        }
     }
 
-    /// The summary of an election's jobs, if one of them needs somebody.
+    /// The summary of an election's jobs. `None` unless a job needs an operator's attention.
     pub(super) fn trouble(&self, election: &ElectionSnapshot) -> Option<String> {
         let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
-        is_trouble.then_some(summary)
+        if is_trouble { Some(summary) } else { None }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedSchedule>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_election.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl TrackedSchedule {
+    fn new(admin: ScheduleAdmin, changed: watch::Sender<u64>) -> Self {
+        let next_read = Arc::new(tokio::sync::Mutex::new(Instant::now()));
+        Self { admin, latest: watch::Sender::default(), next_read, changed }
+    }
+
     pub(crate) fn latest(&self) -> JobsSnapshot {
         self.latest.borrow().clone()
     }
 
-    /// Reads the jobs if they are old, and waits a moment for that.
+    /// Reads the jobs if the cache is old. If the read takes longer than [`READ_TIMEOUT`], returns the cached jobs.
     pub(crate) async fn fresh_jobs(self: &Arc<Self>) -> JobsSnapshot {
-        self.review();
-        drop(tokio::time::timeout(MAX_WAIT, self.due.lock()).await);
+        self.start_read_if_due();
+        // The mutex becomes free when the read has ended.
+        drop(tokio::time::timeout(READ_TIMEOUT, self.next_read.lock()).await);
         self.latest()
     }
 
-    pub(super) fn review(self: &Arc<Self>) {
-        let began = Instant::now();
-        let Some(mut due) = Arc::clone(&self.due).try_lock_owned().ok().filter(|due| **due <= began) else { return };
+    pub(super) fn start_read_if_due(self: &Arc<Self>) {
+        let now = Instant::now();
+        let Ok(mut next_read) = Arc::clone(&self.next_read).try_lock_owned() else { return };
+        if *next_read > now {
+            return;
+        }
+
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            let reading = match this.admin.jobs().await {
-                Ok(jobs) => JobsSnapshot { jobs: jobs.into(), began: Some(began), error: None },
+            let snapshot = match this.admin.jobs().await {
+                Ok(jobs) => JobsSnapshot { jobs: jobs.into(), read_at: Some(now), error: None },
                 Err(error) => JobsSnapshot { error: Some(error.to_string()), ..this.latest() },
             };
-            *due = Instant::now() + AGE_PER_JOB.mul_f64(reading.jobs.len() as f64).max(MIN_AGE);
-            this.latest.send_replace(reading);
-            // Also if the records are the same: that is how a job becomes overdue.
-            this.changed.send_modify(|number| *number += 1);
+            let delay = READ_DELAY_PER_JOB.mul_f64(snapshot.jobs.len() as f64).max(MIN_READ_DELAY);
+            *next_read = Instant::now() + delay;
+            this.latest.send_replace(snapshot);
+            // Notify even if no record has changed, because an unchanged record is what makes a job overdue.
+            this.changed.send_modify(|count| *count += 1);
         });
     }
 
-    /// Returns when the table has the request. The next look shows it.
+    /// Writes an operator's request to the table, and expires the cache so that the next read shows the request.
     pub(crate) async fn send_request(
         &self,
         action: JobAction,
@@ -128,30 +139,33 @@ impl TrackedSchedule {
         reason: &str,
     ) -> Result<JobRequest, Error> {
         let result = action.store(&self.admin, job, by, reason).await;
-        *self.due.lock().await = Instant::now();
+        *self.next_read.lock().await = Instant::now();
         result
     }
 }
 
 impl JobsSnapshot {
     pub(crate) fn is_read(&self) -> bool {
-        self.began.is_some()
+        self.read_at.is_some()
     }
 
-    /// Those that need somebody first, then by name.
+    /// The jobs, sorted by urgency and then by name.
     pub(crate) fn jobs(&self, election: &ElectionSnapshot) -> Vec<JobView<'_>> {
-        let age = self.began.map(|began| began.elapsed()).unwrap_or_default();
-        let (has_no_leader, term) = (election.liveness.is_vacant(), election.fencing_token);
-        let mut jobs: Vec<_> = self
-            .jobs
-            .iter()
-            .map(|status| JobView { status, age, has_no_leader, is_retired: election.is_retired, term })
-            .collect();
+        let age = self.read_at.map(|at| at.elapsed()).unwrap_or_default();
+        let to_view = |status| JobView {
+            status,
+            age,
+            has_no_leader: election.liveness.is_vacant(),
+            is_retired: election.is_retired,
+            term: election.fencing_token,
+        };
+
+        let mut jobs: Vec<_> = self.jobs.iter().map(to_view).collect();
         jobs.sort_by_cached_key(|job| job.health());
         jobs
     }
 
-    /// Such as `12 jobs, 2 paused: bill is failing`, and whether somebody is needed.
+    /// Returns a summary such as `12 jobs, 2 paused: bill is failing`, and whether an operator's attention is needed.
     pub(crate) fn summary(&self, election: &ElectionSnapshot) -> (String, bool) {
         if let Some(error) = &self.error {
             return (format!("The jobs can't be read: {error}"), true);
@@ -172,9 +186,9 @@ impl JobsSnapshot {
         if troubled.is_empty() {
             return (counts, false);
         }
-        let mut problems: Vec<_> = troubled.iter().take(NAMED).map(|job| job.problem()).collect();
-        if troubled.len() > NAMED {
-            problems.push(format!("and {} more", troubled.len() - NAMED));
+        let mut problems: Vec<_> = troubled.iter().take(MAX_NAMED_JOBS).map(|job| job.problem()).collect();
+        if troubled.len() > MAX_NAMED_JOBS {
+            problems.push(format!("and {} more", troubled.len() - MAX_NAMED_JOBS));
         }
         (format!("{counts}: {}", problems.join(", ")), true)
     }

@@ -1,9 +1,9 @@
-//! What is known of an election at one moment.
+//! The state of one election or lock at one moment, with its problems, as the pages and `top` show it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynamo_elector::{EndReason, ErrorKind, Instruction, LockRecord, Role, Status};
+use dynamo_elector::{Elector, EndReason, ErrorKind, Instruction, LockRecord, Role, Status};
 use tokio::time::Instant;
 
 use super::failed_terms;
@@ -11,40 +11,45 @@ use super::lease::RemainingLease;
 use super::liveness::{Liveness, RecordRead};
 use super::observed_history::ObservedHistory;
 use super::problem::Problem;
-use super::read_schedule::{next_read, period};
-use super::record::{Leader, asked, author, is_lock, is_retired, reason, silence, stopped, title, title_of};
+use super::read_schedule::{heartbeat_period, next_read};
+use super::record::{
+    Leader, author, expired_problem, is_lock, is_retired, operator_request_text, reason, stopped_problem, title,
+    title_of,
+};
 use super::tracked_election::{StatusSource, TrackedElection};
 use crate::output::{ago, format_live_duration, ms_since};
 
-/// A lease with less than this share left has missed heartbeats. With each profile, more is left before a heartbeat.
-const LATE: f64 = 0.45;
+/// If less than this share of a lease is left, the leader has missed heartbeats. In every timing profile, a larger
+/// share is left when a heartbeat is due.
+const AT_RISK_SHARE: f64 = 0.45;
 
-/// A follower whose last answer is younger has not lost sight of the table.
-const ANSWERED: Duration = Duration::from_millis(1_500);
+/// The table counts as reachable as long as a response is less than this late.
+const MAX_RESPONSE_DELAY: Duration = Duration::from_millis(1_500);
 
 /// The next leader usually follows a release within this time.
-const HANDOFF: Duration = Duration::from_secs(2);
+const USUAL_HANDOFF_TIME: Duration = Duration::from_secs(2);
 
-/// A free record stays among the active ones for this long after a change.
-const IDLE: Duration = Duration::from_secs(60);
+/// A free record is listed among the active records for this long after its last change.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 
-/// What people need to know first.
+/// The overall state of an election or a lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum ElectionState {
-    /// The record has not been read yet, or it is a lock whose holder is in doubt.
+    /// The record has not been read yet, or it is a lock whose holder may be dead.
     #[default]
     Starting,
     Led,
-    /// Heartbeats are late.
+    /// The leader's heartbeats are late.
     AtRisk,
-    /// A lock that is released or expired. Or an election that has finished, was retired, or is between two leaders.
+    /// No holder is expected: a lock is released or expired, or an election has finished, was retired, or is in a
+    /// handoff.
     Free,
-    /// Nobody leads, because an operator has paused the whole election.
+    /// No process leads, because an operator has paused the whole election.
     Paused,
     NoLeader,
-    /// Its last term has failed, or several recent ones.
+    /// The last term has failed, or several recent terms have.
     Failing,
-    /// The record can't be read, or names a leader of which no heartbeat was seen.
+    /// The record can't be read, or no heartbeat of the leader that it names has been observed.
     Unknown,
     Damaged,
 }
@@ -60,258 +65,278 @@ pub(crate) struct ElectionSnapshot {
     pub(crate) name: String,
     pub(crate) state: ElectionState,
     pub(crate) liveness: Liveness,
-    /// A plain lock. It has no candidates, no history, and follows no request to stop.
+    /// Whether the record is a plain lock. A lock has no candidates and no history, and ignores requests to step down.
     pub(crate) is_lock: bool,
-    /// Only one that lives.
+    /// `None` unless the leader is known to be alive.
     pub(crate) leader: Option<Leader>,
     pub(crate) lease: Option<RemainingLease>,
-    /// Of the latest term.
+    /// The fencing token of the latest term.
     pub(crate) fencing_token: Option<u64>,
-    /// The age of the last heartbeat of a holder that is not known to be alive.
+    /// The age of the last heartbeat. Set only if the holder is not known to be alive.
     pub(crate) last_heartbeat: Option<Duration>,
-    /// How long ago this process saw the last change of the holder.
-    changed: Option<Duration>,
+    /// How long ago this process observed the last change of holder.
+    changed_ago: Option<Duration>,
     pub(crate) is_retired: bool,
-    /// The work of the last leader has ended by itself.
+    /// Whether the work of the last leader has ended by itself.
     has_finished: bool,
-    /// What this process does. `None`: it only observes.
+    /// The role of this process in the election. `None` if this process is no candidate.
     pub(crate) role: Option<Role>,
-    /// This process alone claims nothing.
+    /// Whether this process's own candidate is paused, and so does not claim the lease. Other candidates still do.
     pub(crate) is_taken_out: bool,
-    /// Who has paused the whole election. Its last leader may still lead.
+    /// An operator's pause of the whole election. The last leader may still be in its term.
     pub(crate) pause: Option<Arc<Instruction>>,
-    /// What an operator has asked the leader for, anywhere.
+    /// Describes an operator's pending request to the leader, even if the request was made through another process.
     pub(crate) operator_request: Option<String>,
-    /// What is wrong, and what helps. The first one matters most.
+    /// The most important problem comes first.
     pub(crate) problems: Vec<Problem>,
-    /// The summary of its scheduled jobs, if one of them needs somebody.
+    /// A summary of the election's scheduled jobs. Set only if a job needs attention.
     pub(crate) job_trouble: Option<String>,
-    /// When the record was read last.
+    /// How long ago the record was last read.
     pub(crate) read_age: Option<Duration>,
-    /// Rises with each heartbeat that is seen.
+    /// Increases with each observed heartbeat.
     pub(crate) heartbeat_count: u64,
 }
 
 impl ElectionSnapshot {
     pub(super) fn new(election: &TrackedElection) -> Self {
-        let memory = &mut *election.memory();
-        let status = election.sample(memory);
-        let present = election.present(memory);
+        let history = &mut *election.history();
+        let status = election.sample(history);
+        let current = election.leadership(history);
         let mut snapshot = Self {
             name: election.name.clone(),
-            liveness: present.liveness,
-            fencing_token: present.fencing_token,
-            read_age: Some(present.age).filter(|age| !age.is_zero()),
-            heartbeat_count: memory.beats,
+            liveness: current.liveness,
+            fencing_token: current.fencing_token,
+            read_age: if current.age.is_zero() { None } else { Some(current.age) },
+            heartbeat_count: history.heartbeat_count,
             ..Self::default()
         };
+
         match &status {
-            Some(status) => snapshot.add_status(election, status, memory),
-            None => snapshot.add_record(election, memory),
+            Some(status) => snapshot.apply_status(election, status, history),
+            None => snapshot.apply_polled_record(election, history),
         }
         if let (StatusSource::Elector { elector, .. }, Some(status)) = (&election.source, &status) {
-            (snapshot.role, snapshot.is_taken_out) = (Some(status.role), status.is_paused);
-            if status.role == Role::Leader {
-                snapshot.pause = election.recorded.pause();
-            }
-            // An elector that has not started, or has ended, is no problem.
-            let health = elector.health();
-            if !health.is_live || !health.is_ready && matches!(status.role, Role::Follower | Role::Leader) {
-                let new: Vec<_> = health
-                    .problems
-                    .into_iter()
-                    .map(Problem::new)
-                    .filter(|it| !snapshot.problems.contains(it))
-                    .collect();
-                snapshot.problems.extend(new);
-            }
+            snapshot.apply_own_candidate(election, elector, status);
         }
-        snapshot.changed = memory.changed.map(|changed| changed.elapsed());
-        // The record may be older than the status.
-        let record = election.recorded.record();
-        let of_leader =
-            record.as_deref().filter(|it| snapshot.leader.is_some() && it.fencing_token() == snapshot.fencing_token);
-        snapshot.operator_request = of_leader.and_then(asked);
-        let is_current = |record: &Arc<LockRecord>| match snapshot.state {
-            ElectionState::Led => !record.is_released(),
-            ElectionState::Free | ElectionState::NoLeader => record.fencing_token() >= snapshot.fencing_token,
-            _ => false,
-        };
-        if let Some(failure) =
-            record.filter(is_current).and_then(|record| failed_terms::find(&record, &election.recorded.terms()))
-        {
-            snapshot.state = ElectionState::Failing;
-            snapshot.problems.push(failure);
-        }
+        snapshot.changed_ago = history.changed.map(|changed| changed.elapsed());
+        snapshot.apply_cached_record(election);
         snapshot
     }
 
-    fn add_status(&mut self, election: &TrackedElection, status: &Status, memory: &ObservedHistory) {
-        let (seen, look) = (memory.witness.lease.as_ref(), election.recorded.look());
-        self.pause.clone_from(&status.election_pause);
+    /// Sets the state of an election that has an elector or an observer.
+    fn apply_status(&mut self, election: &TrackedElection, status: &Status, history: &ObservedHistory) {
+        let lease = history.tracker.lease.as_ref();
+        let read = election.cache.last_read();
         let has_started = matches!(status.role, Role::Follower | Role::Leader);
         let is_damaged = status.last_error.as_ref().is_some_and(|error| error.kind == ErrorKind::MalformedRecord);
-        match (self.liveness, seen, look) {
-            _ if is_damaged => self.set(ElectionState::Damaged, "The record is damaged".to_owned()),
-            (Liveness::Alive, Some(seen), _) => {
+        self.pause.clone_from(&status.election_pause);
+
+        match (self.liveness, lease, read) {
+            _ if is_damaged => self.set_damaged(),
+            (Liveness::Alive, Some(lease), _) => {
                 let left = status.leader_expires_in().unwrap_or_default();
-                self.leader = Some(Leader::from(&*seen.leader));
-                self.set_lease(RemainingLease { left, full: election.full(status).max(left) }, seen.is_own);
+                self.leader = Some(Leader::from(&*lease.leader));
+                self.set_lease(RemainingLease { left, full: election.full_lease(status).max(left) }, lease.is_own);
             }
             (Liveness::Free | Liveness::Silent, ..) if self.pause.is_some() => self.state = ElectionState::Paused,
-            (Liveness::Silent, _, Some(look)) => self.set_silence(&look),
+            (Liveness::Silent, _, Some(read)) => self.set_expired(&read),
             (Liveness::Free, ..) if has_started => {
                 let why = if status.is_paused { ". This process was taken out, and does not take over" } else { "" };
-                self.set(ElectionState::NoLeader, format!("No leader{why}"));
+                self.set_problem(ElectionState::NoLeader, format!("No leader{why}"));
             }
             (Liveness::Free, ..) => self.state = ElectionState::Free,
             _ if !has_started && status.last_error.is_none() => {}
-            (_, Some(seen), look) if memory.witness.has_sight() || status.role == Role::Leader => {
-                let holder = title(&seen.leader.owner, seen.leader.candidate_name.as_deref());
-                if seen.end.is_some() && seen.is_beat_last {
-                    self.set(ElectionState::AtRisk, format!("No heartbeat of {holder} was seen for a lease"));
-                } else if look.is_some() || election.recorded.failure().is_some() {
-                    self.set_doubt(&holder);
+            (_, Some(lease), read) if history.tracker.has_contact() || status.role == Role::Leader => {
+                let holder = title(&lease.leader.owner, lease.leader.candidate_name.as_deref());
+                if lease.end.is_some() && lease.is_heartbeat_latest {
+                    self.set_problem(ElectionState::AtRisk, format!("No heartbeat of {holder} was seen for a lease"));
+                } else if read.is_some() || election.cache.failure().is_some() {
+                    self.set_holder_in_doubt(&holder);
                 }
             }
-            _ => self.set_blind(),
+            _ => self.set_unreadable(),
         }
-        self.problems.extend(status.last_error.iter().map(|error| Problem::new(&error.message)));
+
+        if let Some(error) = &status.last_error {
+            self.problems.push(Problem::new(&error.message));
+        }
     }
 
-    /// For an election that is known only from scans and reads.
-    fn add_record(&mut self, election: &TrackedElection, memory: &ObservedHistory) {
-        let Some(look) = &memory.last_read else {
+    /// Sets the state of an election that is known only from scans and direct reads.
+    fn apply_polled_record(&mut self, election: &TrackedElection, history: &ObservedHistory) {
+        let Some(read) = &history.last_poll else {
             if let StatusSource::Table { damage: Some(damage), .. } = &election.source {
-                self.set(ElectionState::Damaged, "The record is damaged".to_owned());
+                self.set_damaged();
                 self.problems.push(Problem::new(damage));
             }
             return;
         };
-        self.is_lock = look.record.as_deref().is_some_and(is_lock);
-        self.pause = look.record.as_deref().and_then(LockRecord::pause).cloned().map(Arc::new);
+        self.is_lock = read.record.as_deref().is_some_and(is_lock);
+        self.pause = read.record.as_deref().and_then(LockRecord::pause).cloned().map(Arc::new);
 
-        if let Some(failure) = election.recorded.failure() {
-            if failure.is_damage {
-                self.set(ElectionState::Damaged, "The record is damaged".to_owned());
+        if let Some(failure) = election.cache.failure() {
+            if failure.is_record_damaged {
+                self.set_damaged();
             } else {
-                self.set_blind();
+                self.set_unreadable();
             }
             self.problems.extend(failure.message.map(Problem::new));
             return;
         }
 
-        match (self.liveness, look.held()) {
+        match (self.liveness, read.held_record()) {
             (Liveness::Free | Liveness::Silent, _) if self.pause.is_some() => self.state = ElectionState::Paused,
-            (Liveness::Free, _) | (_, None) => self.set_released(look),
-            (Liveness::Silent, _) => self.set_silence(look),
-            (Liveness::Alive | Liveness::Unknown, Some(record)) => self.set_held(look, record),
+            (Liveness::Free, _) | (_, None) => self.set_released(read),
+            (Liveness::Silent, _) => self.set_expired(read),
+            (Liveness::Alive | Liveness::Unknown, Some(record)) => self.set_held(read, record),
         }
     }
 
-    fn set_released(&mut self, look: &RecordRead) {
+    /// Adds the role and the health of this process's own elector.
+    fn apply_own_candidate(&mut self, election: &TrackedElection, elector: &Elector, status: &Status) {
+        self.role = Some(status.role);
+        self.is_taken_out = status.is_paused;
+        if status.role == Role::Leader {
+            self.pause = election.cache.pause();
+        }
+
+        // An elector is not ready before it starts and after it stops, and that is no problem.
+        let health = elector.health();
+        let is_running = matches!(status.role, Role::Follower | Role::Leader);
+        if !health.is_live || (is_running && !health.is_ready) {
+            let problems = health.problems.into_iter().map(Problem::new);
+            let new_problems: Vec<_> = problems.filter(|problem| !self.problems.contains(problem)).collect();
+            self.problems.extend(new_problems);
+        }
+    }
+
+    /// Adds an operator's request and failed terms. The cached record may be older than the status, so it is used only
+    /// if it agrees with the snapshot.
+    fn apply_cached_record(&mut self, election: &TrackedElection) {
+        let Some(record) = election.cache.record() else { return };
+        if self.leader.is_some() && record.fencing_token() == self.fencing_token {
+            self.operator_request = operator_request_text(&record);
+        }
+
+        let is_current = match self.state {
+            ElectionState::Led => !record.is_released(),
+            ElectionState::Free | ElectionState::NoLeader => record.fencing_token() >= self.fencing_token,
+            _ => false,
+        };
+        if is_current && let Some(problem) = failed_terms::find_problem(&record, &election.cache.terms()) {
+            self.state = ElectionState::Failing;
+            self.problems.push(problem);
+        }
+    }
+
+    fn set_released(&mut self, read: &RecordRead) {
         self.state = ElectionState::Free;
-        let Some(record) = look.record.as_deref() else { return };
+        let Some(record) = read.record.as_deref() else { return };
         self.is_retired = is_retired(record);
         self.has_finished = record.end_reason() == Some(EndReason::WorkEnded);
 
         let released_ago = Duration::from_millis(record.ended_at().and_then(ms_since).unwrap_or_default());
-        let vacant_when_read = released_ago.saturating_sub(look.sent.elapsed()).max(look.unchanged_for());
-        if vacant_when_read > HANDOFF
-            && failed_terms::find(record, &[]).is_none()
-            && let Some(problem) = stopped(record)
+        let vacant_when_read = released_ago.saturating_sub(read.sent.elapsed()).max(read.unchanged_for());
+        if vacant_when_read > USUAL_HANDOFF_TIME
+            && failed_terms::find_problem(record, &[]).is_none()
+            && let Some(problem) = stopped_problem(record)
         {
             self.state = ElectionState::NoLeader;
             self.problems.push(problem);
         }
     }
 
-    fn set_held(&mut self, look: &RecordRead, record: &LockRecord) {
-        let age = look.heartbeat_age();
+    fn set_held(&mut self, read: &RecordRead, record: &LockRecord) {
+        let age = read.heartbeat_age();
         let lease = RemainingLease { left: record.lease().saturating_sub(age), full: record.lease() };
-        // Heartbeats may have come since the read, so only what the read has shown counts as missed.
-        let has_missed_heartbeat = age.saturating_sub(look.sent.elapsed()) > period(record) * 3 / 2;
+        // More heartbeats may have arrived since the read, so only the silence before the read counts.
+        let has_missed_heartbeat = age.saturating_sub(read.sent.elapsed()) > heartbeat_period(record) * 3 / 2;
 
         if self.liveness == Liveness::Alive {
             self.state = ElectionState::Led;
-            self.leader = Leader::new(look);
+            self.leader = Leader::from_read(read);
             self.lease = Some(lease);
-        } else if !look.is_active() {
-            self.last_heartbeat = look.written_ago();
-            return self.set_doubt(&title_of(record));
-        } else if Instant::now() > next_read(look) + ANSWERED {
-            return self.set_blind();
+        } else if !read.is_active() {
+            self.last_heartbeat = read.written_ago();
+            self.set_holder_in_doubt(&title_of(record));
+            return;
+        } else if Instant::now() > next_read(read) + MAX_RESPONSE_DELAY {
+            self.set_unreadable();
+            return;
         }
 
-        if has_missed_heartbeat && lease.share() < LATE {
-            self.set(ElectionState::AtRisk, format!("No heartbeat for {}", format_live_duration(age)));
+        if has_missed_heartbeat && lease.share() < AT_RISK_SHARE {
+            self.set_problem(ElectionState::AtRisk, format!("No heartbeat for {}", format_live_duration(age)));
         }
-    }
-
-    fn set(&mut self, state: ElectionState, problem: String) {
-        self.state = state;
-        self.problems.push(Problem::new(problem));
     }
 
     fn set_lease(&mut self, lease: RemainingLease, is_own: bool) {
         self.lease = Some(lease);
-        if lease.share() >= LATE {
+        let is_read_recent = self.read_age.unwrap_or_default() < MAX_RESPONSE_DELAY.max(lease.age() / 2);
+        if lease.share() >= AT_RISK_SHARE {
             self.state = ElectionState::Led;
-        } else if is_own || self.read_age.unwrap_or_default() < ANSWERED.max(lease.age() / 2) {
-            self.set(ElectionState::AtRisk, format!("No heartbeat for {}", format_live_duration(lease.age())));
+        } else if is_own || is_read_recent {
+            self.set_problem(ElectionState::AtRisk, format!("No heartbeat for {}", format_live_duration(lease.age())));
         } else {
-            // The heartbeats may have come.
-            self.set_blind();
+            // The leader may have sent heartbeats that this process could not read.
+            self.set_unreadable();
         }
     }
 
-    fn set_silence(&mut self, look: &RecordRead) {
+    fn set_expired(&mut self, read: &RecordRead) {
         if self.is_lock {
             self.state = ElectionState::Free;
         } else {
             self.state = ElectionState::NoLeader;
-            self.last_heartbeat = look.written_ago();
-            self.problems.extend(silence(look));
+            self.last_heartbeat = read.written_ago();
+            self.problems.extend(expired_problem(read));
         }
     }
 
-    /// A lock needs no operator, whether its holder lives or not.
-    fn set_doubt(&mut self, holder: &str) {
+    /// Does nothing for a plain lock, which needs no operator whether its holder is alive or dead.
+    fn set_holder_in_doubt(&mut self, holder: &str) {
         if !self.is_lock {
-            self.set(ElectionState::Unknown, format!("No recent heartbeat from {holder}, which may be dead"));
+            self.set_problem(ElectionState::Unknown, format!("No recent heartbeat from {holder}, which may be dead"));
         }
     }
 
-    fn set_blind(&mut self) {
+    fn set_unreadable(&mut self) {
         let time = self.read_age.map(|age| format!(" for {}", format_live_duration(age))).unwrap_or_default();
-        self.set(
-            ElectionState::Unknown,
-            format!("dynamo-elector could not read the record{time}, so its state is unknown"),
-        );
+        let problem = format!("dynamo-elector could not read the record{time}, so its state is unknown");
+        self.set_problem(ElectionState::Unknown, problem);
     }
 
-    /// The leader, under the name that its user gave it.
+    fn set_damaged(&mut self) {
+        self.set_problem(ElectionState::Damaged, "The record is damaged".to_owned());
+    }
+
+    fn set_problem(&mut self, state: ElectionState, problem: String) {
+        self.state = state;
+        self.problems.push(Problem::new(problem));
+    }
+
+    /// The leader's [display name](title).
     pub(crate) fn leader_title(&self) -> Option<String> {
         self.leader.as_ref().map(Leader::title)
     }
 
-    /// Whether somebody leads who can be asked to hand off. The holder of a plain lock can't.
+    /// Whether there is a leader that can be asked to hand off. The holder of a plain lock can't be asked.
     pub(crate) fn can_hand_off(&self) -> bool {
-        let leader = self.leader.as_ref().filter(|_| self.pause.is_none());
-        leader.is_some_and(|leader| leader.candidate_name.is_some())
+        self.pause.is_none() && self.leader.as_ref().is_some_and(|leader| leader.candidate_name.is_some())
     }
 
-    /// Whether it or one of its jobs needs somebody.
+    /// Whether the election or one of its jobs needs an operator's attention.
     pub(crate) fn is_trouble(&self) -> bool {
         self.state.is_trouble() || self.job_trouble.is_some()
     }
 
-    /// Whether it belongs at the end of a list. A handoff does not move it there.
+    /// Whether the record has been free for a while, and so is listed last. The short vacancy of a handoff does not
+    /// count, so that rows don't jump.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state == ElectionState::Free && !self.is_trouble() && self.changed.is_none_or(|time| time > IDLE)
+        self.state == ElectionState::Free && !self.is_trouble() && self.changed_ago.is_none_or(|time| time > IDLE_AFTER)
     }
 
-    /// What this process does. `None`: it only observes.
+    /// The role of this process as text. `None` if this process is no candidate.
     pub(crate) fn role_text(&self) -> Option<&'static str> {
         Some(match self.role? {
             _ if self.is_taken_out => "taken out",
@@ -322,7 +347,7 @@ impl ElectionSnapshot {
         })
     }
 
-    /// What stands in the place of a leader's name.
+    /// The text to show in place of the leader's name when no leader is known.
     pub(crate) fn without_leader(&self) -> &'static str {
         match self.state {
             ElectionState::Free if self.is_lock => "free",
@@ -330,12 +355,13 @@ impl ElectionSnapshot {
             ElectionState::Free if self.has_finished => "none (finished)",
             ElectionState::Paused => "none (paused)",
             ElectionState::Starting => "not known yet",
-            _ if self.state == ElectionState::Damaged || !self.liveness.is_vacant() => "unknown",
-            _ => "no leader",
+            ElectionState::Damaged => "unknown",
+            _ if self.liveness.is_vacant() => "no leader",
+            _ => "unknown",
         }
     }
 
-    /// Who has paused the whole election, when and why.
+    /// Says who has paused the whole election, when and why.
     pub(crate) fn pause_text(&self) -> Option<String> {
         let pause = self.pause.as_ref()?;
         let time = ms_since(&pause.at).map(|ms| format!(" {}", ago(Duration::from_millis(ms)))).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The terms of an election: those that this process has seen, and those that the table has.
+//! Merges the terms that this process has observed with the history in the table, and finds the gaps between terms.
 
 use std::time::Duration;
 
@@ -9,50 +9,52 @@ use super::liveness::{Liveness, RecordRead};
 use super::record::title;
 use crate::output::{format_duration, ms_between, ms_since, store_time};
 
-/// How many terms are kept.
-pub(super) const CAPACITY: usize = 50;
-/// A shorter bound on a term or a gap only shows that its real end was not recorded.
-const MEANINGFUL: Duration = Duration::from_millis(100);
+/// How many terms of an election are kept.
+pub(super) const MAX_TERMS: usize = 50;
+/// An estimated length of a term or a gap is shown only from this size on. A smaller estimate means only that the real
+/// end of the term was not recorded.
+const MIN_USEFUL_ESTIMATE: Duration = Duration::from_millis(100);
 
-/// A term, as `history`, the server, the pages and `top` show it. Its durations are ages, unless they say otherwise.
+/// A term, as `history`, the server, the pages and `top` show it.
 #[derive(Debug, Clone, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "each one is a fact of its own")]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent facts")]
 pub(crate) struct Term {
     pub(crate) owner: String,
-    /// The table keeps none for past terms.
+    /// The history in the table has no candidate names, so this may be missing for past terms.
     pub(crate) candidate_name: Option<String>,
     pub(crate) fencing_token: Option<u64>,
-    /// By the wall clocks of leaders.
+    /// A timestamp from the wall clock of the term's leader.
     pub(crate) acquired_at: Option<String>,
+    /// A timestamp from the wall clock of the term's leader or of its successor.
     pub(crate) ended_at: Option<String>,
     pub(crate) began_ago: Duration,
-    /// `None`: it lasts, or nobody knows.
+    /// `None` if the term is still running, or is not known to have ended.
     pub(crate) ended_ago: Option<Duration>,
-    /// `false`: it may have ended before `ended`.
+    /// `false` if `ended_ago` is only a bound, and the term may have ended earlier.
     pub(crate) is_end_known: bool,
-    /// It lasts for certain.
+    /// Whether the term is certainly still running.
     pub(crate) is_alive: bool,
-    /// The latest heartbeat that this process has seen.
+    /// The age of the latest heartbeat that this process has observed. Later heartbeats may have been missed.
     pub(crate) seen_alive_ago: Option<Duration>,
-    /// The last heartbeat of all.
-    pub(crate) last_beat: Option<Duration>,
+    /// The age of the term's last heartbeat. `None` if a later heartbeat may have been missed.
+    pub(crate) last_heartbeat_ago: Option<Duration>,
     pub(crate) end_reason: Option<EndReason>,
     pub(crate) release: Option<ReleaseOutcome>,
-    /// This process has seen the release, but not who wrote it.
+    /// Whether this process saw the record released. That does not show which process wrote the release.
     pub(crate) is_seen_released: bool,
-    /// For how long nobody led afterwards, if that is known.
+    /// For how long no process led after this term, if that is known.
     pub(crate) gap: Option<Duration>,
-    /// Its ages may come from a wrong clock, and must not be shown.
+    /// Whether the term's ages may come from a wrong clock. Such ages must not be shown.
     pub(crate) is_time_doubtful: bool,
 }
 
-/// What is known of an election beside its terms.
+/// The current state of an election, which tells whether its latest term has ended.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CurrentLeadership {
     pub(crate) liveness: Liveness,
-    /// Of the latest term in the record.
+    /// The fencing token of the latest term in the record.
     pub(crate) fencing_token: Option<u64>,
-    /// Of this knowledge.
+    /// How long ago the table was read to learn this state.
     pub(crate) age: Duration,
 }
 
@@ -61,32 +63,35 @@ impl Term {
         Self { owner: owner.to_owned(), fencing_token, acquired_at, ..Self::default() }
     }
 
-    pub(super) fn of_leader(leader: &LeaderInfo) -> Self {
+    pub(super) fn from_leader(leader: &LeaderInfo) -> Self {
         let term = Self::new(&leader.owner, leader.fencing_token, leader.acquired_at.clone());
         Self { candidate_name: leader.candidate_name.clone(), ..term }
     }
 
-    /// The term in a record that is not released.
-    pub(crate) fn from_read(look: &RecordRead) -> Option<Self> {
-        let (record, began) = (look.held()?, look.acquired_ago());
+    /// The term of the record's holder. `None` if the record is released or absent.
+    pub(crate) fn from_read(read: &RecordRead) -> Option<Self> {
+        let record = read.held_record()?;
+        let acquired_ago = read.acquired_ago();
+        let liveness = read.liveness();
         Some(Self {
             candidate_name: record.candidate_name().map(str::to_owned),
-            began_ago: began.unwrap_or_default(),
-            is_time_doubtful: began.is_none(),
-            is_alive: look.liveness() == Liveness::Alive,
-            seen_alive_ago: look.written_ago(),
-            last_beat: look.written_ago(),
-            release: (look.liveness() == Liveness::Silent).then_some(ReleaseOutcome::Expired),
+            began_ago: acquired_ago.unwrap_or_default(),
+            is_time_doubtful: acquired_ago.is_none(),
+            is_alive: liveness == Liveness::Alive,
+            seen_alive_ago: read.written_ago(),
+            last_heartbeat_ago: read.written_ago(),
+            release: if liveness == Liveness::Silent { Some(ReleaseOutcome::Expired) } else { None },
             ..Self::new(record.owner(), record.fencing_token(), record.acquired_at().map(str::to_owned))
         })
     }
 
+    /// Converts an entry of the history in the table.
     pub(crate) fn recorded(past: &PastTerm) -> Self {
-        let ended = age(past.ended_at.as_deref());
+        let ended_ago = age(past.ended_at.as_deref());
         Self {
             ended_at: past.ended_at.clone(),
-            began_ago: age(past.acquired_at.as_deref()).or(ended).unwrap_or_default(),
-            ended_ago: Some(ended.unwrap_or_default()),
+            began_ago: age(past.acquired_at.as_deref()).or(ended_ago).unwrap_or_default(),
+            ended_ago: Some(ended_ago.unwrap_or_default()),
             is_end_known: past.ended_at.is_some(),
             end_reason: past.end_reason,
             release: Some(if past.is_released { ReleaseOutcome::Released } else { ReleaseOutcome::Expired }),
@@ -94,30 +99,35 @@ impl Term {
         }
     }
 
-    /// The table keeps only the beginning of a long owner name. Terms without a token can't be told apart.
+    /// Whether both values describe one term. A prefix of the owner name is enough, because the history in the table
+    /// truncates long names. Terms without a fencing token can't be identified, and never match.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.fencing_token.is_some()
             && self.fencing_token == other.fencing_token
             && self.owner.starts_with(&other.owner)
     }
 
-    /// Adds what the table says about a term that this process has seen.
-    fn complete(&mut self, past: Self) {
-        (self.end_reason, self.release) = (self.end_reason.or(past.end_reason), self.release.or(past.release));
+    /// Completes an observed term with `recorded`, its entry in the table's history.
+    fn complete_with(&mut self, recorded: Self) {
+        self.end_reason = self.end_reason.or(recorded.end_reason);
+        self.release = self.release.or(recorded.release);
         if !self.is_end_known {
-            // Whatever the leader's clock says, it was there when its heartbeats were seen.
-            self.ended_ago = past.ended_ago.map(|ended| ended.min(self.seen_alive_ago.unwrap_or(self.began_ago)));
-            self.is_end_known = past.is_end_known;
+            // The recorded time may come from a wrong clock. The term can't have ended before it was last seen alive.
+            let seen_alive_ago = self.seen_alive_ago.unwrap_or(self.began_ago);
+            self.ended_ago = recorded.ended_ago.map(|ended_ago| ended_ago.min(seen_alive_ago));
+            self.is_end_known = recorded.is_end_known;
         }
-        self.ended_at = past.ended_at;
+        self.ended_at = recorded.ended_at;
     }
 
     pub(crate) fn title(&self) -> String {
         title(&self.owner, self.candidate_name.as_deref())
     }
 
+    /// `None` if the term is not known to have ended.
     pub(crate) fn end(&self) -> Option<TermEnd> {
-        self.ended_ago.map(|_| match (self.end_reason, self.release) {
+        self.ended_ago?;
+        Some(match (self.end_reason, self.release) {
             (Some(reason), _) => TermEnd::Reason(reason),
             (None, Some(ReleaseOutcome::Expired)) => TermEnd::Silence,
             (None, Some(ReleaseOutcome::Released)) => TermEnd::ReleasedByAnother,
@@ -126,83 +136,110 @@ impl Term {
         })
     }
 
-    /// Why it has ended, or that it lasts, or that nobody knows.
+    /// Why the term has ended, or else `current` or `unknown`.
     pub(crate) fn outcome(&self, is_lock: bool) -> String {
         match self.end() {
             Some(end) => end.text(is_lock),
-            None if !self.is_alive => "unknown".to_owned(),
-            None => "current".to_owned(),
+            None if self.is_alive => "current".to_owned(),
+            None => "unknown".to_owned(),
         }
     }
 
-    /// From its recorded start to its recorded end. Both have the same clock only if the leader has released its lease.
+    /// The time between the term's two timestamps. They come from one clock only if the leader released its lease. So
+    /// if the clocks disagree, other terms have no length.
     pub(crate) fn recorded_length(&self) -> Option<Duration> {
-        let millis = ms_between(parse(self.acquired_at.as_ref()?)?, parse(self.ended_at.as_ref()?)?);
-        (!self.is_time_doubtful || self.release == Some(ReleaseOutcome::Released))
-            .then(|| Duration::from_millis(millis))
+        let acquired = parse_timestamp(self.acquired_at.as_ref()?)?;
+        let ended = parse_timestamp(self.ended_at.as_ref()?)?;
+        if self.is_time_doubtful && self.release != Some(ReleaseOutcome::Released) {
+            return None;
+        }
+        Some(Duration::from_millis(ms_between(acquired, ended)))
     }
 
-    /// Such as `at most 3.2 s`.
+    /// The length of the term as text, such as `3.2 s` or `at most 3.2 s`.
     pub(crate) fn length(&self) -> String {
+        const AT_LEAST: &str = "at least ";
+
         if self.is_time_doubtful {
             return self.recorded_length().map_or_else(|| "unknown".to_owned(), format_duration);
         }
-        let (bound, until) = match self.ended_ago {
+
+        let (bound, until_ago) = match self.ended_ago {
             None if self.is_alive => ("", Duration::ZERO),
-            None => ("at least ", self.seen_alive_ago.unwrap_or(self.began_ago)),
-            Some(ended) if !self.is_end_known => ("at most ", ended),
-            Some(ended) => (if self.has_fallen_silent() { "at least " } else { "" }, ended),
+            None => (AT_LEAST, self.seen_alive_ago.unwrap_or(self.began_ago)),
+            Some(ended_ago) if !self.is_end_known => ("at most ", ended_ago),
+            Some(ended_ago) if self.has_fallen_silent() => (AT_LEAST, ended_ago),
+            Some(ended_ago) => ("", ended_ago),
         };
-        let length = self.began_ago.saturating_sub(until);
-        if bound == "at least " && length < MEANINGFUL {
+        let length = self.began_ago.saturating_sub(until_ago);
+        if bound == AT_LEAST && length < MIN_USEFUL_ESTIMATE {
             return "unknown".to_owned();
         }
         format!("{bound}{}", format_duration(length))
     }
 
-    /// The gap, unless it counts from the moment at which the successor noticed a crash, and so says nothing.
+    /// The gap after the term. A tiny gap after a crash is left out, because it counts only from the moment at which
+    /// the successor noticed the crash.
     pub(crate) fn known_gap(&self) -> Option<Duration> {
-        self.gap.filter(|gap| !self.has_fallen_silent() || *gap >= MEANINGFUL)
+        self.gap.filter(|gap| !self.has_fallen_silent() || *gap >= MIN_USEFUL_ESTIMATE)
     }
 
-    /// For how long nobody led afterwards.
+    /// For how long no process led after this term, as text.
     pub(crate) fn gap_text(&self) -> String {
         match self.known_gap() {
-            Some(gap) => format!("{}{}", if self.has_fallen_silent() { "at most " } else { "" }, format_duration(gap)),
+            Some(gap) if self.has_fallen_silent() => format!("at most {}", format_duration(gap)),
+            Some(gap) => format_duration(gap),
             None if self.is_alive => "-".to_owned(),
             None => "unknown".to_owned(),
         }
     }
 
-    /// Then its end is its last heartbeat. A leader that can't write works on for most of a lease.
+    /// Whether the lease expired without a release. The last heartbeat then counts as the end of the term, although a
+    /// leader that can't write keeps working for most of a lease after that heartbeat.
     pub(crate) fn has_fallen_silent(&self) -> bool {
         self.end() == Some(TermEnd::Silence)
     }
+
+    /// If the lease has expired, moves the end of the term to its last heartbeat.
+    fn end_at_last_heartbeat(&mut self) {
+        let Some(last_heartbeat_ago) = self.last_heartbeat_ago else { return };
+        let ended_ago = Some(last_heartbeat_ago.min(self.began_ago));
+
+        if self.release == Some(ReleaseOutcome::Expired) && !self.is_end_known {
+            self.ended_ago = ended_ago;
+            self.is_end_known = true;
+        }
+        // After a crash, the table has the time at which the successor noticed the crash. The work ended before that.
+        if self.has_fallen_silent() {
+            self.ended_ago = self.ended_ago.max(ended_ago);
+        }
+    }
 }
 
-fn parse(time: &str) -> Option<Timestamp> {
+fn parse_timestamp(time: &str) -> Option<Timestamp> {
     time.parse().ok()
 }
 
-pub(super) fn age(time: Option<&str>) -> Option<Duration> {
-    time.and_then(ms_since).map(Duration::from_millis)
+pub(super) fn age(timestamp: Option<&str>) -> Option<Duration> {
+    timestamp.and_then(ms_since).map(Duration::from_millis)
 }
 
 /// Why a term has ended, as far as this process knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TermEnd {
     Reason(EndReason),
+    /// The record was seen released, but the reason is not known.
     Released,
-    /// By an operator, or by a client that records no reason.
+    /// The record was released by an operator, or by a client that records no reason.
     ReleasedByAnother,
-    /// The leader wrote neither a heartbeat nor a release.
+    /// The leader wrote neither a heartbeat nor a release, so its lease expired.
     Silence,
-    /// All that is known is that it is over.
+    /// The term is over, but this process did not observe how it ended.
     Unseen,
 }
 
 impl TermEnd {
-    /// Whether the leader did not choose it.
+    /// Whether the leader lost its lease, instead of giving it up.
     pub(crate) fn is_forced(self) -> bool {
         match self {
             Self::Reason(reason) => reason.is_forced(),
@@ -211,7 +248,8 @@ impl TermEnd {
         }
     }
 
-    /// The same in all views. The holder of a lock does not resign, and nothing records how its work has ended.
+    /// The wording that all views use. For a lock, `resigned` becomes `released`, because a lock's holder records that
+    /// reason however its work has ended.
     pub(crate) fn text(self, is_lock: bool) -> String {
         match self {
             Self::Reason(EndReason::Resigned) if is_lock => "released".to_owned(),
@@ -224,82 +262,94 @@ impl TermEnd {
     }
 }
 
-/// All terms, latest first. `seen` are those of this process, and `recorded` the ended ones in the table, oldest first.
-pub(super) fn merge(seen: Vec<Term>, recorded: &[PastTerm], present: CurrentLeadership) -> Vec<Term> {
-    let mut terms: Vec<Term> = seen.into_iter().rev().collect();
-    let number_seen = terms.len();
+/// Merges the terms that this process has `observed` with the ended terms that the table has `recorded`. Both inputs
+/// are ordered oldest first. The result is ordered latest first.
+pub(super) fn merge(observed: Vec<Term>, recorded: &[PastTerm], current: CurrentLeadership) -> Vec<Term> {
+    let mut terms: Vec<Term> = observed.into_iter().rev().collect();
+    let observed_count = terms.len();
     for past in recorded.iter().rev().map(Term::recorded) {
-        match terms[..number_seen].iter_mut().find(|term| term.is_same(&past)) {
-            Some(term) => term.complete(past),
+        match terms[..observed_count].iter_mut().find(|term| term.is_same(&past)) {
+            Some(term) => term.complete_with(past),
             None if past.acquired_at.is_some() || past.is_end_known => terms.push(past),
-            // Nobody knows when it was.
+            // A term without any timestamp can't be placed among the other terms.
             None => {}
         }
     }
+
     terms.sort_by_key(|term| term.began_ago);
-    reconcile(&mut terms, present);
-    terms.truncate(CAPACITY);
+    reconcile(&mut terms, current);
+    terms.truncate(MAX_TERMS);
     terms
 }
 
-/// Puts the highest fencing token first, whatever the clocks say. Terms without a token keep their places. So do all if the
-/// tokens have started again, because the record was deleted.
-fn order_by_token(terms: &mut [Term], latest: Option<u64>) {
+/// Puts the highest fencing token first, because tokens are more reliable than clocks. Terms without a token keep their
+/// places. Nothing is reordered if the tokens have restarted, which happens when the record is deleted.
+fn order_by_token(terms: &mut [Term], current_token: Option<u64>) {
     let mut sorted: Vec<Term> = terms.iter().filter(|term| term.fencing_token.is_some()).cloned().collect();
     sorted.sort_by_key(|term| std::cmp::Reverse(term.fencing_token));
+
     let is_repeated = sorted.windows(2).any(|pair| pair[0].fencing_token == pair[1].fencing_token);
-    let has_gone_back = latest.is_some() && sorted.first().is_some_and(|term| term.fencing_token > latest);
-    if !is_repeated && !has_gone_back {
-        let places = terms.iter_mut().filter(|term| term.fencing_token.is_some());
-        places.zip(sorted).for_each(|(place, term)| *place = term);
+    let has_gone_back =
+        current_token.is_some() && sorted.first().is_some_and(|term| term.fencing_token > current_token);
+    if is_repeated || has_gone_back {
+        return;
+    }
+
+    let places = terms.iter_mut().filter(|term| term.fencing_token.is_some());
+    for (place, term) in places.zip(sorted) {
+        *place = term;
     }
 }
 
-/// Whether the times that the leaders wrote fit the order of their terms, the store's clock, and what this process has seen.
+/// Whether the leaders' timestamps agree with the order of the terms, with the store's clock, and with the times at
+/// which this process saw the terms begin. The latest term comes first.
 fn do_clocks_agree(terms: &[Term]) -> bool {
-    let written =
-        terms.iter().flat_map(|term| [&term.ended_at, &term.acquired_at]).filter_map(|at| parse(at.as_ref()?));
-    let times: Vec<_> = std::iter::once(store_time::now()).chain(written).collect();
+    let timestamps = terms.iter().flat_map(|term| [&term.ended_at, &term.acquired_at]);
+    let timestamps = timestamps.filter_map(|at| parse_timestamp(at.as_ref()?));
+    let times: Vec<_> = std::iter::once(store_time::now()).chain(timestamps).collect();
+
     let is_in_order = |pair: &[Timestamp]| Duration::from_millis(ms_between(pair[0], pair[1])) <= store_time::TOLERANCE;
-    let is_as_seen = |term: &Term| {
+    let began_as_observed = |term: &Term| {
         age(term.acquired_at.as_deref()).is_none_or(|age| age.abs_diff(term.began_ago) <= store_time::TOLERANCE)
     };
-    times.windows(2).all(is_in_order) && terms.iter().all(is_as_seen)
+    times.windows(2).all(is_in_order) && terms.iter().all(began_as_observed)
 }
 
-/// Orders the terms, ends those that must be over, and finds the times without a leader. The latest term comes first.
-pub(crate) fn reconcile(terms: &mut [Term], present: CurrentLeadership) {
-    order_by_token(terms, present.fencing_token);
+/// Orders the terms, ends each term that must be over, and computes the gaps between terms. The latest term comes
+/// first.
+pub(crate) fn reconcile(terms: &mut [Term], current: CurrentLeadership) {
+    order_by_token(terms, current.fencing_token);
     let do_clocks_agree = do_clocks_agree(terms);
-    // What followed a term, if it is over: when that began, and the token of the term just before it.
-    let mut next = present.liveness.is_vacant().then_some((present.age, present.fencing_token));
+
+    // Describes the term or the vacancy that followed the term at `index`: how long ago it began, and which fencing
+    // token its direct predecessor must have.
+    let mut successor = if current.liveness.is_vacant() { Some((current.age, current.fencing_token)) } else { None };
     for index in 0..terms.len() {
         if terms[index].candidate_name.is_none() {
             let mut same_owner = terms.iter().filter(|other| other.owner == terms[index].owner);
             terms[index].candidate_name = same_owner.find_map(|other| other.candidate_name.clone());
         }
+
         let term = &mut terms[index];
-        if let Some(beat) =
-            term.last_beat.filter(|_| term.release == Some(ReleaseOutcome::Expired) && !term.is_end_known)
-        {
-            (term.ended_ago, term.is_end_known) = (Some(beat.min(term.began_ago)), true);
+        term.end_at_last_heartbeat();
+        if let Some((successor_began_ago, predecessor_token)) = successor {
+            // A term has ended by the time at which its successor begins.
+            let known_end = if term.is_end_known { term.ended_ago } else { None };
+            term.ended_ago = Some(known_end.unwrap_or_default().max(successor_began_ago));
+
+            // Unless the fencing tokens are consecutive, the apparent gap may hide a missing term.
+            let is_gap_reliable = term.fencing_token == predecessor_token && do_clocks_agree;
+            let gap = known_end.map(|ended_ago| ended_ago.saturating_sub(successor_began_ago));
+            term.gap = if is_gap_reliable { gap } else { None };
         }
-        // After a crash, the table has the time at which the successor noticed it. The work had ended before that.
-        if term.has_fallen_silent()
-            && let Some(beat) = term.last_beat
-        {
-            term.ended_ago = term.ended_ago.max(Some(beat.min(term.began_ago)));
+
+        if term.ended_ago.is_some() {
+            term.is_alive = false;
         }
-        if let Some((began, token_before)) = next {
-            let known = term.ended_ago.filter(|_| term.is_end_known);
-            term.ended_ago = Some(known.map_or(began, |ended| ended.max(began)));
-            // Otherwise a term may be missing in between.
-            let is_adjacent = term.fencing_token == token_before;
-            term.gap = known.filter(|_| is_adjacent && do_clocks_agree).map(|ended| ended.saturating_sub(began));
+        // There is no way to tell which clock is wrong, so the times of all past terms are doubtful.
+        if !do_clocks_agree && !term.is_alive {
+            term.is_time_doubtful = true;
         }
-        term.is_alive &= term.ended_ago.is_none();
-        // Nothing tells which of the clocks is wrong.
-        term.is_time_doubtful |= !do_clocks_agree && !term.is_alive;
-        next = Some((term.began_ago, term.fencing_token.map(|token| token.saturating_sub(1))));
+        successor = Some((term.began_ago, term.fencing_token.map(|token| token.saturating_sub(1))));
     }
 }

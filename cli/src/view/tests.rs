@@ -1,4 +1,4 @@
-//! Elections as people see them, on a table in a file.
+//! Tests the view against real elections in an embedded table.
 
 use clap::Parser;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
@@ -7,7 +7,7 @@ use super::*;
 use crate::commands::Options;
 use crate::connect::StoreOptions;
 
-/// A table, and the settings of a command that reads it.
+/// An embedded table, and the options with which a verb connects to that table.
 struct Table {
     engine: Embedded,
     store: StoreOptions,
@@ -23,7 +23,7 @@ impl Table {
         Self { engine: Embedded::open(&file).unwrap(), store, _folder: folder }
     }
 
-    /// Leads until its client is dropped.
+    /// Starts a leader of the election `name`. The leader runs until the returned client is dropped.
     async fn lead(&self, name: &str, owner: &str) -> (LockClient, Elector) {
         let locks = LockClient::embedded(&self.engine, "locks").owner(owner).timing(Timing::aggressive());
         let locks = locks.build().await.unwrap();
@@ -44,7 +44,7 @@ impl Table {
     }
 }
 
-async fn until(view: &View, name: &str, condition: impl Fn(&ElectionSnapshot) -> bool) -> ElectionSnapshot {
+async fn wait_for(view: &View, name: &str, condition: impl Fn(&ElectionSnapshot) -> bool) -> ElectionSnapshot {
     for _ in 0..2_000 {
         if let Some(election) = view.election(name).filter(&condition) {
             return election;
@@ -59,32 +59,34 @@ fn is_led_by(election: &ElectionSnapshot, owner: &str) -> bool {
 }
 
 #[tokio::test]
-async fn crash_is_a_forced_end_and_a_gap() {
+async fn crashed_term_has_forced_end_and_gap() {
     let table = Table::new();
     let (locks, _first) = table.lead("jobs", "a").await;
-    let followed = table.view().await;
-    let view = followed.view();
+    let table_view = table.view().await;
+    let view = table_view.view();
+
     tokio::select! {
-        () = followed.follow() => unreachable!("it follows for ever"),
+        () = table_view.follow() => unreachable!("it follows for ever"),
         () = async {
-            until(&view, "jobs", |election| is_led_by(election, "a") && election.heartbeat_count > 2).await;
+            wait_for(&view, "jobs", |election| is_led_by(election, "a") && election.heartbeat_count > 2).await;
             assert!(view.renewals("jobs").iter().all(|renewal| (0.3..=1.0).contains(&renewal.margin)));
 
             locks.fail_keeper();
-            let vacant = until(&view, "jobs", |election| election.state == ElectionState::NoLeader).await;
+            let vacant = wait_for(&view, "jobs", |election| election.state == ElectionState::NoLeader).await;
             assert!(vacant.problems[0].what.starts_with("No leader: a sends no more heartbeats"), "{vacant:?}");
             assert_eq!(headline(&view.elections(), &[]), "jobs needs attention");
 
             let (_locks, _second) = table.lead("jobs", "b").await;
-            until(&view, "jobs", |election| is_led_by(election, "b")).await;
-            // The status may be a moment ahead of the history.
+            wait_for(&view, "jobs", |election| is_led_by(election, "b")).await;
+            // The snapshot may show the new leader slightly before the history has its term.
             while view.terms("jobs").len() < 2 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             let terms = view.terms("jobs");
             let owners: Vec<_> = terms.iter().map(|term| (term.owner.as_str(), term.fencing_token)).collect();
             assert_eq!(owners, [("b", Some(2)), ("a", Some(1))]);
-            assert!(terms[1].end().is_some_and(TermEnd::is_forced) && terms[0].end().is_none(), "{terms:?}");
+            assert!(terms[1].end().is_some_and(TermEnd::is_forced), "{terms:?}");
+            assert!(terms[0].end().is_none(), "{terms:?}");
             assert!(terms[1].ended_ago.unwrap() > terms[0].began_ago, "{terms:?}");
         } => {}
     }
@@ -94,117 +96,128 @@ async fn crash_is_a_forced_end_and_a_gap() {
 async fn release_without_successor_needs_attention_and_new_names_appear() {
     let table = Table::new();
     let (_locks, first) = table.lead("jobs", "a").await;
-    let followed = table.view().await;
-    let view = followed.view();
+    let table_view = table.view().await;
+    let view = table_view.view();
+
     tokio::select! {
-        () = followed.follow() => unreachable!("it follows for ever"),
+        () = table_view.follow() => unreachable!("it follows for ever"),
         () = async {
-            until(&view, "jobs", |election| is_led_by(election, "a")).await;
+            wait_for(&view, "jobs", |election| is_led_by(election, "a")).await;
             first.shutdown().await;
-            let stopped = until(&view, "jobs", |election| election.state == ElectionState::NoLeader).await;
+            let stopped = wait_for(&view, "jobs", |election| election.state == ElectionState::NoLeader).await;
             assert!(stopped.problems[0].what.starts_with("No leader since a was shut down"), "{stopped:?}");
+
             let (_locks, _other) = table.lead("later", "b").await;
-            until(&view, "later", |election| is_led_by(election, "b")).await;
+            wait_for(&view, "later", |election| is_led_by(election, "b")).await;
             assert_eq!(headline(&view.elections(), &[]), "1 of 2 elections needs attention");
         } => {}
     }
 }
 
 #[tokio::test]
-async fn old_listing_does_not_replace_a_later_read() {
+async fn old_scan_does_not_replace_a_later_read() {
     let table = Table::new();
     let (locks, first) = table.lead("jobs", "a").await;
-    let followed = table.view().await;
-    let view = followed.view();
-    let listing = scan::Scanner::default().scan(&locks, &table.store, false, |_| true).await.unwrap();
+    let table_view = table.view().await;
+    let view = table_view.view();
+    let old_scan = scan::Scanner::default().scan(&locks, &table.store, false, |_| true).await.unwrap();
     first.shutdown().await;
-    until(&view, "jobs", |election| {
+    wait_for(&view, "jobs", |election| {
         view.refresh_soon("jobs");
         election.liveness == liveness::Liveness::Free
     })
     .await;
 
-    followed.update(listing);
+    table_view.apply_scan(old_scan);
     assert_eq!(view.election("jobs").unwrap().liveness, liveness::Liveness::Free);
     assert_eq!(view.terms("jobs")[0].outcome(false), "shut down");
 }
 
 #[tokio::test]
-async fn own_term_has_its_reason_and_is_there_once() {
+async fn own_term_is_listed_once_with_its_end_reason() {
     let table = Table::new();
     let locks = LockClient::embedded(&table.engine, "locks").owner("a").build().await.unwrap();
     let elector = Elector::builder(&locks, "jobs").build().unwrap();
-    let (view, follower) = View::of_process(&locks, vec![elector.clone()]);
-    let follower = tokio::spawn(follower);
+    let (view, updates) = View::of_process(&locks, vec![elector.clone()]);
+    let updates = tokio::spawn(updates);
+
     let leadership = elector.campaign().await.unwrap();
-    let led = until(&view, "jobs", |election| is_led_by(election, "a")).await;
-    assert_eq!((led.role_text(), led.lease.unwrap().full), (Some("leader"), locks.timing().validity()));
+    let led = wait_for(&view, "jobs", |election| is_led_by(election, "a")).await;
+    assert_eq!(led.role_text(), Some("leader"));
+    assert_eq!(led.lease.unwrap().full, locks.timing().validity());
+
     leadership.resign().await;
     elector.shutdown().await;
-    // It ends with the elections.
-    follower.await.unwrap();
+    // The task that updates the view ends when all electors have stopped.
+    updates.await.unwrap();
     let terms = view.terms("jobs");
     assert_eq!(terms.iter().map(|term| term.end().unwrap().text(false)).collect::<Vec<_>>(), ["resigned"]);
 }
 
 #[tokio::test]
-async fn terms_before_this_process_have_their_reasons() {
+async fn terms_from_before_startup_have_end_reasons() {
     let table = Table::new();
     let (_locks, first) = table.lead("jobs", "a").await;
     first.shutdown().await;
     let (_locks, _second) = table.lead("jobs", "b").await;
-    let followed = table.view().await;
-    let view = followed.view();
+    let table_view = table.view().await;
+    let view = table_view.view();
+
     tokio::select! {
-        () = followed.follow() => unreachable!("it follows for ever"),
+        () = table_view.follow() => unreachable!("it follows for ever"),
         () = async {
-            until(&view, "jobs", |election| is_led_by(election, "b")).await;
-            let is_known = || view.terms("jobs").len() == 2;
-            while !is_known() {
+            wait_for(&view, "jobs", |election| is_led_by(election, "b")).await;
+            while view.terms("jobs").len() != 2 {
                 view.refresh("jobs").await;
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             let terms = view.terms("jobs");
             assert_eq!(terms.iter().map(|term| term.owner.as_str()).collect::<Vec<_>>(), ["b", "a"]);
-            assert!(matches!((terms[0].end(), terms[1].end()), (None, Some(TermEnd::Reason(_)))), "{terms:?}");
+            assert!(terms[0].end().is_none(), "{terms:?}");
+            assert!(matches!(terms[1].end(), Some(TermEnd::Reason(_))), "{terms:?}");
         } => {}
     }
 }
 
 #[tokio::test]
-async fn paused_election_is_no_trouble_and_is_followed() {
+async fn paused_election_has_no_problem_and_resume_is_shown() {
     let table = Table::new();
     let (locks, first) = table.lead("jobs", "a").await;
     first.shutdown().await;
     locks.operator("alice").reason("new kernel").pause("jobs").await.unwrap();
-    let followed = table.view().await;
-    let view = followed.view();
+    let table_view = table.view().await;
+    let view = table_view.view();
+
     tokio::select! {
-        () = followed.follow() => unreachable!("it follows for ever"),
+        () = table_view.follow() => unreachable!("it follows for ever"),
         () = async {
-            let paused = until(&view, "jobs", |election| election.state == ElectionState::Paused).await;
+            let paused = wait_for(&view, "jobs", |election| election.state == ElectionState::Paused).await;
             let text = paused.pause_text().unwrap();
-            assert!(text.starts_with("Paused by alice ") && text.ends_with(" ago: new kernel"), "{text}");
-            assert_eq!((headline(&view.elections(), &[]).as_str(), paused.problems.len()), ("jobs is paused", 0));
-            let order = ElectionRequest { change: ElectionChange::Resume, by: "bob".to_owned(), reason: None, term: None };
-            view.instruct("jobs", order).unwrap();
-            until(&view, "jobs", |election| election.pause.is_none()).await;
+            assert!(text.starts_with("Paused by alice "), "{text}");
+            assert!(text.ends_with(" ago: new kernel"), "{text}");
+            assert_eq!(headline(&view.elections(), &[]), "jobs is paused");
+            assert_eq!(paused.problems.len(), 0);
+
+            let change = ElectionChange::Resume;
+            let resume = ElectionRequest { change, by: "bob".to_owned(), reason: None, term: None };
+            view.instruct("jobs", resume).unwrap();
+            wait_for(&view, "jobs", |election| election.pause.is_none()).await;
         } => {}
     }
 }
 
-/// Its page reads the record, and does not wait for the next listing.
+/// An election's page refreshes the record, so a change shows without waiting for the next scan.
 #[tokio::test]
-async fn free_election_is_followed_as_soon_as_it_is_paused_or_led() {
+async fn refresh_shows_pause_or_new_leader_before_next_scan() {
     let table = Table::new();
     let (locks, first) = table.lead("jobs", "a").await;
     let (_locks, second) = table.lead("orders", "a").await;
     first.shutdown().await;
     second.shutdown().await;
     let options = TableOptions { names: Vec::new(), scan_every: Duration::from_secs(600) };
-    let followed = TableView::new(&table.store, &options).await.unwrap();
-    let view = followed.view();
-    let until_shown = async |name, condition: &dyn Fn(&ElectionSnapshot) -> bool| {
+    let table_view = TableView::new(&table.store, &options).await.unwrap();
+    let view = table_view.view();
+    let refresh_until = async |name, condition: &dyn Fn(&ElectionSnapshot) -> bool| {
         for _ in 0..1_000 {
             view.refresh(name).await;
             if view.election(name).is_some_and(|election| condition(&election)) {
@@ -214,18 +227,22 @@ async fn free_election_is_followed_as_soon_as_it_is_paused_or_led() {
         }
         panic!("not in time: {:?}", view.election(name));
     };
+
     tokio::select! {
-        () = followed.follow() => unreachable!("it follows for ever"),
+        () = table_view.follow() => unreachable!("it follows for ever"),
         () = async {
-            // Until then the listing counts as a read.
+            // The first scan counts as a read, so the next read is due only after this time.
             tokio::time::sleep(read_schedule::VACANT_PERIOD).await;
             view.refresh("jobs").await;
             let free = view.election("jobs").unwrap();
-            assert!(free.state == ElectionState::NoLeader && free.read_age.unwrap() < Duration::from_secs(1), "{free:?}");
+            assert_eq!(free.state, ElectionState::NoLeader, "{free:?}");
+            assert!(free.read_age.unwrap() < Duration::from_secs(1), "{free:?}");
+
             locks.operator("alice").pause("jobs").await.unwrap();
-            until_shown("jobs", &|election| election.state == ElectionState::Paused).await;
+            refresh_until("jobs", &|election| election.state == ElectionState::Paused).await;
+
             let (_locks, _other) = table.lead("orders", "b").await;
-            until_shown("orders", &|election| is_led_by(election, "b")).await;
+            refresh_until("orders", &|election| is_led_by(election, "b")).await;
         } => {}
     }
 }
@@ -234,11 +251,12 @@ async fn free_election_is_followed_as_soon_as_it_is_paused_or_led() {
 async fn request_of_another_operator_is_shown() {
     let table = Table::new();
     let (locks, _first) = table.lead("jobs", "a").await;
-    let followed = table.view().await;
-    let view = followed.view();
+    let table_view = table.view().await;
+    let view = table_view.view();
     let operator = locks.operator("alice");
+
     tokio::select! {
-        () = followed.follow() => unreachable!("it follows for ever"),
+        () = table_view.follow() => unreachable!("it follows for ever"),
         refused = operator.transfer("jobs", "nobody") => panic!("too early: {refused:?}"),
         () = async {
             loop {

@@ -1,4 +1,4 @@
-//! One election that this process follows.
+//! One election or lock that the view tracks: its status, its cached reads and its observed history.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,56 +8,66 @@ use futures::stream::{BoxStream, select};
 use futures::{Stream, StreamExt};
 
 use super::failed_terms;
-use super::liveness::{Liveness, PAUSE};
+use super::liveness::{Liveness, WATCH_POLL_PERIOD};
 use super::observed_history::ObservedHistory;
-use super::read_cache::{ASKED_AGE, MAX_WAIT, ReadCache};
+use super::read_cache::{MAX_RECORD_AGE, READ_TIMEOUT, ReadCache};
 use super::record::{is_lock, stop_reason};
 use super::terms::{CurrentLeadership, Term};
 
-/// The table has the end of a term this long after it.
-const RECORDING: Duration = Duration::from_secs(1);
-/// A free record is read for this long after its last term. Then it is read with the table.
-const RECENT: Duration = Duration::from_secs(600);
+/// How long after the end of a term the history in the table is expected to contain that term.
+const HISTORY_WRITE_DELAY: Duration = Duration::from_secs(1);
+/// A free record is polled for this long after its last change. After that, only the table scans read it.
+const POLL_FREE_RECORD_FOR: Duration = Duration::from_secs(600);
 
-/// Where the status comes from.
+/// Where the status of an election comes from.
 #[derive(Debug)]
 pub(super) enum StatusSource {
-    /// This process takes part.
+    /// This process is a candidate in the election.
     Elector { elector: Elector, owner: String },
-    /// `watch` follows the election as closely as a candidate does.
+    /// The `watch` verb has an observer, which reads the record as often as a candidate does.
     Observer { status: StatusWatch, _observer: Observer },
-    /// `ui` and `top` have no status, only scans and [their own reads](super::table_reads).
+    /// `ui` and `top` have no status. They use table scans and [their own reads](super::table_reads).
     Table {
+        /// The error message, if a scan has found the record damaged.
         damage: Option<String>,
-        /// Locked during a read of the record.
-        reading: tokio::sync::Mutex<()>,
+        /// Held during a read of the record, so that no second read starts.
+        read_lock: tokio::sync::Mutex<()>,
     },
+}
+
+/// Ranks the records that have no live holder, because only a few of them can be polled. The lowest value comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PollPriority {
+    changed_ago: Duration,
+    /// `false` if the record has a holder that may be alive.
+    pub(super) is_vacant: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct TrackedElection {
     pub(super) name: String,
-    /// `None` if no election can have it.
+    /// `None` if the record's key is unreadable, or is not valid for an election.
     pub(super) key: Option<Key>,
     pub(super) source: StatusSource,
-    /// Of this process.
+    /// The timing of this process. The leader's timing may differ.
     timing: Timing,
-    memory: Mutex<ObservedHistory>,
-    pub(super) recorded: ReadCache,
+    history: Mutex<ObservedHistory>,
+    pub(super) cache: ReadCache,
 }
 
 impl TrackedElection {
     pub(super) fn new(name: &str, key: Option<Key>, source: StatusSource, timing: Timing) -> Self {
-        let memory = Mutex::new(ObservedHistory::new(timing.poll()));
-        Self { name: name.to_owned(), key, source, timing, memory, recorded: ReadCache::default() }
+        let history = Mutex::new(ObservedHistory::new(timing.poll()));
+        Self { name: name.to_owned(), key, source, timing, history, cache: ReadCache::default() }
     }
 
-    pub(super) fn of_elector(elector: &Elector, locks: &LockClient) -> Self {
+    pub(super) fn from_elector(elector: &Elector, locks: &LockClient) -> Self {
         let source = StatusSource::Elector { elector: elector.clone(), owner: locks.owner().to_owned() };
         Self::new(elector.name(), Some(Key::new(elector.name())), source, locks.timing())
     }
 
-    /// All changes from now on. `None` is a change of the status that is no transition.
+    /// Merges the election's transitions and status changes into one stream. A status change yields `None` in place of
+    /// a transition.
     pub(super) fn events(
         self: &Arc<Self>,
         transitions: impl Stream<Item = Transition> + Send + 'static,
@@ -68,109 +78,133 @@ impl TrackedElection {
         events.map(move |event| (Arc::clone(&election), event)).boxed()
     }
 
-    pub(super) fn note(&self, transition: Option<&Transition>) {
-        let mut memory = self.memory();
+    /// Adds the transition, if any, to the history, and then takes a [sample](Self::sample).
+    pub(super) fn update(&self, transition: Option<&Transition>) {
+        let mut history = self.history();
         if let Some(transition) = transition {
-            memory.add(if let StatusSource::Elector { owner, .. } = &self.source { owner } else { "" }, transition);
+            let own_name = if let StatusSource::Elector { owner, .. } = &self.source { owner } else { "" };
+            history.on_transition(own_name, transition);
         }
-        self.sample(&mut memory);
+        self.sample(&mut history);
     }
 
-    /// Brings the memory up to the status, which is ahead of the events, and returns that status. The memory is locked
-    /// first, so that no older status follows a newer one.
-    pub(super) fn sample(&self, memory: &mut ObservedHistory) -> Option<Arc<Status>> {
-        let status = self.status().inspect(|status| memory.sample(status, self.full(status)));
-        match self.recorded.look() {
-            Some(look) if status.is_some() => memory.witness.note(&look),
-            Some(look) => memory.note_read(&look),
+    /// Feeds the latest status and the latest read into the history, and returns that status. The status can be newer
+    /// than the last event. The caller locks the history first, so that an older status can't follow a newer status.
+    pub(super) fn sample(&self, history: &mut ObservedHistory) -> Option<Arc<Status>> {
+        let status = self.status();
+        if let Some(status) = &status {
+            history.on_status(status, self.full_lease(status));
+        }
+
+        match self.cache.last_read() {
+            Some(read) if status.is_some() => history.tracker.on_read(&read),
+            Some(read) => history.on_poll(&read),
             None => {}
         }
         status
     }
 
-    /// The verdict, after a [sample](Self::sample).
-    pub(super) fn present(&self, memory: &ObservedHistory) -> CurrentLeadership {
-        let look = memory.last_read.clone().or_else(|| self.recorded.look());
-        let liveness = match (&self.source, &look) {
-            (StatusSource::Table { .. }, Some(look)) if self.recorded.failure().is_none() => look.liveness(),
+    /// Whether a leader is alive, and its fencing token. Call [`sample`](Self::sample) first.
+    pub(super) fn leadership(&self, history: &ObservedHistory) -> CurrentLeadership {
+        let read = history.last_poll.clone().or_else(|| self.cache.last_read());
+        let liveness = match (&self.source, &read) {
+            (StatusSource::Table { .. }, Some(read)) if self.cache.failure().is_none() => read.liveness(),
             (StatusSource::Table { .. }, _) => Liveness::Unknown,
-            _ => memory.witness.liveness(look.as_ref()),
+            _ => history.tracker.liveness(read.as_ref()),
         };
-        let seen = memory.witness.lease.as_ref().and_then(|lease| lease.leader.fencing_token);
-        let read = look.as_ref().and_then(|look| look.record.as_ref()?.fencing_token());
-        let contact = self.status().and_then(|status| status.last_contact());
-        let age = contact.into_iter().chain(look.map(|look| look.sent.elapsed())).min().unwrap_or_default();
-        CurrentLeadership {
-            liveness,
-            fencing_token: if liveness == Liveness::Alive { seen.or(read) } else { seen.max(read) },
-            age,
-        }
+
+        let status_token = history.tracker.lease.as_ref().and_then(|lease| lease.leader.fencing_token);
+        let record_token = read.as_ref().and_then(|read| read.record.as_ref()?.fencing_token());
+        let fencing_token =
+            if liveness == Liveness::Alive { status_token.or(record_token) } else { status_token.max(record_token) };
+
+        let status_age = self.status().and_then(|status| status.last_contact());
+        let read_age = read.map(|read| read.sent.elapsed());
+        let age = status_age.into_iter().chain(read_age).min().unwrap_or_default();
+        CurrentLeadership { liveness, fencing_token, age }
     }
 
     pub(super) fn liveness(&self) -> Liveness {
-        let mut memory = self.memory();
-        self.sample(&mut memory);
-        self.present(&memory).liveness
+        let mut history = self.history();
+        self.sample(&mut history);
+        self.leadership(&history).liveness
     }
 
-    /// What is left of the lease just after a heartbeat. A leader gives up earlier than others wait.
-    pub(super) fn full(&self, status: &Status) -> Duration {
+    /// The time that a lease has left just after a heartbeat. For the leader itself this is the validity, which is
+    /// shorter than the lease that followers wait for.
+    pub(super) fn full_lease(&self, status: &Status) -> Duration {
         if status.role == Role::Leader {
             return self.timing.validity();
         }
-        self.recorded.record().map_or_else(|| self.timing.lease(), |record| record.lease())
+        self.cache.record().map_or_else(|| self.timing.lease(), |record| record.lease())
     }
 
-    /// Whether the last read shows a holder whose heartbeats are worth following.
+    /// Whether the last read shows a holder that has given a sign of life, and whose lease has not expired.
     pub(super) fn is_active(&self) -> bool {
-        self.recorded.look().is_some_and(|look| look.is_active())
+        self.cache.last_read().is_some_and(|read| read.is_active())
     }
 
-    /// How old the last look may be, if only a look can tell who leads.
-    pub(super) fn look_due(&self) -> Option<Duration> {
+    /// If the status can't tell who leads and a direct read would help, returns the maximum age of that read.
+    pub(super) fn max_read_age_in_doubt(&self) -> Option<Duration> {
         let is_unknown = self.liveness() == Liveness::Unknown;
-        let witness = &self.memory().witness;
-        let is_of_use = match &self.source {
-            // A candidate whose claims fail may read rarely.
+        let tracker = &self.history().tracker;
+        let would_read_help = match &self.source {
+            // A candidate whose claims keep failing may rarely read the record, so a read helps even without contact.
             StatusSource::Elector { elector, .. } => elector.status().latest().role == Role::Follower,
-            // While the table is silent, the observer's own reads find out when that ends.
-            StatusSource::Observer { .. } => witness.has_sight() && witness.in_doubt_for().is_some(),
+            // During an outage extra reads are useless: the observer's own reads detect the recovery.
+            StatusSource::Observer { .. } => tracker.has_contact() && tracker.in_doubt_for().is_some(),
             StatusSource::Table { .. } => false,
         };
-        let doubt = witness.in_doubt_for().filter(|_| witness.has_sight());
-        (is_unknown && is_of_use).then(|| doubt.map_or(ASKED_AGE, |time| time.clamp(PAUSE, ASKED_AGE)))
+        if !is_unknown || !would_read_help {
+            return None;
+        }
+
+        // The reads back off as the doubt lasts.
+        match tracker.in_doubt_for() {
+            Some(time) if tracker.has_contact() => Some(time.clamp(WATCH_POLL_PERIOD, MAX_RECORD_AGE)),
+            _ => Some(MAX_RECORD_AGE),
+        }
     }
 
-    /// Reads the record if the verdict needs that. Returns whether it has changed.
-    pub(super) async fn resolve(&self, locks: &LockClient) -> bool {
-        let Some((key, age)) = self.key.as_ref().zip(self.look_due()) else { return false };
-        self.recorded.read_record(locks, key, age, MAX_WAIT).await
+    /// Reads the record if the status can't tell who leads. Returns whether the record has changed.
+    pub(super) async fn read_if_in_doubt(&self, locks: &LockClient) -> bool {
+        let Some((key, max_age)) = self.key.as_ref().zip(self.max_read_age_in_doubt()) else { return false };
+        self.cache.refresh_record(locks, key, max_age, READ_TIMEOUT).await
     }
 
-    /// For a record without a live holder that may soon have one: its rank among those. The latest change comes first,
-    /// and then a holder in doubt.
-    pub(super) fn awaited(&self) -> Option<(Duration, bool)> {
-        let look = self.recorded.look()?;
-        let (record, is_vacant) = (look.record.as_deref()?, look.liveness().is_vacant());
-        let changed = self.memory().changed.map_or(RECENT, |changed| changed.elapsed().min(RECENT));
-        let has_stopped = stop_reason(record).is_some() || failed_terms::find(record, &[]).is_some();
+    /// Ranks a record that has no live holder. `None` if no new holder is expected soon, so that scans are enough.
+    pub(super) fn poll_priority(&self) -> Option<PollPriority> {
+        let read = self.cache.last_read()?;
+        let record = read.record.as_deref()?;
+        let is_vacant = read.liveness().is_vacant();
+        let changed = self.history().changed;
+        let changed_ago = changed.map_or(POLL_FREE_RECORD_FOR, |changed| changed.elapsed().min(POLL_FREE_RECORD_FOR));
+
+        let has_stopped = stop_reason(record).is_some() || failed_terms::find_problem(record, &[]).is_some();
         let lacks_leader = !is_lock(record) && (!record.is_released() || has_stopped);
-        (changed < RECENT || !is_vacant || lacks_leader || record.pause().is_some()).then_some((changed, is_vacant))
+        let expects_holder =
+            changed_ago < POLL_FREE_RECORD_FOR || !is_vacant || lacks_leader || record.pause().is_some();
+        if expects_holder { Some(PollPriority { changed_ago, is_vacant }) } else { None }
     }
 
-    /// Reads the terms after each change, and the record while no leader is seen. Returns whether they have changed.
-    pub(super) async fn review(&self, locks: &LockClient) -> bool {
+    /// Reads the record while it is unknown who leads, and the terms after each change of leader. Returns whether
+    /// either has changed.
+    pub(super) async fn refresh_due(&self, locks: &LockClient) -> bool {
         let Some(key) = &self.key else { return false };
-        let is_resolved = self.resolve(locks).await;
-        let recorded = self.memory().changed.map(|changed| changed + RECORDING);
-        let has_changed = !self.recorded.is_read_since(recorded) && self.recorded.read(locks, key).await;
-        is_resolved || has_changed
+        let has_record_changed = self.read_if_in_doubt(locks).await;
+
+        let history_written = self.history().changed.map(|changed| changed + HISTORY_WRITE_DELAY);
+        if self.cache.is_read_since(history_written) {
+            return has_record_changed;
+        }
+        let has_cache_changed = self.cache.refresh(locks, key).await;
+        has_record_changed || has_cache_changed
     }
 
     pub(super) fn terms(&self) -> Vec<Term> {
-        let mut memory = self.memory();
-        self.sample(&mut memory);
-        memory.terms(&self.recorded.terms(), self.recorded.look().as_ref(), self.present(&memory))
+        let mut history = self.history();
+        self.sample(&mut history);
+        history.terms(&self.cache.terms(), self.cache.last_read().as_ref(), self.leadership(&history))
     }
 
     pub(super) fn status(&self) -> Option<Arc<Status>> {
@@ -181,7 +215,7 @@ impl TrackedElection {
         }
     }
 
-    pub(super) fn memory(&self) -> MutexGuard<'_, ObservedHistory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn history(&self) -> MutexGuard<'_, ObservedHistory> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! A group of shards at one moment, as this program shows it.
+//! A shard group at one moment, with its problems, as the verbs, the pages and `top` show it.
 
 use dynamo_elector::shards::{GroupStatus, MemberStatus, ShardState, ShardStatus, shard_of};
 use serde::Serialize;
@@ -6,17 +6,17 @@ use serde::Serialize;
 use crate::output::shell_quote;
 use crate::view::problem::Problem;
 
-/// How many shards a sentence names.
-const NAMED: usize = 8;
+/// How many shards a message lists by name.
+const MAX_NAMED_SHARDS: usize = 8;
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(crate) struct Group {
     pub(crate) name: String,
     pub(crate) revision: u64,
-    /// `None` if the shards have names.
+    /// The number of shards in a group of numbered shards. `None` in a group of named shards.
     pub(crate) count: Option<u32>,
     pub(crate) map_bytes: usize,
-    /// What is wrong, and what helps.
+
     pub(crate) problems: Vec<Problem>,
     pub(crate) members: Vec<Member>,
     pub(crate) shards: Vec<Shard>,
@@ -27,29 +27,29 @@ pub(crate) struct Member {
     pub(crate) slot: u32,
     name: Option<String>,
     pub(crate) owner: Option<String>,
-    /// That of the map, or `lost` if its lease is over.
+    /// The member's state in the map, or `lost` if the member's lease has ended.
     pub(crate) state: &'static str,
     pub(crate) weight: u32,
     max_shards: Option<u32>,
     pub(crate) shards: usize,
     pub(crate) failing: usize,
-    /// `None` also for data that is no text.
+    /// `None` if the member advertises nothing, or data that is not UTF-8.
     pub(crate) advertised: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(crate) struct Shard {
     pub(crate) name: String,
-    /// Of its owner.
+    /// The slot of the member that owns the shard.
     pub(crate) slot: Option<u32>,
-    /// That of the map, or `failing`. The shards of a lost member are `unowned`.
+    /// The shard's state in the map, or `failing`. The shards of a lost member are `unowned`.
     pub(crate) state: &'static str,
-    /// Of its checkpoint, if that was read.
+    /// The age of the shard's checkpoint. `None` unless the checkpoint was read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) saved_ms_ago: Option<u64>,
 }
 
-/// Where a key belongs.
+/// The shard that a key belongs to, and the member that owns that shard.
 #[derive(Debug, Serialize)]
 pub(crate) struct KeyOwner<'a> {
     pub(crate) shard: &'a str,
@@ -69,15 +69,17 @@ impl Group {
             shards: status.map.shards().map(|shard| Shard::new(shard, &status.members)).collect(),
         };
         group.members.sort_by_key(|member| member.slot);
-        // No work is expected of a group whose shards are all paused.
-        if group.shards.is_empty() || group.in_state("paused").count() < group.shards.len() {
+
+        // A group whose shards are all paused is not expected to do any work, so it has no problems.
+        let is_all_paused = !group.shards.is_empty() && group.in_state("paused").count() == group.shards.len();
+        if !is_all_paused {
             group.problems = group.find_problems(status);
         }
         group
     }
 
     fn find_problems(&self, status: &GroupStatus) -> Vec<Problem> {
-        let mut problems = Vec::from_iter(crash_loop(status));
+        let mut problems = Vec::from_iter(crash_loop_problem(status));
         let alive: Vec<_> = status.members.iter().filter(|member| !is_lost(member)).collect();
 
         if let Some(names) = self.names("unowned") {
@@ -93,7 +95,7 @@ impl Group {
         }
 
         for member in alive.iter().filter(|member| member.failing_count > 0) {
-            let names = some_of(member.failing.iter().map(String::as_str), member.failing_count);
+            let names = list_shards(member.failing.iter().map(String::as_str), member.failing_count);
             let what = format!("Failing on {}: {names}", Member::new(member).title());
             problems.push(Problem::with_advice(what, "Read its log."));
         }
@@ -105,11 +107,11 @@ impl Group {
         problems
     }
 
-    /// The arguments that pause all shards, for a shell.
+    /// The arguments of the command that pauses all shards, in shell syntax.
     fn pause_command(&self) -> String {
         let shards = match self.count {
             Some(count) => format!("$(seq 0 {})", count.saturating_sub(1)),
-            None if self.shards.len() > NAMED => "SHARD...".to_owned(),
+            None if self.shards.len() > MAX_NAMED_SHARDS => "SHARD...".to_owned(),
             None => self.shards.iter().map(|shard| shell_quote(&shard.name)).collect::<Vec<_>>().join(" "),
         };
         format!("shards {} pause {shards}", shell_quote(&self.name))
@@ -123,28 +125,32 @@ impl Group {
         self.shards.iter().any(|shard| shard.slot.is_some())
     }
 
-    /// In a group of named shards, the key is a name. `None` if there is no such shard.
+    /// Finds the shard of `key`, and its owner. In a group of named shards, the key is the shard's name. `None` if
+    /// there is no such shard.
     pub(crate) fn owner_of(&self, key: &str) -> Option<KeyOwner<'_>> {
         let name = self.count.map_or_else(|| key.to_owned(), |count| shard_of(key, count).to_string());
         let shard = self.shards.iter().find(|shard| shard.name == name)?;
         Some(KeyOwner { shard: &shard.name, state: shard.state, member: self.member(shard.slot) })
     }
 
-    /// Such as `16 shards on 3 members, 1 shard paused`.
+    /// Summarises the group, such as `16 shards on 3 members, 1 shard paused`.
     pub(crate) fn summary(&self) -> String {
-        let counts = ["unowned", "moving", "paused", "removing"].map(|state| (self.in_state(state).count(), state));
-        let unusual = counts
-            .iter()
-            .filter(|(count, _)| *count > 0)
-            .map(|(count, state)| format!(", {} {state}", counted(*count, "shard")));
-        let (shards, members) = (counted(self.shards.len(), "shard"), counted(self.members.len(), "member"));
-        format!("{shards} on {members}{}", unusual.collect::<String>())
+        let shards = counted(self.shards.len(), "shard");
+        let members = counted(self.members.len(), "member");
+        let mut parts = vec![format!("{shards} on {members}")];
+        for state in ["unowned", "moving", "paused", "removing"] {
+            let count = self.in_state(state).count();
+            if count > 0 {
+                parts.push(format!("{} {state}", counted(count, "shard")));
+            }
+        }
+        parts.join(", ")
     }
 
-    /// The first shards in this state, if there are any.
+    /// Lists the first few shards in this state by name. `None` if no shard is in this state.
     pub(crate) fn names(&self, state: &str) -> Option<String> {
         let count = self.in_state(state).count();
-        (count > 0).then(|| some_of(self.in_state(state), count))
+        if count > 0 { Some(list_shards(self.in_state(state), count)) } else { None }
     }
 
     fn in_state(&self, state: &str) -> impl Iterator<Item = &str> {
@@ -188,18 +194,23 @@ impl Shard {
     }
 }
 
-fn crash_loop(status: &GroupStatus) -> Option<Problem> {
-    let killers: Vec<_> = status.map.shards().filter(|shard| shard.kills_owners).collect();
-    if !killers.is_empty() {
-        let names = some_of(killers.iter().map(|shard| shard.name.as_str()), killers.len());
+fn crash_loop_problem(status: &GroupStatus) -> Option<Problem> {
+    let poison_shards: Vec<_> = status.map.shards().filter(|shard| shard.kills_owners).collect();
+    if !poison_shards.is_empty() {
+        let names = list_shards(poison_shards.iter().map(|shard| shard.name.as_str()), poison_shards.len());
         let what = format!("Members keep crashing when they run {names}");
         return Some(Problem::with_advice(what, "Read their logs, and pause the shard if it is the cause."));
     }
-    let what = "Members keep crashing, so new members get their shards after a delay";
-    status.map.has_crash_loop().then(|| Problem::with_advice(what, "Find the process that keeps restarting."))
+
+    if status.map.has_crash_loop() {
+        let what = "Members keep crashing, so new members get their shards after a delay";
+        return Some(Problem::with_advice(what, "Find the process that keeps restarting."));
+    }
+    None
 }
 
-/// The map lists it until another member evicts it, and there may be none.
+/// Whether the member's lease has ended. The map keeps listing such a member until another member evicts it, and no
+/// other member may be left to do that.
 fn is_lost(member: &MemberStatus) -> bool {
     member.owner.is_none() || member.is_expired
 }
@@ -208,9 +219,9 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Such as `shard 2`, or `shards 4, 7 and 20 more`.
-fn some_of<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
-    let names: Vec<_> = names.take(NAMED).collect();
+/// Lists the first few of `count` shards, such as `shard 2` or `shards 4, 7 and 20 more`.
+fn list_shards<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
+    let names: Vec<_> = names.take(MAX_NAMED_SHARDS).collect();
     match names.len() {
         0 => counted(count, "shard"),
         1 if count == 1 => format!("shard {}", names[0]),

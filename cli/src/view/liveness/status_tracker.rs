@@ -1,8 +1,11 @@
-//! What the status of an observer or an elector proves.
+//! Derives the liveness of a leader from successive statuses of an observer or an elector.
 //!
-//! A status is made for candidates, which must assume the worst. It shows a leader for a lease from the first sight of any
-//! version, however old that is. And it shows none as soon as that time has passed, even if the table was not read
-//! meanwhile. So a witness believes a status only while the table keeps answering, and otherwise needs a [`RecordRead`].
+//! A [`Status`] is made for candidates, which must assume the worst. It shows a leader for a whole lease after first
+//! reading any version of the record, however old that version is. And it shows no leader once that time has passed,
+//! even if the table could not be read meanwhile. So the tracker trusts a status only while the table keeps responding.
+//! Otherwise it needs a direct [`RecordRead`].
+//!
+//! A *blackout* is a time of more than one lease in which this process got no response from the table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,199 +15,252 @@ use tokio::time::Instant;
 
 use super::{Liveness, RecordRead};
 
-/// Two times that are this close may be the same: clocks are read one after the other.
-const JITTER: Duration = Duration::from_millis(50);
-/// Answers that come this soon after a blind time may have waited through it.
+/// Two deadlines that differ by less than this count as equal, because they come from separate readings of the clock.
+const CLOCK_JITTER: Duration = Duration::from_millis(50);
+/// A response that arrives this soon after a blackout may have been in flight during the blackout, and so be stale.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// Followers read a held record at least this often, unless their poll period is longer.
-const SLOWEST: Duration = Duration::from_secs(5);
-/// What an answer may take beyond the time between two reads.
-const SLACK: Duration = Duration::from_secs(2);
+const SLOWEST_READ_PERIOD: Duration = Duration::from_secs(5);
+/// How late a response may be, beyond the period of the reads, before the table counts as unresponsive.
+const RESPONSE_SLACK: Duration = Duration::from_secs(2);
 
-/// The lease of one term, as it was seen.
+/// The lease of one term, as this process has observed it.
 #[derive(Debug, Clone)]
 pub(crate) struct ObservedLease {
     pub(crate) leader: Arc<LeaderInfo>,
     pub(crate) first_seen: Instant,
-    /// The term began at most this long before that. `None`: this process did not see the time before.
+    /// The term began at most this long before `first_seen`. `None` if this process was not reading the record then.
     pub(crate) began_within: Option<Duration>,
-    /// When the status lets it end.
-    pub(crate) until: Instant,
-    /// When the latest heartbeat came that this process has seen coming.
-    pub(crate) beat: Option<Instant>,
-    /// That is the last one in the record, as far as anybody could have seen.
-    pub(crate) is_beat_last: bool,
+    /// When the lease expires according to the latest status.
+    pub(crate) expires: Instant,
+    /// The time of the latest heartbeat that this process noticed promptly.
+    pub(crate) heartbeat: Option<Instant>,
+    /// Whether `heartbeat` is the leader's latest heartbeat. `false` if this process may have missed a later heartbeat.
+    pub(crate) is_heartbeat_latest: bool,
+    /// Whether this process holds the lease.
     pub(crate) is_own: bool,
+    /// Why and when the status stopped showing the lease.
     pub(crate) end: Option<(LeaseEnd, Instant)>,
 }
 
-/// Why a status shows a lease no more.
+/// Why the status no longer shows a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseEnd {
     Released,
-    /// A read has shown that it ran out. With the time of its last write, if the record has one.
+    /// A direct read has confirmed the expiry. The value is the time of the last write, if the record has a timestamp.
     Expired(Option<Instant>),
-    /// It may have gone on.
+    /// The leader may have renewed the lease without this process noticing.
     Unknown,
 }
 
 impl ObservedLease {
-    pub(crate) fn is_term(&self, owner: &str, fencing_token: Option<u64>) -> bool {
-        (self.leader.owner.as_str(), self.leader.fencing_token) == (owner, fencing_token)
+    fn is_term(&self, owner: &str, fencing_token: Option<u64>) -> bool {
+        self.leader.owner == owner && self.leader.fencing_token == fencing_token
     }
 
-    pub(crate) fn is_in(&self, look: &RecordRead) -> bool {
-        look.record.as_ref().is_some_and(|record| self.is_term(record.owner(), record.fencing_token()))
+    /// Whether the record in `read` belongs to the same term as this lease.
+    pub(crate) fn is_term_in(&self, read: &RecordRead) -> bool {
+        read.record.as_ref().is_some_and(|record| self.is_term(record.owner(), record.fencing_token()))
     }
 }
 
+/// Compares successive statuses of one election to detect heartbeats, releases and blackouts.
 #[derive(Debug, Clone)]
 pub(crate) struct StatusTracker {
-    /// How often a free record is read.
-    poll: Duration,
-    before: Option<Arc<Status>>,
-    /// The latest lease, also when it is over.
+    /// How often the observer or elector reads a free record.
+    poll_period: Duration,
+    last_status: Option<Arc<Status>>,
+    /// The latest lease, which may have ended.
     pub(crate) lease: Option<ObservedLease>,
-    /// When the table had last been silent for longer than a lease.
-    blind: Option<Instant>,
-    /// Since when the status proves nothing. Only a later look does.
-    doubt: Option<Instant>,
+    /// When a blackout was last noticed.
+    last_blackout: Option<Instant>,
+    /// Set while the status can't be trusted. Only a direct read that was sent after this time is evidence then.
+    in_doubt_since: Option<Instant>,
 }
 
 impl StatusTracker {
-    pub(crate) fn new(poll: Duration) -> Self {
-        Self { poll, before: None, lease: None, blind: None, doubt: None }
+    pub(crate) fn new(poll_period: Duration) -> Self {
+        Self { poll_period, last_status: None, lease: None, last_blackout: None, in_doubt_since: None }
     }
 
-    /// Takes the next status. `full` is what is left of a lease just after a heartbeat. Returns the lease that another
-    /// term has replaced.
-    pub(crate) fn sample(&mut self, status: &Arc<Status>, full: Duration) -> Option<ObservedLease> {
-        // A status reads the library's clock, which also counts the time in which this machine slept.
-        let before = self.before.replace(Arc::clone(status));
-        // The first answer sets the time of the contact a moment before the role and the leader.
-        let has_read = |status: &&Arc<Status>| matches!(status.role, Role::Follower | Role::Leader);
-        let silence = before.as_ref().filter(has_read).and_then(|before| before.last_contact());
-        // In this order, so that a delay between the two never looks like a heartbeat.
-        let left_before = before.and_then(|before| before.leader_expires_in());
+    /// Processes the next status. `full_lease` is the time that a lease has left just after a heartbeat. If a new term
+    /// has begun, returns the lease of the previous term.
+    pub(crate) fn on_status(&mut self, status: &Arc<Status>, full_lease: Duration) -> Option<ObservedLease> {
+        // The previous status measures the time without contact, because it uses the library's clock. Unlike `Instant`,
+        // that clock keeps running while the machine is suspended.
+        let previous = self.last_status.replace(Arc::clone(status));
+        // The first response sets the time of contact slightly before it sets the role and the leader. So the time of
+        // contact counts only once the status has a role.
+        let has_role = |status: &&Arc<Status>| matches!(status.role, Role::Follower | Role::Leader);
+        let without_contact = previous.as_ref().filter(has_role).and_then(|previous| previous.last_contact());
+        // Ask the previous status first, so that a delay between these two lines can't look like a renewal.
+        let previously_left = previous.and_then(|previous| previous.leader_expires_in());
         let left = status.leader_expires_in().filter(|left| !left.is_zero());
         let now = Instant::now();
 
-        let is_blind = silence.is_some_and(|silence| silence > full);
-        if is_blind {
-            (self.blind, self.doubt) = (Some(now), Some(now));
-            self.lease.iter_mut().filter(|lease| !lease.is_own).for_each(|lease| lease.is_beat_last = false);
+        let is_blackout = without_contact.is_some_and(|time| time > full_lease);
+        if is_blackout {
+            self.on_blackout(now);
         }
-        // How old a change in this status is at most.
-        let news_age = silence.filter(|silence| self.blind.is_none_or(|blind| now - blind > *silence + IN_FLIGHT));
+        // An upper bound on the age of any change that this status shows. There is no bound just after a blackout.
+        let max_change_age =
+            without_contact.filter(|time| self.last_blackout.is_none_or(|at| now - at > *time + IN_FLIGHT));
 
         let is_own = status.role == Role::Leader;
-        let is_latest = |leader: &LeaderInfo| {
-            self.lease.as_ref().filter(|lease| lease.is_term(&leader.owner, leader.fencing_token))
-        };
-        // After a forced end, a process still finds its own term in the record.
-        let is_own_past = |leader: &LeaderInfo| !is_own && is_latest(leader).is_some_and(|lease| lease.is_own);
-        let Some((leader, left)) = status.leader.clone().filter(|leader| !is_own_past(leader)).zip(left) else {
-            self.note_no_leader(status, is_blind, now);
+        // After a forced end, the record still names this process as the leader. That term is over all the same.
+        let is_own_past_term = |leader: &LeaderInfo| !is_own && self.lease_of(leader).is_some_and(|lease| lease.is_own);
+        let leader = status.leader.clone().filter(|leader| !is_own_past_term(leader));
+        let (Some(leader), Some(left)) = (leader, left) else {
+            self.on_no_leader(status, is_blackout, now);
             return None;
         };
+
+        let expires = now + left;
+        let is_fresh = is_own || max_change_age.is_some();
+        let heartbeat = if is_fresh { expires.checked_sub(full_lease.max(left)) } else { None };
+        let in_doubt_since = if is_fresh { None } else { Some(now) };
+
         // Third-party clients have no fencing tokens, so only a release separates two terms of one owner.
-        let goes_on = is_latest(&leader).is_some_and(|lease| !matches!(lease.end, Some((LeaseEnd::Released, _))));
-        let (until, is_fresh) = (now + left, is_own || news_age.is_some());
-        let beat = until.checked_sub(full.max(left)).filter(|_| is_fresh);
-        let Some(lease) = self.lease.as_mut().filter(|_| goes_on) else {
-            self.doubt = (!is_fresh).then_some(now);
-            let (first_seen, began_within) = (now, news_age);
-            let seen = ObservedLease {
-                leader,
-                first_seen,
-                began_within,
-                until,
-                beat,
-                is_beat_last: is_fresh,
-                is_own,
-                end: None,
-            };
-            return self.lease.replace(seen);
-        };
-        // All statuses of an own term share its deadline.
-        let is_renewed = if is_own { until > lease.until + JITTER } else { Some(left) > left_before };
-        if is_renewed {
-            (lease.beat, lease.is_beat_last) = (beat.or(lease.beat), is_fresh);
-            self.doubt = (!is_fresh).then_some(now);
+        let is_same_term =
+            self.lease_of(&leader).is_some_and(|lease| !matches!(lease.end, Some((LeaseEnd::Released, _))));
+        if is_same_term && let Some(lease) = &mut self.lease {
+            // All statuses of an own term report the same live deadline, so comparing two of them shows no renewal.
+            let is_renewed = if is_own { expires > lease.expires + CLOCK_JITTER } else { Some(left) > previously_left };
+            if is_renewed {
+                lease.heartbeat = heartbeat.or(lease.heartbeat);
+                lease.is_heartbeat_latest = is_fresh;
+                self.in_doubt_since = in_doubt_since;
+            }
+            lease.leader = leader;
+            lease.expires = expires;
+            lease.end = None;
+            return None;
         }
-        (lease.leader, lease.until, lease.end) = (leader, until, None);
-        None
+
+        self.in_doubt_since = in_doubt_since;
+        self.lease.replace(ObservedLease {
+            leader,
+            first_seen: now,
+            began_within: max_change_age,
+            expires,
+            heartbeat,
+            is_heartbeat_latest: is_fresh,
+            is_own,
+            end: None,
+        })
     }
 
-    fn note_no_leader(&mut self, status: &Status, is_blind: bool, now: Instant) {
+    /// The latest lease, if it belongs to the term of `leader`.
+    fn lease_of(&self, leader: &LeaderInfo) -> Option<&ObservedLease> {
+        self.lease.as_ref().filter(|lease| lease.is_term(&leader.owner, leader.fencing_token))
+    }
+
+    fn on_blackout(&mut self, now: Instant) {
+        self.last_blackout = Some(now);
+        self.in_doubt_since = Some(now);
+        if let Some(lease) = &mut self.lease
+            && !lease.is_own
+        {
+            lease.is_heartbeat_latest = false;
+        }
+    }
+
+    fn on_no_leader(&mut self, status: &Status, is_blackout: bool, now: Instant) {
         let Some(lease) = self.lease.as_mut().filter(|lease| lease.end.is_none()) else { return };
         let is_released = if lease.is_own {
             status.role != Role::Leader
                 && status.last_release == Some(ReleaseOutcome::Released)
                 && !status.last_end.is_some_and(EndReason::is_forced)
         } else {
-            // Only an answer of the table ends a lease early. A damaged record does so too, with an error.
-            status.role == Role::Follower && status.last_error.is_none() && !is_blind && lease.until > now + JITTER
+            // If the lease disappears before its expiry, a read has found the record either released or damaged. A
+            // damaged record also sets `last_error`.
+            let has_ended_early = lease.expires > now + CLOCK_JITTER;
+            status.role == Role::Follower && status.last_error.is_none() && !is_blackout && has_ended_early
         };
-        lease.end = Some((if is_released { LeaseEnd::Released } else { LeaseEnd::Unknown }, now));
-        self.doubt = (!is_released).then_some(now);
+
+        if is_released {
+            lease.end = Some((LeaseEnd::Released, now));
+            self.in_doubt_since = None;
+        } else {
+            lease.end = Some((LeaseEnd::Unknown, now));
+            self.in_doubt_since = Some(now);
+        }
     }
 
-    /// Takes the latest read of the record.
-    pub(crate) fn note(&mut self, look: &RecordRead) {
-        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_in(look))
-            && let Some((ending @ LeaseEnd::Unknown, _)) = &mut lease.end
-            && look.liveness() == Liveness::Silent
+    /// Processes a direct read of the record, which can confirm that a lease with an unknown end has expired.
+    pub(crate) fn on_read(&mut self, read: &RecordRead) {
+        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_term_in(read))
+            && let Some((end @ LeaseEnd::Unknown, _)) = &mut lease.end
+            && read.liveness() == Liveness::Silent
         {
-            *ending = LeaseEnd::Expired(look.written_ago().and_then(|age| Instant::now().checked_sub(age)));
+            let last_write = read.written_ago().and_then(|age| Instant::now().checked_sub(age));
+            *end = LeaseEnd::Expired(last_write);
         }
     }
 
-    /// By the latest sample and the latest look.
-    pub(crate) fn liveness(&self, look: Option<&RecordRead>) -> Liveness {
-        let contact = self.before.as_ref().and_then(|status| status.last_contact());
-        let has_answered = |period: Duration| contact.is_some_and(|age| age < period + SLACK);
-        if let Some(lease) = self.lease.as_ref().filter(|lease| lease.end.is_none()) {
-            let look = look.filter(|look| lease.is_in(look));
-            // A long lease outlasts an outage, in which it may have been released.
-            let is_followed = has_answered(self.poll.max(SLOWEST));
-            return match look.map(|look| (look.liveness(), Some(look.sent) >= self.doubt)) {
-                _ if lease.is_own || is_followed && lease.is_beat_last => Liveness::Alive,
-                Some((Liveness::Alive, _)) if is_followed => Liveness::Alive,
-                Some((Liveness::Silent, true)) if is_followed => Liveness::Silent,
-                _ => Liveness::Unknown,
-            };
+    /// Combines the latest status with `read`, the latest direct read of the record.
+    pub(crate) fn liveness(&self, read: Option<&RecordRead>) -> Liveness {
+        match &self.lease {
+            Some(lease) if lease.end.is_none() => self.liveness_with_lease(lease, read),
+            _ => self.liveness_without_lease(read),
         }
-        let is_following = self.before.as_ref().is_some_and(|status| status.role == Role::Follower);
-        let is_followed = is_following && has_answered(self.poll);
-        if is_followed && self.doubt.is_none() {
+    }
+
+    fn liveness_with_lease(&self, lease: &ObservedLease, read: Option<&RecordRead>) -> Liveness {
+        if lease.is_own {
+            return Liveness::Alive;
+        }
+        // The status keeps showing a long lease during an outage, although the leader may have released it meanwhile.
+        if !self.has_contact_within(self.poll_period.max(SLOWEST_READ_PERIOD)) {
+            return Liveness::Unknown;
+        }
+        if lease.is_heartbeat_latest {
+            return Liveness::Alive;
+        }
+
+        let Some(read) = read.filter(|read| lease.is_term_in(read)) else { return Liveness::Unknown };
+        match read.liveness() {
+            Liveness::Alive => Liveness::Alive,
+            Liveness::Silent if Some(read.sent) >= self.in_doubt_since => Liveness::Silent,
+            _ => Liveness::Unknown,
+        }
+    }
+
+    fn liveness_without_lease(&self, read: Option<&RecordRead>) -> Liveness {
+        let is_follower = self.last_status.as_ref().is_some_and(|status| status.role == Role::Follower);
+        let is_polling = is_follower && self.has_contact();
+        if is_polling && self.in_doubt_since.is_none() {
             return Liveness::Free;
         }
-        let ended = self.lease.as_ref().and_then(|lease| lease.end).map(|(_, at)| at);
-        let is_current = |look: &&RecordRead| {
-            let is_recent = look.sent.elapsed() < SLACK + IN_FLIGHT && Some(look.sent) >= ended;
-            // The status would have shown a leader that came after the look.
-            is_recent || is_followed && Some(look.sent) >= self.doubt
-        };
-        look.filter(is_current)
-            .map(RecordRead::liveness)
-            .filter(|liveness| liveness.is_vacant())
-            .unwrap_or(Liveness::Unknown)
+
+        let Some(read) = read else { return Liveness::Unknown };
+        let lease_ended = self.lease.as_ref().and_then(|lease| lease.end).map(|(_, at)| at);
+        let is_recent = read.sent.elapsed() < RESPONSE_SLACK + IN_FLIGHT && Some(read.sent) >= lease_ended;
+        // An older read stays valid while the follower polls, because the status would have shown any later leader.
+        let is_still_valid = is_polling && Some(read.sent) >= self.in_doubt_since;
+
+        let liveness = read.liveness();
+        if liveness.is_vacant() && (is_recent || is_still_valid) { liveness } else { Liveness::Unknown }
     }
 
-    /// For how long only a look could have helped.
+    /// For how long the status has been untrustworthy. `None` while the status can be trusted.
     pub(crate) fn in_doubt_for(&self) -> Option<Duration> {
-        self.doubt.map(|since| since.elapsed())
+        self.in_doubt_since.map(|since| since.elapsed())
     }
 
-    /// Whether the table answers so regularly that a change would be seen in time.
-    pub(crate) fn has_sight(&self) -> bool {
-        let contact = self.before.as_ref().and_then(|status| status.last_contact());
-        contact.is_some_and(|age| age < self.poll + SLACK)
+    /// Whether the table responds regularly enough for this process to notice a change of leader promptly.
+    pub(crate) fn has_contact(&self) -> bool {
+        self.has_contact_within(self.poll_period)
     }
 
-    /// Whether a change that the status has reported in the last moments is as new as it looks.
-    pub(crate) fn has_seen_all(&self) -> bool {
-        self.lease.as_ref().is_some_and(|lease| lease.began_within.is_some()) && self.doubt.is_none()
+    fn has_contact_within(&self, read_period: Duration) -> bool {
+        let last_contact = self.last_status.as_ref().and_then(|status| status.last_contact());
+        last_contact.is_some_and(|age| age < read_period + RESPONSE_SLACK)
+    }
+
+    /// Whether this process saw the latest term begin, and still trusts the status. If not, a change that the status
+    /// has just reported may have happened long ago.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.began_within.is_some()) && self.in_doubt_since.is_none()
     }
 }

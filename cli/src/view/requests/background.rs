@@ -1,4 +1,4 @@
-//! The requests that a server or `top` follows in the background, and their outcomes so far.
+//! Runs operators' requests in the background for a server or `top`, and keeps their progress and outcomes.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,12 +15,12 @@ use super::outcome::RequestOutcome;
 use super::wait::RequestWait;
 use crate::output::ErrorText;
 
-/// How many requests are known. The oldest that has ended is forgotten first.
+/// How many requests are kept. To make room, the oldest request that has ended is dropped.
 const CAPACITY: usize = 100;
-/// How long people see what has become of a request.
-const RECENT: Duration = Duration::from_secs(300);
+/// How long the outcome of a request is displayed after the request has ended.
+const SHOW_OUTCOME_FOR: Duration = Duration::from_secs(300);
 
-/// What a request concerns, which decides on which page it is shown.
+/// The target of a request, which determines the page that shows the request.
 #[derive(Debug, Clone)]
 pub(crate) enum RequestSubject {
     Election(ElectionRequest),
@@ -44,29 +44,29 @@ impl TrackedRequest {
     /// `None` unless the request concerns a whole election.
     pub(crate) fn election_request(&self) -> Option<&ElectionRequest> {
         match &self.subject {
-            RequestSubject::Election(order) => Some(order),
+            RequestSubject::Election(request) => Some(request),
             RequestSubject::Job { .. } | RequestSubject::Group { .. } => None,
         }
     }
 
-    /// What was asked for.
+    /// Describes the request, such as `alice asked for a pause`.
     pub(crate) fn title(&self) -> String {
         match &self.subject {
-            RequestSubject::Election(order) => order.title(),
+            RequestSubject::Election(request) => request.title(),
             RequestSubject::Job { title, .. } | RequestSubject::Group { title } => title.clone(),
         }
     }
 
-    /// What has become of the request.
+    /// Describes the outcome of the request, or its progress so far.
     pub(crate) fn result(&self) -> String {
         self.answer.outcome.text()
     }
 }
 
-/// Why a request is not followed.
+/// Why a request was rejected before anything was sent to the table.
 #[derive(Debug)]
 pub(crate) enum TrackRequestError {
-    /// A text is empty, too long, or has control characters.
+    /// A name or a reason is empty, is too long, or has control characters.
     Invalid(ErrorText),
     /// Too many requests are in progress.
     Busy,
@@ -74,9 +74,9 @@ pub(crate) enum TrackRequestError {
 
 #[derive(Debug, Clone)]
 pub(crate) struct RequestTracker {
-    /// The oldest comes first.
+    /// The running and the ended requests, oldest first.
     known: Arc<Mutex<VecDeque<TrackedRequest>>>,
-    /// Rises whenever a request begins, makes progress or ends.
+    /// A counter that is incremented whenever a request begins, makes progress or ends.
     changed: watch::Sender<u64>,
 }
 
@@ -105,7 +105,7 @@ impl RequestTracker {
         let wait = RequestWait::in_background(move |progress| requests.update(id, progress.into(), None));
         let mut work = work(wait).boxed();
 
-        // The first poll checks the texts, before anything is sent.
+        // The first poll validates the names and the reason before anything is sent, so invalid input is rejected here.
         if let Some(result) = (&mut work).now_or_never() {
             if let Some(error) = result.as_ref().err().map(ErrorText::from)
                 && error.kind == ErrorKind::InvalidInput.as_str()
@@ -131,10 +131,10 @@ impl RequestTracker {
         self.lock().iter().find(|request| request.id == id).cloned()
     }
 
-    /// The requests for an election or group that people should know of, latest first.
+    /// The running and recently ended requests for an election or a group, latest first.
     pub(crate) fn recent(&self, name: &str, is_wanted: impl Fn(&RequestSubject) -> bool) -> Vec<TrackedRequest> {
         let is_shown = |request: &&TrackedRequest| {
-            let is_recent = request.ended.is_none_or(|ended| ended.elapsed() < RECENT);
+            let is_recent = request.ended.is_none_or(|ended| ended.elapsed() < SHOW_OUTCOME_FOR);
             is_recent && request.name == name && is_wanted(&request.subject)
         };
         self.lock().iter().rev().filter(is_shown).cloned().collect()
@@ -147,7 +147,7 @@ impl RequestTracker {
             known.remove(ended);
         }
         known.push_back(request);
-        self.changed.send_modify(|number| *number += 1);
+        self.changed.send_modify(|count| *count += 1);
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl RequestTracker {
             request.answer = answer;
             request.ended = ended;
         }
-        self.changed.send_modify(|number| *number += 1);
+        self.changed.send_modify(|count| *count += 1);
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<TrackedRequest>> {
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ended_requests_are_forgotten_and_others_are_not() {
+    async fn full_tracker_drops_oldest_ended_request_and_keeps_running_ones() {
         let requests = RequestTracker::new(watch::Sender::new(0));
         let start = || {
             let subject = RequestSubject::Group { title: String::new() };
@@ -182,7 +182,9 @@ mod tests {
             requests.update(ids[ended], RequestOutcome::done("paused").into(), Some(Instant::now()));
         }
         start().unwrap();
-        assert_eq!([0, 3, 7].map(|number| requests.get(ids[number]).is_some()), [true, false, true]);
+        assert!(requests.get(ids[0]).is_some(), "a running request is kept");
+        assert!(requests.get(ids[3]).is_none(), "the oldest ended request is dropped");
+        assert!(requests.get(ids[7]).is_some(), "a later ended request is kept");
         assert_eq!(requests.lock().len(), CAPACITY);
     }
 }

@@ -18,10 +18,11 @@ use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::title_of;
 
-/// How long the wait for a drain retries a failing read. The library retries the writes of operators for as long.
+/// How long a failing read is retried while waiting for a leader to drain. The library retries an operator's write for
+/// the same time.
 const RETRY_READS_FOR: Duration = Duration::from_secs(15);
 
-/// A change of a whole election, whichever process leads it.
+/// A change that applies to a whole election, regardless of which process leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
 pub(crate) enum ElectionChange {
@@ -34,7 +35,7 @@ pub(crate) enum ElectionChange {
 }
 
 impl ElectionChange {
-    /// As it is named in addresses. `to` is for `transfer` alone.
+    /// Parses the name that an action has in URLs. `to` is used only for `transfer`.
     pub(crate) fn named(action: &str, to: Option<&str>) -> Option<Self> {
         Some(match action {
             "hand-off" => Self::HandOff,
@@ -45,18 +46,18 @@ impl ElectionChange {
         })
     }
 
-    /// Whether it concerns the present leader.
+    /// Whether the change is addressed to the current leader, and so requires that a process leads.
     pub(crate) fn needs_leader(&self) -> bool {
         matches!(self, Self::HandOff | Self::Resign | Self::Transfer { .. })
     }
 }
 
-/// What an operator asks of an election.
+/// An operator's request to change an election.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct ElectionRequest {
     #[serde(flatten)]
     pub(crate) change: ElectionChange,
-    /// Who asks. The record and the leader's log show it.
+    /// The operator's name, which appears in the record and in the leader's log.
     pub(crate) by: String,
     pub(crate) reason: Option<String>,
     /// The fencing token of the term that the operator has seen. A later leader is not asked to hand off.
@@ -64,17 +65,17 @@ pub(crate) struct ElectionRequest {
     pub(crate) term: Option<u64>,
 }
 
-/// An outcome, and the state of the election that it was decided on.
+/// The outcome of a request, with the state of the election's record from which the outcome was determined.
 #[derive(Debug, Clone)]
 pub(crate) struct OutcomeWithRecord {
     pub(crate) outcome: RequestOutcome,
-    /// `None` if the request has left no trace, or does not concern an election.
+    /// `None` if the request is still running, has ended without returning a record, or does not concern an election.
     pub(crate) record: Option<(LockRecord, Liveness)>,
 }
 
 impl OutcomeWithRecord {
-    /// For a record whose holder was not watched.
-    fn as_read(outcome: RequestOutcome, record: LockRecord) -> Self {
+    /// Decides the holder's liveness from this single copy of the record, without watching for a heartbeat.
+    fn unwatched(outcome: RequestOutcome, record: LockRecord) -> Self {
         let liveness = Liveness::after_change(&record);
         Self { outcome, record: Some((record, liveness)) }
     }
@@ -103,7 +104,7 @@ impl ElectionRequest {
         }
     }
 
-    /// Writes the request, and waits for its effect. Invalid texts fail in the first poll of the future.
+    /// Writes the request, and waits for its effect. An invalid name or reason fails in the first poll of the future.
     pub(crate) async fn carry_out(
         self,
         locks: LockClient,
@@ -118,10 +119,10 @@ impl ElectionRequest {
             operator = operator.only_term(term);
         }
 
-        let mut request = ElectionRequestRunner { locks, key, change: self.change, wait };
-        match request.send(&operator).await {
+        let mut runner = ElectionRequestRunner { locks, key, change: self.change, wait };
+        match runner.send(&operator).await {
             Ok(answer) => Ok(answer),
-            Err(error) => request.refusal(error).await,
+            Err(error) => runner.refusal(error).await,
         }
     }
 }
@@ -146,12 +147,13 @@ impl ElectionRequestRunner {
             }
             ElectionChange::PauseAfterTerm => Ok(paused_after_term(operator.pause_after_term(key).await?)),
             ElectionChange::Resume => {
-                Ok(OutcomeWithRecord::as_read(RequestOutcome::done("not paused"), operator.resume(key).await?))
+                Ok(OutcomeWithRecord::unwatched(RequestOutcome::done("not paused"), operator.resume(key).await?))
             }
         }
     }
 
-    /// Turns the errors that have changed nothing into a refusal. Other errors leave that open, and stay errors.
+    /// Turns an error into a refusal if the error proves that the request has changed nothing. Any other error is
+    /// returned, because the request may still take effect.
     async fn refusal(&self, error: anyhow::Error) -> anyhow::Result<OutcomeWithRecord> {
         let kind = match error.downcast_ref::<Error>().map(Error::kind) {
             Some(kind @ (ErrorKind::Refused | ErrorKind::NotHeld | ErrorKind::NoRecord)) => kind,
@@ -167,16 +169,16 @@ impl ElectionRequestRunner {
         Ok(RequestOutcome::refused(kind, message).into())
     }
 
-    /// Waits until the term in a paused record is over. A leader releases its lease only after its work has stopped, and
-    /// stops its work before the lease expires.
+    /// Waits until the term in a paused record is over. That proves that the work has stopped, because a leader stops
+    /// its work before it releases the lease, and before the lease expires.
     async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<OutcomeWithRecord> {
         let paused = paused_text(&record);
         let leader = title_of(&record);
         let is_own_work = AncestorLeases::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
-        let mut term = StepDownTracker::new(&record);
+        let mut tracker = StepDownTracker::new(&record);
 
         let outcome = loop {
-            let reaction = term.observe(&record);
+            let reaction = tracker.observe(&record);
             if record.pause().is_none() || reaction == LeaderReaction::Replaced {
                 break RequestOutcome::new(OutcomeKind::Overtaken, "somebody has ended the pause, so the work goes on");
             }
@@ -202,7 +204,7 @@ impl ElectionRequestRunner {
                 }
             };
 
-            // The leader waits for this process, so this process must not wait for the leader.
+            // This process is part of the work that the leader waits for, so waiting for the leader would deadlock.
             if is_own_work {
                 break RequestOutcome::in_progress(format!(
                     "{paused}, but {running}: this command is part of that work"
@@ -215,7 +217,7 @@ impl ElectionRequestRunner {
             self.wait.report(&running);
             record = self.read_again().await?.context("the record was deleted")?;
         };
-        Ok(OutcomeWithRecord::as_read(outcome, record))
+        Ok(OutcomeWithRecord::unwatched(outcome, record))
     }
 
     async fn read_again(&self) -> Result<Option<LockRecord>, Error> {
@@ -234,7 +236,7 @@ impl ElectionRequestRunner {
         &mut self,
         handoff: impl Future<Output = Result<Handoff, Error>> + Send,
     ) -> anyhow::Result<OutcomeWithRecord> {
-        // The first poll checks the texts, and writes nothing.
+        // The first poll only validates the names and the reason. Invalid input must fail before the read below.
         let mut handoff = pin!(handoff);
         if let Some(result) = handoff.as_mut().now_or_never() {
             return self.answer(result?, None).await;
@@ -250,16 +252,16 @@ impl ElectionRequestRunner {
 
     /// Reports the progress of a handoff. Returns only if the leader ignores the request, and then says why.
     async fn until_ignored(&mut self) -> String {
-        let mut term = None;
+        let mut tracker = None;
         loop {
             self.wait.until_next_poll().await;
-            // The handoff reads the same record, and reports the errors.
+            // Errors are ignored here, because the concurrent handoff reads the same record and reports them.
             let Ok(Some(record)) = self.locks.get(&self.key).await else { continue };
             if record.step_down_request().is_none() {
                 continue;
             }
 
-            let reaction = term.get_or_insert_with(|| StepDownTracker::new(&record)).observe(&record);
+            let reaction = tracker.get_or_insert_with(|| StepDownTracker::new(&record)).observe(&record);
             if reaction == LeaderReaction::Ignores {
                 return why_ignored(&record);
             }
@@ -270,7 +272,10 @@ impl ElectionRequestRunner {
     async fn answer(&self, result: Handoff, former_leader: Option<&str>) -> anyhow::Result<OutcomeWithRecord> {
         let (outcome, record) = match result {
             Handoff::InProgress(record) => {
-                return Ok(OutcomeWithRecord::as_read(RequestOutcome::in_progress(handoff_progress(&record)), record));
+                return Ok(OutcomeWithRecord::unwatched(
+                    RequestOutcome::in_progress(handoff_progress(&record)),
+                    record,
+                ));
             }
             Handoff::Overtaken(record) => {
                 let leads = leads_text(&title_of(&record), &record);
@@ -286,18 +291,19 @@ impl ElectionRequestRunner {
             }
             other => anyhow::bail!("unknown result: {other:?}"),
         };
-        // The leader's claim was seen just now.
+        // The leader is alive, because its claim has just been observed.
         Ok(OutcomeWithRecord { outcome, record: Some((record, Liveness::Alive)) })
     }
 
-    /// Answers a transfer to the candidate that the record already names. That candidate may have crashed.
+    /// Handles a transfer to the candidate that already holds the record. That candidate may have crashed, so this
+    /// waits for a heartbeat before it reports success.
     async fn confirm_leader(&self, record: LockRecord) -> anyhow::Result<OutcomeWithRecord> {
-        let watch = RecordRead::watch(&self.locks, &self.key, WatchPolicy::TO_BE_CERTAIN);
-        if let Ok(look) = timeout(self.wait.limit, watch).await
-            && let Some(latest) = look?.record
+        let watching = RecordRead::watch(&self.locks, &self.key, WatchPolicy::TO_BE_CERTAIN);
+        if let Ok(read) = timeout(self.wait.limit, watching).await
+            && let Some(latest) = read?.record
             && latest.is_expired()
         {
-            return Ok(OutcomeWithRecord::as_read(
+            return Ok(OutcomeWithRecord::unwatched(
                 RequestOutcome::in_progress(handoff_progress(&latest)),
                 LockRecord::clone(&latest),
             ));
@@ -332,7 +338,7 @@ fn paused_after_term(record: LockRecord) -> OutcomeWithRecord {
     } else {
         format!("{paused}; {leader} keeps its term, if it is still running")
     };
-    OutcomeWithRecord::as_read(RequestOutcome::done(message), record)
+    OutcomeWithRecord::unwatched(RequestOutcome::done(message), record)
 }
 
 fn paused_text(record: &LockRecord) -> String {
@@ -349,7 +355,7 @@ fn leads_text(leader: &str, record: &LockRecord) -> String {
     }
 }
 
-/// Says how far a handoff has come, while no other term has begun.
+/// Describes the progress of a handoff whose successor has not begun its term yet.
 fn handoff_progress(record: &LockRecord) -> String {
     let leader = title_of(record);
     if record.is_released() && record.pause().is_some() {

@@ -27,7 +27,7 @@ impl JobAction {
         }
     }
 
-    /// Writes the request. Only a pause records `by` and `reason`.
+    /// Writes the request to the table. Only a pause records `by` and `reason`.
     pub(crate) async fn store(
         self,
         admin: &ScheduleAdmin,
@@ -48,6 +48,7 @@ impl JobAction {
     }
 }
 
+/// A [`JobAction`] that has been written to the table, with the result of that write.
 #[derive(Debug, Clone)]
 pub(crate) enum StoredJobAction {
     Trigger { run_id: String },
@@ -72,11 +73,13 @@ impl JobRequest {
             StoredJobAction::Resume { was_paused: true } => Ok(RequestOutcome::done("resumed")),
             StoredJobAction::Resume { was_paused: false } => Ok(RequestOutcome::done("was not paused")),
             StoredJobAction::Pause => confirm(wait, "the pause", "runs may still start", self.until_paused()).await,
-            StoredJobAction::Cancel(found) if found.runs.is_empty() && found.withdrawn.is_empty() => {
+            StoredJobAction::Cancel(cancellation)
+                if cancellation.runs.is_empty() && cancellation.withdrawn.is_empty() =>
+            {
                 Ok(RequestOutcome::refused(ErrorKind::Refused, "no run or trigger to cancel"))
             }
-            StoredJobAction::Cancel(found) => {
-                confirm(wait, "the cancellation", "the run may still go on", self.until_ended(found)).await
+            StoredJobAction::Cancel(cancellation) => {
+                confirm(wait, "the cancellation", "the run may still go on", self.until_ended(cancellation)).await
             }
         }
     }
@@ -109,7 +112,8 @@ impl JobRequest {
     }
 }
 
-/// Waits until the leader has carried out `request`. `risk` says what can happen before that.
+/// Waits until the leader has carried out a request. For the messages, `request` names the request, and `risk` says
+/// what can still happen until the leader has confirmed it.
 async fn confirm(
     mut wait: RequestWait,
     request: &str,

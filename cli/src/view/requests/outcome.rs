@@ -11,7 +11,7 @@ use crate::output::ErrorText;
 pub(crate) enum OutcomeKind {
     /// The effect has happened. For a request that stops work, that work has stopped.
     Done,
-    /// The request is stored, and is of a kind that nobody waits for, such as a backfill.
+    /// The request is stored, and its effect is not waited for. A backfill is an example.
     Accepted,
     /// The request stays in force, but its effect has not happened yet.
     InProgress,
@@ -71,7 +71,7 @@ impl RequestOutcome {
         }
     }
 
-    /// The status and the message, for the pages and `top`.
+    /// The kind of outcome and the message in one line, for the pages and `top`.
     pub(crate) fn text(&self) -> String {
         let status = match self.status {
             OutcomeKind::Done => "Done",

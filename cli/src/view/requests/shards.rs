@@ -69,8 +69,9 @@ impl GroupRequest {
         }
     }
 
-    /// Waits until no living member owns one of the shards that `must_stop` returns. A member gives a shard up only after
-    /// its work has stopped. `must_stop` returns `None` if the change was undone.
+    /// Waits until no live member owns any of the shards that `must_stop` returns. That proves that their work has
+    /// stopped, because a member gives up a shard only afterwards. `must_stop` returns `None` if another operator has
+    /// undone the change.
     async fn until_stopped(
         &self,
         mut wait: RequestWait,
@@ -88,7 +89,8 @@ impl GroupRequest {
             };
             let owned: Vec<_> = shards.iter().filter_map(|shard| Some((shard, owner_of(&group, shard)?))).collect();
 
-            // Expiry takes a second read, because this process may have been suspended while old responses waited for it.
+            // An expiry is trusted only after a second read, because the first responses may be stale if this process
+            // was suspended while receiving them.
             let are_all_expired = owned.iter().all(|(_, member)| member.is_expired);
             if owned.is_empty() || (are_all_expired && were_all_expired) {
                 return Ok(RequestOutcome::done(format!("{changed}; the work has stopped")));
@@ -113,7 +115,7 @@ impl GroupRequest {
         }
     }
 
-    /// Whether this process belongs to the command of that shard, and so would wait for itself.
+    /// Whether this process was started by the shard's own command. Waiting for that command to stop would deadlock.
     fn is_own_work(&self, shard: &ShardStatus, member: &MemberStatus) -> bool {
         std::env::var("ELECTION_SHARD").is_ok_and(|own| own == shard.name)
             && AncestorLeases::inherited().owners(&self.group).any(|owner| member.owner.as_deref() == Some(owner))
@@ -125,16 +127,18 @@ fn owner_of<'a>(group: &'a GroupStatus, shard: &ShardStatus) -> Option<&'a Membe
     group.members.iter().find(|member| Some(member.slot) == shard.owner && member.owner.is_some())
 }
 
+/// The named shards, which an operator has put into the state `mark`. `None` if that change has been undone.
 fn marked_shards(group: &GroupStatus, names: &[String], mark: ShardState) -> Option<Vec<ShardStatus>> {
     let shards: Vec<_> = names.iter().filter_map(|name| group.map.shard(name)).collect();
-    // A shard that another operator removes meanwhile stops too.
+    // If another operator has removed a shard meanwhile, its work stops too, so the change still counts as in force.
     if shards.iter().any(|shard| shard.state != mark && shard.state != ShardState::Removing) {
         return None;
     }
     Some(shards)
 }
 
-/// `name` has the meaning that [`ShardAdmin::drain`] gives it: a member's name, its owner name, or else its slot.
+/// The shards that a drained member still owns. `None` if the drain has been undone. As in [`ShardAdmin::drain`],
+/// `name` is a member's name, its owner name, or else its slot.
 fn shards_of_drained(group: &GroupStatus, name: &str) -> Option<Vec<ShardStatus>> {
     let has_name = |member: &&MemberStatus| [member.name.as_deref(), member.owner.as_deref()].contains(&Some(name));
     let mut members: Vec<_> = group.members.iter().filter(has_name).collect();

@@ -1,4 +1,4 @@
-//! Decides from successive reads of a record what a leader does about a request to step down.
+//! Tells from successive reads of a record how a leader reacts to a request to step down.
 
 use dynamo_elector::LockRecord;
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ pub(super) enum LeaderReaction {
     /// The leader has not seen the request yet, or its work is draining.
     Pending,
     Released,
-    /// Somebody else has released the term, so the leader may work until its lease is over.
+    /// Another process has released the record, so the leader may keep working until its lease expires.
     Unlocked,
     Expired,
     Ignores,
@@ -21,10 +21,11 @@ pub(super) enum LeaderReaction {
     Replaced,
 }
 
-/// The term that was asked to end.
+/// Follows the term of a leader that was asked to step down.
 pub(super) struct StepDownTracker {
     fencing_token: Option<u64>,
     version: String,
+    /// How many heartbeats the leader has sent while the request was in the record.
     heartbeats: usize,
     was_expired: bool,
     released_since: Option<Instant>,
@@ -52,7 +53,8 @@ impl StepDownTracker {
             }
         }
 
-        // Expiry takes a second read, because this process may have been suspended while an old response waited for it.
+        // An expiry is trusted only after a second read, because the first response may be stale if this process was
+        // suspended while receiving it.
         if self.was_expired {
             return LeaderReaction::Expired;
         }
@@ -61,7 +63,8 @@ impl StepDownTracker {
         if self.is_ignoring(record) { LeaderReaction::Ignores } else { LeaderReaction::Pending }
     }
 
-    /// A leader that releases its own term records when its work ended. `unlock` records no such time, and stops no work.
+    /// Tells a leader's own release from an `unlock`, which does not stop the leader's work. Only the leader's own
+    /// release records the time at which the work ended.
     fn after_release(&mut self, record: &LockRecord) -> LeaderReaction {
         if record.ended_at().is_some() || record.candidate_name().is_none() {
             return LeaderReaction::Released;
@@ -76,7 +79,7 @@ impl StepDownTracker {
     }
 
     fn is_ignoring(&self, record: &LockRecord) -> bool {
-        // Another lock client writes no fencing token, and respects neither requests nor pauses.
+        // A third-party client writes no fencing token, and respects neither requests nor pauses.
         if record.fencing_token().is_none() {
             return true;
         }
@@ -84,12 +87,13 @@ impl StepDownTracker {
         if record.candidate_name().is_none() {
             return self.heartbeats > 0 || Liveness::of(record) == Liveness::Alive;
         }
-        // A leader announces its end with a heartbeat (R15). One other heartbeat may come before that announcement.
+        // A leader that obeys announces its end in a heartbeat (R15). It may send one ordinary heartbeat before that
+        // announcement, so only a second ordinary heartbeat shows that it ignores the request.
         record.ending().is_none() && self.heartbeats > 1
     }
 }
 
-/// Explains [`LeaderReaction::Ignores`].
+/// Explains to the operator why the holder [ignores](LeaderReaction::Ignores) the request, and what to do.
 pub(super) fn why_ignored(record: &LockRecord) -> String {
     let holder = title_of(record);
     if record.fencing_token().is_none() {

@@ -1,4 +1,4 @@
-//! How a request waits for its effect.
+//! Polling, the time limit and progress reports for an operator's request that waits for its effect.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::output::Output;
 /// The time between two reads grows with the wait, so that a drain of an hour costs few reads.
 const SHORTEST_POLL: Duration = Duration::from_millis(250);
 const LONGEST_POLL: Duration = Duration::from_secs(2);
-/// How long the HTTP API, the pages and `top` follow a request.
+/// How long the HTTP API, the pages and `top` wait for the effect of a request.
 const BACKGROUND_LIMIT: Duration = Duration::from_secs(300);
 
-/// The time limit of a request, and the listener that learns what the request is waiting for.
+/// The time limit of a request, and the callback that receives the request's progress.
 pub(crate) struct RequestWait {
     began: Instant,
     pub(super) limit: Duration,
