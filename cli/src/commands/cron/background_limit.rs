@@ -1,31 +1,46 @@
-//! Limits how many runs have left processes in the background, so that a job that leaves a daemon each time does not
+//! Limits how many runs may have background processes, so that a job that starts a daemon in every run does not
 //! exhaust the machine.
 
 use std::sync::{Mutex, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-use super::failures::commonest;
+use super::failures::most_frequent;
 
-/// Each of these runs has a guard process, with five open files.
-const MAX_OF_JOB: usize = 32;
-const MAX_OF_ALL: usize = 128;
+/// The limits are low because each run with background processes needs a guard process and five open files.
+const MAX_RUNS_PER_JOB: usize = 32;
+const MAX_RUNS: usize = 128;
 
-/// The job of each such run and the token that kills its processes, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct BackgroundRunLimiter(Mutex<Vec<(String, CancellationToken)>>);
+pub(super) struct BackgroundRunLimiter {
+    /// The runs that have background processes, oldest first.
+    runs: Mutex<Vec<BackgroundRun>>,
+}
+
+#[derive(Debug)]
+struct BackgroundRun {
+    job: String,
+    /// Cancelling this token kills the run's processes.
+    kill: CancellationToken,
+}
 
 impl BackgroundRunLimiter {
-    /// A run stays in the crowd until its token is cancelled. At a limit the oldest run of the job with the most is
-    /// killed, since the newest one is the most likely to end by itself.
-    pub(super) fn join(&self, job: &str, kill: CancellationToken) {
-        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        runs.retain(|(_, kill)| !kill.is_cancelled());
-        runs.push((job.to_owned(), kill));
-        let names = || runs.iter().map(|(name, _)| name.as_str());
-        let is_full = runs.len() > MAX_OF_ALL || names().filter(|name| *name == job).count() > MAX_OF_JOB;
-        if let Some(most) = commonest(names()).filter(|_| is_full) {
-            runs.iter().filter(|(name, _)| name == most).take(1).for_each(|(_, kill)| kill.cancel());
+    /// Counts a run until its `kill` token is cancelled.
+    ///
+    /// If that exceeds a limit, this kills the oldest run of the job that has the most runs. Newer runs are spared
+    /// because they are more likely to end by themselves.
+    pub(super) fn add(&self, job: &str, kill: CancellationToken) {
+        let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        runs.retain(|run| !run.kill.is_cancelled());
+        runs.push(BackgroundRun { job: job.to_owned(), kill });
+
+        let runs_of_job = runs.iter().filter(|run| run.job == job).count();
+        let is_over_limit = runs.len() > MAX_RUNS || runs_of_job > MAX_RUNS_PER_JOB;
+        if is_over_limit
+            && let Some(busiest_job) = most_frequent(runs.iter().map(|run| run.job.as_str()))
+            && let Some(oldest) = runs.iter().find(|run| run.job == busiest_job)
+        {
+            oldest.kill.cancel();
         }
     }
 }
@@ -34,16 +49,33 @@ impl BackgroundRunLimiter {
 mod tests {
     use super::*;
 
+    fn add_runs(limiter: &BackgroundRunLimiter, job: &str, count: usize) -> Vec<CancellationToken> {
+        let runs: Vec<_> = (0..count).map(|_| CancellationToken::new()).collect();
+        for kill in &runs {
+            limiter.add(job, kill.clone());
+        }
+        runs
+    }
+
+    fn alive(runs: &[CancellationToken]) -> usize {
+        runs.iter().filter(|kill| !kill.is_cancelled()).count()
+    }
+
     #[test]
-    fn oldest_run_of_the_job_with_the_most_gives_way() {
-        let crowd = BackgroundRunLimiter::default();
-        let join = |job: &str, number| -> Vec<CancellationToken> {
-            (0..number).map(|_| CancellationToken::new()).inspect(|kill| crowd.join(job, kill.clone())).collect()
-        };
-        let alive = |runs: &[CancellationToken]| runs.iter().filter(|kill| !kill.is_cancelled()).count();
-        let (quiet, daemons) = (join("quiet", 1), join("daemons", 100));
-        assert_eq!((alive(&quiet), alive(&daemons[..100 - MAX_OF_JOB]), alive(&daemons)), (1, 0, MAX_OF_JOB));
-        let others: Vec<_> = (0..10).flat_map(|job| join(&job.to_string(), 20)).collect();
-        assert_eq!((alive(&quiet), alive(&daemons) + alive(&others)), (1, MAX_OF_ALL - 1));
+    fn limits_kill_the_oldest_runs_of_the_busiest_job() {
+        let limiter = BackgroundRunLimiter::default();
+
+        let quiet = add_runs(&limiter, "quiet", 1);
+        let daemons = add_runs(&limiter, "daemons", 100);
+        assert_eq!(alive(&quiet), 1);
+        assert_eq!(alive(&daemons[..100 - MAX_RUNS_PER_JOB]), 0);
+        assert_eq!(alive(&daemons), MAX_RUNS_PER_JOB);
+
+        let mut others = Vec::new();
+        for job in 0..10 {
+            others.extend(add_runs(&limiter, &job.to_string(), 20));
+        }
+        assert_eq!(alive(&quiet), 1);
+        assert_eq!(alive(&daemons) + alive(&others), MAX_RUNS - 1);
     }
 }

@@ -1,4 +1,4 @@
-//! `cron --dry-run`: what a file would do.
+//! `cron --dry-run`: prints the jobs of a crontab with their next run times, and the file's warnings and errors.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -13,11 +13,12 @@ use crate::crontab::{CrontabEntry, CrontabFile, Diagnostic, LoadMode};
 use crate::exit;
 use crate::output::{Colour, Output};
 
-const TIMES: usize = 3;
+/// How many upcoming run times are printed per job.
+const TIMES_PER_JOB: usize = 3;
 
 #[derive(Serialize)]
 struct DryRunReport<'a> {
-    /// `None` if there are errors.
+    /// The digest of the crontab, or `None` if the crontab has errors.
     digest: Option<&'a str>,
     jobs: Vec<DryRunJob<'a>>,
     warnings: &'a [Diagnostic],
@@ -38,44 +39,54 @@ struct DryRunJob<'a> {
 
 #[derive(Serialize)]
 struct NextRunTime {
-    /// In the zone of the job.
+    /// The time in the job's time zone.
     local: String,
     utc: String,
 }
 
-pub(super) fn time(text: &str) -> Result<Timestamp, &'static str> {
+/// Parses the value of `--from`. A time without an offset is in UTC.
+pub(super) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+    const ADVICE: &str = "use a form such as 2027-03-28 or 2027-03-28T01:00:00Z";
+
     let text = text.trim();
-    let in_utc = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok().filter(|_| !text.contains('['))?).ok();
-    text.parse().ok().or_else(in_utc).ok_or("use a form such as 2027-03-28 or 2027-03-28T01:00:00Z")
+    if let Ok(time) = text.parse() {
+        return Ok(time);
+    }
+
+    // Refuse a time zone in brackets, because parsing a `DateTime` would ignore the zone.
+    if text.contains('[') {
+        return Err(ADVICE);
+    }
+    let time: DateTime = text.parse().map_err(|_| ADVICE)?;
+    TimeZone::UTC.to_timestamp(time).map_err(|_| ADVICE)
 }
 
 pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow::Result<u8> {
     let crontab = file.load_with_zone_warning(&file.read(), LoadMode::DryRun);
     let jobs = crontab.entries.iter().map(|entry| DryRunJob::new(entry, from)).collect::<anyhow::Result<Vec<_>>>()?;
-    let (warnings, errors) = (&crontab.warnings, &crontab.errors);
+    let is_valid = crontab.errors.is_empty();
+
     if output.json {
-        output.document(&DryRunReport {
-            digest: errors.is_empty().then_some(&crontab.digest),
-            jobs,
-            warnings,
-            errors,
-        })?;
+        let digest = if is_valid { Some(crontab.digest.as_str()) } else { None };
+        output.document(&DryRunReport { digest, jobs, warnings: &crontab.warnings, errors: &crontab.errors })?;
     } else {
-        jobs.iter().try_for_each(|job| job.print(output))?;
-        for (mark, colour, findings) in [("warning:", Colour::Yellow, warnings), ("error:", Colour::Red, errors)] {
-            findings.iter().try_for_each(|finding| output.marked_line(mark, colour, &finding.in_file(&file.path)))?;
+        for job in &jobs {
+            job.print(output)?;
+        }
+        for warning in &crontab.warnings {
+            output.marked_line("warning:", Colour::Yellow, &warning.in_file(&file.path))?;
+        }
+        for error in &crontab.errors {
+            output.marked_line("error:", Colour::Red, &error.in_file(&file.path))?;
         }
     }
-    Ok(if errors.is_empty() { 0 } else { exit::FINDINGS })
+
+    Ok(if is_valid { 0 } else { exit::FINDINGS })
 }
 
 impl<'a> DryRunJob<'a> {
     fn new(entry: &'a CrontabEntry, from: Timestamp) -> anyhow::Result<Self> {
-        let times = entry.job().times_after(SystemTime::try_from(from)?)?.take(TIMES);
-        let time = |at: SystemTime| {
-            let (offset, at) = (Offset::from_seconds(utc_offset(&entry.time_zone, at)?)?, Timestamp::try_from(at)?);
-            anyhow::Ok(NextRunTime { local: at.display_with_offset(offset).to_string(), utc: at.to_string() })
-        };
+        let times = entry.job().times_after(SystemTime::try_from(from)?)?.take(TIMES_PER_JOB);
         Ok(Self {
             name: &entry.name,
             line: entry.line,
@@ -84,24 +95,36 @@ impl<'a> DryRunJob<'a> {
             user: entry.user.as_deref(),
             command: &entry.command,
             options: entry.options.pairs().into(),
-            next: times.map(time).collect::<anyhow::Result<_>>()?,
+            next: times.map(|time| NextRunTime::new(time, &entry.time_zone)).collect::<anyhow::Result<_>>()?,
         })
     }
 
     fn print(&self, output: Output) -> anyhow::Result<()> {
-        let row = |title: &str, text: &str| output.line(&format!("  {title:<8} {text}"));
+        let print_row = |title: &str, text: &str| output.line(&format!("  {title:<8} {text}"));
+
         output.line(&format!("{} (line {})", self.name, self.line))?;
-        row("command", self.command)?;
-        self.user.iter().try_for_each(|user| row("user", user))?;
-        row(
-            "options",
-            &self.options.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" "),
-        )?;
-        row("times", &format!("{} in {}", self.expression, self.time_zone))?;
-        self.next.iter().try_for_each(|time| row("next", &format!("{}  {}", time.local, time.utc)))?;
+        print_row("command", self.command)?;
+        if let Some(user) = self.user {
+            print_row("user", user)?;
+        }
+        let options: Vec<_> = self.options.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        print_row("options", &options.join(" "))?;
+
+        print_row("times", &format!("{} in {}", self.expression, self.time_zone))?;
+        for time in &self.next {
+            print_row("next", &format!("{}  {}", time.local, time.utc))?;
+        }
         if self.next.is_empty() {
-            row("next", "never")?;
+            print_row("next", "never")?;
         }
         output.line("")
+    }
+}
+
+impl NextRunTime {
+    fn new(time: SystemTime, time_zone: &str) -> anyhow::Result<Self> {
+        let offset = Offset::from_seconds(utc_offset(time_zone, time)?)?;
+        let time = Timestamp::try_from(time)?;
+        Ok(Self { local: time.display_with_offset(offset).to_string(), utc: time.to_string() })
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the schedule in step with the file, and compares the file with what the table knows.
+//! Reloads the crontab into the schedule, and warns if the crontab differs from the schedule's record in the table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,48 +17,55 @@ use crate::crontab::{Crontab, CrontabEntry, CrontabFile, LoadMode};
 use crate::output::InvalidInput;
 use crate::output::escape;
 
-/// Between two readings of `--watch`. Also the time that a new leader gets to record its digest.
+/// How often `--watch` reads the file. A new leader also gets this long to record the digest of its crontab.
 const TICK: Duration = Duration::from_secs(1);
-/// Between two comparisons, unless the file or the leader changes. Each costs a read.
-const COMPARE_TICKS: u32 = 30;
+/// How many ticks pass between comparisons with the table, unless the crontab or the leader changes. Each comparison
+/// costs a read.
+const TICKS_PER_COMPARISON: u32 = 30;
 
+/// The bytes of the file, or the reason why the file can't be read.
 type FileContent = Result<Vec<u8>, String>;
 
-/// The versions of a file. Threads read it, since this one must go on supervising.
+/// Loads successive versions of the crontab. The file is read and parsed on blocking threads, because the runtime's
+/// only thread must keep supervising the commands.
 pub(super) struct CrontabSource {
     file: CrontabFile,
-    /// SIGHUP, and SIGUSR2 as for supercronic.
-    signals: [Signal; 2],
+    /// The signals that trigger a reload: SIGHUP, and SIGUSR2 for compatibility with supercronic.
+    reload_signals: [Signal; 2],
     is_watched: bool,
-    /// What was loaded last, even if it was refused.
-    loaded: FileContent,
+    /// The content that was loaded last, even if it had errors.
+    last_loaded: FileContent,
 }
 
 impl CrontabSource {
-    pub(super) fn new(file: CrontabFile, signals: [Signal; 2], is_watched: bool) -> Self {
-        Self { file, signals, is_watched, loaded: Ok(Vec::new()) }
+    pub(super) fn new(file: CrontabFile, reload_signals: [Signal; 2], is_watched: bool) -> Self {
+        Self { file, reload_signals, is_watched, last_loaded: Ok(Vec::new()) }
     }
 
-    /// `None` if it has errors, which are logged.
-    pub(super) async fn first(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
-        self.load(self.read().await?).await
+    /// Loads the crontab at startup. If the crontab has errors, logs them and returns `None`.
+    pub(super) async fn load_first(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
+        let content = self.read().await?;
+        self.load(content).await
     }
 
-    /// Waits for a signal, or for two equal readings of a new content: a single one may be half written.
-    async fn next(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
-        let mut before = None;
+    /// Loads the crontab after the next reload signal or, with `--watch`, after the file has changed.
+    async fn load_next(&mut self) -> anyhow::Result<Option<Arc<Crontab>>> {
+        let mut previous_read = None;
         loop {
-            let [hangup, other] = &mut self.signals;
-            let is_asked = tokio::select! {
-                _ = hangup.recv() => true,
-                _ = other.recv() => true,
+            let [sighup, sigusr2] = &mut self.reload_signals;
+            let is_signalled = tokio::select! {
+                _ = sighup.recv() => true,
+                _ = sigusr2.recv() => true,
                 () = sleep(TICK), if self.is_watched => false,
             };
+
+            // A change counts only when two reads agree, because a single read may see a half-written file.
             let content = self.read().await?;
-            if is_asked || content != self.loaded && before.as_ref() == Some(&content) {
+            let is_stable_change = content != self.last_loaded && previous_read.as_ref() == Some(&content);
+            if is_signalled || is_stable_change {
                 return self.load(content).await;
             }
-            before = Some(content);
+            previous_read = Some(content);
         }
     }
 
@@ -68,23 +75,32 @@ impl CrontabSource {
     }
 
     async fn load(&mut self, content: FileContent) -> anyhow::Result<Option<Arc<Crontab>>> {
-        self.loaded.clone_from(&content);
+        self.last_loaded.clone_from(&content);
         if let Err(why) = &content {
             return Err(InvalidInput(format!("can't read the crontab {}: {why}", self.file.path.display())).into());
         }
+
         let file = self.file.clone();
         let crontab = spawn_blocking(move || file.load_with_zone_warning(&content, LoadMode::Run)).await?;
-        crontab.errors.iter().for_each(|error| tracing::error!("{}", error.in_file(&self.file.path)));
-        crontab.warnings.iter().for_each(|warning| tracing::warn!("{}", warning.in_file(&self.file.path)));
-        Ok(crontab.errors.is_empty().then(|| Arc::new(crontab)))
+        for error in &crontab.errors {
+            tracing::error!("{}", error.in_file(&self.file.path));
+        }
+        for warning in &crontab.warnings {
+            tracing::warn!("{}", warning.in_file(&self.file.path));
+        }
+
+        if crontab.errors.is_empty() { Ok(Some(Arc::new(crontab))) } else { Ok(None) }
     }
 }
 
-/// The table has no commands, so only the log tells what a name stands for.
-fn log_jobs(crontab: &Crontab, known: &[CrontabEntry]) {
-    let known: BTreeSet<_> = known.iter().map(|entry| (&entry.name, &entry.command)).collect();
-    for entry in crontab.entries.iter().filter(|entry| !known.contains(&(&entry.name, &entry.command))) {
-        tracing::info!(job = %entry.name, line = entry.line, command = %escape(&entry.command), "job defined");
+/// Logs each job that is new or has a new command. The table stores no commands, so operators need the log to find the
+/// command that belongs to a job's name.
+fn log_new_jobs(crontab: &Crontab, old_entries: &[CrontabEntry]) {
+    let old_jobs: BTreeSet<_> = old_entries.iter().map(|entry| (&entry.name, &entry.command)).collect();
+    for entry in &crontab.entries {
+        if !old_jobs.contains(&(&entry.name, &entry.command)) {
+            tracing::info!(job = %entry.name, line = entry.line, command = %escape(&entry.command), "job defined");
+        }
     }
 }
 
@@ -95,22 +111,26 @@ pub(super) struct CrontabReloader<'a> {
 }
 
 impl CrontabReloader<'_> {
-    /// Never returns.
-    pub(super) async fn follow(&self, mut source: CrontabSource, first: Arc<Crontab>) {
+    /// Applies each new version of the crontab, and compares the current version with the table. Never returns.
+    pub(super) async fn run(&self, mut source: CrontabSource, first: Arc<Crontab>) {
         let name = self.elector.name();
         tracing::info!(%name, jobs = first.entries.len(), digest = %first.digest, "crontab loaded");
-        log_jobs(&first, &[]);
-        let failed =
+        log_new_jobs(&first, &[]);
+
+        let reload_failed =
             self.gauge("crontab_reload_failed", "1 if the last reload was refused, and an older file is in force.");
         let current = watch::Sender::new(first);
         let reload = async {
             loop {
-                let applied = source.next().await.and_then(|crontab| self.apply(crontab.context("it has errors")?));
-                failed.set(u8::from(applied.is_err()));
+                let loaded = source.load_next().await;
+                let applied = loaded.and_then(|crontab| self.apply(crontab.context("it has errors")?));
+                reload_failed.set(u8::from(applied.is_err()));
+
                 match applied {
                     Ok(crontab) => {
-                        tracing::info!(%name, jobs = crontab.entries.len(), digest = %crontab.digest, "crontab reloaded");
-                        log_jobs(&crontab, &current.borrow().entries);
+                        let jobs = crontab.entries.len();
+                        tracing::info!(%name, jobs, digest = %crontab.digest, "crontab reloaded");
+                        log_new_jobs(&crontab, &current.borrow().entries);
                         current.send_replace(crontab);
                     }
                     Err(error) => {
@@ -119,9 +139,10 @@ impl CrontabReloader<'_> {
                 }
             }
         };
+
         tokio::select! {
             () = reload => {}
-            () = self.compare(&current) => {}
+            () = self.warn_of_differences(&current) => {}
         }
     }
 
@@ -135,41 +156,72 @@ impl CrontabReloader<'_> {
         ::metrics::gauge!(metric, "name" => self.elector.name().to_owned())
     }
 
-    /// Logs each difference once.
-    async fn compare(&self, current: &watch::Sender<Arc<Crontab>>) {
+    /// The owner name of the leader, if this process is a follower.
+    fn followed_leader(&self) -> Option<String> {
+        let status = self.elector.status().latest();
+        if status.role != Role::Follower {
+            return None;
+        }
+        status.leader.as_ref().map(|leader| leader.owner.clone())
+    }
+
+    /// Warns if the leader has a different crontab, or if a paused job is missing from this process's crontab. A
+    /// warning is not repeated while its cause lasts.
+    async fn warn_of_differences(&self, current: &watch::Sender<Arc<Crontab>>) {
         let differs = self.gauge("crontab_differs", "1 if this process follows a leader that has another crontab.");
-        let state = || {
-            let status = self.elector.status().latest();
-            let leader = status.leader.as_ref().filter(|_| status.role == Role::Follower);
-            (leader.map(|leader| leader.owner.clone()), current.borrow().digest.clone())
-        };
         let mut logged = Vec::new();
+
         loop {
-            let (known, crontab) = (state(), Arc::clone(&current.borrow()));
+            let leader = self.followed_leader();
+            let crontab = Arc::clone(&current.borrow());
+            let is_unchanged = || self.followed_leader() == leader && current.borrow().digest == crontab.digest;
             sleep(TICK).await;
-            // The election reports a table that fails.
-            if let Some(summary) = self.schedule.admin().summary().await.ok().filter(|_| state() == known) {
-                let other = summary.digest.filter(|digest| known.0.is_some() && *digest != crontab.digest);
-                differs.set(u8::from(other.is_some()));
-                let other = other.map(|digest| {
-                    format!("the leader has another crontab ({digest}, here {}): its jobs run", crontab.digest)
-                });
-                let gone = summary.paused.iter().filter(|job| crontab.entries.iter().all(|entry| entry.name != **job));
-                let gone = gone.map(|job| {
-                    format!(
-                        "the paused job {job} is not in the crontab: if another line replaced it, write \
-                         `#: name={job}` above that line to keep the pause"
-                    )
-                });
-                let warnings: Vec<String> = gone.chain(other).collect();
-                for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
-                    tracing::warn!(name = %self.elector.name(), "{}", escape(warning));
+
+            // A failed read is ignored here, because the elector already logs errors of the table.
+            if let Ok(summary) = self.schedule.admin().summary().await
+                && is_unchanged()
+            {
+                let mut warnings = missing_job_warnings(&crontab, &summary.paused);
+                if let Some(digest) = summary.digest
+                    && leader.is_some()
+                    && digest != crontab.digest
+                {
+                    differs.set(1);
+                    let own_digest = &crontab.digest;
+                    warnings
+                        .push(format!("the leader has another crontab ({digest}, here {own_digest}): its jobs run"));
+                } else {
+                    differs.set(0);
+                }
+
+                for warning in &warnings {
+                    if !logged.contains(warning) {
+                        tracing::warn!(name = %self.elector.name(), "{}", escape(warning));
+                    }
                 }
                 logged = warnings;
             }
-            for _ in (1..COMPARE_TICKS).take_while(|_| state() == known) {
+
+            for _ in 1..TICKS_PER_COMPARISON {
+                if !is_unchanged() {
+                    break;
+                }
                 sleep(TICK).await;
             }
         }
     }
+}
+
+/// Returns a warning for each paused job that is not in the crontab.
+fn missing_job_warnings<'a>(crontab: &Crontab, paused_jobs: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for job in paused_jobs {
+        if crontab.entries.iter().all(|entry| entry.name != *job) {
+            warnings.push(format!(
+                "the paused job {job} is not in the crontab: if another line replaced it, write \
+                 `#: name={job}` above that line to keep the pause"
+            ));
+        }
+    }
+    warnings
 }

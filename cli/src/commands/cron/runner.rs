@@ -1,4 +1,4 @@
-//! Makes each run of a job a supervised command, and says when it must stop.
+//! Executes each run of a job as a supervised command, and decides when the command must stop.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,65 +20,75 @@ use crate::exit;
 use crate::output::{LogFormat, millis};
 use crate::supervisor::{BackgroundProcesses, CommandOutcome, Lease, OutputLabel, OutputTail, Supervisor, either};
 
-/// How often the lease is read during the drain. Its token has fired already, and can't report a loss.
-const RECHECK: Duration = Duration::from_millis(20);
+/// How often the lease's validity is checked during the drain. Polling is needed because the term's cancellation token
+/// has already fired by then, and can't signal that the lease is lost.
+const LEASE_POLL: Duration = Duration::from_millis(20);
 
 pub(super) struct JobRunner {
     supervisor: Arc<Supervisor>,
-    /// `None`: output is passed on as it is.
-    format: Option<LogFormat>,
+    /// The format in which each line of a command's output is labelled with its job. `None` with `--raw-output`.
+    label_format: Option<LogFormat>,
     drain: Duration,
-    /// Whether the runs of the latest term must stop.
-    is_over: watch::Sender<bool>,
+    /// Becomes `true` when the drain at the end of a term is over, and all runs must stop.
+    is_drain_over: watch::Sender<bool>,
     failures: Arc<FailureReporter>,
-    crowd: BackgroundRunLimiter,
-    slots: watch::Sender<SpareSlots>,
+    background_limiter: BackgroundRunLimiter,
+    spare_slots: watch::Sender<SpareSlots>,
 }
 
 impl JobRunner {
     pub(super) fn new(
         supervisor: Supervisor,
-        format: Option<LogFormat>,
+        label_format: Option<LogFormat>,
         drain: Duration,
         failures: Arc<FailureReporter>,
     ) -> Self {
-        let (supervisor, is_over, crowd, slots) = (
-            Arc::new(supervisor),
-            watch::Sender::new(false),
-            BackgroundRunLimiter::default(),
-            watch::Sender::default(),
-        );
-        Self { supervisor, format, drain, is_over, failures, crowd, slots }
+        Self {
+            supervisor: Arc::new(supervisor),
+            label_format,
+            drain,
+            is_drain_over: watch::Sender::new(false),
+            failures,
+            background_limiter: BackgroundRunLimiter::default(),
+            spare_slots: watch::Sender::default(),
+        }
     }
 
+    /// Builds the schedule's jobs from a crontab. Spare processes are from now on started for the new jobs.
     pub(super) fn jobs(self: &Arc<Self>, crontab: &Arc<Crontab>) -> anyhow::Result<JobSet> {
-        let (mut jobs, mut slots) = (JobSet::new().digest(&crontab.digest), SpareSlots::new());
+        let mut jobs = JobSet::new().digest(&crontab.digest);
+        let mut slots = SpareSlots::new();
         for (index, entry) in crontab.entries.iter().enumerate() {
-            let slot = Arc::new(SpareSlot::new(entry.job(), self.command_of(crontab, index)?));
+            let slot = Arc::new(SpareSlot::new(entry.job(), self.command_factory(crontab, index)?));
             slots.push(Arc::clone(&slot));
-            let (runner, crontab) = (Arc::clone(self), Arc::clone(crontab));
+
+            let runner = Arc::clone(self);
+            let crontab = Arc::clone(crontab);
             jobs = jobs.job(entry.job(), move |run| {
                 let entry = &crontab.entries[index];
-                let stop = must_stop(run.clone(), entry.options.timeout, runner.is_over.subscribe());
+                let stop = wait_for_stop(run.clone(), entry.options.timeout, runner.is_drain_over.subscribe());
                 let lease = RunLease { run, stop: stop.boxed().shared() };
                 Arc::clone(&runner).execute(entry.name.clone(), entry.options.background, Arc::clone(&slot), lease)
             });
         }
-        self.slots.send_replace(slots);
-        self.failures.define(crontab);
+
+        self.spare_slots.send_replace(slots);
+        self.failures.remember_commands(crontab);
         Ok(jobs)
     }
 
-    /// Runs the jobs for one term. Returns when all their processes are dead.
+    /// Runs the jobs for one term. Returns when all their processes have ended.
     pub(super) async fn lead(&self, schedule: &Schedule, term: &LeadershipView) -> anyhow::Result<()> {
-        self.is_over.send_replace(false);
+        self.is_drain_over.send_replace(false);
+
         let drain = async {
-            either(term.cancelled(), spares::keep(self.slots.subscribe())).await;
-            let start = Instant::now();
-            while term.is_valid() && start.elapsed() < self.drain {
-                sleep(RECHECK).await;
+            either(term.cancelled(), spares::maintain(self.spare_slots.subscribe())).await;
+
+            let drain_start = Instant::now();
+            while term.is_valid() && drain_start.elapsed() < self.drain {
+                sleep(LEASE_POLL).await;
             }
-            self.is_over.send_replace(true);
+            self.is_drain_over.send_replace(true);
             pending().await
         };
         tokio::select! { biased;
@@ -87,94 +97,122 @@ impl JobRunner {
         }
     }
 
-    /// Returns when the command has ended. What it has left in the background may go on.
+    /// Executes one attempt of a run. Returns when the command has exited, even if its background processes continue.
     async fn execute(
         self: Arc<Self>,
         job: String,
-        leftovers: BackgroundPolicy,
+        background_policy: BackgroundPolicy,
         slot: Arc<SpareSlot>,
         lease: RunLease,
     ) -> WorkResult {
-        let ((command, spare, _running), tail) = (slot.take(), OutputTail::default());
-        let command = self.for_run(command, &job, &lease.run, tail.clone());
-        let (run_id, attempt, start) = (lease.run.id(), lease.run.attempt(), Instant::now());
+        let (command, spare, _running) = slot.take();
+        let tail = OutputTail::default();
+        let mut command = self.with_run_details(command, &job, &lease.run, tail.clone());
+
+        let run_id = lease.run.id();
+        let attempt = lease.run.attempt();
+        let start = Instant::now();
         tracing::info!(%run_id, attempt, "command started");
-        let (background, own_lease) = (BackgroundProcesses::default(), lease.clone());
+
+        let background = BackgroundProcesses::default();
+        let command_lease = lease.clone();
         let mut detached = background.detached.subscribe();
-        let command =
-            if leftovers == BackgroundPolicy::Keep { command.with_background(background.clone()) } else { command };
-        let mut all = async move { command.run_with_spare(spare, &own_lease).await }.boxed();
+        if background_policy == BackgroundPolicy::Keep {
+            command = command.with_background(background.clone());
+        }
+        let mut all_processes = async move { command.run_with_spare(spare, &command_lease).await }.boxed();
+
         let outcome = tokio::select! { biased;
-            outcome = &mut all => outcome.map_err(|error| lease.run.own_failure(error))?,
+            outcome = &mut all_processes => outcome.map_err(|error| lease.run.own_failure(error))?,
             Ok(()) = detached.changed() => {
-                self.crowd.join(&job, background.kill.clone());
-                let (this, lease, tail, lingering) = (Arc::clone(&self), lease.clone(), tail.clone(), lease.run.linger());
+                // The command has exited and left background processes, which a separate task now supervises.
+                self.background_limiter.add(&job, background.kill.clone());
+                let runner = Arc::clone(&self);
+                let lease = lease.clone();
+                let tail = tail.clone();
+                let lingering = lease.run.linger();
                 let code = detached.borrow().unwrap_or(exit::FAILED);
+
                 tokio::spawn(async move {
-                    let _gone = background.kill.drop_guard_ref();
-                    let ended = all.await;
-                    match this.background_error(&lease, ended.err(), background.kill.is_cancelled(), tail) {
+                    let _leave_limiter_on_drop = background.kill.drop_guard_ref();
+                    let result = all_processes.await;
+                    match runner.background_error(&lease, result.err(), background.kill.is_cancelled(), tail) {
                         None => tracing::info!(run_id = %lease.run.id(), "background processes ended"),
                         Some(error) if code == 0 => lingering.interrupted(error),
-                        // The schedule follows only the background work of attempts that have succeeded.
-                        Some(error) => this.failures.of_background(job, &lease.run, error),
+                        // The schedule tracks background work only for successful attempts, so report this directly.
+                        Some(error) => runner.failures.report_background_stop(job, &lease.run, error),
                     }
                 });
                 CommandOutcome::Exited(code)
             }
         };
+
         tracing::info!(%run_id, attempt, code = outcome.code(), duration_ms = millis(start.elapsed()), "command ended");
-        let (stop, code) = match outcome {
+        self.attempt_result(outcome, &lease, tail)
+    }
+
+    /// Converts the outcome of a command into the result that the schedule records.
+    fn attempt_result(&self, outcome: CommandOutcome, lease: &RunLease, tail: OutputTail) -> WorkResult {
+        let (stop_reason, code) = match outcome {
             CommandOutcome::Exited(0) => return Ok(()),
-            // A service manager may signal all processes at once.
+            // The command died of the signal that is stopping this program. That is an interruption and no failure,
+            // because a service manager may signal all processes of a service at once.
             CommandOutcome::Exited(code) if self.supervisor.stop_signal().map(exit::of_signal) == Some(code) => {
                 (Some(RunStopReason::EndOfTerm), code)
             }
             CommandOutcome::Exited(code) => (None, code),
-            // Even with code 0, its work may be incomplete.
-            CommandOutcome::Stopped(code) => {
-                (Some(lease.stop.peek().copied().unwrap_or(RunStopReason::EndOfTerm)), code)
-            }
+            // A stopped command has not succeeded even if it exits with 0, because its work may be incomplete.
+            CommandOutcome::Stopped(code) => (Some(lease.stop_reason().unwrap_or(RunStopReason::EndOfTerm)), code),
         };
-        let stopped = |stop: RunStopReason| format!("stopped {}, with exit code {code}", stop.text());
-        let error = CommandError {
-            why: stop.map_or_else(|| exit::describe(code), stopped),
-            code: Some(code),
-            has_timed_out: stop == Some(RunStopReason::Timeout),
-            tail,
+
+        let reason = match stop_reason {
+            Some(stop_reason) => format!("stopped {}, with exit code {code}", stop_reason.text()),
+            None => exit::describe(code),
         };
-        Err(if matches!(stop, None | Some(RunStopReason::Timeout)) {
-            lease.run.own_failure(error)
-        } else {
-            error.into()
-        })
+        let has_timed_out = stop_reason == Some(RunStopReason::Timeout);
+        let error = CommandError { reason, exit_code: Some(code), has_timed_out, tail };
+
+        let is_own_failure = stop_reason.is_none() || has_timed_out;
+        if is_own_failure { Err(lease.run.own_failure(error)) } else { Err(error.into()) }
     }
 
-    /// The background processes of a run are gone. Nobody knows their exit codes, so only a stop is a failure.
+    /// Returns the error to report after the background processes of a run have ended. Their exit codes are unknown, so
+    /// there is an error only if this program has stopped them.
     fn background_error(
         &self,
         lease: &RunLease,
         error: Option<anyhow::Error>,
-        was_crowded_out: bool,
+        was_killed_by_limiter: bool,
         tail: OutputTail,
     ) -> Option<CommandError> {
-        let is_over = !lease.is_valid() || self.supervisor.has_second_signal();
-        let stop = lease.stop.peek().copied().or(is_over.then_some(RunStopReason::EndOfTerm));
-        let why = match (stop, error) {
-            (Some(stop), _) => stop.text().to_owned(),
+        let is_term_over = !lease.is_valid() || self.supervisor.has_second_signal();
+        let stop_reason = match lease.stop_reason() {
+            None if is_term_over => Some(RunStopReason::EndOfTerm),
+            stop_reason => stop_reason,
+        };
+
+        let why = match (stop_reason, error) {
+            (Some(stop_reason), _) => stop_reason.text().to_owned(),
             (None, Some(error)) => format!("after an error: {error:#}"),
-            (None, None) if was_crowded_out => "because too many runs have left processes behind".to_owned(),
+            (None, None) if was_killed_by_limiter => "because too many runs have left processes behind".to_owned(),
             (None, None) => return None,
         };
-        let why = format!("its background processes were stopped {why}");
-        Some(CommandError { why, code: None, has_timed_out: stop == Some(RunStopReason::Timeout), tail })
+        Some(CommandError {
+            reason: format!("its background processes were stopped {why}"),
+            exit_code: None,
+            has_timed_out: stop_reason == Some(RunStopReason::Timeout),
+            tail,
+        })
     }
 
-    /// Makes the command of an entry, without what only a run knows.
-    fn command_of(&self, crontab: &Arc<Crontab>, index: usize) -> anyhow::Result<impl Fn() -> Supervisor + use<>> {
-        let (supervisor, crontab) = (Arc::clone(&self.supervisor), Arc::clone(crontab));
-        let (shell, is_read) =
-            (crontab.shell(&crontab.entries[index])?, self.format.is_some() || self.failures.has_hook());
+    /// Returns a function that builds the command of the crontab entry at `index`. The command lacks the details of a
+    /// particular run, so that a spare process can be started for it in advance.
+    fn command_factory(&self, crontab: &Arc<Crontab>, index: usize) -> anyhow::Result<impl Fn() -> Supervisor + use<>> {
+        let supervisor = Arc::clone(&self.supervisor);
+        let crontab = Arc::clone(crontab);
+        let shell = crontab.shell(&crontab.entries[index])?;
+        let captures_output = self.label_format.is_some() || self.failures.has_hook();
+
         Ok(move || {
             let entry = &crontab.entries[index];
             let command = supervisor
@@ -182,38 +220,40 @@ impl JobRunner {
                 .named(format!("job {}", entry.name))
                 .with_variables(crontab.variables(entry).iter().cloned())
                 .with_variables([("JOB_NAME", &entry.name)]);
-            if is_read { command.with_label(OutputLabel::Raw) } else { command }
+            if captures_output { command.with_label(OutputLabel::Raw) } else { command }
         })
     }
 
-    /// Adds what only a run knows.
-    fn for_run(&self, command: Supervisor, job: &str, run: &Run, tail: OutputTail) -> Supervisor {
+    /// Adds the environment variables and the output label of one run to a job's command.
+    fn with_run_details(&self, command: Supervisor, job: &str, run: &Run, tail: OutputTail) -> Supervisor {
         let scheduled_at = Timestamp::try_from(run.scheduled_at()).unwrap_or_default();
         let command = command.with_variables([
             ("JOB_RUN_ID", run.id().to_owned()),
             ("JOB_SCHEDULED_AT", format!("{scheduled_at:.0}")),
             ("JOB_ATTEMPT", run.attempt().to_string()),
         ]);
-        let label = match self.format {
+
+        let label = match self.label_format {
             None if !self.failures.has_hook() => return command,
             None => OutputLabel::Raw,
             Some(LogFormat::Text) => OutputLabel::Prefix(job.to_owned()),
             Some(LogFormat::Json) => {
-                let fields =
-                    [("job", Value::from(job)), ("run_id", run.id().into()), ("attempt", run.attempt().into())];
-                let fields = fields.into_iter().map(|(key, value)| (key.to_owned(), value));
-                OutputLabel::Json(fields.collect())
+                let fields = [
+                    ("job".to_owned(), Value::from(job)),
+                    ("run_id".to_owned(), Value::from(run.id())),
+                    ("attempt".to_owned(), Value::from(run.attempt())),
+                ];
+                OutputLabel::Json(fields.into_iter().collect())
             }
         };
         if self.failures.has_hook() { command.with_tail(label, tail) } else { command.with_label(label) }
     }
 }
 
-/// Why a command is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunStopReason {
     EndOfTerm,
-    /// For a newer run, or for an operator.
+    /// A newer run has replaced this run, or an operator has cancelled it.
     Dismissed,
     Timeout,
 }
@@ -228,19 +268,28 @@ impl RunStopReason {
     }
 }
 
-async fn must_stop(run: Run, timeout: Duration, mut is_over: watch::Receiver<bool>) -> RunStopReason {
+/// Waits until the run's command must be stopped, and returns the reason.
+async fn wait_for_stop(run: Run, timeout: Duration, mut is_drain_over: watch::Receiver<bool>) -> RunStopReason {
     tokio::select! { biased;
-        _ = is_over.wait_for(|is_over| *is_over) => RunStopReason::EndOfTerm,
+        _ = is_drain_over.wait_for(|is_over| *is_over) => RunStopReason::EndOfTerm,
         () = run.dismissed() => RunStopReason::Dismissed,
         () = sleep(timeout) => RunStopReason::Timeout,
     }
 }
 
-/// The term as one run sees it: it lasts through the drain.
+/// The lease under which the command of one run is supervised. It is the leader's lease, except that it ends when the
+/// run must stop: after the drain, on dismissal, or at the run's timeout.
 #[derive(Clone)]
 struct RunLease {
     run: Run,
     stop: Shared<BoxFuture<'static, RunStopReason>>,
+}
+
+impl RunLease {
+    /// Why the run was told to stop, or `None` if that has not happened yet.
+    fn stop_reason(&self) -> Option<RunStopReason> {
+        self.stop.peek().copied()
+    }
 }
 
 impl Lease for RunLease {
@@ -253,7 +302,8 @@ impl Lease for RunLease {
     }
 
     fn hard_limit_in(&self) -> Duration {
-        // After a voluntary end, the reason does not show how the lease was lost. Another process may lead already.
+        // If the lease is lost during a drain, the end reason still names the voluntary end, and does not show how the
+        // lease was lost. Another process may already lead, so the command gets no time to stop.
         let is_lost_in_drain = !self.is_valid() && self.end_reason().is_some_and(|reason| !reason.is_forced());
         if is_lost_in_drain { Duration::ZERO } else { self.run.leadership().hard_limit_in() }
     }

@@ -1,4 +1,6 @@
-//! Starts the processes of jobs shortly before many of them are due, so that each run only has to let its command go.
+//! Prespawns processes shortly before many jobs are due at once, so that the runs start on time.
+//!
+//! A *spare* is a guard process and a child that waits to execute the job's command.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -9,93 +11,117 @@ use tokio::sync::watch;
 
 use crate::supervisor::{PrespawnPlanner, PrespawnStep, SpareProcesses, Supervisor, room_for_spares};
 
-/// A job, and the processes that wait for its next run.
+/// Holds the spare for the next run of one job.
 pub(super) struct SpareSlot {
     job: Job,
-    /// The command, without what only a run knows.
-    command: Box<dyn Fn() -> Supervisor + Send + Sync>,
+    /// Builds the job's command, without the variables and output label of a particular run.
+    new_command: Box<dyn Fn() -> Supervisor + Send + Sync>,
     spare: Mutex<Option<SpareProcesses>>,
-    /// Each run has a copy.
-    runs: Arc<()>,
+    /// Each run in progress holds a clone, so the reference count shows whether the job is running.
+    run_counter: Arc<()>,
 }
 
 impl SpareSlot {
-    pub(super) fn new(job: Job, command: impl Fn() -> Supervisor + Send + Sync + 'static) -> Self {
-        Self { job, command: Box::new(command), spare: Mutex::default(), runs: Arc::default() }
+    pub(super) fn new(job: Job, new_command: impl Fn() -> Supervisor + Send + Sync + 'static) -> Self {
+        Self { job, new_command: Box::new(new_command), spare: Mutex::default(), run_counter: Arc::default() }
     }
 
-    /// What a run needs. It keeps the last part until its command has ended.
+    /// Returns the command for a run, the spare if there is one, and a guard that marks the job as running. The caller
+    /// must keep that guard until the command has ended.
     pub(super) fn take(&self) -> (Supervisor, Option<SpareProcesses>, Arc<()>) {
-        ((self.command)(), self.spare().take(), Arc::clone(&self.runs))
+        ((self.new_command)(), self.spare().take(), Arc::clone(&self.run_counter))
     }
 
     fn spare(&self) -> MutexGuard<'_, Option<SpareProcesses>> {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A job that still runs will probably not start again in time.
+    /// A job that is still running gets no spare, because its next run will probably not start on time.
     fn wants_spare(&self) -> bool {
-        self.spare().is_none() && Arc::strong_count(&self.runs) == 1
+        self.spare().is_none() && Arc::strong_count(&self.run_counter) == 1
     }
 
-    fn discard(&self) {
-        self.spare().take().into_iter().for_each(SpareProcesses::discard);
-    }
-}
-
-/// The jobs of one version of the crontab.
-pub(super) type SpareSlots = Vec<Arc<SpareSlot>>;
-
-/// Keeps spares for the jobs in force until it is dropped.
-pub(super) async fn keep(mut jobs: watch::Receiver<SpareSlots>) {
-    loop {
-        let slots = SparePool(jobs.borrow_and_update().clone());
-        tokio::select! { biased;
-            Ok(()) = jobs.changed() => {}
-            () = slots.keep() => {}
+    fn discard_spare(&self) {
+        if let Some(spare) = self.spare().take() {
+            spare.discard();
         }
     }
 }
 
-struct SparePool(SpareSlots);
+/// A slot for each job in one version of the crontab.
+pub(super) type SpareSlots = Vec<Arc<SpareSlot>>;
+
+/// Prespawns spares for the jobs of the current crontab. A reload, or dropping this future, discards all spares.
+pub(super) async fn maintain(mut slots: watch::Receiver<SpareSlots>) {
+    loop {
+        let pool = SparePool { slots: slots.borrow_and_update().clone() };
+        tokio::select! { biased;
+            Ok(()) = slots.changed() => {}
+            () = pool.maintain() => {}
+        }
+    }
+}
+
+/// Fills the slots of one version of the crontab, and discards their spares when it is dropped.
+struct SparePool {
+    slots: SpareSlots,
+}
 
 impl SparePool {
-    async fn keep(&self) {
-        let next_after = |job: usize, time| self.0[job].job.times_after(time).ok()?.next();
-        let mut bursts = PrespawnPlanner::new(self.0.len(), next_after, now());
+    async fn maintain(&self) {
+        let next_due_after = |job: usize, time| self.slots[job].job.times_after(time).ok()?.next();
+        let mut planner = PrespawnPlanner::new(self.slots.len(), next_due_after, now());
+
         loop {
-            match bursts.next(now()) {
+            match planner.next(now()) {
                 PrespawnStep::Prepare(jobs, due) => {
-                    if let Err(error) = self.prepare(&jobs, due).await {
+                    if let Err(error) = self.prespawn(&jobs, due).await {
                         tracing::debug!("jobs start their processes when they are due: {error:#}");
-                        // Something has run out, and the runs need it more.
-                        self.0.iter().for_each(|slot| slot.discard());
+                        // A resource such as processes or open files is exhausted, so free it for the actual runs.
+                        self.discard_all();
                     }
                 }
-                PrespawnStep::Discard(jobs) => jobs.into_iter().for_each(|job| self.0[job].discard()),
-                PrespawnStep::Wait(time) => tokio::time::sleep(time).await,
+                PrespawnStep::Discard(jobs) => {
+                    for job in jobs {
+                        self.slots[job].discard_spare();
+                    }
+                }
+                PrespawnStep::Wait(duration) => tokio::time::sleep(duration).await,
             }
         }
     }
 
-    async fn prepare(&self, jobs: &[usize], due: SystemTime) -> anyhow::Result<()> {
-        let slots: Vec<&SpareSlot> = jobs.iter().map(|job| &*self.0[*job]).collect();
-        slots.iter().filter_map(|slot| slot.spare().take_if(SpareProcesses::is_dead)).for_each(SpareProcesses::discard);
-        let held = self.0.iter().filter(|slot| slot.spare().is_some()).count();
-        let mut wanted = slots.into_iter().filter(|slot| slot.wants_spare()).take(room_for_spares(held));
+    /// Starts spares for the slots with the indices `jobs`, until the jobs are due or the resource limits are reached.
+    async fn prespawn(&self, jobs: &[usize], due: SystemTime) -> anyhow::Result<()> {
+        let slots: Vec<&SpareSlot> = jobs.iter().map(|job| &*self.slots[*job]).collect();
+        for slot in &slots {
+            let dead_spare = slot.spare().take_if(SpareProcesses::is_dead);
+            if let Some(spare) = dead_spare {
+                spare.discard();
+            }
+        }
+
+        let existing_spares = self.slots.iter().filter(|slot| slot.spare().is_some()).count();
+        let mut to_fill = slots.into_iter().filter(|slot| slot.wants_spare()).take(room_for_spares(existing_spares));
         while now() < due
-            && let Some(slot) = wanted.next()
+            && let Some(slot) = to_fill.next()
         {
-            let spare = (slot.command)().prepare().await?;
+            let spare = (slot.new_command)().prepare().await?;
             *slot.spare() = Some(spare);
         }
         Ok(())
+    }
+
+    fn discard_all(&self) {
+        for slot in &self.slots {
+            slot.discard_spare();
+        }
     }
 }
 
 impl Drop for SparePool {
     fn drop(&mut self) {
-        self.0.iter().for_each(|slot| slot.discard());
+        self.discard_all();
     }
 }
 
