@@ -1,4 +1,4 @@
-//! What the verbs share that campaign and supervise commands.
+//! The options and the startup steps that `run` and `cron` share, because both campaign and supervise commands.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) struct CandidateOptions {
     pub(super) stop: StopOptions,
 }
 
-/// What a candidate needs before it campaigns.
+/// The resources that a candidate sets up before it campaigns.
 pub(super) struct CandidateResources {
     pub(super) sidecar: Option<BoundServer>,
     pub(super) metrics: Arc<Metrics>,
@@ -52,36 +52,38 @@ impl CandidateOptions {
         let sidecar = self.http.bind().await?;
         let metrics = Arc::new(self.metrics.record(sidecar.is_some())?);
         let files = LeaderFiles::prepare(&self.hooks.files).await?;
-        Ok(CandidateResources { sidecar, metrics, files, locks: store.connect(self.stop.grace).await? })
+        let locks = store.connect(self.stop.grace).await?;
+        Ok(CandidateResources { sidecar, metrics, files, locks })
     }
 
     pub(super) fn elector(
         &self,
         locks: &LockClient,
         name: &str,
-        lease: Option<&ReleaseOnCrash>,
+        release_on_crash: Option<&ReleaseOnCrash>,
     ) -> anyhow::Result<ElectorBuilder> {
-        let mut builder = Elector::builder(locks, name)
-            // The supervisor kills in time. The lease stays held as long as a process can't be killed.
-            .drain_timeout(Duration::MAX)
-            .followers_poll_every(self.followers_poll);
-        if let Some(lease) = lease {
-            builder = builder.release_file(lease.release_file()?);
+        // There is no drain timeout, because the supervisor kills the command in time. If a process survives SIGKILL,
+        // the lease must stay held.
+        let mut builder =
+            Elector::builder(locks, name).drain_timeout(Duration::MAX).followers_poll_every(self.followers_poll);
+
+        if let Some(release_on_crash) = release_on_crash {
+            builder = builder.release_file(release_on_crash.release_file()?);
         }
         if let Some(file) = self.crash_file.open()? {
             builder = builder.crash_file(file, self.stop.settle);
         }
-        if let Some(time) = self.max_term {
-            builder = builder.max_term(time);
+        if let Some(max_term) = self.max_term {
+            builder = builder.max_term(max_term);
         }
-        Ok(named(builder, self.advertise.as_deref(), self.id.as_deref()))
+        Ok(with_identity(builder, self.advertise.as_deref(), self.id.as_deref()))
     }
 }
 
-/// Applies `--advertise` and `--id`.
-pub(super) fn named(mut builder: ElectorBuilder, advertise: Option<&str>, id: Option<&str>) -> ElectorBuilder {
-    if let Some(text) = advertise {
-        builder = builder.advertise(text);
+/// Applies `--advertise` and `--id` to an elector's builder.
+pub(super) fn with_identity(mut builder: ElectorBuilder, advertise: Option<&str>, id: Option<&str>) -> ElectorBuilder {
+    if let Some(value) = advertise {
+        builder = builder.advertise(value);
     }
     if let Some(id) = id {
         builder = builder.candidate_name(id);

@@ -1,4 +1,4 @@
-//! `--crash-file`: a restarted process releases the lease of the one that has crashed.
+//! `--crash-file`: lets a restarted process release the lease of its crashed predecessor.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -17,16 +17,19 @@ pub(super) struct CrashFileOptions {
 }
 
 impl CrashFileOptions {
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn is_set(&self) -> bool {
         self.crash_file.is_some()
     }
 
-    /// Without `CLOEXEC`, all children inherit the file lock. So the next process releases nothing while a guard or a
-    /// command lives, unless that has closed the file.
+    /// Opens the file without `CLOEXEC`, so that all child processes inherit the file lock. A restarted process then
+    /// can't release the lease while an old guard or command still has the file open.
     pub(super) fn open(&self) -> anyhow::Result<Option<File>> {
         let Some(path) = &self.crash_file else { return Ok(None) };
-        // Anybody can make a link in /dev/shm.
-        let file = rustix::fs::open(path, OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW, Mode::RUSR | Mode::WUSR);
-        Ok(Some(file.with_context(|| format!("can't open --crash-file {}", path.display()))?.into()))
+
+        // Don't follow symbolic links, because any user can create one in /dev/shm.
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW;
+        let file = rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)
+            .with_context(|| format!("can't open --crash-file {}", path.display()))?;
+        Ok(Some(file.into()))
     }
 }

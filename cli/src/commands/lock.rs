@@ -1,4 +1,4 @@
-//! `lock`: a command that runs once, under a lock.
+//! `lock`: runs a command once while holding a distributed lock.
 //!
 //! Unlike with `flock`, background processes keep the lock only for `--stop-timeout`. Unlike with `consul lock` and
 //! `etcdctl lock`, the command dies if this program is killed.
@@ -22,10 +22,10 @@ use crate::view::liveness::Liveness;
 use crate::{exit, input};
 use once::CompletedKeys;
 
-/// A shorter wait is no news, and is not worth a request.
-const FIRST_REPORT: Duration = Duration::from_secs(1);
-/// How often a waiter looks for a new holder to report.
-const NEXT_REPORT: Duration = Duration::from_secs(30);
+/// How long a process waits for the lock before it logs the holder. A shorter wait is not worth a log line or a read.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(1);
+/// How often a waiting process reads the record, to log a change of the holder.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct LockOptions {
@@ -45,9 +45,9 @@ pub(crate) struct LockOptions {
     /// the slot's number in ELECTION_SLOT.
     #[arg(long, value_name = "NUMBER", value_parser = input::slots)]
     slots: Option<u8>,
-    /// Runs the command unless it has succeeded for this key, such as a version or a date. The lock remembers the last 100
-    /// keys.
-    #[arg(long, value_name = "KEY", conflicts_with = "slots", value_parser = once::key)]
+    /// Runs the command unless it has succeeded for this key, such as a version or a date. The lock remembers the last
+    /// 100 keys.
+    #[arg(long, value_name = "KEY", conflicts_with = "slots", value_parser = once::parse_key)]
     once: Option<String>,
     /// The exit status if the lock does not become free in time.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = exit::NOT_ACQUIRED)]
@@ -57,30 +57,37 @@ pub(crate) struct LockOptions {
 }
 
 impl LockOptions {
-    /// As many `-v` as it has by default. Cron would mail each line of a `--try`.
+    /// The default log level, as a number of `-v` flags. `--try` is quiet, because cron mails every line of output.
     pub(crate) fn default_verbosity(&self) -> u8 {
-        u8::from(!self.try_now)
+        if self.try_now { 0 } else { 1 }
     }
 
-    fn wait(&self) -> Option<Duration> {
-        self.wait.or(self.try_now.then_some(Duration::ZERO))
+    /// How long to wait for the lock. `None` means no limit.
+    fn wait_limit(&self) -> Option<Duration> {
+        match self.wait {
+            None if self.try_now => Some(Duration::ZERO),
+            wait => wait,
+        }
     }
 
-    /// Whether the lock's record shows that the command need not run.
-    fn is_done(&self, read: impl FnOnce() -> Result<CompletedKeys, InvalidInput>) -> anyhow::Result<bool> {
+    /// Whether the command has already succeeded for the key of `--once`. Logs that, if so.
+    fn has_succeeded_before(
+        &self,
+        read_keys: impl FnOnce() -> Result<CompletedKeys, InvalidInput>,
+    ) -> anyhow::Result<bool> {
         let Some(key) = &self.once else { return Ok(false) };
-        let is_done = read()?.contains(key);
-        if is_done {
+
+        let has_succeeded = read_keys()?.contains(key);
+        if has_succeeded {
             tracing::info!(name = self.key.as_str(), "the command has already succeeded for {}", escape(key));
         }
-        Ok(is_done)
+        Ok(has_succeeded)
     }
 }
 
-/// How the wait for the lock has ended.
 enum AcquireOutcome {
     Acquired(Lock),
-    /// The command does not run, and this is the exit code.
+    /// This program exits with this code, without running the command.
     Exit(u8),
 }
 
@@ -91,140 +98,188 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
         Ok(locks) => locks?,
         Err(signal) => return Ok(exit::of_signal(signal)),
     };
-    let (name, keys) = (options.key.as_str(), input::slot_keys(options.key.as_str(), options.slots));
+
+    let name = options.key.as_str();
+    let keys = input::slot_keys(name, options.slots);
     let supervisor = Supervisor::new(options.command.clone(), &options.stop, name, locks.owner(), &stop)
         .with_leftovers(LeftoverPolicy::Await(options.stop.stop_timeout));
     supervisor.check()?;
-    let waited = tokio::select! { biased;
+
+    let acquired = tokio::select! { biased;
         signal = stop.received() => {
             locks.shutdown().await;
             return Ok(exit::of_signal(signal));
         }
-        waited = acquire(&locks, &options, &keys) => waited?,
+        acquired = acquire(&locks, &options, &keys) => acquired?,
     };
-    let lock = match waited {
+    let lock = match acquired {
         AcquireOutcome::Acquired(lock) => lock,
         AcquireOutcome::Exit(code) => return Ok(code),
     };
-    // Another process may have done it while this one waited.
-    let is_done = options.is_done(|| CompletedKeys::of_lock(&lock));
-    if !matches!(is_done, Ok(false)) {
-        lock.release().await.ok();
-        return is_done.map(|_| 0);
+
+    // Check the key of `--once` again, because another process may have run the command during the wait.
+    let has_succeeded = options.has_succeeded_before(|| CompletedKeys::of_lock(&lock));
+    let must_run = matches!(has_succeeded, Ok(false));
+    if !must_run {
+        _ = lock.release().await;
+        return has_succeeded.map(|_| 0);
     }
-    let key = lock.key().partition();
-    let slot = options.slots.and(keys.iter().position(|slot| slot == key));
+
+    let held_key = lock.key().partition();
+    let slot = if options.slots.is_some() { keys.iter().position(|key| key == held_key) } else { None };
     let supervisor = supervisor
-        .with_ancestor_lease(key, locks.owner())
+        .with_ancestor_lease(held_key, locks.owner())
         .with_variables(slot.map(|slot| ("ELECTION_SLOT", slot.to_string())));
 
     let signals = stop.clone();
-    let done = supervisor.run(&InterruptibleLease::new(&lock, async move { _ = signals.received().await })).await;
+    let result = supervisor.run(&InterruptibleLease::new(&lock, async move { _ = signals.received().await })).await;
     supervisor.settle(&lock).await;
-    let end = supervisor.term_end(&lock, done.map_err(|error| format!("{error:#}")));
+    let end = supervisor.term_end(&lock, result.map_err(|error| format!("{error:#}")));
 
-    // All processes are dead.
-    match options.once.as_deref().filter(|_| end.outcome == Ok(CommandOutcome::Exited(0))) {
-        // Many programs exit with 0 after Ctrl-C. With the key stored, nobody would ever finish their work.
-        Some(key) if stop.has_left_key_to_command() => {
+    // All processes of the command have ended, so the lock can be released.
+    if let Some(key) = &options.once
+        && end.outcome == Ok(CommandOutcome::Exited(0))
+    {
+        if stop.has_left_key_to_command() {
+            // Many programs exit with 0 after Ctrl-C. If the key were stored, their work would never be finished.
             tracing::error!("the command was interrupted at the terminal, so it will run again for {}", escape(key));
             _ = lock.release().await;
+        } else {
+            once::store_key_and_release(store, lock, key).await?;
         }
-        Some(key) => once::release_as_done(store, lock, key).await?,
-        None => _ = lock.release().await,
+    } else {
+        _ = lock.release().await;
     }
+
     let exit = exit_of_lock(end).map_err(anyhow::Error::msg)?;
-    exit.why.iter().for_each(|why| tracing::error!("{why}"));
+    if let Some(why) = &exit.why {
+        tracing::error!("{why}");
+    }
     Ok(exit.code)
 }
 
+/// Acquires one of `keys`. There are several keys only with `--slots`.
 async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> anyhow::Result<AcquireOutcome> {
     let name = options.key.as_str();
-    // A process of an old release must not wait for the migration of a new one. If the read fails, the claim finds out.
+
+    // Check the key of `--once` before waiting, so that a process of an old release does not wait while a new release
+    // runs its migration. A failed read is ignored, because the key is checked again under the lock.
     if options.once.is_some()
-        && let Some(record) = read(locks, name).await
-        && options.is_done(|| CompletedKeys::of_record(&record))?
+        && let Some(record) = try_read(locks, name).await
+        && options.has_succeeded_before(|| CompletedKeys::of_record(&record))?
     {
         return Ok(AcquireOutcome::Exit(0));
     }
+
     if is_held_by_ancestors(locks, keys).await {
         let why = "a parent process already holds that lock, so this command would wait for itself";
-        if options.wait().is_none() {
+        if options.wait_limit().is_none() {
             bail!("can't lock {name}: {why}");
         }
         tracing::error!(name, "{why}");
         return Ok(AcquireOutcome::Exit(options.conflict_exit_code));
     }
+
+    let wait_limit = options.wait_limit().unwrap_or(Duration::MAX);
     let request = || locks.acquire_any(keys.iter().map(String::as_str)).take_over_if_dead();
     let acquired = tokio::select! { biased;
-        acquired = crate::acquire::wait_up_to(options.wait().unwrap_or(Duration::MAX), locks, request) => acquired,
-        never = report_wait(locks, name, keys), if !options.try_now => match never {},
+        acquired = crate::acquire::wait_up_to(wait_limit, locks, request) => acquired,
+        never = log_wait_reasons(locks, name, keys), if !options.try_now => match never {},
     };
     let error = match acquired {
         Ok(lock) => return Ok(AcquireOutcome::Acquired(lock)),
         Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Held) => error,
         Err(error) => return Err(error.into()),
     };
-    // A paused lock is news for cron too, since its command runs on no machine.
+
     if error.is_paused() {
+        // Log an error, which even `--try` shows, because the command of a paused lock runs on no machine at all.
         tracing::error!(name, "the lock is paused: `dynamo-elector resume {}` ends that", shell_quote(&keys[0]));
     } else {
         let why = error.holder().map_or_else(|| "the lock was in use".to_owned(), |holder| held_by(holder, keys));
-        let waited = options.wait.map_or_else(String::new, |wait| format!(" after --wait {wait:?}"));
+        let waited = options.wait.map(|wait| format!(" after --wait {wait:?}")).unwrap_or_default();
         tracing::info!(name, "giving up{waited}: {why}");
     }
     Ok(AcquireOutcome::Exit(options.conflict_exit_code))
 }
 
-/// The record, if the table shows it soon.
-async fn read(locks: &LockClient, key: &str) -> Option<LockRecord> {
-    tokio::time::timeout(locks.timing().operation_timeout(), locks.get(key)).await.ok()?.ok()?
+/// Reads a lock's record. Returns `None` if there is no record, or if the read fails or times out.
+async fn try_read(locks: &LockClient, key: &str) -> Option<LockRecord> {
+    match tokio::time::timeout(locks.timing().operation_timeout(), locks.get(key)).await {
+        Ok(Ok(record)) => record,
+        Ok(Err(_)) | Err(_) => None,
+    }
 }
 
+/// Whether parent processes hold all of `keys`, so that waiting would be a deadlock.
 async fn is_held_by_ancestors(locks: &LockClient, keys: &[String]) -> bool {
     let ancestors = AncestorLeases::inherited();
-    if !keys.iter().all(|key| ancestors.owners(key).next().is_some()) {
+    let are_all_inherited = keys.iter().all(|key| ancestors.owners(key).next().is_some());
+    if !are_all_inherited {
         return false;
     }
-    // The ancestor may use another table, or have released the lock.
+
+    // Confirm with the records, because an ancestor may use another table, or may have released the lock.
     let is_held = async |key: &String| {
-        let record = read(locks, key).await.filter(|record| !record.is_released());
-        record.is_some_and(|record| ancestors.owners(key).any(|owner| owner == record.owner()))
+        let Some(record) = try_read(locks, key).await else { return false };
+        !record.is_released() && ancestors.owners(key).any(|owner| owner == record.owner())
     };
-    futures::future::join_all(keys.iter().map(is_held)).await.into_iter().all(|is_held| is_held)
+    let held = futures::future::join_all(keys.iter().map(is_held)).await;
+    held.into_iter().all(|is_held| is_held)
 }
 
 fn held_by(holder: &str, keys: &[String]) -> String {
-    // The name is another client's text.
+    // Escape and truncate the holder's name, because another client has written it.
     let holder = format!("{:.200}", escape(holder));
     if keys.len() == 1 { format!("{holder} holds the lock") } else { format!("all slots are held, one by {holder}") }
 }
 
-/// Logs each new reason to wait.
-async fn report_wait(locks: &LockClient, name: &str, keys: &[String]) -> std::convert::Infallible {
-    let mut logged = None;
-    tokio::time::sleep(FIRST_REPORT).await;
+/// Logs why this process is waiting for the lock, and logs again whenever the reason changes.
+async fn log_wait_reasons(locks: &LockClient, name: &str, keys: &[String]) -> std::convert::Infallible {
+    let mut logged_reason = None;
+    tokio::time::sleep(FIRST_REPORT_DELAY).await;
+
     loop {
-        let record = read(locks, &keys[0]).await;
-        let reason = record.as_ref().and_then(|record| match record.pause() {
-            Some(_) => Some("the lock is paused".to_owned()),
-            None => (!record.is_released()).then(|| held_by(record.owner(), keys)),
-        });
-        if let Some(why) = reason.as_ref().filter(|_| reason != logged) {
-            let since = record.as_ref().filter(|record| !record.is_released()).and_then(LockRecord::acquired_at);
-            let since =
-                since.and_then(ms_since).map(|ms| format!(", for {}", format_duration(Duration::from_millis(ms))));
-            // Holders of older releases write no time, which is no reason for doubt.
-            let looks_dead = |record: &LockRecord| {
-                record.written_at().is_some() && matches!(Liveness::of(record), Liveness::Unknown | Liveness::Silent)
-            };
-            let doubt = record.as_ref().filter(|record| record.pause().is_none() && looks_dead(record));
-            let doubt =
-                doubt.map_or("", |_| "; it may be dead, so the lock is taken if no heartbeat comes for a lease");
-            tracing::info!(name, "waiting: {why}{}{doubt}", since.unwrap_or_default());
+        if let Some(record) = try_read(locks, &keys[0]).await
+            && let Some(reason) = wait_reason(&record, keys)
+            && logged_reason.as_ref() != Some(&reason)
+        {
+            tracing::info!(name, "waiting: {reason}{}", holder_details(&record));
+            logged_reason = Some(reason);
         }
-        // A lock that changes hands quickly may be found free.
-        tokio::time::sleep(if reason.is_some() || logged.is_some() { NEXT_REPORT } else { FIRST_REPORT }).await;
-        logged = reason.or(logged);
+
+        // Until a reason is logged, read again soon: the read may have fallen between two holders of a busy lock.
+        let delay = if logged_reason.is_some() { REPORT_INTERVAL } else { FIRST_REPORT_DELAY };
+        tokio::time::sleep(delay).await;
     }
+}
+
+/// Why the lock can't be acquired, or `None` if the lock is free.
+fn wait_reason(record: &LockRecord, keys: &[String]) -> Option<String> {
+    if record.pause().is_some() {
+        Some("the lock is paused".to_owned())
+    } else if record.is_released() {
+        None
+    } else {
+        Some(held_by(record.owner(), keys))
+    }
+}
+
+/// The end of a "waiting" log line: how long the holder has had the lock, and whether the holder may be dead.
+fn holder_details(record: &LockRecord) -> String {
+    let mut details = String::new();
+    if !record.is_released()
+        && let Some(held_ms) = record.acquired_at().and_then(ms_since)
+    {
+        details += &format!(", for {}", format_duration(Duration::from_millis(held_ms)));
+    }
+
+    // Older releases record no time of their last write, so a missing time does not suggest a dead holder.
+    let may_be_dead = record.pause().is_none()
+        && record.written_at().is_some()
+        && matches!(Liveness::of(record), Liveness::Unknown | Liveness::Silent);
+    if may_be_dead {
+        details += "; it may be dead, so the lock is taken if no heartbeat comes for a lease";
+    }
+    details
 }

@@ -1,4 +1,4 @@
-//! `run --shards`: one command for each shard that this process owns.
+//! `run --shards`: joins a group of shards, and runs one command for each shard that this process owns.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,8 +18,8 @@ use crate::supervisor::{
     CheckOptions, CommandOutcome, LiveCommands, ReadinessGate, StopSignals, Supervisor, raise_file_limit,
 };
 
-/// The options of `run` that concern the terms of an election.
-const OF_TERMS: [&str; 10] = [
+/// The options of `run` that apply only to an election, and so conflict with `--shards`.
+const ELECTION_ONLY_OPTIONS: [&str; 10] = [
     "restart",
     "restart_limit",
     "on_success",
@@ -31,20 +31,21 @@ const OF_TERMS: [&str; 10] = [
     "on_lost",
     "hook_timeout",
 ];
-/// What this program opens for a command and its health check, and for itself.
+/// How many files this program opens for one shard's command and health check.
 const FILES_PER_SHARD: u64 = 6;
-const OWN_FILES: u64 = 100;
+/// How many open files this program reserves for itself, whatever the number of shards.
+const RESERVED_FILES: u64 = 100;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Shards", group = ArgGroup::new("sharded"))]
 pub(crate) struct ShardMemberOptions {
     /// Spreads this many shards over all replicas, and runs one command per shard. The command gets `ELECTION_SHARD`
     /// and `ELECTION_SHARD_COUNT`. All replicas need the same count.
-    #[arg(long, value_name = "NUMBER", group = "sharded", conflicts_with_all = OF_TERMS)]
+    #[arg(long, value_name = "NUMBER", group = "sharded", conflicts_with_all = ELECTION_ONLY_OPTIONS)]
     shards: Option<u32>,
     /// Like `--shards`, with named shards. The names only create the group; to change them later, use `shards NAME add`
     /// and `remove`.
-    #[arg(long, value_name = "NAME,…", group = "sharded", conflicts_with_all = OF_TERMS)]
+    #[arg(long, value_name = "NAME,…", group = "sharded", conflicts_with_all = ELECTION_ONLY_OPTIONS)]
     #[arg(num_args = 0.., value_delimiter = ',')]
     shard_names: Option<Vec<String>>,
     /// This replica's share of the shards, relative to the other replicas.
@@ -71,20 +72,22 @@ impl ShardMemberOptions {
     }
 
     fn build(&self, locks: &LockClient, name: &str, candidate: &CandidateOptions) -> anyhow::Result<Shards> {
-        // The supervisor kills in time. A shard stays here as long as a process can't be killed.
+        // There is no drain timeout, because the supervisor kills the command in time. If a process survives SIGKILL,
+        // this member must keep the shard.
         let builder = Shards::builder(locks, name).drain_timeout(Duration::MAX);
         let mut builder = match self.shards {
             Some(count) => builder.count(count),
             None => builder.initial_names(self.names()),
         };
-        if let Some(most) = self.max_shards {
-            builder = builder.max_shards(most);
+
+        if let Some(max_shards) = self.max_shards {
+            builder = builder.max_shards(max_shards);
         }
-        if let Some(time) = self.stall_timeout {
-            builder = builder.stall_timeout(time);
+        if let Some(timeout) = self.stall_timeout {
+            builder = builder.stall_timeout(timeout);
         }
-        if let Some(text) = &candidate.advertise {
-            builder = builder.advertise(text.as_str());
+        if let Some(value) = &candidate.advertise {
+            builder = builder.advertise(value.as_str());
         }
         if let Some(file) = candidate.crash_file.open()? {
             builder = builder.crash_file(file, candidate.stop.settle);
@@ -95,23 +98,25 @@ impl ShardMemberOptions {
         Ok(builder.weight(self.weight).rebalance_delay(self.rebalance_delay).build()?)
     }
 
-    /// Otherwise a member would fail just when it inherits the shards of the others.
+    /// Checks at startup that the limit on open files allows the most shards that this member can get. Otherwise the
+    /// member would fail just when it takes over the shards of crashed members.
     fn check_file_limit(&self) -> anyhow::Result<()> {
         raise_file_limit();
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let possible = limit.saturating_sub(OWN_FILES) / FILES_PER_SHARD;
-        let all = self.shards.map_or(self.names().count() as u64, u64::from);
-        let most = self.max_shards.map_or(all, |most| all.min(most.into()));
+        let supported = limit.saturating_sub(RESERVED_FILES) / FILES_PER_SHARD;
+
+        let total = self.shards.map_or(self.names().count() as u64, u64::from);
+        let needed = self.max_shards.map_or(total, |max_shards| total.min(max_shards.into()));
         ensure!(
-            most <= possible,
-            "this process may get {most} shards, and {limit} open files are enough for {possible}: \
+            needed <= supported,
+            "this process may get {needed} shards, and {limit} open files are enough for {supported}: \
              raise `ulimit -Hn`, or set --max-shards"
         );
         Ok(())
     }
 }
 
-/// What `run` has been told.
+/// A process that runs as a member of a group of shards, configured by the options of `run`.
 pub(super) struct ShardGroupMember {
     pub(super) name: String,
     pub(super) command: Vec<OsString>,
@@ -122,91 +127,112 @@ pub(super) struct ShardGroupMember {
 }
 
 impl ShardGroupMember {
-    pub(super) async fn run(self, started: CandidateResources, stop: StopSignals) -> anyhow::Result<u8> {
-        let CandidateResources { sidecar, metrics, locks, .. } = started;
+    pub(super) async fn run(self, resources: CandidateResources, stop: StopSignals) -> anyhow::Result<u8> {
+        let CandidateResources { sidecar, metrics, locks, .. } = resources;
         let shards = self.member.build(&locks, &self.name, &self.candidate)?;
-        // The guards get no release: if this program is killed, the lease of its slot runs out.
+
+        // Unlike in an election, the guard processes can't release the lease. If this program is killed, the lease of
+        // its slot expires.
         let command = Supervisor::new(self.command, &self.candidate.stop, &self.name, locks.owner(), &stop);
         command.check()?;
         self.check.hook(&command)?;
         self.member.check_file_limit()?;
+
         let served = sidecar.map(|sidecar| sidecar.serve_shards(&locks, &self.name, &shards, Arc::clone(&metrics)));
         let (server, checkpoints) = served.transpose()?.unzip();
 
         let Self { check, trial, .. } = self;
-        let work = Arc::new(ShardCommandRunner {
+        let runner = Arc::new(ShardCommandRunner {
             command,
             check,
             trial,
             checkpoints,
             stop: stop.clone(),
-            living: Mutex::default(),
+            live_commands: Mutex::default(),
         });
         let mut running = std::pin::pin!(shards.run(move |shard| {
-            let work = Arc::clone(&work);
-            async move { Ok(work.run(&shard).await?) }
+            let runner = Arc::clone(&runner);
+            async move { Ok(runner.run(&shard).await?) }
         }));
         let result = tokio::select! { biased;
             result = &mut running => result,
-            _ = stop.received() => tokio::join!(running, shards.shutdown()).0,
+            _ = stop.received() => {
+                let (result, _) = tokio::join!(running, shards.shutdown());
+                result
+            }
         };
+
         if let Some(server) = server {
             server.close().await;
         }
-        Ok(result.map(|()| 0)?)
+        result?;
+        Ok(0)
     }
 }
 
-/// The same for each shard.
+/// Runs the command for a shard. All shards of this member share one runner.
 struct ShardCommandRunner {
     command: Supervisor,
     check: CheckOptions,
     trial: ReadinessGate,
     checkpoints: Option<CheckpointApi>,
     stop: StopSignals,
-    /// The shards that may have a process. One whose work was dropped with its lease stays here.
-    living: Mutex<BTreeMap<String, LiveCommands>>,
+    /// The commands that may still have a process, by shard name. If a shard's work is dropped because the lease is
+    /// lost, its entry stays, so that the next start of that shard waits for the old processes.
+    live_commands: Mutex<BTreeMap<String, LiveCommands>>,
 }
 
 impl ShardCommandRunner {
-    fn living(&self) -> MutexGuard<'_, BTreeMap<String, LiveCommands>> {
-        self.living.lock().unwrap_or_else(PoisonError::into_inner)
+    fn live_commands(&self) -> MutexGuard<'_, BTreeMap<String, LiveCommands>> {
+        self.live_commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when no process of the shard is left.
+    /// Runs the shard's command once, and returns when all its processes have ended.
     async fn run(&self, shard: &Shard) -> anyhow::Result<()> {
         let must_stop = || self.stop.signal().is_some() || shard.end_reason().is_some() || !shard.is_valid();
-        let living = self.living().entry(shard.name().to_owned()).or_default().clone();
-        living.wait_for_survivors().await;
-        let done = if must_stop() { None } else { Some(self.execute(shard, living).await) };
-        self.living().remove(shard.name());
-        if let Some(done) = done {
-            match done {
-                _ if must_stop() => {}
+
+        let live_commands = self.live_commands().entry(shard.name().to_owned()).or_default().clone();
+        live_commands.wait_for_survivors().await;
+        let outcome = if must_stop() { None } else { Some(self.execute(shard, live_commands).await) };
+        self.live_commands().remove(shard.name());
+
+        if let Some(outcome) = outcome
+            && !must_stop()
+        {
+            match outcome {
                 Ok(CommandOutcome::Exited(0)) => return Ok(()),
                 Ok(CommandOutcome::Exited(code)) => bail!("the command has ended with {}", crate::exit::describe(code)),
                 Ok(CommandOutcome::Stopped(_)) => bail!("the command was stopped, because --check has failed"),
                 Err(error) => bail!("{error:#}"),
             }
         }
-        // A service manager signals the commands too. They have not failed, and must not start again.
+
+        // A service manager may signal the command directly, so the command can exit before the shard is cancelled.
+        // Wait for the cancellation, because an earlier return would restart the command.
         shard.cancelled().await;
         Ok(())
     }
 
-    async fn execute(&self, shard: &Shard, living: LiveCommands) -> anyhow::Result<CommandOutcome> {
+    async fn execute(&self, shard: &Shard, live_commands: LiveCommands) -> anyhow::Result<CommandOutcome> {
         let grant = self.checkpoints.as_ref().map(|checkpoints| checkpoints.grant(shard));
-        let url = grant.as_ref().map(|grant| ("ELECTION_CHECKPOINT_URL", grant.url()));
-        let command = self.command.for_shard().named(format!("shard {}", shard.name())).tracked_in(living);
-        let count = shard.count().map(|count| ("ELECTION_SHARD_COUNT", count.to_string()));
-        let command =
-            command.with_variables([("ELECTION_SHARD", shard.name())]).with_variables(count).with_variables(url);
+        let checkpoint_url = grant.as_ref().map(|grant| ("ELECTION_CHECKPOINT_URL", grant.url()));
+        let shard_count = shard.count().map(|count| ("ELECTION_SHARD_COUNT", count.to_string()));
+        let command = self
+            .command
+            .for_shard()
+            .named(format!("shard {}", shard.name()))
+            .tracked_in(live_commands)
+            .with_variables([("ELECTION_SHARD", shard.name())])
+            .with_variables(shard_count)
+            .with_variables(checkpoint_url);
         let check = self.check.hook(&command)?;
+
         tracing::info!(shard = shard.name(), fencing_token = shard.fencing_token(), "starting the command");
         let outcome = self.trial.watch(&command, self.check.run(check.as_ref(), &command, shard)).await;
         if let Some(reason) = shard.end_reason() {
             tracing::info!(shard = shard.name(), %reason, "the command has stopped");
         }
+
         command.settle(shard).await;
         outcome
     }

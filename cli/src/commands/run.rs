@@ -1,7 +1,7 @@
-//! `run`: a command that runs whenever this process leads.
+//! `run`: runs a command whenever this process is the leader.
 //!
-//! If this program is killed, the guard process releases the lease. It does not if a hook or check was just starting,
-//! because it then can't be sure that all processes are dead.
+//! If this program is killed, the guard process releases the lease. The exception is when a hook or a health check was
+//! just starting, because the guard then can't be sure that all processes are dead.
 //!
 //! The stop signal also stops the other commands of a pipeline, such as `tee`. If this program was started with `&`,
 //! its command can't read from the terminal, not even after `fg`.
@@ -47,9 +47,9 @@ pub(crate) struct RunOptions {
     /// What to do after the command has succeeded.
     #[arg(long, value_enum, default_value_t)]
     on_success: OnSuccess,
-    /// Stops the rollout of a bad release. This process asks the leader for a handoff, and is not ready until its command
-    /// has run for this long and has passed `--check`. If the command ends before that, this process exits with status 122.
-    /// So every new process interrupts the work once, also outside a rollout.
+    /// Stops the rollout of a bad release. This process asks the leader for a handoff, and is not ready until its
+    /// command has run for this long and has passed `--check`. If the command ends before that, this process exits with
+    /// status 122. So every new process interrupts the work once, also outside a rollout.
     #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     trial: Option<Duration>,
     #[command(flatten)]
@@ -61,28 +61,34 @@ pub(crate) struct RunOptions {
 }
 
 impl RunOptions {
-    fn check(&self) -> anyhow::Result<()> {
-        let has_trial = self.trial.is_some();
-        ensure!(!has_trial || self.on_success != OnSuccess::Exit, "--trial is for services: remove --on-success exit");
-        ensure!(
-            !has_trial || self.restart != Restart::InPlace,
-            "after a failed --trial, another process must lead: remove --restart in-place"
-        );
+    fn validate(&self) -> anyhow::Result<()> {
+        if self.trial.is_some() {
+            ensure!(self.on_success != OnSuccess::Exit, "--trial is for services: remove --on-success exit");
+            ensure!(
+                self.restart != Restart::InPlace,
+                "after a failed --trial, another process must lead: remove --restart in-place"
+            );
+        }
         Ok(())
     }
 
-    /// The exit code after a signal, if no command was running. A platform shows any other code than 0 as a failure, and
-    /// a process with a trial is a replica on one.
-    fn code_of_standby(&self, signal: i32) -> u8 {
+    /// The exit code if `signal` arrives while no command is running. With `--trial` the code is 0, because the process
+    /// then runs under an orchestrator, which would show any other code as a failure.
+    fn standby_exit_code(&self, signal: i32) -> u8 {
         if self.trial.is_some() { 0 } else { exit::of_signal(signal) }
     }
 }
 
-fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&ReleaseOnCrash>) -> anyhow::Result<Elector> {
+fn build_elector(
+    locks: &LockClient,
+    options: &RunOptions,
+    release_on_crash: Option<&ReleaseOnCrash>,
+) -> anyhow::Result<Elector> {
     let builder = options
         .candidate
-        .elector(locks, options.name.as_str(), lease)?
-        // The campaign ends in these cases. Without them, a claim could overtake the shutdown.
+        .elector(locks, options.name.as_str(), release_on_crash)?
+        // The elector must stop by itself when this program is about to exit. Otherwise it could claim the lease again
+        // before the shutdown reaches it.
         .stop_after_success(options.on_success == OnSuccess::Exit)
         .stop_after_failure(options.restart == Restart::Never)
         .restart_in_place(options.restart == Restart::InPlace);
@@ -91,125 +97,156 @@ fn elector(locks: &LockClient, options: &RunOptions, lease: Option<&ReleaseOnCra
 
 pub(crate) async fn run(store: &StoreOptions, options: RunOptions) -> anyhow::Result<u8> {
     options.candidate.stop.guard.choose();
-    options.check()?;
+    options.validate()?;
+
     let stop = StopSignals::listen(options.candidate.stop.stop_signal)?;
-    let mut started = match stop.unless_received(options.candidate.start(store)).await {
-        Ok(started) => started?,
-        Err(signal) => return Ok(options.code_of_standby(signal)),
+    let mut resources = match stop.unless_received(options.candidate.start(store)).await {
+        Ok(resources) => resources?,
+        Err(signal) => return Ok(options.standby_exit_code(signal)),
     };
     let trial = ReadinessGate::new(options.trial, &options.check);
-    started.sidecar = started.sidecar.map(|sidecar| sidecar.with_startup_gate(trial.not_ready_reason()));
+    resources.sidecar = resources.sidecar.map(|sidecar| sidecar.with_startup_gate(trial.not_ready_reason()));
+
     if options.member.is_sharded() {
         let RunOptions { name, command, member, candidate, check, .. } = options;
         let member = ShardGroupMember { name: name.as_str().to_owned(), command, member, candidate, check, trial };
-        return member.run(started, stop).await;
+        return member.run(resources, stop).await;
     }
-    campaign(store, &options, started, &trial, stop).await
+    campaign(store, &options, resources, &trial, stop).await
 }
 
+/// Campaigns, and runs the command in each term, until a signal arrives or the restart policy decides to exit.
 async fn campaign(
     store: &StoreOptions,
     options: &RunOptions,
-    started: CandidateResources,
+    resources: CandidateResources,
     trial: &ReadinessGate,
     stop: StopSignals,
 ) -> anyhow::Result<u8> {
-    let CandidateResources { sidecar, metrics, files, locks } = started;
-    let lease = ReleaseOnCrash::new(store, options.candidate.stop.settle);
-    let elector = elector(&locks, options, lease.as_ref())?;
-    let (name, command) = (options.name.as_str(), options.command.clone());
-    let supervisor = Supervisor::new(command, &options.candidate.stop, name, locks.owner(), &stop);
-    let supervisor = supervisor.with_files(&options.candidate.hooks.files).with_lease(lease);
+    let CandidateResources { sidecar, metrics, files, locks } = resources;
+    let name = options.name.as_str();
+    let release_on_crash = ReleaseOnCrash::new(store, options.candidate.stop.settle);
+    let elector = build_elector(&locks, options, release_on_crash.as_ref())?;
+
+    let supervisor = Supervisor::new(options.command.clone(), &options.candidate.stop, name, locks.owner(), &stop)
+        .with_files(&options.candidate.hooks.files)
+        .with_lease(release_on_crash);
     options.candidate.hooks.check_command(&supervisor)?;
     let terms = TermRunner::new(files, &options.candidate.hooks, &supervisor)?;
     let check = options.check.hook(&supervisor)?;
+
     let election = ServedElection::for_command(&elector, &locks, supervisor.running.subscribe());
     let server = sidecar.map(|sidecar| sidecar.serve(&locks, vec![election], Arc::clone(&metrics)));
     log_waiting(&elector, locks.owner());
 
-    let mut campaign = RestartPolicy::new(options.restart, options.on_success, options.restart_limit);
-    let (epoch, over) = (Instant::now(), CancellationToken::new());
-    let (failures, recorder) = failed_terms::recorder(store, name);
+    let mut restart_policy = RestartPolicy::new(options.restart, options.on_success, options.restart_limit);
+    let start = Instant::now();
+    let campaign_ended = CancellationToken::new();
+    let (failures, record_failures) = failed_terms::recorder(store, name);
+
     let lead = async {
-        let (_over, failures) = (over.drop_guard_ref(), failures);
+        let _cancel_on_drop = campaign_ended.drop_guard_ref();
+        // Move the sender into this future, because `record_failures` ends only when the sender is dropped.
+        let failures = failures;
         let work = async |leadership: Leadership| {
-            // A claim may have been in flight.
-            if over.is_cancelled() {
+            // A claim that was in flight may win a term after the decision to exit.
+            if campaign_ended.is_cancelled() {
                 return Ok(());
             }
+
             let view = leadership.view();
-            let mut report = TermEndReporter(Some(|outcome| {
+            let mut term_end = TermEndReporter(Some(|outcome| {
                 let end = supervisor.term_end(&view, outcome);
-                let failed_trial = trial.term_ended(&end);
-                let result = campaign.handle(end, epoch.elapsed());
-                if let Some(why) = failed_trial {
-                    campaign.give_up(why);
+                let trial_failure = trial.term_ended(&end);
+                let result = restart_policy.handle(end, start.elapsed());
+                if let Some(why) = trial_failure {
+                    restart_policy.give_up(why);
                 }
-                if *campaign.next() != AfterTerm::Campaign {
-                    over.cancel();
+                if *restart_policy.next() != AfterTerm::Campaign {
+                    campaign_ended.cancel();
                 }
                 result
             }));
-            let lease = InterruptibleLease::new(&view, stopped_at_once(stop.clone(), options.on_success));
-            let run = trial.watch(&supervisor, options.check.run(check.as_ref(), &supervisor, &lease));
-            let done = terms.run(&view, run).await;
-            // After the deadline only the guard knows when the command has stopped.
-            if matches!(done, Ok(CommandOutcome::Stopped(_))) && !view.is_valid() && !view.hard_limit_in().is_zero() {
+
+            let lease = InterruptibleLease::new(&view, immediate_stop(stop.clone(), options.on_success));
+            let run_command = trial.watch(&supervisor, options.check.run(check.as_ref(), &supervisor, &lease));
+            let outcome = terms.run(&view, run_command).await;
+            // Past the hard deadline, only the guard knows when the command stopped, so this line could mislead.
+            if matches!(outcome, Ok(CommandOutcome::Stopped(_))) && !view.is_valid() && !view.hard_limit_in().is_zero()
+            {
                 tracing::info!(%name, "the command has stopped");
             }
-            let failure = done.as_ref().ok().map(|outcome| (view.fencing_token(), outcome.code()));
-            let result = report.send(done.map_err(|error| format!("{error:#}")));
-            Ok(result.inspect_err(|_| _ = failure.map(|failure| failures.send(failure)))?)
+
+            let code = outcome.as_ref().ok().map(|outcome| outcome.code());
+            let result = term_end.report(outcome.map_err(|error| format!("{error:#}")));
+            if let (Err(_), Some(code)) = (&result, code) {
+                _ = failures.send((view.fencing_token(), code));
+            }
+            Ok(result?)
         };
         elector.run(work).await
     };
     let shut_down = async {
-        let request_handoffs = trial.request_handoffs(&elector, &locks);
-        _ = stop.unless_received(over.run_until_cancelled(request_handoffs.then(|()| over.cancelled()))).await;
+        let request_handoffs = trial.request_handoffs(&elector, &locks).then(|()| campaign_ended.cancelled());
+        _ = stop.unless_received(campaign_ended.run_until_cancelled(request_handoffs)).await;
         elector.shutdown().await;
     };
-    let (result, (), ()) = tokio::join!(biased; lead, shut_down, recorder);
+    let (result, (), ()) = tokio::join!(biased; lead, shut_down, record_failures);
+
     terms.close(stop.second_signal()).await;
     if let Some(server) = server {
         server.close().await;
     }
-    exit_code(campaign.next(), stop.signal().map(|signal| options.code_of_standby(signal)), result)
+    exit_code(restart_policy.next(), stop.signal().map(|signal| options.standby_exit_code(signal)), result)
 }
 
-/// `stopped` is the code after a signal. `result` is that of the election.
-fn exit_code(next: &AfterTerm, stopped: Option<u8>, result: Result<(), dynamo_elector::Error>) -> anyhow::Result<u8> {
-    match (next, stopped) {
+/// Chooses the exit code of this program. `standby_code` is set if a stop signal has arrived.
+fn exit_code(
+    after_term: &AfterTerm,
+    standby_code: Option<u8>,
+    election_result: Result<(), dynamo_elector::Error>,
+) -> anyhow::Result<u8> {
+    match (after_term, standby_code) {
         (AfterTerm::Exit(exit), _) => {
-            exit.why.iter().for_each(|why| tracing::error!("{why}"));
+            if let Some(why) = &exit.why {
+                tracing::error!("{why}");
+            }
             Ok(exit.code)
         }
-        // It was waiting for its turn.
+        // The signal arrived while this process was a standby.
         (AfterTerm::Campaign, Some(code)) => Ok(code),
         (AfterTerm::Campaign | AfterTerm::Fail, _) => {
-            Err(result.map_or_else(Into::into, |()| anyhow!("the election has stopped")))
+            election_result?;
+            Err(anyhow!("the election has stopped"))
         }
     }
 }
 
-/// A service works on while its handoff is announced. A job stops at the signal, so that its exit code is true.
-async fn stopped_at_once(stop: StopSignals, on_success: OnSuccess) {
+/// Completes when the command must stop without waiting for the end of the term.
+///
+/// A one-off job (`--on-success exit`) is stopped as soon as a signal arrives, so that its exit code shows the
+/// interruption. A service keeps working while its handoff is announced, so for a service this never completes.
+async fn immediate_stop(stop: StopSignals, on_success: OnSuccess) {
     match on_success {
         OnSuccess::Exit => _ = stop.received().await,
         OnSuccess::Campaign => std::future::pending().await,
     }
 }
 
-/// Reports the end of a term once, also if the elector drops the work of a lost lease.
+/// Calls a function with the outcome of a term exactly once, even if the elector drops the work after losing the lease.
 struct TermEndReporter<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>>(Option<F>);
 
 impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> TermEndReporter<F> {
-    fn send(&mut self, outcome: Result<CommandOutcome, String>) -> Result<(), String> {
-        self.0.take().map_or(Ok(()), |report| report(outcome))
+    fn report(&mut self, outcome: Result<CommandOutcome, String>) -> Result<(), String> {
+        match self.0.take() {
+            Some(on_term_end) => on_term_end(outcome),
+            None => Ok(()),
+        }
     }
 }
 
 impl<F: FnOnce(Result<CommandOutcome, String>) -> Result<(), String>> Drop for TermEndReporter<F> {
     fn drop(&mut self) {
-        _ = self.send(Err("the command was killed".to_owned()));
+        _ = self.report(Err("the command was killed".to_owned()));
     }
 }

@@ -1,9 +1,10 @@
-//! `serve`: leads and locks for other programs, which ask over HTTP.
+//! `serve`: a sidecar that campaigns and holds locks on behalf of other programs, which use it over HTTP.
 //!
-//! It ends with 0 after a signal, and with 128 plus the signal's number if a second signal cuts its release short.
+//! The sidecar exits with 0 after a signal. If a second signal interrupts the release of its leases, it exits with 128
+//! plus the signal's number.
 //!
-//! After a handoff it keeps the lease for `--drain`. No `valid_for_ms` that it reports is longer than that time, so
-//! programs can rely on it during a handoff too.
+//! After a handoff the sidecar keeps the lease for `--drain`. It never reports a `valid_for_ms` longer than that time,
+//! so programs can rely on the value during a handoff too.
 
 mod auto_started;
 mod table_readiness;
@@ -23,7 +24,7 @@ use globset::GlobMatcher;
 use rustix::process::Pid;
 use tokio::sync::watch;
 
-use super::candidate::named;
+use super::candidate::with_identity;
 use super::crash_file::CrashFileOptions;
 use crate::broker::{Broker, BrokerSettings};
 use crate::connect::StoreOptions;
@@ -35,13 +36,15 @@ use crate::supervisor::{
     log_waiting, raise_file_limit,
 };
 
-/// How much longer than the clients this process may take before it releases the lease.
+/// The time that the elector's drain timeout allows beyond `--drain`, so that this process can release the lease after
+/// its clients have stopped.
 const RELEASE_MARGIN: Duration = Duration::from_secs(2);
 
-/// How long this process reports that it is not live, before it ends by itself.
-const LAST_PROBES: Duration = Duration::from_secs(60);
+/// How long this process keeps failing liveness probes after an election has stopped, before it exits by itself.
+const EXIT_DELAY_AFTER_FAILURE: Duration = Duration::from_secs(60);
 
-/// How often the followers of a client read the record if it has asked for a release at its exit, which nothing announces.
+/// How often followers poll the record if the leading client has asked for a release when its process exits. Nothing
+/// announces such a release, so followers find it only by polling.
 const POLL_FOR_EXIT: Duration = Duration::from_millis(500);
 
 const CHECK_HELP: &str = "A shell runs this again and again. This process campaigns only after it has passed, and steps \
@@ -56,12 +59,12 @@ pub(crate) struct ServeOptions {
     /// The same as NAME.
     #[arg(long = "name", value_name = "NAME", num_args = 1..)]
     names: Vec<String>,
-    /// Lets programs take locks and terms with these names, such as 'customer/*'. Each belongs to one client, for as long
-    /// as that client renews it.
-    #[arg(long, value_name = "GLOB|NAME", num_args = 1.., value_parser = pattern)]
+    /// Lets programs take locks and terms with these names, such as 'customer/*'. Each belongs to one client, for as
+    /// long as that client renews it.
+    #[arg(long, value_name = "GLOB|NAME", num_args = 1.., value_parser = parse_pattern)]
     for_clients: Vec<GlobMatcher>,
     /// For the Python and the Node client, which start a sidecar for their own process.
-    #[arg(long, hide = true, value_name = "PID", value_parser = process, requires = "for_clients")]
+    #[arg(long, hide = true, value_name = "PID", value_parser = parse_pid, requires = "for_clients")]
     #[arg(conflicts_with_all = ["elections", "names", "listen"])]
     for_process: Option<Pid>,
     /// The address to listen on. The default is reachable only from this host.
@@ -95,146 +98,177 @@ pub(crate) struct ServeOptions {
     guard: GuardOptions,
 }
 
-fn pattern(text: &str) -> Result<GlobMatcher, String> {
+fn parse_pattern(text: &str) -> Result<GlobMatcher, String> {
     crate::view::scan::glob(&crate::input::word(text)?)
 }
 
-fn process(text: &str) -> Result<Pid, &'static str> {
+fn parse_pid(text: &str) -> Result<Pid, &'static str> {
     text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw).ok_or("it is not a process ID")
 }
 
 impl ServeOptions {
-    fn check(&self) -> anyhow::Result<()> {
-        let names = self.names.len();
-        ensure!(self.names.iter().collect::<BTreeSet<_>>().len() == names, "--name has the same election twice");
+    fn validate(&self) -> anyhow::Result<()> {
+        let elections = self.names.len();
+        let distinct_elections = self.names.iter().collect::<BTreeSet<_>>().len();
+        ensure!(distinct_elections == elections, "--name has the same election twice");
+
+        let has_hooks_or_check = self.hooks.is_any_wanted() || self.check.is_wanted();
         ensure!(
-            names > 0 || !(self.hooks.is_any_wanted() || self.check.is_wanted()),
+            elections > 0 || !has_hooks_or_check,
             "--check, hooks and files are for the elections of --name: a client shows its health by renewing"
         );
+
+        let has_leader_files = self.hooks.files.paths().next().is_some();
         ensure!(
-            names <= 1 || self.hooks.files.paths().next().is_none(),
+            elections <= 1 || !has_leader_files,
             "--token-file and --leader-file are for one election: start a process for each --name"
         );
         ensure!(
-            names == 1 || !self.crash_file.is_wanted(),
+            elections == 1 || !self.crash_file.is_set(),
             "--crash-file is for one election: give exactly one --name"
         );
+
+        let can_authorise_clients = self.api_token_file.is_some() || matches!(self.listen, ListenAddress::Unix(_));
         ensure!(
-            self.for_clients.is_empty()
-                || self.api_token_file.is_some()
-                || matches!(self.listen, ListenAddress::Unix(_)),
+            self.for_clients.is_empty() || can_authorise_clients,
             "no client could use --for-clients on a port without an API token: add --api-token-file FILE, or listen on a \
              socket, as with --listen unix:/run/elector.sock"
         );
         Ok(())
     }
 
-    /// Returns how to begin the candidate for an election.
-    fn candidates(&self, locks: &LockClient) -> impl Fn(&str) -> ElectorBuilder + Send + Sync + use<> {
-        let (locks, advertise, id) = (locks.clone(), self.advertise.clone(), self.id.clone());
-        let poll = self.followers_poll;
+    /// Returns a function that creates the builder of an elector, with the options that apply to every election.
+    fn builder_factory(&self, locks: &LockClient) -> impl Fn(&str) -> ElectorBuilder + Send + Sync + use<> {
+        let locks = locks.clone();
+        let advertise = self.advertise.clone();
+        let id = self.id.clone();
+        let followers_poll = self.followers_poll;
+
         move |name| {
-            let builder = poll.into_iter().fold(Elector::builder(&locks, name), ElectorBuilder::followers_poll_every);
-            named(builder, advertise.as_deref(), id.as_deref())
+            let mut builder = Elector::builder(&locks, name);
+            if let Some(period) = followers_poll {
+                builder = builder.followers_poll_every(period);
+            }
+            with_identity(builder, advertise.as_deref(), id.as_deref())
         }
+    }
+
+    /// Builds an elector for each election in which this process campaigns on behalf of the whole host.
+    fn electors(&self, locks: &LockClient) -> anyhow::Result<Vec<Elector>> {
+        let new_builder = self.builder_factory(locks);
+        let mut electors = Vec::new();
+        for name in &self.names {
+            let mut builder = new_builder(name).drain_timeout(self.drain + RELEASE_MARGIN);
+            if let Some(file) = self.crash_file.open()? {
+                // After a crash, clients may still act for up to `--drain`, so the restarted process waits that long.
+                builder = builder.crash_file(file, self.drain);
+            }
+            electors.push(builder.build()?);
+        }
+        Ok(electors)
     }
 
     fn broker(&self, locks: &LockClient) -> Arc<Broker> {
         raise_file_limit();
-        let (candidate, has_poll) = (self.candidates(locks), self.followers_poll.is_some());
+        let new_builder = self.builder_factory(locks);
+        let has_followers_poll = self.followers_poll.is_some();
+
         let settings = BrokerSettings {
             names: self.for_clients.clone(),
             own_elections: self.names.clone(),
             drain: self.drain,
             is_auto_started: self.for_process.is_some(),
-            // The broker ends the work itself, when the client has stopped or its time is over.
-            new_elector: Box::new(move |wish| {
-                let builder = candidate(&wish.name).drain_timeout(Duration::MAX);
-                if wish.process_binding.is_some() && !has_poll {
-                    builder.followers_poll_every(POLL_FOR_EXIT)
-                } else {
-                    builder
+            new_elector: Box::new(move |request| {
+                // There is no drain timeout, because the broker ends the work when the client has stopped or has used
+                // up its promised time.
+                let mut builder = new_builder(&request.name).drain_timeout(Duration::MAX);
+                if request.process_binding.is_some() && !has_followers_poll {
+                    builder = builder.followers_poll_every(POLL_FOR_EXIT);
                 }
-                .build()
+                builder.build()
             }),
         };
         Broker::new(locks, settings)
     }
 }
 
-/// The caller must not drop the runtime afterwards. If this ends early, that would release leases on which clients act.
+/// Runs the sidecar. The caller must not drop the runtime afterwards: after an early return, dropping the tasks would
+/// release leases on which clients still act.
 pub(crate) async fn run(store: &StoreOptions, mut options: ServeOptions) -> anyhow::Result<u8> {
     options.guard.choose();
     options.names.append(&mut options.elections);
     match options.for_process {
         Some(process) => auto_started::run(store, process, |locks| options.broker(locks)).await,
-        None => run_shared(store, options).await,
+        None => run_standalone(store, options).await,
     }
 }
 
-async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Result<u8> {
-    options.check()?;
+/// Runs a sidecar that an operator has started, and that any number of programs may use.
+async fn run_standalone(store: &StoreOptions, options: ServeOptions) -> anyhow::Result<u8> {
+    options.validate()?;
     let stop = StopSignals::listen(None)?;
     let start = async {
-        let sidecar = BoundServer::bind(&options.listen, options.api_token_file.clone()).await?;
+        let mut sidecar = BoundServer::bind(&options.listen, options.api_token_file.clone()).await?;
         let metrics = Arc::new(options.metrics.record(true)?);
         let files = LeaderFiles::prepare(&options.hooks.files).await?;
         let locks = store.connect(None).await?;
-        let sidecar = if options.names.is_empty() {
-            table_readiness::await_table(sidecar, store, &locks).await?
-        } else {
-            sidecar
-        };
+        if options.names.is_empty() {
+            sidecar = table_readiness::gate_on_table(sidecar, store, &locks).await?;
+        }
         anyhow::Ok((sidecar, metrics, files, locks))
     };
     let Ok(started) = stop.unless_received(start).await else { return Ok(0) };
     let (sidecar, metrics, files, locks) = started?;
-    let candidate = options.candidates(&locks);
-    let elector = |name: &String| {
-        let builder = candidate(name).drain_timeout(options.drain + RELEASE_MARGIN);
-        // The clients of a dead process may act for as long as it has promised.
-        let builder =
-            options.crash_file.open()?.into_iter().fold(builder, |it, file| it.crash_file(file, options.drain));
-        Ok(builder.build()?)
-    };
-    let electors: Vec<_> = options.names.iter().map(elector).collect::<anyhow::Result<_>>()?;
+
+    let electors = options.electors(&locks)?;
     let elections: Vec<_> =
         electors.iter().map(|elector| ServedElection::for_clients(elector, &locks, options.drain)).collect();
-    // There is no command. Only hooks and checks have to be stopped.
+
+    // The supervisors have no command. They only run and stop hooks and health checks.
     let supervisor = |name: &str| Supervisor::new(Vec::new(), &StopOptions::for_hooks(), name, locks.owner(), &stop);
     let check = options.check.hook(&supervisor(options.names.first().map_or("", String::as_str)))?;
-    let terms = |elector: &Elector| {
-        TermRunner::new(files.clone(), &options.hooks, &supervisor(elector.name()).with_files(&options.hooks.files))
-    };
-    let terms: Vec<_> = electors.iter().map(|elector| terms(elector).map(Arc::new)).collect::<anyhow::Result<_>>()?;
-    let broker = (!options.for_clients.is_empty()).then(|| options.broker(&locks));
+    let mut term_runners = Vec::new();
+    for elector in &electors {
+        let supervisor = supervisor(elector.name()).with_files(&options.hooks.files);
+        term_runners.push(Arc::new(TermRunner::new(files.clone(), &options.hooks, &supervisor)?));
+    }
+
+    let broker = if options.for_clients.is_empty() { None } else { Some(options.broker(&locks)) };
     if let Some(broker) = broker.clone() {
         metrics.keep_only(move |name| broker.knows_election(name));
     }
     let server = sidecar.with_broker(broker.clone()).serve(&locks, elections.clone(), metrics);
 
-    let is_healthy = watch::Sender::new(true);
-    let set_health = |health: bool| {
-        is_healthy.send_replace(health);
-        elections.iter().for_each(|election| election.set_paused(PauseCause::Unhealthy, !health));
+    // With `--check`, the elections stay paused until the first check has passed.
+    let health = watch::Sender::new(true);
+    let set_health = |is_healthy: bool| {
+        health.send_replace(is_healthy);
+        for election in &elections {
+            election.set_paused(PauseCause::Unhealthy, !is_healthy);
+        }
     };
-    check.iter().for_each(|_| set_health(false));
-    for (elector, terms) in electors.iter().zip(&terms) {
+    if check.is_some() {
+        set_health(false);
+    }
+
+    for (elector, terms) in electors.iter().zip(&term_runners) {
         log_waiting(elector, locks.owner());
-        let (terms, drain, health) = (Arc::clone(terms), options.drain, is_healthy.subscribe());
-        elector.run_in_background(move |leadership| lead(leadership, drain, Arc::clone(&terms), health.clone()))?;
+        let terms = Arc::clone(terms);
+        let drain = options.drain;
+        let is_healthy = health.subscribe();
+        elector.run_in_background(move |leadership| lead(leadership, drain, Arc::clone(&terms), is_healthy.clone()))?;
     }
+
+    let health_checks = check.as_ref().map(|check| options.check.watch(check, set_health));
     tokio::select! { biased;
-        stopped = until_stopped(&electors, stop.received(), LAST_PROBES) => stopped?,
+        stopped = wait_for_stop(&electors, stop.received(), EXIT_DELAY_AFTER_FAILURE) => stopped?,
         Some(()) = OptionFuture::from(broker.as_deref().map(Broker::failed)) => bail!("the keeper has failed"),
-        Some(never) = OptionFuture::from(check.as_ref().map(|check| options.check.watch(check, set_health))) => match never {},
+        Some(never) = OptionFuture::from(health_checks) => match never {},
     }
-    // Clients can ask until the last lease is released.
-    let released = async {
-        tokio::join!(join_all(electors.iter().map(Elector::shutdown)), join_all(broker.as_deref().map(Broker::close)));
-    };
+
+    // The server closes last, so that clients can send requests until all leases are released.
     let code = tokio::select! {
-        () = released => {
+        () = release_all(&electors, broker.as_deref()) => {
             server.close().await;
             0
         }
@@ -243,24 +277,34 @@ async fn run_shared(store: &StoreOptions, options: ServeOptions) -> anyhow::Resu
             exit::of_signal(stop.received().await)
         }
     };
-    join_all(terms.iter().map(|terms| terms.close(stop.second_signal()))).await;
+    join_all(term_runners.iter().map(|terms| terms.close(stop.second_signal()))).await;
     Ok(code)
 }
 
-/// Waits for `stop`. An election that ends before is an error, which probes can see for some time.
-async fn until_stopped(electors: &[Elector], stop: impl Future<Output = i32>, probes: Duration) -> anyhow::Result<()> {
-    let mut failed: FuturesUnordered<_> = electors.iter().map(Elector::stopped).collect();
-    let mut stop = std::pin::pin!(stop);
+/// Shuts down the electors and the broker concurrently, which releases their leases.
+async fn release_all(electors: &[Elector], broker: Option<&Broker>) {
+    tokio::join!(join_all(electors.iter().map(Elector::shutdown)), join_all(broker.map(Broker::close)));
+}
+
+/// Waits for the stop signal. If an elector stops first, returns an error, but only after `exit_delay` or the signal,
+/// so that liveness probes can see the failure.
+async fn wait_for_stop(
+    electors: &[Elector],
+    signal: impl Future<Output = i32>,
+    exit_delay: Duration,
+) -> anyhow::Result<()> {
+    let mut stopped_electors: FuturesUnordered<_> = electors.iter().map(Elector::stopped).collect();
+    let mut signal = std::pin::pin!(signal);
     tokio::select! { biased;
-        _ = &mut stop => Ok(()),
-        Some(reason) = failed.next() => {
-            _ = tokio::time::timeout(probes, stop).await;
+        _ = &mut signal => Ok(()),
+        Some(reason) = stopped_electors.next() => {
+            _ = tokio::time::timeout(exit_delay, signal).await;
             bail!("an election has stopped: {reason}")
         }
     }
 }
 
-/// The work is done by others. It lasts until they have noticed the end.
+/// Holds one term until it is cancelled or the health check fails. The sidecar's clients do the actual work.
 async fn lead(
     leadership: Leadership,
     drain: Duration,
@@ -270,21 +314,23 @@ async fn lead(
     let view = leadership.view();
     let work = async {
         tokio::select! { biased;
-            Ok(()) = is_healthy.wait_for(|is_healthy| !is_healthy).map(|found| found.map(drop)) => {
+            Ok(()) = is_healthy.wait_for(|is_healthy| !is_healthy).map(|result| result.map(drop)) => {
                 bail!("this process steps down, because --check has failed")
             }
             () = view.cancelled() => Ok(()),
         }
     };
-    let done = terms.run(&view, work).await;
-    // The term ends for the clients when this returns. Its release waits for the view, until they have noticed that.
+    let result = terms.run(&view, work).await;
+
+    // Clients see the term end when this function returns. The lease is released only when `view` is dropped, so a task
+    // keeps the view for `drain`, while the clients stop.
     tokio::spawn(async move {
         view.cancelled().await;
         if !view.end_reason().is_some_and(EndReason::is_forced) {
             tokio::time::sleep(drain).await;
         }
     });
-    Ok(done?)
+    Ok(result?)
 }
 
 #[cfg(test)]
@@ -298,17 +344,21 @@ mod tests {
         let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").build().await.unwrap();
         let elector = Elector::builder(&locks, "jobs").start().unwrap().into_elector();
         locks.fail_keeper();
-        let ended = until_stopped(&[elector], std::future::pending(), Duration::ZERO).await;
-        assert_eq!(ended.unwrap_err().to_string(), "an election has stopped: keeper_failed");
+
+        let result = wait_for_stop(&[elector], std::future::pending(), Duration::ZERO).await;
+        assert_eq!(result.unwrap_err().to_string(), "an election has stopped: keeper_failed");
     }
 
     #[tokio::test]
-    async fn signal_ends_the_wait_for_probes() {
+    async fn signal_ends_the_exit_delay_after_a_failure() {
         let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").build().await.unwrap();
         let electors = [Elector::builder(&locks, "jobs").start().unwrap().into_elector()];
         locks.fail_keeper();
         electors[0].stopped().await;
-        let ended = until_stopped(&electors, tokio::task::yield_now().map(|()| 15), LAST_PROBES);
-        assert!(tokio::time::timeout(LAST_PROBES / 2, ended).await.unwrap().is_err());
+
+        let sigterm = tokio::task::yield_now().map(|()| 15);
+        let stopped = wait_for_stop(&electors, sigterm, EXIT_DELAY_AFTER_FAILURE);
+        let result = tokio::time::timeout(EXIT_DELAY_AFTER_FAILURE / 2, stopped).await.unwrap();
+        assert!(result.is_err());
     }
 }

@@ -1,7 +1,9 @@
-//! The keys for which the command of `lock --once` has succeeded.
+//! Stores the keys for which the command of `lock --once` has succeeded.
 //!
-//! The lock's record has them twice. Older versions know only its data, but their leaders erase that, and so may any
-//! program that takes the lock. They all keep an additional attribute. A key counts if either place has it.
+//! The lock's record has the keys in two places: in the lock's data, and as a *copy* in an additional attribute. Older
+//! versions read only the data. But the data is erased when an older version leads an election of the same name, and
+//! any program that takes the lock may overwrite it. Additional attributes survive both. A key counts as completed if
+//! it is in either place.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,121 +16,157 @@ use serde::{Deserialize, Serialize};
 use crate::connect::StoreOptions;
 use crate::output::{InvalidInput, escape};
 
-const COPY: &str = "onceKeys";
-/// Where the library keeps the data of a lock while an election uses the record.
-const LOCK_DATA: &str = "dataOfLock";
-/// How long the copy may delay the release.
+const COPY_ATTRIBUTE: &str = "onceKeys";
+/// The attribute to which the library moves a lock's data while an election uses the record.
+const MOVED_DATA_ATTRIBUTE: &str = "dataOfLock";
+/// How long writing the copy may delay the release of the lock.
 const COPY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough that an old release which restarts finds its key. Each heartbeat pays for the size of the record.
+/// Enough keys that a restarted process of an old release still finds its key. The list is limited because the cost of
+/// each heartbeat grows with the size of the record.
 const MAX_KEYS: usize = 100;
 const MAX_KEY_BYTES: usize = 200;
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
-/// The text in either place.
+/// The JSON that is stored both in the lock's data and in the copy.
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredOnceKeys {
     #[serde(rename = "once")]
     format: u32,
-    /// The oldest first.
+    /// The completed keys, oldest first.
     keys: Vec<String>,
 }
 
 #[derive(Debug)]
 pub(super) struct CompletedKeys {
-    /// The oldest first.
+    /// The keys from the lock's data and from the copy, oldest first.
     keys: Vec<String>,
-    /// Another program keeps data in this lock, so the keys are in the copy alone.
+    /// Whether another program uses the lock's data. If so, the keys are stored only in the copy.
     has_foreign_data: bool,
 }
 
-/// An unset variable must not become a key, for which the command would run only once ever.
-pub(super) fn key(text: &str) -> Result<String, String> {
+/// Parses the value of `--once`. An empty key is refused, because it usually comes from an unset shell variable, and
+/// the command would then never run a second time.
+pub(super) fn parse_key(text: &str) -> Result<String, String> {
     let key = crate::input::word(text)?;
-    if key.len() > MAX_KEY_BYTES { Err(format!("a key has {MAX_KEY_BYTES} bytes at most")) } else { Ok(key) }
+    if key.len() > MAX_KEY_BYTES {
+        return Err(format!("a key has {MAX_KEY_BYTES} bytes at most"));
+    }
+    Ok(key)
 }
 
-/// `None` for a text of another program.
-fn parse(text: &[u8]) -> Result<Option<Vec<String>>, InvalidInput> {
-    match serde_json::from_slice::<StoredOnceKeys>(text) {
-        Ok(stored) if stored.format == FORMAT => Ok(Some(stored.keys)),
+/// Parses a stored list of keys. Returns `None` if the bytes are another program's data.
+fn parse_stored(bytes: &[u8]) -> Result<Option<Vec<String>>, InvalidInput> {
+    match serde_json::from_slice::<StoredOnceKeys>(bytes) {
+        Ok(stored) if stored.format == FORMAT_VERSION => Ok(Some(stored.keys)),
         Ok(_) => Err(InvalidInput("a newer version has written the keys of --once in this lock: upgrade".to_owned())),
         Err(_) => Ok(None),
     }
 }
 
+fn foreign_data_error() -> InvalidInput {
+    let message = "another program keeps data in this lock, which --once would overwrite: choose another name";
+    InvalidInput(message.to_owned())
+}
+
 impl CompletedKeys {
     pub(super) fn of_record(record: &LockRecord) -> Result<Self, InvalidInput> {
-        let aside = record.attributes().get(LOCK_DATA).and_then(|data| data.as_b().ok());
-        let aside = aside.filter(|_| record.candidate_name().is_some());
-        Self::read(aside.map(AsRef::as_ref).or(record.data()), record.attributes())
+        let is_election = record.candidate_name().is_some();
+        let moved_data = record.attributes().get(MOVED_DATA_ATTRIBUTE).and_then(|data| data.as_b().ok());
+        let data = match moved_data {
+            Some(moved_data) if is_election => Some(moved_data.as_ref()),
+            _ => record.data(),
+        };
+        Self::read(data, record.attributes())
     }
 
     pub(super) fn of_lock(lock: &Lock) -> Result<Self, InvalidInput> {
         Self::read(lock.data().as_deref(), &lock.attributes())
     }
 
-    /// Refuses the data of another program unless there is a copy, since that data may have replaced keys.
+    /// Merges the keys from the lock's data and from the copy. Another program's data is an error unless there is a
+    /// copy, because that data may have overwritten keys.
     fn read(data: Option<&[u8]>, attributes: &BTreeMap<String, AttributeValue>) -> Result<Self, InvalidInput> {
-        let foreign = || {
-            let why = "another program keeps data in this lock, which --once would overwrite: choose another name";
-            InvalidInput(why.to_owned())
-        };
-        let copy =
-            attributes.get(COPY).map(|copy| parse(copy.as_s().map_err(|_| foreign())?.as_bytes())?.ok_or_else(foreign));
-        let copy = copy.transpose()?;
-        let in_data = data.filter(|data| !data.is_empty()).map_or(Ok(Some(Vec::new())), parse)?;
-        let has_foreign_data = in_data.is_none();
-        if has_foreign_data && copy.is_none() {
-            return Err(foreign());
+        let mut keys_in_copy = None;
+        if let Some(copy) = attributes.get(COPY_ATTRIBUTE) {
+            let text = copy.as_s().map_err(|_| foreign_data_error())?;
+            keys_in_copy = Some(parse_stored(text.as_bytes())?.ok_or_else(foreign_data_error)?);
         }
-        let mut keys = copy.unwrap_or_default();
-        let further: Vec<String> = in_data.into_iter().flatten().filter(|key| !keys.contains(key)).collect();
-        keys.extend(further);
+
+        let keys_in_data = match data {
+            Some(data) if !data.is_empty() => parse_stored(data)?,
+            _ => Some(Vec::new()),
+        };
+        let has_foreign_data = keys_in_data.is_none();
+        if has_foreign_data && keys_in_copy.is_none() {
+            return Err(foreign_data_error());
+        }
+
+        let mut keys = keys_in_copy.unwrap_or_default();
+        let mut only_in_data = keys_in_data.unwrap_or_default();
+        only_in_data.retain(|key| !keys.contains(key));
+        keys.extend(only_in_data);
         Ok(Self { keys, has_foreign_data })
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
-        self.keys.iter().any(|done| done == key)
+        self.keys.iter().any(|completed| completed == key)
     }
 
-    /// The text that has this key too.
-    fn with(&self, key: &str) -> serde_json::Result<String> {
-        let kept = &self.keys[self.keys.len().saturating_sub(MAX_KEYS - 1)..];
-        serde_json::to_string(&StoredOnceKeys { format: FORMAT, keys: [kept, &[key.to_owned()]].concat() })
+    /// Returns the JSON to store after `new_key` has completed. The oldest keys beyond [`MAX_KEYS`] are left out.
+    fn to_json_with(&self, new_key: &str) -> serde_json::Result<String> {
+        let first_kept = self.keys.len().saturating_sub(MAX_KEYS - 1);
+        let mut keys = self.keys[first_kept..].to_vec();
+        keys.push(new_key.to_owned());
+        serde_json::to_string(&StoredOnceKeys { format: FORMAT_VERSION, keys })
     }
 }
 
-/// Stores the key before the lock is free, so the next holder can't miss it.
-pub(super) async fn release_as_done(store: &StoreOptions, lock: Lock, key: &str) -> anyhow::Result<()> {
-    let done = CompletedKeys::of_lock(&lock)?;
-    let text = done.with(key)?;
-    let copied = tokio::time::timeout(COPY_TIMEOUT, write_copy(store, &lock, &text)).await;
+/// Marks `key` as completed and releases the lock. The key is stored no later than the release, so that the next holder
+/// sees the key.
+pub(super) async fn store_key_and_release(store: &StoreOptions, lock: Lock, key: &str) -> anyhow::Result<()> {
+    let completed = CompletedKeys::of_lock(&lock)?;
+    let json = completed.to_json_with(key)?;
+
+    let copied = tokio::time::timeout(COPY_TIMEOUT, write_copy(store, &lock, &json)).await;
     let copied = copied.context("the table does not respond").and_then(|written| written);
-    let release = if done.has_foreign_data { lock.release() } else { lock.release().data(text) };
-    let is_in_data = release.await? == ReleaseOutcome::Released && !done.has_foreign_data;
-    let Err(error) = copied else { return Ok(()) };
-    let (key, why) = (escape(key), format!("{error:#}"));
-    if is_in_data {
-        tracing::warn!(
-            "the key {key} is stored, but not its copy, so another use of this name may erase it: {}",
-            escape(&why)
-        );
-    } else {
-        tracing::error!(
-            "the command succeeded, but the table may not have recorded that: the command may run again for {key}"
-        );
+
+    let release = if completed.has_foreign_data { lock.release() } else { lock.release().data(json) };
+    let is_released = release.await? == ReleaseOutcome::Released;
+    let is_stored_in_data = is_released && !completed.has_foreign_data;
+
+    if let Err(error) = copied {
+        let key = escape(key);
+        if is_stored_in_data {
+            let why = format!("{error:#}");
+            tracing::warn!(
+                "the key {key} is stored, but not its copy, so another use of this name may erase it: {}",
+                escape(&why)
+            );
+        } else {
+            tracing::error!(
+                "the command succeeded, but the table may not have recorded that: the command may run again for {key}"
+            );
+        }
     }
     Ok(())
 }
 
-/// Replaces the copy that this holder has found, so a late write can't undo that of a later holder.
-async fn write_copy(store: &StoreOptions, lock: &Lock, text: &str) -> anyhow::Result<()> {
-    let text = AttributeValue::S(text.to_owned());
-    let found = lock.attributes().get(COPY).cloned().unwrap_or_else(|| text.clone());
-    let is_unchanged = format!("attribute_not_exists({COPY}) OR {COPY} = :found OR {COPY} = :keys");
-    let update = store.update(lock.key().partition()).await?.update_expression(format!("SET {COPY} = :keys"));
-    let update = update.expression_attribute_values(":keys", text).expression_attribute_values(":found", found);
-    update.condition_expression(format!("attribute_exists(recordVersionNumber) AND ({is_unchanged})")).send().await?;
+/// Writes the copy, on the condition that no other holder has changed it since this lock was acquired. So a delayed
+/// write can't overwrite the keys of a later holder.
+async fn write_copy(store: &StoreOptions, lock: &Lock, json: &str) -> anyhow::Result<()> {
+    let new_copy = AttributeValue::S(json.to_owned());
+    let old_copy = lock.attributes().get(COPY_ATTRIBUTE).cloned().unwrap_or_else(|| new_copy.clone());
+    let is_unchanged =
+        format!("attribute_not_exists({COPY_ATTRIBUTE}) OR {COPY_ATTRIBUTE} = :found OR {COPY_ATTRIBUTE} = :keys");
+
+    let update = store.update(lock.key().partition()).await?;
+    update
+        .update_expression(format!("SET {COPY_ATTRIBUTE} = :keys"))
+        .expression_attribute_values(":keys", new_copy)
+        .expression_attribute_values(":found", old_copy)
+        .condition_expression(format!("attribute_exists(recordVersionNumber) AND ({is_unchanged})"))
+        .send()
+        .await?;
     Ok(())
 }
 
@@ -137,33 +175,42 @@ mod tests {
     use super::*;
 
     fn read(data: &str, copy: Option<&str>) -> Result<CompletedKeys, InvalidInput> {
-        let attributes = copy.map(|copy| (COPY.to_owned(), AttributeValue::S(copy.to_owned())));
+        let attributes = copy.map(|copy| (COPY_ATTRIBUTE.to_owned(), AttributeValue::S(copy.to_owned())));
         CompletedKeys::read(Some(data.as_bytes()), &attributes.into_iter().collect())
     }
 
-    #[test]
-    fn last_hundred_keys_are_kept_in_the_first_format() {
-        let first = read("", None).unwrap().with("v\"1").unwrap();
-        assert_eq!(first, r#"{"once":1,"keys":["v\"1"]}"#);
-        let add = |text: String, key: u32| read(&text, Some(&text)).unwrap().with(&key.to_string()).unwrap();
-        let full = (1..100).fold(first, add);
-        assert!(read(&full, None).unwrap().contains("v\"1"));
-        let done = read(&add(full, 100), None).unwrap();
-        assert!(!done.contains("v\"1") && done.contains("1") && done.contains("100"));
+    fn add_key(json: &str, key: u32) -> String {
+        read(json, Some(json)).unwrap().to_json_with(&key.to_string()).unwrap()
     }
 
     #[test]
-    fn keys_of_both_places_count() {
-        let done = read(r#"{"once":1,"keys":["b","c"]}"#, Some(r#"{"once":1,"keys":["a","b"]}"#)).unwrap();
-        assert_eq!(done.keys, ["a", "b", "c"]);
+    fn last_hundred_keys_are_stored_in_format_version_1() {
+        let mut json = read("", None).unwrap().to_json_with("v\"1").unwrap();
+        assert_eq!(json, r#"{"once":1,"keys":["v\"1"]}"#);
+
+        for key in 1..100 {
+            json = add_key(&json, key);
+        }
+        assert!(read(&json, None).unwrap().contains("v\"1"));
+
+        let completed = read(&add_key(&json, 100), None).unwrap();
+        assert!(!completed.contains("v\"1"));
+        assert!(completed.contains("1"));
+        assert!(completed.contains("100"));
+    }
+
+    #[test]
+    fn keys_in_data_and_copy_are_merged() {
+        let completed = read(r#"{"once":1,"keys":["b","c"]}"#, Some(r#"{"once":1,"keys":["a","b"]}"#)).unwrap();
+        assert_eq!(completed.keys, ["a", "b", "c"]);
     }
 
     #[test]
     fn foreign_and_newer_data_is_refused() {
-        for (text, why) in [("cursor 7", "another program"), ("{}", "another"), (r#"{"once":2,"keys":[]}"#, "upgrade")]
-        {
-            assert!(read(text, None).unwrap_err().0.contains(why), "{text}");
-            assert!(read("", Some(text)).unwrap_err().0.contains(why), "{text}");
+        let cases = [("cursor 7", "another program"), ("{}", "another"), (r#"{"once":2,"keys":[]}"#, "upgrade")];
+        for (text, message) in cases {
+            assert!(read(text, None).unwrap_err().0.contains(message), "{text}");
+            assert!(read("", Some(text)).unwrap_err().0.contains(message), "{text}");
         }
     }
 }
