@@ -1,4 +1,4 @@
-//! `jobs`: what operators do with the scheduled jobs of an election.
+//! `jobs`: lets operators list, pause, trigger, cancel and backfill the scheduled jobs of an election.
 
 mod backfill_range;
 mod list;
@@ -28,9 +28,11 @@ pub(crate) struct JobsOptions {
 
 #[derive(Debug, Subcommand)]
 enum JobsCommand {
-    /// Shows all jobs, and is the default. Exits with status 1 if a job is failing, behind, overdue, stalled, damaged or silenced.
+    /// Shows all jobs, and is the default. Exits with status 1 if a job is failing, behind, overdue, stalled, damaged
+    /// or silenced.
     List,
-    /// Starts no further runs of a job until it is resumed. Runs in progress continue. Returns when the pause is in effect.
+    /// Starts no further runs of a job until it is resumed. Runs in progress continue. Returns when the pause is in
+    /// effect.
     Pause {
         /// The name of the job.
         job: String,
@@ -59,7 +61,8 @@ enum JobsCommand {
         #[arg(long, value_name = "DURATION", requires = "wait", value_parser = crate::input::duration)]
         timeout: Option<Duration>,
     },
-    /// Stops the runs of a job and withdraws its triggers. Returns when the runs have ended. Exits with status 1 if there are none.
+    /// Stops the runs of a job and withdraws its triggers. Returns when the runs have ended. Exits with status 1 if
+    /// there are none.
     Cancel {
         /// The name of the job.
         job: String,
@@ -70,12 +73,12 @@ enum JobsCommand {
     Backfill {
         /// The name of the job.
         job: String,
-        /// The first day or time, such as 2026-12-01 or 2026-12-01T00:00:00Z. Without an offset, it is in the job's time
-        /// zone.
-        #[arg(value_parser = backfill_range::bound)]
+        /// The first day or time, such as 2026-12-01 or 2026-12-01T00:00:00Z. Without an offset, it is in the job's
+        /// time zone.
+        #[arg(value_parser = backfill_range::parse_bound)]
         from: BackfillBound,
         /// The last day or time, in the same form. A day is included as a whole.
-        #[arg(value_parser = backfill_range::bound)]
+        #[arg(value_parser = backfill_range::parse_bound)]
         until: BackfillBound,
     },
     /// Cancels all backfills of a job. Runs that have started continue.
@@ -92,6 +95,7 @@ struct ConfirmTimeoutOptions {
     timeout: Duration,
 }
 
+/// The output of a subcommand that acts on one job.
 #[derive(Serialize)]
 struct JobCommandReport<'a> {
     name: &'a str,
@@ -101,6 +105,7 @@ struct JobCommandReport<'a> {
     details: JobCommandDetails<'a>,
 }
 
+/// The JSON fields that are specific to each subcommand.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum JobCommandDetails<'a> {
@@ -131,30 +136,32 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
         }
         JobsCommand::Trigger { job, wait: false, .. } => {
             let request = JobAction::Trigger.store(&admin, job, "", "").await?;
-            (job, follow(request, Duration::ZERO).await?)
+            (job, wait_for_outcome(request, Duration::ZERO).await?)
         }
         JobsCommand::Pause { job, reason, by, wait } => {
             let request = JobAction::Pause.store(&admin, job, by, reason).await?;
-            (job, follow(request, wait.timeout).await?)
+            (job, wait_for_outcome(request, wait.timeout).await?)
         }
         JobsCommand::Resume { job } => {
             let request = JobAction::Resume.store(&admin, job, "", "").await?;
-            (job, follow(request, Duration::ZERO).await?)
+            (job, wait_for_outcome(request, Duration::ZERO).await?)
         }
         JobsCommand::Cancel { job, wait } => {
             let request = JobAction::Cancel.store(&admin, job, "", "").await?;
-            (job, follow(request, wait.timeout).await?)
+            (job, wait_for_outcome(request, wait.timeout).await?)
         }
         JobsCommand::Backfill { job, from, until } => {
-            let zone = backfill_range::zone_of(&admin, job, [*from, *until]).await?;
+            let zone = backfill_range::time_zone(&admin, job, [*from, *until]).await?;
             let from = SystemTime::try_from(from.earliest(&zone)?)?;
             let until = SystemTime::try_from(until.latest(&zone)?)?;
             let runs = admin.backfill(job, from, until).await?;
-            let message = format!("the leader will run {runs} occurrences");
-            (job, (RequestOutcome::new(OutcomeKind::Accepted, message), JobCommandDetails::Runs { runs }))
+
+            let outcome = RequestOutcome::new(OutcomeKind::Accepted, format!("the leader will run {runs} occurrences"));
+            (job, (outcome, JobCommandDetails::Runs { runs }))
         }
         JobsCommand::CancelBackfill { job } => {
             admin.cancel_backfill(job).await?;
+
             let message = "backfills cancelled; runs may start until the leader has seen that, and are not stopped";
             (job, (RequestOutcome::new(OutcomeKind::Accepted, message), JobCommandDetails::Runs { runs: 0 }))
         }
@@ -164,7 +171,11 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
     Ok(outcome.exit_code())
 }
 
-async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(RequestOutcome, JobCommandDetails<'static>)> {
+/// Waits up to `limit` for the leader to confirm a stored request.
+async fn wait_for_outcome(
+    request: JobRequest,
+    limit: Duration,
+) -> anyhow::Result<(RequestOutcome, JobCommandDetails<'static>)> {
     let stored = request.stored.clone();
     let outcome = request.outcome(RequestWait::silent(limit)).await?;
 
@@ -180,7 +191,7 @@ async fn follow(request: JobRequest, limit: Duration) -> anyhow::Result<(Request
     Ok((outcome, details))
 }
 
-/// Reports the result of the run, and not that of the request.
+/// Runs `trigger --wait`, whose output and exit code describe the result of the triggered run.
 async fn trigger_and_wait(
     output: Output,
     admin: &ScheduleAdmin,
@@ -190,19 +201,22 @@ async fn trigger_and_wait(
 ) -> anyhow::Result<u8> {
     let run_id = admin.trigger(job).await?;
     output.note(&format!("waiting for {run_id}"));
-    let ended = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await.ok().transpose()?;
+    let waited = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await;
+    let ended_run = waited.ok().transpose()?;
 
-    let (message, code) = result_of(&run_id, ended.as_ref());
-    let details = JobCommandDetails::Ended { run_id, result: ended.as_ref().map(list::RunJson::new) };
+    let (message, code) = message_and_exit_code(&run_id, ended_run.as_ref());
+    let details = JobCommandDetails::Ended { run_id, result: ended_run.as_ref().map(list::RunJson::new) };
     JobCommandReport { name, job, message: &message, details }.print(output)?;
     Ok(code)
 }
 
-/// The text and the exit code of `trigger --wait`.
-fn result_of(run_id: &str, run: Option<&RunStatus>) -> (String, u8) {
-    let Some(run) = run else {
+/// Describes the result of `trigger --wait`. `ended_run` is `None` if the wait has timed out.
+fn message_and_exit_code(run_id: &str, ended_run: Option<&RunStatus>) -> (String, u8) {
+    let Some(run) = ended_run else {
         return (format!("{run_id} has not ended in time, and is not cancelled"), exit::UNKNOWN);
     };
+
     let reason = run.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    (format!("{run_id} {}{reason}", run.state), if run.state == RunState::Succeeded { 0 } else { exit::FINDINGS })
+    let code = if run.state == RunState::Succeeded { 0 } else { exit::FINDINGS };
+    (format!("{run_id} {}{reason}", run.state), code)
 }

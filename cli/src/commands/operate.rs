@@ -1,4 +1,4 @@
-//! What operators do with an election or a lock, whoever holds it.
+//! The commands with which operators change an election or a lock from outside, such as `hand-off` and `unlock`.
 
 pub(super) mod confirm;
 mod instructions;
@@ -20,8 +20,8 @@ use unlock::UnlockOptions;
 pub(crate) enum OperatorCommand {
     /// Asks the leader to hand off: another candidate takes over.
     ///
-    /// The leader stops its work even if no standby is running, and then leads again only after a lease (10 s). `transfer`
-    /// avoids that: the leader stays unless the named candidate is ready.
+    /// The leader stops its work even if no standby is running, and then leads again only after a lease (10 s).
+    /// `transfer` avoids that: the leader stays unless the named candidate is ready.
     HandOff(StepDownOptions),
     /// Asks the leader to stop its work and step down immediately, without announcing a handoff.
     Resign(StepDownOptions),
@@ -41,16 +41,18 @@ pub(crate) enum OperatorCommand {
 }
 
 impl OperatorCommand {
-    async fn refuse_groups(&self, locks: &LockClient) -> anyhow::Result<()> {
+    /// Refuses to change a record that belongs to a group of shards, because `shards` has its own commands for that.
+    async fn refuse_shard_groups(&self, locks: &LockClient) -> anyhow::Result<()> {
         let name = match self {
             Self::HandOff(options) | Self::Resign(options) => options.instruct.name.as_str(),
             Self::Transfer(options) => options.step_down.instruct.name.as_str(),
             Self::Pause(options) => options.instruct.name.as_str(),
             Self::Unlock(options) => options.change.key.as_str(),
             Self::Retire(options) => options.key.as_str(),
-            // They only undo harm.
+            // `resume` and `repair` are allowed, because they only make a record usable again.
             Self::Resume(_) | Self::Repair(_) => return Ok(()),
         };
+
         if let Some(group) = group_of_record(locks, name).await? {
             let advice = format!("use `shards {0} drain` or `shards {0} pause`", shell_quote(group));
             return Err(InvalidInput(format!("{name} belongs to a group of shards: {advice}")).into());
@@ -59,12 +61,12 @@ impl OperatorCommand {
     }
 }
 
-pub(crate) async fn run(store: &StoreOptions, output: Output, operation: OperatorCommand) -> anyhow::Result<u8> {
+pub(crate) async fn run(store: &StoreOptions, output: Output, command: OperatorCommand) -> anyhow::Result<u8> {
     let locks = connect(store).await?;
-    operation.refuse_groups(&locks).await?;
+    command.refuse_shard_groups(&locks).await?;
 
     let operator = OperatorContext { locks, store, output };
-    match operation {
+    match command {
         OperatorCommand::HandOff(options) => operator.step_down(options, ElectionChange::HandOff).await,
         OperatorCommand::Resign(options) => operator.step_down(options, ElectionChange::Resign).await,
         OperatorCommand::Transfer(options) => operator.transfer(options).await,

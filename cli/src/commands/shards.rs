@@ -1,11 +1,11 @@
-//! `shards`: what operators do with a group of shards.
+//! `shards`: lets operators inspect and change a group of shards.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dynamo_elector::ErrorKind;
 use dynamo_elector::shards::{MemberState, ShardAdmin};
+use dynamo_elector::{Error, ErrorKind, LockClient};
 use futures::{StreamExt, TryStreamExt};
 use serde_json::json;
 
@@ -19,6 +19,10 @@ use crate::view::job::since;
 use crate::view::liveness::WatchPolicy;
 use crate::view::requests::RequestWait;
 use crate::view::requests::shards::GroupChange;
+
+/// Accepts a recent timestamp in a member's record as proof of life, so that a command rarely waits for a heartbeat.
+const QUICK_CHECK: WatchPolicy = WatchPolicy { needs_heartbeat: false, ..WatchPolicy::FOR_HEARTBEAT };
+const MAX_CONCURRENT_READS: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("name", |name| name.help("The name of the group")))]
@@ -127,69 +131,80 @@ struct StopShardsOptions {
 
 #[derive(Debug, Args)]
 struct StopWaitOptions {
-    /// How long to wait for the work to stop. Then the exit status is 2, and the change stays in force. By default there is
-    /// no limit.
+    /// How long to wait for the work to stop. Then the exit status is 2, and the change stays in force. By default
+    /// there is no limit.
     #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     wait: Option<Duration>,
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOptions) -> anyhow::Result<u8> {
-    let (name, locks) = (options.name.as_str(), connect(store).await?);
+    let name = options.name.as_str();
+    let locks = connect(store).await?;
     let admin = ShardAdmin::new(&locks, name)?;
-    let at_a_glance = WatchPolicy { needs_heartbeat: false, ..WatchPolicy::FOR_HEARTBEAT };
-    let read = async || verify_unless_member_alive(&locks, Group::new(name, &admin.status().await?), at_a_glance).await;
-    // Processes that all die within a lease of their starts evict none, so the map fills with dead new members.
-    let check = async |watch| match admin.status().await? {
-        status if status.members.iter().any(|member| member.state == MemberState::New) => {
-            read_verified(&locks, name, WatchPolicy::FOR_HEARTBEAT).await
-        }
-        status => verify_unless_member_alive(&locks, Group::new(name, &status), watch).await,
-    };
+
     match options.command.unwrap_or(ShardsCommand::Status { verify: false }) {
         ShardsCommand::Status { verify: true } => {
-            show(output, &read_verified(&locks, name, WatchPolicy::TO_BE_CERTAIN).await?, print_members)
+            let group = read_verified(&locks, name, WatchPolicy::TO_BE_CERTAIN).await?;
+            show(output, &group, print_members)
         }
         ShardsCommand::Status { verify: false } => {
-            show(output, &check(WatchPolicy::FOR_HEARTBEAT).await?, print_members)
+            let group = read_group(&locks, &admin, name, WatchPolicy::FOR_HEARTBEAT).await?;
+            show(output, &group, print_members)
         }
-        ShardsCommand::List { saved: false } => show(output, &check(at_a_glance).await?, print_shards),
+        ShardsCommand::List { saved: false } => {
+            let group = read_group(&locks, &admin, name, QUICK_CHECK).await?;
+            show(output, &group, print_shards)
+        }
         ShardsCommand::List { saved: true } => {
-            show(output, &with_ages(&admin, check(at_a_glance).await?).await?, print_saves)
+            let mut group = read_group(&locks, &admin, name, QUICK_CHECK).await?;
+            add_checkpoint_ages(&admin, &mut group).await?;
+            show(output, &group, print_checkpoint_ages)
         }
-        ShardsCommand::Owner { key } => show_owner(output, &read().await?, &key),
-        ShardsCommand::Checkpoint { shard } => show_checkpoint(output, &shard, admin.checkpoint(&shard).await?),
-        ShardsCommand::Change(change) => apply(output, &admin, name, change).await,
+        ShardsCommand::Owner { key } => {
+            let group = Group::new(name, &admin.status().await?);
+            let group = verify_unless_member_alive(&locks, group, QUICK_CHECK).await?;
+            show_owner(output, &group, &key)
+        }
+        ShardsCommand::Checkpoint { shard } => {
+            let checkpoint = admin.checkpoint(&shard).await?;
+            show_checkpoint(output, &shard, checkpoint)
+        }
+        ShardsCommand::Change(command) => change_group(output, &admin, name, command).await,
     }
 }
 
-async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: GroupChangeCommand) -> anyhow::Result<u8> {
-    if let GroupChangeCommand::Add(chosen) | GroupChangeCommand::Remove(StopShardsOptions { chosen, .. }) = &change
-        && let Some(shard) = chosen.shards.iter().find(|shard| shard.contains(','))
-    {
-        output.note(&format!("warning: {shard:?} is one shard; separate several by spaces"));
+/// Reads the group, and checks that at least one member is alive. If the group has new members, checks every member.
+async fn read_group(locks: &LockClient, admin: &ShardAdmin, name: &str, policy: WatchPolicy) -> Result<Group, Error> {
+    let status = admin.status().await?;
+
+    // If every process crashes within a lease of its start, no member lives long enough to evict another. The map then
+    // fills with dead members in the state `New`.
+    let has_new_members = status.members.iter().any(|member| member.state == MemberState::New);
+    if has_new_members {
+        read_verified(locks, name, WatchPolicy::FOR_HEARTBEAT).await
+    } else {
+        verify_unless_member_alive(locks, Group::new(name, &status), policy).await
     }
-    // Positions may be imported before the first member starts, so a wrong name can't be refused.
-    if matches!(change, GroupChangeCommand::SetCheckpoint { .. } | GroupChangeCommand::DeleteCheckpoint { .. })
-        && admin.map().await.is_err_and(|error| error.kind() == ErrorKind::NoRecord)
-    {
-        output.note(&format!(
-            "warning: the table has no group {name}; unless its members have yet to start, check the name"
-        ));
-    }
+}
+
+async fn change_group(
+    output: Output,
+    admin: &ShardAdmin,
+    name: &str,
+    command: GroupChangeCommand,
+) -> anyhow::Result<u8> {
+    warn_of_likely_mistakes(output, admin, name, &command).await;
 
     let question = "Fencing tokens jump, and a damaged map loses its added names and pauses. Repair it?";
-    if matches!(change, GroupChangeCommand::Repair { yes: false }) && !is_confirmed(output, question)? {
+    let needs_confirmation = matches!(command, GroupChangeCommand::Repair { yes: false });
+    if needs_confirmation && !is_confirmed(output, question)? {
         return Ok(exit::UNCHANGED);
     }
 
-    let (change, limit) = match change {
+    let (change, wait_limit) = match command {
         GroupChangeCommand::Add(chosen) => (GroupChange::Add(chosen.shards), None),
-        GroupChangeCommand::Remove(StopShardsOptions { chosen, limit }) => {
-            (GroupChange::Remove(chosen.shards), limit.wait)
-        }
-        GroupChangeCommand::Pause(StopShardsOptions { chosen, limit }) => {
-            (GroupChange::Pause(chosen.shards), limit.wait)
-        }
+        GroupChangeCommand::Remove(options) => (GroupChange::Remove(options.chosen.shards), options.limit.wait),
+        GroupChangeCommand::Pause(options) => (GroupChange::Pause(options.chosen.shards), options.limit.wait),
         GroupChangeCommand::Resume(chosen) => (GroupChange::Resume(chosen.shards), None),
         GroupChangeCommand::SetCheckpoint { shard, value } => (GroupChange::SetCheckpoint { shard, value }, None),
         GroupChangeCommand::DeleteCheckpoint { shard } => (GroupChange::DeleteCheckpoint { shard }, None),
@@ -199,7 +214,7 @@ async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: GroupChan
         GroupChangeCommand::Repair { .. } => (GroupChange::Repair, None),
     };
     let request = change.store(admin, name).await?;
-    let outcome = request.outcome(RequestWait::printing(output, limit)).await?;
+    let outcome = request.outcome(RequestWait::printing(output, wait_limit)).await?;
 
     if output.json {
         output.document(&json!({ "name": name, "outcome": outcome.status, "message": outcome.message }))?;
@@ -209,58 +224,86 @@ async fn apply(output: Output, admin: &ShardAdmin, name: &str, change: GroupChan
     Ok(outcome.exit_code())
 }
 
-fn show(output: Output, group: &Group, print: fn(Output, &Group) -> anyhow::Result<()>) -> anyhow::Result<u8> {
+async fn warn_of_likely_mistakes(output: Output, admin: &ShardAdmin, name: &str, command: &GroupChangeCommand) {
+    match command {
+        GroupChangeCommand::Add(chosen) | GroupChangeCommand::Remove(StopShardsOptions { chosen, .. }) => {
+            if let Some(shard) = chosen.shards.iter().find(|shard| shard.contains(',')) {
+                output.note(&format!("warning: {shard:?} is one shard; separate several by spaces"));
+            }
+        }
+        GroupChangeCommand::SetCheckpoint { .. } | GroupChangeCommand::DeleteCheckpoint { .. } => {
+            // An unknown group is not an error, because checkpoints may be imported before the first member starts.
+            let is_unknown_group = admin.map().await.is_err_and(|error| error.kind() == ErrorKind::NoRecord);
+            if is_unknown_group {
+                output.note(&format!(
+                    "warning: the table has no group {name}; unless its members have yet to start, check the name"
+                ));
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Prints the group, as JSON or with `print_text`, and returns the exit code.
+fn show(output: Output, group: &Group, print_text: fn(Output, &Group) -> anyhow::Result<()>) -> anyhow::Result<u8> {
     if output.json {
         output.document(group)?;
     } else {
-        print(output, group)?;
+        print_text(output, group)?;
     }
     Ok(if group.problems.is_empty() { 0 } else { exit::FINDINGS })
 }
 
 fn print_members(output: Output, group: &Group) -> anyhow::Result<()> {
     output.line(&format!("{}: {}", group.name, group.summary()))?;
-    let row = |member: &Member| {
-        [
-            member.slot.to_string(),
-            member.title(),
-            member.state.to_owned(),
-            member.share(),
-            member.weight.to_string(),
-            member.owner.clone().unwrap_or_default(),
-            member.advertised.clone().unwrap_or_default(),
-        ]
-    };
+
     if !group.members.is_empty() {
         let header = ["SLOT", "MEMBER", "STATE", "SHARDS", "WEIGHT", "OWNER", "ADVERTISED"];
-        output.table(header, group.members.iter().map(row).collect())?;
+        output.table(header, group.members.iter().map(member_row).collect())?;
     }
+
     if let Some(names) = group.names("paused") {
         output.marked_line("paused", Colour::Yellow, &names)?;
     }
-    group.problems.iter().try_for_each(|problem| output.marked_line("problem", Colour::Red, &problem.to_string()))
+    for problem in &group.problems {
+        output.marked_line("problem", Colour::Red, &problem.to_string())?;
+    }
+    Ok(())
+}
+
+fn member_row(member: &Member) -> [String; 7] {
+    [
+        member.slot.to_string(),
+        member.title(),
+        member.state.to_owned(),
+        member.share(),
+        member.weight.to_string(),
+        member.owner.clone().unwrap_or_default(),
+        member.advertised.clone().unwrap_or_default(),
+    ]
 }
 
 fn print_shards(output: Output, group: &Group) -> anyhow::Result<()> {
     let rows = group.shards.iter().map(|shard| {
-        let member = group.member(shard.slot);
+        let member = group.member(shard.slot).map(Member::title).unwrap_or_default();
         let slot = shard.slot.map(|slot| slot.to_string()).unwrap_or_default();
-        [shard.name.clone(), shard.state.to_owned(), slot, member.map(Member::title).unwrap_or_default()]
+        [shard.name.clone(), shard.state.to_owned(), slot, member]
     });
     output.table(["SHARD", "STATE", "SLOT", "MEMBER"], rows.collect())
 }
 
-async fn with_ages(admin: &ShardAdmin, mut group: Group) -> anyhow::Result<Group> {
-    const READS_AT_ONCE: usize = 32;
+/// Reads when the checkpoint of each shard was saved.
+async fn add_checkpoint_ages(admin: &ShardAdmin, group: &mut Group) -> anyhow::Result<()> {
     let reads: Vec<_> = group.shards.iter().map(|shard| admin.checkpoint_saved_at(&shard.name)).collect();
-    let times: Vec<_> = futures::stream::iter(reads).buffered(READS_AT_ONCE).try_collect().await?;
-    for (shard, time) in group.shards.iter_mut().zip(times) {
-        shard.saved_ms_ago = time.map(|time| millis(since(time)));
+    let save_times: Vec<_> = futures::stream::iter(reads).buffered(MAX_CONCURRENT_READS).try_collect().await?;
+
+    for (shard, saved_at) in group.shards.iter_mut().zip(save_times) {
+        shard.saved_ms_ago = saved_at.map(|time| millis(since(time)));
     }
-    Ok(group)
+    Ok(())
 }
 
-fn print_saves(output: Output, group: &Group) -> anyhow::Result<()> {
+fn print_checkpoint_ages(output: Output, group: &Group) -> anyhow::Result<()> {
     let rows = group.shards.iter().map(|shard| {
         let member = group.member(shard.slot).map(Member::title).unwrap_or_default();
         let saved = shard.saved_ms_ago.map(|age| ago(Duration::from_millis(age))).unwrap_or_default();
@@ -271,30 +314,40 @@ fn print_saves(output: Output, group: &Group) -> anyhow::Result<()> {
 
 fn show_owner(output: Output, group: &Group, key: &str) -> anyhow::Result<u8> {
     let owner = group.owner_of(key).ok_or_else(|| InvalidInput(format!("{} has no shard {key}", group.name)))?;
+
     if output.json {
         output.document(&owner)?;
     } else {
-        let lines = [
-            ("shard", Some(owner.shard.to_owned())),
-            ("state", Some(owner.state.to_owned())),
-            ("member", owner.member.map(Member::title)),
-            ("advertised", owner.member.and_then(|member| member.advertised.clone())),
-        ];
-        output.table(["", ""], lines.into_iter().filter_map(|(title, text)| Some([title.into(), text?])).collect())?;
+        let row = |title: &str, text: &str| [title.to_owned(), text.to_owned()];
+        let mut rows = vec![row("shard", owner.shard), row("state", owner.state)];
+        if let Some(member) = owner.member {
+            rows.push(row("member", &member.title()));
+            if let Some(advertised) = &member.advertised {
+                rows.push(row("advertised", advertised));
+            }
+        }
+        output.table(["", ""], rows)?;
     }
+
     Ok(if owner.member.is_some() { 0 } else { exit::NO_LEADER })
 }
 
-fn show_checkpoint(output: Output, shard: &str, value: Option<Vec<u8>>) -> anyhow::Result<u8> {
-    let mut stdout = std::io::stdout();
-    match &value {
-        _ if output.json => {
-            let text = value.as_deref().and_then(|value| std::str::from_utf8(value).ok());
-            output.document(&json!({ "shard": shard, "text": text, "bytes": value }))?;
+fn show_checkpoint(output: Output, shard: &str, checkpoint: Option<Vec<u8>>) -> anyhow::Result<u8> {
+    if output.json {
+        let text = checkpoint.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok());
+        output.document(&json!({ "shard": shard, "text": text, "bytes": checkpoint }))?;
+    } else if let Some(bytes) = &checkpoint {
+        let mut stdout = std::io::stdout();
+        if stdout.is_terminal() {
+            output.line(&String::from_utf8_lossy(bytes))?;
+        } else {
+            // A script gets the exact bytes, without escaping and without a newline.
+            stdout.write_all(bytes)?;
+            stdout.flush()?;
         }
-        Some(value) if std::io::IsTerminal::is_terminal(&stdout) => output.line(&String::from_utf8_lossy(value))?,
-        Some(value) => stdout.write_all(value).and_then(|()| stdout.flush())?,
-        None => output.note(&format!("{shard} has no checkpoint")),
+    } else {
+        output.note(&format!("{shard} has no checkpoint"));
     }
-    Ok(if value.is_some() { 0 } else { exit::NO_LEADER })
+
+    Ok(if checkpoint.is_some() { 0 } else { exit::NO_LEADER })
 }

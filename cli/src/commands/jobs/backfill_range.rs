@@ -1,4 +1,4 @@
-//! The range of a backfill, as people write it.
+//! Parses the first and last time of `jobs backfill`, and resolves them in the job's time zone.
 
 use anyhow::Context;
 use dynamo_elector::schedule::ScheduleAdmin;
@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::output::store_time;
 
-/// One end of the range. Without an offset, it is in the job's time zone, as the job's own times are.
+/// The start or the end of a backfill. A value without a UTC offset is in the job's time zone.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum BackfillBound {
     Exact(Timestamp),
@@ -16,14 +16,15 @@ pub(super) enum BackfillBound {
     Day(Date),
 }
 
-pub(super) fn bound(text: &str) -> Result<BackfillBound, &'static str> {
+pub(super) fn parse_bound(text: &str) -> Result<BackfillBound, &'static str> {
     let text = text.trim();
     if let Ok(time) = text.parse() {
         return Ok(BackfillBound::Exact(time));
     }
 
     let local: DateTime = text.parse().map_err(|_| "use a form such as 2026-12-01 or 2026-12-01T00:00:00Z")?;
-    if text.contains(['T', 't', ' ']) { Ok(BackfillBound::Local(local)) } else { Ok(BackfillBound::Day(local.date())) }
+    let has_time_of_day = text.contains(['T', 't', ' ']);
+    if has_time_of_day { Ok(BackfillBound::Local(local)) } else { Ok(BackfillBound::Day(local.date())) }
 }
 
 impl BackfillBound {
@@ -35,7 +36,7 @@ impl BackfillBound {
         }
     }
 
-    /// A day lasts until its last second, except that today lasts until now.
+    /// The last moment that this bound includes. A past day ends with its last second, and today ends a second ago.
     pub(super) fn latest(self, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
         let start = self.earliest(zone)?;
         let Self::Day(day) = self else { return Ok(start) };
@@ -47,17 +48,23 @@ impl BackfillBound {
     }
 }
 
-/// The time zone in which `bounds` are meant. A job without a cron expression has no zone, and uses UTC.
-pub(super) async fn zone_of(admin: &ScheduleAdmin, job: &str, bounds: [BackfillBound; 2]) -> anyhow::Result<TimeZone> {
+/// Returns the time zone in which to resolve `bounds`: that of the job's cron expression, or UTC if the job has none.
+pub(super) async fn time_zone(
+    admin: &ScheduleAdmin,
+    job: &str,
+    bounds: [BackfillBound; 2],
+) -> anyhow::Result<TimeZone> {
     if matches!(bounds, [BackfillBound::Exact(_), BackfillBound::Exact(_)]) {
         return Ok(TimeZone::UTC);
     }
 
+    // The timetable of a cron job has the form `cron EXPRESSION ZONE`.
     let jobs = admin.jobs().await?;
     let timetable = jobs.iter().find(|status| status.name == job).map(|status| status.timetable.as_str());
     let cron = timetable.and_then(|text| text.strip_prefix("cron "));
     let Some((_, zone)) = cron.and_then(|text| text.rsplit_once(' ')) else { return Ok(TimeZone::UTC) };
 
-    let found = TimeZone::get(zone).or_else(|_| TimeZoneDatabase::bundled().get(zone));
-    found.with_context(|| format!("this machine does not know the job's time zone {zone}"))
+    TimeZone::get(zone)
+        .or_else(|_| TimeZoneDatabase::bundled().get(zone))
+        .with_context(|| format!("this machine does not know the job's time zone {zone}"))
 }

@@ -1,4 +1,4 @@
-//! `jobs list`: each job, as its record has it.
+//! `jobs list`: prints the status of each job of an election, from the jobs' records.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use tokio::time::Instant;
 use crate::exit;
 use crate::output::{Output, millis};
 use crate::view::failed_terms::restart_or_retire;
-use crate::view::job::{JobView as Shown, since, until};
+use crate::view::job::{JobView, since, until};
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::record::read_is_retired;
 
-/// A holder with a longer lease is not watched for a sign of life.
-const MAX_WATCH: Duration = Duration::from_secs(20);
+/// If the leader's lease is longer than this, the command does not wait for a heartbeat.
+const MAX_WATCHED_LEASE: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
 struct JobListJson<'a> {
     name: &'a str,
-    /// `None` if that is unknown.
+    /// `None` if it is unknown whether a process leads.
     has_leader: Option<bool>,
     jobs: Vec<JobJson<'a>>,
 }
@@ -31,11 +31,11 @@ struct JobJson<'a> {
     timetable: &'a str,
     condition: &'static str,
     is_in_trouble: bool,
-    /// 0 if it is due now. `None` while it is paused.
+    /// The time until the next occurrence: 0 if the job is due now, and `None` while the job is paused.
     next_in_ms: Option<u64>,
     paused: Option<PauseJson<'a>>,
     running: Vec<RunJson<'a>>,
-    /// The newest one last.
+    /// The recently ended runs, oldest first.
     ended: Vec<RunJson<'a>>,
     failures_in_a_row: u32,
     runs: u64,
@@ -45,7 +45,7 @@ struct JobJson<'a> {
     last_success_ms_ago: Option<u64>,
     last_failed_run: Option<FailedRunJson<'a>>,
     missed_by_reason: Vec<MissedRunsJson>,
-    /// Where its runs in progress are.
+    /// The host that executes the job's current runs.
     host: Option<&'a str>,
     backfill_left: usize,
     backfill_started: usize,
@@ -85,80 +85,88 @@ pub(super) struct RunJson<'a> {
     reason: Option<&'a str>,
 }
 
-/// Whether a process leads, unless the record does not tell in time, and the latest fencing token. A dead holder shows
-/// only by its silence, so it is watched if that is in doubt.
-async fn leader(locks: &LockClient, name: &str, is_in_doubt: bool) -> (Option<bool>, Option<u64>) {
+/// Returns whether a process leads the election, or `None` if that is unknown, and the fencing token of its term.
+///
+/// A crashed leader still appears in the record. With `needs_heartbeat`, the leader therefore counts as alive only when
+/// it sends a new heartbeat.
+async fn read_leader(locks: &LockClient, name: &str, needs_heartbeat: bool) -> (Option<bool>, Option<u64>) {
     let key = name.into();
-    let Ok(first) = RecordRead::fetch(locks, &key, None).await else { return (None, None) };
-    let is_long = first.record.as_ref().is_some_and(|record| record.lease() > MAX_WATCH);
-    let watch = WatchPolicy { needs_heartbeat: is_in_doubt, ..WatchPolicy::IN_DOUBT };
-    let Ok(look) = (if is_long { Ok(first) } else { first.watch_further(locks, &key, watch).await }) else {
-        return (None, None);
-    };
-    let term = look.record.as_ref().and_then(|record| record.fencing_token());
-    match look.liveness() {
-        Liveness::Alive => (Some(true), term),
+    let Ok(mut read) = RecordRead::fetch(locks, &key, None).await else { return (None, None) };
+
+    let has_long_lease = read.record.as_ref().is_some_and(|record| record.lease() > MAX_WATCHED_LEASE);
+    if !has_long_lease {
+        let policy = WatchPolicy { needs_heartbeat, ..WatchPolicy::IN_DOUBT };
+        let Ok(last_read) = read.watch_further(locks, &key, policy).await else { return (None, None) };
+        read = last_read;
+    }
+
+    let fencing_token = read.record.as_ref().and_then(|record| record.fencing_token());
+    match read.liveness() {
+        Liveness::Alive => (Some(true), fencing_token),
         Liveness::Free | Liveness::Silent => (Some(false), None),
-        Liveness::Unknown => (None, term),
+        Liveness::Unknown => (None, fencing_token),
     }
 }
 
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
-    let began = Instant::now();
+    let read_start = Instant::now();
     let jobs = admin.jobs().await?;
-    let shown = jobs.iter().map(|status| Shown {
+    let views = jobs.iter().map(|status| JobView {
         status,
-        age: began.elapsed(),
+        age: read_start.elapsed(),
         has_no_leader: false,
         is_retired: false,
         term: None,
     });
-    let is_in_doubt = shown.clone().any(|job| job.overdue().is_some());
-    let (has_leader, term) = leader(locks, name, is_in_doubt).await;
+
+    // An overdue job suggests that the leader has crashed, so require a new heartbeat in that case.
+    let is_any_overdue = views.clone().any(|job| job.overdue().is_some());
+    let (has_leader, term) = read_leader(locks, name, is_any_overdue).await;
     let has_no_leader = has_leader == Some(false);
     let is_retired = has_no_leader && read_is_retired(locks, name).await;
-    let shown = shown.map(|job| Shown { has_no_leader, is_retired, term, ..job });
-    let is_trouble = shown.clone().any(|job| job.health().is_trouble());
+    let views = views.map(|job| JobView { has_no_leader, is_retired, term, ..job });
+    let is_any_in_trouble = views.clone().any(|job| job.health().is_trouble());
+
     if output.json {
-        output.document(&JobListJson { name, has_leader, jobs: shown.map(JobJson::new).collect() })?;
+        output.document(&JobListJson { name, has_leader, jobs: views.map(JobJson::new).collect() })?;
     } else if jobs.is_empty() {
         output.note(&format!("no leader of {name} has run scheduled jobs"));
     } else {
         let header = ["JOB", "SCHEDULE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
-        output.table(header, shown.map(row).collect())?;
-        if is_trouble && has_no_leader {
+        output.table(header, views.map(row).collect())?;
+        if is_any_in_trouble && has_no_leader {
             output.note(&format!("{name} has no leader: see `status`. {}", restart_or_retire(name)));
         }
     }
+
     if jobs.is_empty() {
         return Ok(exit::NO_SUCH_NAME);
     }
-    Ok(if is_trouble { exit::FINDINGS } else { 0 })
+    Ok(if is_any_in_trouble { exit::FINDINGS } else { 0 })
 }
 
-fn row(shown: Shown<'_>) -> [String; 8] {
-    let job = shown.status;
-    let (runs, missed) = (job.runs.to_string(), job.missed.to_string());
+fn row(view: JobView<'_>) -> [String; 8] {
+    let job = view.status;
     [
         job.name.clone(),
         job.timetable.clone(),
-        shown.next(),
-        shown.last_run(),
-        shown.last_success(),
-        runs,
-        missed,
-        shown.report(),
+        view.next(),
+        view.last_run(),
+        view.last_success(),
+        job.runs.to_string(),
+        job.missed.to_string(),
+        view.report(),
     ]
 }
 
 impl<'a> JobJson<'a> {
-    fn new(shown: Shown<'a>) -> Self {
-        let job = shown.status;
+    fn new(view: JobView<'a>) -> Self {
+        let job = view.status;
         Self {
             name: &job.name,
             timetable: &job.timetable,
-            condition: shown.health().word(),
-            is_in_trouble: shown.health().is_trouble(),
+            condition: view.health().word(),
+            is_in_trouble: view.health().is_trouble(),
             next_in_ms: job.next.map(|next| millis(until(next))),
             paused: job.paused.as_ref().map(|pause| PauseJson {
                 by: &pause.by,
@@ -170,7 +178,7 @@ impl<'a> JobJson<'a> {
             failures_in_a_row: job.failures,
             runs: job.runs,
             missed: job.missed,
-            overdue_ms: shown.overdue().map(millis),
+            overdue_ms: view.overdue().map(millis),
             last_failure: job.last_failure.as_deref(),
             last_success_ms_ago: job.last_success.map(|at| millis(since(at))),
             last_failed_run: job.last_failed_run.as_ref().map(|run| FailedRunJson {

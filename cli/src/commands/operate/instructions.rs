@@ -1,4 +1,5 @@
-//! `hand-off`, `resign`, `transfer`, `pause` and `resume`: their options, and how their outcome is printed.
+//! `hand-off`, `resign`, `transfer`, `pause` and `resume`: each writes an instruction into an election's record, and
+//! prints the outcome.
 
 use std::time::Duration;
 
@@ -52,8 +53,8 @@ pub(crate) struct PauseOptions {
     /// Lets the current leader finish its term, and returns immediately.
     #[arg(long)]
     keep_leader: bool,
-    /// How long to wait for the work to stop. Then the exit status is 2, and the pause stays in force. By default there is
-    /// no limit.
+    /// How long to wait for the work to stop. Then the exit status is 2, and the pause stays in force. By default there
+    /// is no limit.
     #[arg(long, value_name = "DURATION", conflicts_with = "keep_leader", value_parser = crate::input::duration)]
     wait: Option<Duration>,
     /// Skips the confirmation prompt. Required without a terminal, and with `--json`.
@@ -92,6 +93,7 @@ impl OperatorContext<'_> {
         self.instruct(options, ElectionChange::Resume, RequestWait::silent(Duration::ZERO)).await
     }
 
+    /// Writes the instruction, waits for its effect as long as `wait` allows, and prints the outcome.
     async fn instruct(
         &self,
         options: InstructionOptions,
@@ -99,16 +101,13 @@ impl OperatorContext<'_> {
         wait: RequestWait,
     ) -> anyhow::Result<u8> {
         let name = options.name.as_str();
-        let order = ElectionRequest {
-            change,
-            by: options.by.unwrap_or_else(default_operator_name),
-            reason: options.reason,
-            term: None,
-        };
-        let OutcomeWithRecord { mut outcome, record } = order.carry_out(self.locks.clone(), name.into(), wait).await?;
+        let by = options.by.unwrap_or_else(default_operator_name);
+        let request = ElectionRequest { change, by, reason: options.reason, term: None };
+        let OutcomeWithRecord { mut outcome, record } =
+            request.carry_out(self.locks.clone(), name.into(), wait).await?;
 
         let record = record
-            .map(|(found, liveness)| RecordView::from_record(&found, &record::name(&found, self.store), liveness));
+            .map(|(record, liveness)| RecordView::from_record(&record, &record::name(&record, self.store), liveness));
         if record.is_some() {
             outcome.message = format!("{name}: {}", outcome.message);
         }

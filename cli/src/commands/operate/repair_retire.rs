@@ -1,4 +1,4 @@
-//! `repair` and `retire`, and how a change of a record is shown before and after.
+//! `repair` and `retire`, and the code that prints a record before and after a change, which `unlock` also uses.
 
 use clap::Args;
 use dynamo_elector::{ErrorKind, LockClient};
@@ -32,7 +32,7 @@ pub(crate) struct RepairOptions {
     newer_format: bool,
 }
 
-/// The result of a change.
+/// The JSON output of `repair`, `retire` and `unlock`.
 #[derive(serde::Serialize)]
 struct RecordChangeJson {
     is_record_changed: bool,
@@ -42,6 +42,7 @@ struct RecordChangeJson {
     record: RecordView,
 }
 
+/// The lock client and the global options that every operator command needs.
 pub(super) struct OperatorContext<'a> {
     pub(super) locks: LockClient,
     pub(super) store: &'a StoreOptions,
@@ -52,7 +53,7 @@ impl OperatorContext<'_> {
     pub(super) async fn repair(&self, options: &RepairOptions) -> anyhow::Result<u8> {
         let key = options.change.key.as_str();
         let before = self.read(key).await?;
-        // Without a lock record, there may still be a fence record.
+        // With fence records, continue even if the lock's record is absent, because its fence record may need repair.
         if before.state == RecordState::Absent && !self.store.fence_record {
             return self.report_absent(key).await;
         }
@@ -61,12 +62,14 @@ impl OperatorContext<'_> {
                           them. If the record has a larger token, that token is kept";
             return Err(InvalidInput(format!("{key} is damaged, and may have lost its fencing token: {advice}")).into());
         }
-        let breaks = "If the record is intact, it is not changed. Otherwise it is released, and a holder that is alive \
-                      may act concurrently with the next holder. So stop that process first.";
-        if !self.confirm(&options.change, &before, breaks, "Repair it?")? {
+
+        let warning = "If the record is intact, it is not changed. Otherwise it is released, and a holder that is alive \
+                       may act concurrently with the next holder. So stop that process first.";
+        if !self.confirm(&options.change, &before, warning, "Repair it?")? {
             return Ok(exit::UNCHANGED);
         }
         self.ensure_unchanged(key, &before).await?;
+
         let mut repair = self.locks.repair(key);
         if let Some(token) = options.above {
             repair = repair.above(token);
@@ -76,7 +79,7 @@ impl OperatorContext<'_> {
         }
         let after = match repair.await {
             Ok(record) => RecordView::new(&record, self.store),
-            // Its fence record is repaired.
+            // The lock has no record, so only its fence record was repaired.
             Err(error) if error.kind() == ErrorKind::NoRecord => RecordView::absent(key),
             Err(error) => return Err(error.into()),
         };
@@ -84,31 +87,36 @@ impl OperatorContext<'_> {
     }
 
     pub(super) async fn retire(&self, options: &RecordChangeOptions) -> anyhow::Result<u8> {
-        let before = self.read(options.key.as_str()).await?;
+        let name = options.key.as_str();
+        let before = self.read(name).await?;
         if before.state == RecordState::Absent {
-            return self.report_absent(options.key.as_str()).await;
+            return self.report_absent(name).await;
         }
-        if let Some(leader) = before.holder() {
-            let (name, owner) = (options.key.as_str(), &leader.owner);
-            let unlock = unlock_command(name, owner, leader.fencing_token);
+        if let Some(holder) = before.holder() {
+            let owner = &holder.owner;
+            let unlock = unlock_command(name, owner, holder.fencing_token);
             let message =
                 format!("{owner} holds {name}: stop that process. If it is gone for certain, run `{unlock}` first");
             return Err(InvalidInput(message).into());
         }
-        let breaks = if before.is_lock {
+
+        let warning = if before.is_lock {
             "Its data, its additional attributes and any pause are deleted, and so are the keys of --once: their commands \
              would run again. Its fencing token stays."
         } else {
             "Its address, its additional attributes and any pause are deleted. Its fencing token stays, and so does what \
              a lock of this name keeps."
         };
-        if !self.confirm(options, &before, breaks, "Empty it?")? {
+        if !self.confirm(options, &before, warning, "Empty it?")? {
             return Ok(exit::UNCHANGED);
         }
-        self.ensure_unchanged(options.key.as_str(), &before).await?;
-        self.report(&before, RecordView::new(&self.locks.retire(options.key.as_str()).await?, self.store))
+        self.ensure_unchanged(name, &before).await?;
+
+        let after = self.locks.retire(name).await?;
+        self.report(&before, RecordView::new(&after, self.store))
     }
 
+    /// Reads a record. An absent or damaged record is a state of the result, and not an error.
     async fn read(&self, key: &str) -> anyhow::Result<RecordView> {
         match self.locks.get(key).await {
             Ok(Some(record)) => Ok(RecordView::new(&record, self.store)),
@@ -117,15 +125,16 @@ impl OperatorContext<'_> {
         }
     }
 
+    /// Prints the record and the warning, and then asks for confirmation unless `--yes` was given.
     fn confirm(
         &self,
         options: &RecordChangeOptions,
         record: &RecordView,
-        breaks: &str,
+        warning: &str,
         question: &str,
     ) -> anyhow::Result<bool> {
         self.show(record);
-        self.output.note(breaks);
+        self.output.note(warning);
         Ok(options.yes || is_confirmed(self.output, question)?)
     }
 
@@ -138,14 +147,20 @@ impl OperatorContext<'_> {
         }
     }
 
-    /// People need time to decide, and another process may lead by then.
+    /// Fails if the term or the pause has changed since the record was shown. Another process may have acquired the
+    /// lease while the operator was reading the prompt.
     async fn ensure_unchanged(&self, key: &str, before: &RecordView) -> anyhow::Result<()> {
-        let now = self.read(key).await?;
+        let current = self.read(key).await?;
+
+        // Heartbeats change the version of a held record, so its term is identified by fencing token and owner. If the
+        // record has no holder, a new version means that another term has come and gone.
         let owner = |record: &RecordView| record.leader.as_ref().map(|leader| leader.owner.clone());
-        // Heartbeats change the version within a term. Without a holder, a new version shows another term.
-        let is_same_term = now.version == before.version
-            || (now.leader.is_some() && (now.fencing_token, owner(&now)) == (before.fencing_token, owner(before)));
-        if !is_same_term || now.pause != before.pause {
+        let has_same_holder = current.leader.is_some()
+            && current.fencing_token == before.fencing_token
+            && owner(&current) == owner(before);
+        let is_same_term = current.version == before.version || has_same_holder;
+
+        if !is_same_term || current.pause != before.pause {
             let message = format!("{key} has changed since it was shown, and nothing was done: start again");
             return Err(InvalidInput(message).into());
         }
@@ -159,12 +174,14 @@ impl OperatorContext<'_> {
         self.report(&RecordView::absent(name), RecordView::absent(name))
     }
 
-    /// Prints what has become of the record.
-    pub(super) fn report(&self, before: &RecordView, record: RecordView) -> anyhow::Result<u8> {
-        let code = if record.state == RecordState::Absent { exit::UNCHANGED } else { 0 };
-        // A change leaves a released record. The version alone also changes by a heartbeat.
-        let term = |record: &RecordView| (record.state, record.version.clone());
-        let is_record_changed = record.leader.is_none() && term(before) != term(&record);
+    /// Prints the state of the record after a command, and returns the exit code.
+    pub(super) fn report(&self, before: &RecordView, after: RecordView) -> anyhow::Result<u8> {
+        let code = if after.state == RecordState::Absent { exit::UNCHANGED } else { 0 };
+
+        // Every change by these commands leaves the record released. A held record with a new version has only had a
+        // heartbeat.
+        let differs = before.state != after.state || before.version != after.version;
+        let is_record_changed = after.leader.is_none() && differs;
 
         let mut message = None;
         if is_record_changed && let Some(holder) = before.holder() {
@@ -174,13 +191,14 @@ impl OperatorContext<'_> {
         }
 
         if self.output.json {
-            self.output.document(&RecordChangeJson { is_record_changed, message, record })?;
+            self.output.document(&RecordChangeJson { is_record_changed, message, record: after })?;
             return Ok(code);
         }
-        let name = record.name.as_deref().unwrap_or_default();
-        let end = if is_record_changed { "" } else { " (the record was not changed)" };
-        let token = record.fencing_token.map(|token| format!(", fencing token {token}")).unwrap_or_default();
-        self.output.line(&format!("{name}: {}{token}{end}", record.state_text()))?;
+
+        let name = after.name.as_deref().unwrap_or_default();
+        let token = after.fencing_token.map(|token| format!(", fencing token {token}")).unwrap_or_default();
+        let unchanged = if is_record_changed { "" } else { " (the record was not changed)" };
+        self.output.line(&format!("{name}: {}{token}{unchanged}", after.state_text()))?;
         if let Some(message) = message {
             self.output.note(&message);
         }

@@ -1,4 +1,5 @@
-//! `unlock`: ends one term by force, and never a later one than that which was shown or named.
+//! `unlock`: releases a lease by force. Only the term that the operator has seen or named is released, never a later
+//! term.
 
 use std::time::Duration;
 
@@ -12,9 +13,9 @@ use crate::exit;
 use crate::output::{ErrorText, InvalidInput, format_duration};
 use crate::view::record::{RecordView, unlock_command};
 
-/// How long the question waits for a heartbeat at most. A lease may last for hours.
-const LONGEST_WATCH: Duration = Duration::from_secs(10);
-const READ_EVERY: Duration = Duration::from_millis(250);
+/// The longest wait for a heartbeat before the confirmation prompt. The limit is needed because a lease may last hours.
+const MAX_HEARTBEAT_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct UnlockOptions {
@@ -30,12 +31,13 @@ pub(crate) struct UnlockOptions {
 }
 
 impl UnlockOptions {
-    fn allows(&self, record: &LockRecord) -> bool {
+    /// Whether the record's term matches `--fencing-token` and `--holder`, as far as they were given.
+    fn matches_term(&self, record: &LockRecord) -> bool {
         self.fencing_token.is_none_or(|token| record.fencing_token() == Some(token))
             && self.holder.as_deref().is_none_or(|holder| record.owner() == holder)
     }
 
-    fn is_bound(&self) -> bool {
+    fn names_a_term(&self) -> bool {
         self.fencing_token.is_some() || self.holder.is_some()
     }
 }
@@ -43,69 +45,83 @@ impl UnlockOptions {
 impl OperatorContext<'_> {
     pub(super) async fn unlock(&self, options: &UnlockOptions) -> anyhow::Result<u8> {
         let name = options.change.key.as_str();
-        let seen = match self.locks.get(name).await {
-            Ok(Some(seen)) => seen,
+        let record = match self.locks.get(name).await {
+            Ok(Some(record)) => record,
             Ok(None) => return self.report_absent(name).await,
             Err(error) if error.kind() == ErrorKind::MalformedRecord => {
                 return Err(InvalidInput(format!("{}: `repair` does that", ErrorText::from(&error).message)).into());
             }
             Err(error) => return Err(error.into()),
         };
-        let before = RecordView::new(&seen, self.store);
-        if seen.is_released() {
+
+        let before = RecordView::new(&record, self.store);
+        if record.is_released() {
             return self.report(&before, before.clone());
         }
-        if !options.allows(&seen) {
-            return self.report_other_term(name, &seen);
+        if !options.matches_term(&record) {
+            return self.report_other_term(name, &record);
         }
+
         self.show(&before);
-        if !self.confirm_release(options, &seen).await? {
+        if !self.confirm_release(options, &record).await? {
             return Ok(exit::UNCHANGED);
         }
-        match self.locks.force_release_term(&seen).await? {
+
+        match self.locks.force_release_term(&record).await? {
             Some(after) if after.is_released() => self.report(&before, RecordView::new(&after, self.store)),
-            Some(later) => self.report_other_term(name, &later),
+            Some(later_term) => self.report_other_term(name, &later_term),
             None => self.report(&before, RecordView::absent(name)),
         }
     }
 
-    async fn confirm_release(&self, options: &UnlockOptions, seen: &LockRecord) -> anyhow::Result<bool> {
-        let (owner, lease) = (seen.owner(), format_duration(seen.lease()));
+    async fn confirm_release(&self, options: &UnlockOptions, record: &LockRecord) -> anyhow::Result<bool> {
+        let owner = record.owner();
+        let lease = format_duration(record.lease());
         self.output.note(&format!(
             "If {owner} is alive, it may act concurrently with the next holder, for up to its lease of {lease}. If \
              it is dead, the next holder takes over after that lease anyway."
         ));
-        if !options.change.yes && can_ask(self.output) {
+
+        let will_prompt = !options.change.yes && can_ask(self.output);
+        if will_prompt {
             self.output.note(&format!("Waiting for a heartbeat of {owner}."));
-            self.output.note(&self.sign_of_life(seen).await?);
-        } else if !options.is_bound() {
-            let bound = unlock_command(options.change.key.as_str(), owner, seen.fencing_token());
-            self.output.note(&format!("To be sure that no later term is released, use `{bound} --yes`."));
+            let finding = self.watch_for_heartbeat(record).await?;
+            self.output.note(&finding);
+        } else if !options.names_a_term() {
+            let safer_command = unlock_command(options.change.key.as_str(), owner, record.fencing_token());
+            self.output.note(&format!("To be sure that no later term is released, use `{safer_command} --yes`."));
         }
+
         Ok(options.change.yes || is_confirmed(self.output, "Release it?")?)
     }
 
-    /// Watches the record for two heartbeats, and says what that shows. Silence proves no death.
-    async fn sign_of_life(&self, seen: &LockRecord) -> anyhow::Result<String> {
-        let (owner, began) = (seen.owner(), Instant::now());
-        let watch = seen.heartbeat().map_or(seen.lease(), |heartbeat| heartbeat.saturating_mul(2)).min(LONGEST_WATCH);
-        while began.elapsed() < watch {
-            sleep(READ_EVERY).await;
-            let now = self.locks.get(seen.key()).await?.filter(|now| !now.is_released());
-            match now.filter(|now| (now.owner(), now.fencing_token()) == (owner, seen.fencing_token())) {
-                None => return Ok(format!("The term of {owner} is over by now. A later term is not released.")),
-                Some(now) if now.version() == seen.version() => {}
-                Some(_) => return Ok(format!("{owner} is alive: it has just sent a heartbeat. Stop it instead.")),
+    /// Polls the record for up to two heartbeat periods, and returns a message that tells the operator whether the
+    /// holder is alive. Missing heartbeats don't prove that the holder is dead.
+    async fn watch_for_heartbeat(&self, shown: &LockRecord) -> anyhow::Result<String> {
+        let owner = shown.owner();
+        let start = Instant::now();
+        let two_heartbeats = shown.heartbeat().map(|period| period.saturating_mul(2));
+        let limit = two_heartbeats.unwrap_or(shown.lease()).min(MAX_HEARTBEAT_WAIT);
+        let is_same_term = |record: &LockRecord| {
+            !record.is_released() && record.owner() == owner && record.fencing_token() == shown.fencing_token()
+        };
+
+        while start.elapsed() < limit {
+            sleep(POLL_INTERVAL).await;
+            let Some(current) = self.locks.get(shown.key()).await?.filter(is_same_term) else {
+                return Ok(format!("The term of {owner} is over by now. A later term is not released."));
+            };
+            if current.version() != shown.version() {
+                return Ok(format!("{owner} is alive: it has just sent a heartbeat. Stop it instead."));
             }
         }
-        let due = seen
-            .heartbeat()
-            .map(|time| format!(", and one is due every {}", format_duration(time)))
-            .unwrap_or_default();
-        Ok(format!(
-            "{owner} has sent no heartbeat for {}{due}. It may still act, unless its process is gone.",
-            format_duration(watch)
-        ))
+
+        let due = match shown.heartbeat() {
+            Some(period) => format!(", and one is due every {}", format_duration(period)),
+            None => String::new(),
+        };
+        let silence = format_duration(limit);
+        Ok(format!("{owner} has sent no heartbeat for {silence}{due}. It may still act, unless its process is gone."))
     }
 
     fn report_other_term(&self, name: &str, other: &LockRecord) -> anyhow::Result<u8> {
@@ -113,6 +129,7 @@ impl OperatorContext<'_> {
             "{} holds {name} in another term than the one that you specified, so nothing was released.",
             other.owner()
         ));
+
         let record = RecordView::new(other, self.store);
         self.report(&record, record.clone())?;
         Ok(exit::UNCHANGED)
