@@ -1,4 +1,4 @@
-//! The verbs. Each has a module with its options.
+//! The subcommands of `dynamo-elector`. Each has a module that defines its options and runs it.
 
 mod candidate;
 mod crash_file;
@@ -26,7 +26,7 @@ use clap::{Parser, Subcommand};
 use crate::connect::StoreOptions;
 use crate::output::{LogOptions, OutputOptions};
 
-/// `build.rs` names the build.
+/// The text of `--version`: the version of the crate, and the build identifier that `build.rs` sets.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("DYNAMO_ELECTOR_BUILD"), ")");
 
 /// Leader election and distributed locks on DynamoDB.

@@ -1,4 +1,4 @@
-//! `list`: all elections and locks of a table.
+//! `list`: scans the table, and prints all its elections, locks and groups of shards.
 
 use std::collections::HashSet;
 use std::io::IsTerminal;
@@ -17,8 +17,7 @@ use crate::view::liveness::{WATCH_TIME_LIMIT, WatchPolicy};
 use crate::view::record::{Leader, RecordState, RecordView};
 use crate::view::scan::{MAX_EXTRA_RECORDS, ScanResult, ScannedRecord, Scanner, glob, matches_name};
 
-/// How many records are watched at a time.
-const WATCHED: usize = 64;
+const MAX_CONCURRENT_WATCHES: usize = 64;
 
 const HEADER: [&str; 6] = ["NAME", "STATE", "OWNER", "TOKEN", "ACQUIRED", "DETAILS"];
 
@@ -43,58 +42,67 @@ struct TableListingJson<'a> {
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &ListOptions) -> anyhow::Result<u8> {
     let locks = connect(store).await?;
     let is_wanted = |name: &str| options.glob.as_ref().is_none_or(|glob| matches_name(glob, name));
-    let (mut scanner, began) = (Scanner::default(), Instant::now());
-    let mut found = scanner.scan(&locks, store, options.all, is_wanted).await?;
+    let mut scanner = Scanner::default();
+    let start = Instant::now();
+    let mut scan = scanner.scan(&locks, store, options.all, is_wanted).await?;
 
-    // A person sees the table at once. A script gets one table, in which each state is proven.
-    let mut shown_in_doubt = None;
-    if scanner.holders_in_doubt > 0 && !output.json && std::io::stdout().is_terminal() {
-        shown_in_doubt = Some(show_first_scan(output, &found)?);
-    } else if scanner.holders_in_doubt > 0 {
-        announce_watch();
+    // Finding out whether a holder is alive can take a lease. A terminal therefore gets a provisional table
+    // immediately, whereas a script gets only the final table.
+    let mut provisional_rows = None;
+    if scanner.holders_in_doubt > 0 {
+        if !output.json && std::io::stdout().is_terminal() {
+            provisional_rows = Some(print_provisional_table(output, &scan)?);
+        } else {
+            announce_watch();
+        }
     }
 
-    while let Some(pause) = scanner.next_recheck() {
-        sleep(pause).await;
-        found = scanner.scan(&locks, store, options.all, is_wanted).await?;
+    // If many holders are in doubt, further scans look for their heartbeats. If only a few are, each record is polled.
+    while let Some(delay) = scanner.next_recheck() {
+        sleep(delay).await;
+        scan = scanner.scan(&locks, store, options.all, is_wanted).await?;
     }
-    let groups: Vec<String> = found.groups.into_iter().map(|(name, _)| name).collect();
-    let watch = WatchPolicy { time_limit: WATCH_TIME_LIMIT.saturating_sub(began.elapsed()), ..WatchPolicy::IN_DOUBT };
-    let records = settle(&locks, found.records, scanner.holders_in_doubt <= MAX_EXTRA_RECORDS, watch).await;
+    let groups: Vec<String> = scan.groups.into_iter().map(|(name, _)| name).collect();
+    let policy = WatchPolicy { time_limit: WATCH_TIME_LIMIT.saturating_sub(start.elapsed()), ..WatchPolicy::IN_DOUBT };
+    let are_few_in_doubt = scanner.holders_in_doubt <= MAX_EXTRA_RECORDS;
+    let records = watch_unknown_holders(&locks, scan.records, are_few_in_doubt, policy).await;
 
     let is_empty = records.is_empty() && groups.is_empty();
+    let is_damaged = |record: &RecordView| record.state == RecordState::Damaged;
     if output.json {
         output.document(&TableListingJson { table: &store.table, records: &records, groups: &groups })?;
-    } else if let Some(names) = shown_in_doubt {
-        let is_news = |record: &&RecordView| names.contains(&record.name) || record.state == RecordState::Damaged;
-        output.table(HEADER, records.iter().filter(is_news).map(row).collect())?;
+    } else if let Some(names) = provisional_rows {
+        let to_reprint = records.iter().filter(|record| names.contains(&record.name) || is_damaged(record));
+        output.table(HEADER, to_reprint.map(row).collect())?;
     } else if is_empty {
         let what = if options.glob.is_some() { "record with such a name" } else { "election, lock or group" };
         output.note(&format!("the table {} has no {what}", store.describe_table()));
     } else {
-        output.table(HEADER, records.iter().map(row).chain(groups.iter().map(|name| group_row(name))).collect())?;
+        let mut rows: Vec<_> = records.iter().map(row).collect();
+        rows.extend(groups.iter().map(|name| group_row(name)));
+        output.table(HEADER, rows)?;
     }
-    Ok(match records.iter().any(|record| record.state == RecordState::Damaged) {
-        _ if is_empty && options.glob.is_some() => exit::NO_SUCH_NAME,
-        true => exit::FINDINGS,
-        false => 0,
-    })
+
+    if is_empty && options.glob.is_some() {
+        return Ok(exit::NO_SUCH_NAME);
+    }
+    Ok(if records.iter().any(is_damaged) { exit::FINDINGS } else { 0 })
 }
 
-/// Prints all rows, and returns the names of those whose state is not known yet.
-fn show_first_scan(output: Output, found: &ScanResult) -> anyhow::Result<HashSet<Option<String>>> {
+/// Prints the result of the first scan, and returns the names of the records whose state is not known yet.
+fn print_provisional_table(output: Output, scan: &ScanResult) -> anyhow::Result<HashSet<Option<String>>> {
     let mut in_doubt = HashSet::new();
     let mut rows = Vec::new();
-    for listed in &found.records {
-        let [name, mut state, owner, token, acquired, mut details] = row(&listed.record);
-        if listed.is_in_doubt() {
-            in_doubt.insert(listed.record.name.clone());
+    for scanned in &scan.records {
+        let [name, mut state, owner, token, acquired, mut details] = row(&scanned.record);
+        if scanned.is_in_doubt() {
+            in_doubt.insert(scanned.record.name.clone());
             state = String::from("checking");
             details = String::from("no recent heartbeat");
         }
         rows.push([name, state, owner, token, acquired, details]);
     }
-    rows.extend(found.groups.iter().map(|(name, _)| group_row(name)));
+    rows.extend(scan.groups.iter().map(|(name, _)| group_row(name)));
 
     output.table(HEADER, rows)?;
     output.line("")?;
@@ -102,48 +110,71 @@ fn show_first_scan(output: Output, found: &ScanResult) -> anyhow::Result<HashSet
     Ok(in_doubt)
 }
 
-/// Watches the holders that the scans have left unknown: those that were seen writing, and the others if they `are_few`. A
-/// record that can't be read stays as it is.
-async fn settle(locks: &LockClient, found: Vec<ScannedRecord>, are_few: bool, watch: WatchPolicy) -> Vec<RecordView> {
-    let settle = async |(index, listed): (usize, ScannedRecord)| {
-        let is_watched = listed.record.state == RecordState::Unknown && (are_few || !listed.is_in_doubt());
-        let (Some(key), Some(look), true) = (listed.key, listed.read, is_watched) else {
-            return (index, listed.record);
-        };
-        let name = listed.record.name.clone().unwrap_or_default();
-        (
-            index,
-            look.watch_further(locks, &key, watch)
-                .await
-                .map_or(listed.record, |look| RecordView::from_read(&look, &name)),
-        )
+/// Polls the records whose state the scans have left unknown, and returns all records in their original order.
+///
+/// A holder that has shown a recent heartbeat is always polled. Other holders are polled only if `are_few_in_doubt`.
+async fn watch_unknown_holders(
+    locks: &LockClient,
+    records: Vec<ScannedRecord>,
+    are_few_in_doubt: bool,
+    policy: WatchPolicy,
+) -> Vec<RecordView> {
+    let resolve = async |(index, scanned): (usize, ScannedRecord)| {
+        let must_watch = scanned.record.state == RecordState::Unknown && (are_few_in_doubt || !scanned.is_in_doubt());
+        let record = if must_watch { watch_holder(locks, scanned, policy).await } else { scanned.record };
+        (index, record)
     };
-    let mut settled: Vec<_> =
-        futures::stream::iter(found).enumerate().map(settle).buffer_unordered(WATCHED).collect().await;
-    settled.sort_by_key(|(index, _)| *index);
-    settled.into_iter().map(|(_, record)| record).collect()
+
+    let watches = futures::stream::iter(records).enumerate().map(resolve);
+    let mut resolved: Vec<_> = watches.buffer_unordered(MAX_CONCURRENT_WATCHES).collect().await;
+    resolved.sort_by_key(|(index, _)| *index);
+    resolved.into_iter().map(|(_, record)| record).collect()
+}
+
+/// Polls one record to find out whether its holder is alive. If a read fails, returns the record as it was scanned.
+async fn watch_holder(locks: &LockClient, scanned: ScannedRecord, policy: WatchPolicy) -> RecordView {
+    let Some(key) = scanned.key else { return scanned.record };
+    let Some(first_read) = scanned.read else { return scanned.record };
+
+    match first_read.watch_further(locks, &key, policy).await {
+        Ok(last_read) => RecordView::from_read(&last_read, scanned.record.name.as_deref().unwrap_or_default()),
+        Err(_) => scanned.record,
+    }
 }
 
 fn group_row(name: &str) -> [String; 6] {
-    [name, "shards", "-", "-", "-", &format!("see `shards {} status`", shell_quote(name))].map(str::to_owned)
+    let details = format!("see `shards {} status`", shell_quote(name));
+    [name, "shards", "-", "-", "-", &details].map(str::to_owned)
 }
 
 fn row(record: &RecordView) -> [String; 6] {
-    let none = || "-".to_owned();
-    let leader = record.holder();
-    let problem = record.error.as_ref().map(|error| error.message.clone()).or_else(|| record.problem.clone());
-    let expired = || record.last_leader.as_ref().and(record.written.as_ref()).map(|at| format!("last heartbeat {at}"));
+    let dash = || "-".to_owned();
+    let holder = record.holder();
     [
-        record.name.clone().unwrap_or_else(none),
+        record.name.clone().unwrap_or_else(dash),
         record.state_text().to_owned(),
-        leader.map_or_else(none, Leader::title),
+        holder.map_or_else(dash, Leader::title),
         record.token_text(),
-        leader.map_or_else(none, Leader::acquired),
-        problem
-            .or_else(|| record.pause_text())
-            .or_else(expired)
-            .or_else(|| record.stopped.clone())
-            .or_else(|| leader?.advertised.clone())
-            .unwrap_or_default(),
+        holder.map_or_else(dash, Leader::acquired),
+        details(record).unwrap_or_default(),
     ]
+}
+
+/// The text for the DETAILS column, which has room only for the most important fact about the record.
+fn details(record: &RecordView) -> Option<String> {
+    if let Some(error) = &record.error {
+        Some(error.message.clone())
+    } else if let Some(problem) = &record.problem {
+        Some(problem.clone())
+    } else if let Some(pause) = record.pause_text() {
+        Some(pause)
+    } else if record.last_leader.is_some()
+        && let Some(written) = &record.written
+    {
+        Some(format!("last heartbeat {written}"))
+    } else if let Some(stopped) = &record.stopped {
+        Some(stopped.clone())
+    } else {
+        record.holder()?.advertised.clone()
+    }
 }

@@ -1,4 +1,4 @@
-//! Completions for shells, and manual pages.
+//! `completions` and `man`: generate shell completions and manual pages from the command-line definition.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -23,12 +23,18 @@ pub(crate) enum ManualCommand {
 }
 
 pub(crate) fn run(manual: ManualCommand, command: Command) -> anyhow::Result<u8> {
-    let for_pages = |command: Command| with_usages(command.disable_help_subcommand(true));
-    let print = |text: String| std::io::stdout().write_all(text.as_bytes());
     match manual {
-        ManualCommand::Completions { shell } => print(completions(shell, command)?)?,
-        ManualCommand::Man { write_to: Some(directory) } => write_pages(&for_pages(command), "", &directory)?,
-        ManualCommand::Man { write_to: None } => print(page(&for_pages(command), "")?)?,
+        ManualCommand::Completions { shell } => {
+            let script = completions(shell, command)?;
+            std::io::stdout().write_all(script.as_bytes())?;
+        }
+        ManualCommand::Man { write_to } => {
+            let command = with_usages(command.disable_help_subcommand(true));
+            match write_to {
+                Some(directory) => write_pages(&command, "", &directory)?,
+                None => std::io::stdout().write_all(render_page(&command, "")?.as_bytes())?,
+            }
+        }
     }
     Ok(0)
 }
@@ -36,37 +42,51 @@ pub(crate) fn run(manual: ManualCommand, command: Command) -> anyhow::Result<u8>
 fn completions(shell: Shell, mut command: Command) -> anyhow::Result<String> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, PROGRAM, &mut script);
-    // For bash, clap_complete 4.6 writes the hyphen of the program's name in two ways, and so finds no verb's options.
+    // For bash, clap_complete 4.6 escapes the hyphen in the program's name in two different ways, which breaks the
+    // completion of every subcommand's options.
     Ok(String::from_utf8(script)?.replace("dynamo__subcmd__elector", "dynamo__elector"))
 }
 
+/// Writes the pages of `command` and all its subcommands. `path` names the command, as in `table create`, and is empty
+/// for the program itself.
 fn write_pages(command: &Command, path: &str, directory: &Path) -> anyhow::Result<()> {
     let file = directory.join(Man::new(command.clone()).get_filename());
-    std::fs::write(&file, page(command, path)?).with_context(|| format!("can't write {}", file.display()))?;
-    command.get_subcommands().try_for_each(|below| {
-        let path = format!("{path} {}", below.get_name());
-        write_pages(below, path.trim_start(), directory)
-    })
+    let page = render_page(command, path)?;
+    std::fs::write(&file, page).with_context(|| format!("can't write {}", file.display()))?;
+
+    for subcommand in command.get_subcommands() {
+        let path = format!("{path} {}", subcommand.get_name());
+        write_pages(subcommand, path.trim_start(), directory)?;
+    }
+    Ok(())
 }
 
-fn page(command: &Command, path: &str) -> anyhow::Result<String> {
+fn render_page(command: &Command, path: &str) -> anyhow::Result<String> {
     let mut page = Vec::new();
     Man::new(command.clone()).render(&mut page)?;
     let mut page = String::from_utf8(page)?;
+
     page += &section("ENVIRONMENT", "Commands and hooks get these variables.", &variables(verb_of(path)));
     page += &section("EXIT STATUS", "dynamo-elector exits with one of these statuses.", &exit_codes(path));
-    page.extend(example(path).map(|line| format!(".SH EXAMPLE\n{}\n", roff(&line))));
+    if let Some(line) = example(path) {
+        page += &format!(".SH EXAMPLE\n{}\n", escape_roff(&line));
+    }
     Ok(page)
 }
 
-/// Without entries it is empty.
 fn section(heading: &str, introduction: &str, entries: &[HelpEntry]) -> String {
-    let head = (!entries.is_empty()).then(|| format!(".SH \"{heading}\"\n{introduction}\n"));
-    let entries = entries.iter().map(|(name, meaning)| format!(".TP\n\\fB{name}\\fR\n{}\n", roff(meaning)));
-    head.into_iter().chain(entries).collect()
+    if entries.is_empty() {
+        return String::new();
+    }
+
+    let mut section = format!(".SH \"{heading}\"\n{introduction}\n");
+    for (name, meaning) in entries {
+        section += &format!(".TP\n\\fB{name}\\fR\n{}\n", escape_roff(meaning));
+    }
+    section
 }
 
-/// Keeps hyphens and quotes as a shell needs them.
-fn roff(text: &str) -> String {
+/// Escapes hyphens and apostrophes, which roff would turn into typographic characters that a shell does not accept.
+fn escape_roff(text: &str) -> String {
     text.replace('-', r"\-").replace('\'', r"\(aq")
 }

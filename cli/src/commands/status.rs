@@ -1,4 +1,4 @@
-//! `status` and `is-leader`: who leads, and since when.
+//! `status` and `is-leader`: report who leads an election or holds a lock.
 
 use std::io::{IsTerminal, Write};
 
@@ -14,12 +14,15 @@ use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::{RecordState, RecordView, title_of};
 
+pub(super) const STILL_UNKNOWN: &str =
+    "The lease is longer than this command waits. Add --verify to wait for the whole lease.";
+
 #[derive(Debug, Args)]
 pub(crate) struct StatusOptions {
     #[command(flatten)]
     pub(super) name: Name,
-    /// Trusts no clock: waits for the next heartbeat, for up to a lease. Without this option, the command waits only if the
-    /// time of the last heartbeat leaves a doubt, and for 40 s at most.
+    /// Trusts no clock: waits for the next heartbeat, for up to a lease. Without this option, the command waits only if
+    /// the time of the last heartbeat leaves a doubt, and for 40 s at most.
     #[arg(long)]
     verify: bool,
 }
@@ -31,60 +34,75 @@ struct IsLeaderJson<'a> {
     is_leader: bool,
 }
 
-/// `watch` applies without `--verify`.
-pub(super) async fn find(locks: &LockClient, options: &StatusOptions, watch: WatchPolicy) -> Result<RecordRead, Error> {
+/// Reads the record, and polls it for as long as `default_policy` requires. `--verify` overrides that policy.
+pub(super) async fn read_record(
+    locks: &LockClient,
+    options: &StatusOptions,
+    default_policy: WatchPolicy,
+) -> Result<RecordRead, Error> {
     let key = Key::from(options.name.as_str());
-    let first = RecordRead::fetch(locks, &key, None).await?;
-    if first.liveness() == Liveness::Unknown {
+    let first_read = RecordRead::fetch(locks, &key, None).await?;
+    if first_read.liveness() == Liveness::Unknown {
         announce_watch();
     }
-    first.watch_further(locks, &key, if options.verify { WatchPolicy::TO_BE_CERTAIN } else { watch }).await
+
+    let policy = if options.verify { WatchPolicy::TO_BE_CERTAIN } else { default_policy };
+    first_read.watch_further(locks, &key, policy).await
 }
 
-/// Without this line, the wait looks like a hang.
+/// Tells a user at a terminal that the command is waiting for a heartbeat, so that the wait does not look like a hang.
 pub(super) fn announce_watch() {
     if std::io::stderr().is_terminal() {
         _ = writeln!(std::io::stderr(), "No recent heartbeat is on record. Watching for one, for up to a lease.");
     }
 }
 
-pub(super) const STILL_UNKNOWN: &str =
-    "The lease is longer than this command waits. Add --verify to wait for the whole lease.";
-
-/// Scripts call these verbs in loops, so the table is checked only if the read fails. The check says better what is wrong.
-async fn connect_and_find(
+/// Connects and reads the record. Scripts call these commands in loops, so the usual check of the table is skipped
+/// unless the read fails.
+async fn connect_and_read(
     store: &StoreOptions,
     options: &StatusOptions,
-    watch: WatchPolicy,
+    default_policy: WatchPolicy,
 ) -> anyhow::Result<(LockClient, RecordRead)> {
-    let locks = connect::build(store, connect::builder(store).await?.check_table_at_start(false)).await?;
-    match find(&locks, options, watch).await {
-        Ok(look) => Ok((locks, look)),
+    let builder = connect::builder(store).await?.check_table_at_start(false);
+    let locks = connect::build(store, builder).await?;
+
+    match read_record(&locks, options, default_policy).await {
+        Ok(read) => Ok((locks, read)),
         Err(error) if error.kind().is_transient() => Err(error.into()),
-        Err(error) => connect::connect(store).await.and(Err(error.into())),
+        Err(error) => {
+            // Connect again with the check of the table, whose error explains the problem better.
+            connect::connect(store).await?;
+            Err(error.into())
+        }
     }
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
-    let ((locks, look), name) = (connect_and_find(store, options, WatchPolicy::IN_DOUBT).await?, options.name.as_str());
-    let mut record = RecordView::from_read(&look, name);
-    if let Some(found) = &look.record
-        && let Some(failure) = failed_terms::read_problem(&locks, found).await
+    let name = options.name.as_str();
+    let (locks, read) = connect_and_read(store, options, WatchPolicy::IN_DOUBT).await?;
+
+    let mut view = RecordView::from_read(&read, name);
+    if let Some(record) = &read.record
+        && let Some(failure) = failed_terms::read_problem(&locks, record).await
     {
-        // Of an expired or doubted lease, that comes first.
-        let first = record.problem.take().filter(|_| !found.is_released());
-        record.problem = Some(first.into_iter().chain([failure]).collect::<Vec<_>>().join(" "));
+        // If the lease is expired or in doubt, that problem is shown before the failure of earlier terms.
+        view.problem = match view.problem.take() {
+            Some(lease_problem) if !record.is_released() => Some(format!("{lease_problem} {failure}")),
+            _ => Some(failure),
+        };
     }
+
     if output.json {
-        output.document(&record)?;
+        output.document(&view)?;
     } else {
-        output.table(["", ""], record.details())?;
-        if record.state == RecordState::Absent {
+        output.table(["", ""], view.details())?;
+        if view.state == RecordState::Absent {
             let hint = hint_at_other_kind(&locks, name).await;
             output.note(&hint.unwrap_or_else(|| no_such_name(store, name)));
         }
     }
-    Ok(exit_code(record.liveness(), output))
+    Ok(exit_code(view.liveness(), output))
 }
 
 fn no_such_name(store: &StoreOptions, name: &str) -> String {
@@ -109,21 +127,24 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &St
     let owner = store.owner.as_deref().ok_or_else(|| {
         InvalidInput("name the process: --owner \"$ELECTION_OWNER\" in a command that dynamo-elector runs".to_owned())
     })?;
-    // Scripts stop their work on a "no", so it must not rest on a clock.
-    let (_, look) =
-        connect_and_find(store, options, WatchPolicy { needs_silence: true, ..WatchPolicy::IN_DOUBT }).await?;
-    let is_named = look.record.as_ref().is_some_and(|record| record.owner() == owner);
-    let liveness = if is_named { look.liveness() } else { Liveness::Free };
-    let is_leader = liveness == Liveness::Alive;
+
+    // Scripts stop their work if the answer is no. So an old timestamp, which may come from a wrong clock, is not
+    // enough: the holder counts as dead only after a whole lease without a heartbeat.
+    let policy = WatchPolicy { needs_silence: true, ..WatchPolicy::IN_DOUBT };
+    let (_, read) = connect_and_read(store, options, policy).await?;
+
+    let is_owner = read.record.as_ref().is_some_and(|record| record.owner() == owner);
+    let liveness = if is_owner { read.liveness() } else { Liveness::Free };
     if output.json {
+        let is_leader = liveness == Liveness::Alive;
         output.document(&IsLeaderJson { name: options.name.as_str(), owner, is_leader })?;
     }
 
-    // A follower's script gets a "no" all day, so it hears nothing unless it seems to use the wrong name.
-    if let Some(record) = &look.record
-        && !is_named
-        && !look.liveness().is_vacant()
-        && (is_other_name_of_holder(record, owner) || std::io::stderr().is_terminal())
+    // On a follower the answer is always no, so a script gets this note only if `--owner` looks like a mistake.
+    if let Some(record) = &read.record
+        && !is_owner
+        && !read.liveness().is_vacant()
+        && (is_alias_of_holder(record, owner) || std::io::stderr().is_terminal())
     {
         output.note(&format!(
             "The owner of {} is {}, not {}. --owner takes the whole owner name, and no --id or host name.",
@@ -136,10 +157,12 @@ pub(crate) async fn is_leader(store: &StoreOptions, output: Output, options: &St
 }
 
 /// Whether `name` is the holder's `--id`, its host, its title in `list`, or its owner name in another spelling.
-fn is_other_name_of_holder(record: &LockRecord, name: &str) -> bool {
+fn is_alias_of_holder(record: &LockRecord, name: &str) -> bool {
     let name = name.trim();
     let title = title_of(record);
-    let names = [record.owner(), &title, record.candidate_name().unwrap_or_default()];
+    let aliases = [record.owner(), &title, record.candidate_name().unwrap_or_default()];
+
     // A default owner name is `HOST-PID-RANDOM`.
-    names.iter().any(|known| known.eq_ignore_ascii_case(name)) || record.owner().starts_with(&format!("{name}-"))
+    let is_host = record.owner().starts_with(&format!("{name}-"));
+    is_host || aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
 }

@@ -1,4 +1,4 @@
-//! `top`: all elections of a table, in a terminal.
+//! `top`: shows a live view of all elections of a table in the terminal.
 
 use std::io::IsTerminal;
 
@@ -18,7 +18,8 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: TopOption
     if output.json || !std::io::stdout().is_terminal() {
         return Err(InvalidInput("`top` needs a terminal: use `list` or `watch` instead".to_owned()).into());
     }
-    // Errors of the table are printed before the screen changes.
+
+    // Connect before switching to the full-screen view, so that an error is printed on the normal screen.
     let table = TableView::new(store, &options.table).await?;
     crate::top::show(table).await
 }

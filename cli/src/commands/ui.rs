@@ -1,4 +1,4 @@
-//! `ui`: pages about all elections of a table.
+//! `ui`: serves a web UI that shows all elections of a table.
 
 use std::path::PathBuf;
 
@@ -22,9 +22,10 @@ pub(crate) struct UiOptions {
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: UiOptions) -> anyhow::Result<u8> {
-    let sidecar = BoundServer::bind(&options.listen, options.api_token_file).await?;
+    let listener = BoundServer::bind(&options.listen, options.api_token_file).await?;
     let table = TableView::new(store, &options.table).await?;
-    let server = sidecar.serve_pages(&table.view());
+    let server = listener.serve_pages(&table.view());
+
     tokio::select! {
         stopped = dynamo_elector::termination() => stopped?,
         () = table.follow() => {}

@@ -1,4 +1,4 @@
-//! `watch`: each change of leaders, as it is seen.
+//! `watch`: prints each change of leader as it happens.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -18,24 +18,26 @@ use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::connect::{StoreOptions, connect};
-use crate::output::{Colour, ErrorText, Output};
+use crate::output::{Colour, ErrorText, InvalidInput, Output};
 use crate::view::Term;
 use crate::view::leader_changes::{LeaderChangeReporter, LeaderReport};
 use crate::view::record::{Leader, RecordState};
 use crate::view::scan::{MAX_EXTRA_RECORDS, ScannedRecord, Scanner, glob, matches_name};
 
-/// How often all elections are judged. Silence is no event. Costs no request.
-const REVIEW: Duration = Duration::from_millis(250);
-/// How long a change waits for the next leader to record why the last term has ended.
-const END_PATIENCE: Duration = Duration::from_secs(1);
+/// How often the liveness of every leader is evaluated again. A timer is needed because missing heartbeats cause no
+/// event. The evaluation itself sends no request.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the printing of a leader change waits for the new leader to record why the previous term has ended.
+const END_REASON_TIMEOUT: Duration = Duration::from_secs(1);
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
 const CLIENT_FAILED: &str = "the client of the table has failed: start `watch` again";
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchOptions {
     /// The elections and locks to watch: names, or patterns such as 'orders/*'. By default, all. Each one is read at
-    /// each heartbeat, or each second while it is free. So name only what you need if the table is large. Of the matches
-    /// whose holders send no heartbeats, ten are watched, and the others once a scan finds them alive.
+    /// each heartbeat, or each second while it is free. So name only what you need if the table is large. Of the
+    /// matches whose holders send no heartbeats, ten are watched, and the others once a scan finds them alive.
     #[arg(value_name = "GLOB|NAME")]
     names: Vec<String>,
     /// How often to scan the table for new names. Names without a pattern need no scan. The interval grows if a scan
@@ -48,25 +50,26 @@ pub(crate) struct WatchOptions {
 #[derive(Debug, Serialize)]
 struct WatchEvent {
     unix_ms: i64,
+    /// The name of the election, or `None` if the event concerns all elections.
     name: Option<String>,
     #[serde(flatten)]
-    change: WatchEventKind,
+    kind: WatchEventKind,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 enum WatchEventKind {
-    /// `None`: no process leads.
+    /// The election has a new leader, or no leader if `leader` is `None`.
     LeaderChanged {
         leader: Option<Leader>,
         #[serde(skip_serializing_if = "Option::is_none")]
         previous: Option<EndedTerm>,
     },
-    /// Nothing shows who leads, or whether the holder that the record has named last is alive.
+    /// It is unknown who leads, or whether the last holder in the record is still alive.
     LeaderUnknown {
         last_leader: Option<Leader>,
     },
-    /// That doubt is over, and nothing has changed.
+    /// After a `LeaderUnknown` event, the leader has turned out to be the same as before.
     LeaderUnchanged {
         leader: Option<Leader>,
     },
@@ -79,136 +82,180 @@ enum WatchEventKind {
     },
 }
 
-/// The term that a change has ended.
+/// The term that has ended with a change of leader.
 #[derive(Debug, Serialize)]
 struct EndedTerm {
     owner: String,
     fencing_token: Option<u64>,
     end_reason: Option<EndReason>,
     is_released: bool,
+    /// The description of the term's end in the text output.
     #[serde(skip)]
     text: String,
 }
 
-/// What wakes the watcher.
 enum ObserverUpdate {
     Transition(ElectionTransition),
-    /// The status of this election has changed, with this error.
-    Status(String, Option<StoreError>),
+    /// The status of an election has changed. `error` is the last error of the table in the new status.
+    Status {
+        name: String,
+        error: Option<StoreError>,
+    },
 }
 
-/// What is watched so far.
+struct WatchedElection {
+    reporter: LeaderChangeReporter,
+    /// The error that was printed last, so that a lasting error is printed only once.
+    printed_error: Option<StoreError>,
+}
+
+/// Turns the updates from observers into a queue of events to print.
 struct ElectionWatcher {
     locks: LockClient,
-    /// By their names, with the last error that was printed.
-    elections: HashMap<String, (LeaderChangeReporter, Option<StoreError>)>,
-    news: SelectAll<BoxStream<'static, ObserverUpdate>>,
-    /// Reads that verdicts wait for. Each ends with the name of its election.
-    looks: FuturesUnordered<BoxFuture<'static, String>>,
-    /// Events keep their order while their reasons are read.
+    /// The watched elections, by name.
+    elections: HashMap<String, WatchedElection>,
+    updates: SelectAll<BoxStream<'static, ObserverUpdate>>,
+    /// Reads in flight that will show whether a holder is alive. Each future returns the name of its election.
+    liveness_reads: FuturesUnordered<BoxFuture<'static, String>>,
+    /// The events to print, in order. They are futures because a leader change first reads why the last term has ended.
     events: FuturesOrdered<BoxFuture<'static, WatchEvent>>,
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: WatchOptions) -> anyhow::Result<u8> {
     let locks = connect(store).await?;
-    let all = options.names.is_empty().then(|| "*".to_owned());
-    let is_pattern = |name: &String| name.contains(['*', '?', '[', '{']);
-    let (patterns, names): (Vec<_>, Vec<_>) = options.names.into_iter().chain(all).partition(is_pattern);
-    let patterns = patterns.iter().map(|text| glob(text)).collect::<Result<Vec<_>, _>>();
-    let patterns = patterns.map_err(crate::output::InvalidInput)?;
-    let mut watched = ElectionWatcher::new(&locks);
-    watched.add(names.into_iter().map(Key::from).collect())?;
-    let every = options.scan_every.max(Duration::from_millis(100));
-    let (mut next_scan, mut has_scanned) =
-        (pin!(scan_after(Duration::ZERO, Scanner::default(), &locks, store, &patterns)), false);
-    let (mut stop, mut reviews) = (Box::pin(dynamo_elector::termination()), interval(REVIEW));
+    let (keys, patterns) = split_names_and_patterns(options.names)?;
+    let mut watcher = ElectionWatcher::new(&locks);
+    watcher.add(keys)?;
+
+    let scan_interval = options.scan_every.max(MIN_SCAN_INTERVAL);
+    let mut next_scan = pin!(scan_after(Duration::ZERO, Scanner::default(), &locks, store, &patterns));
+    let mut is_first_scan = true;
+    let mut stop = Box::pin(dynamo_elector::termination());
+    let mut reviews = interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! { biased;
-            stopped = &mut stop => return Ok(stopped.map(|()| 0)?),
-            Some(event) = watched.events.next() => event.print(output)?,
-            news = watched.news.next(), if !watched.elections.is_empty() => {
-                watched.note(news.context(CLIENT_FAILED)?)?;
+            stopped = &mut stop => {
+                stopped?;
+                return Ok(0);
             }
-            Some(name) = watched.looks.next() => watched.review(&name),
-            (keys, mut scanner) = &mut next_scan, if !patterns.is_empty() => {
-                match keys {
-                    Err(error) if has_scanned => WatchEvent::new(None, WatchEventKind::StoreFailed((&error).into())).print(output)?,
-                    keys => watched.add(keys?)?,
+            Some(event) = watcher.events.next() => event.print(output)?,
+            update = watcher.updates.next(), if !watcher.elections.is_empty() => {
+                watcher.on_update(update.context(CLIENT_FAILED)?)?;
+            }
+            Some(name) = watcher.liveness_reads.next() => watcher.review(&name),
+            (scanned, mut scanner) = &mut next_scan, if !patterns.is_empty() => {
+                match scanned {
+                    Ok(keys) => watcher.add(keys)?,
+                    Err(error) if is_first_scan => return Err(error),
+                    Err(error) => WatchEvent::new(None, WatchEventKind::StoreFailed((&error).into())).print(output)?,
                 }
-                if !std::mem::replace(&mut has_scanned, true) && watched.elections.is_empty() {
+                if is_first_scan && watcher.elections.is_empty() {
                     output.note("no record has such a name yet");
                 }
-                let pause = scanner.next_recheck().unwrap_or(Duration::MAX).min(scanner.pause(every));
-                next_scan.set(scan_after(pause, scanner, &locks, store, &patterns));
+                is_first_scan = false;
+
+                let delay = scanner.next_recheck().unwrap_or(Duration::MAX).min(scanner.pause(scan_interval));
+                next_scan.set(scan_after(delay, scanner, &locks, store, &patterns));
             }
-            _ = reviews.tick() => watched.review_all(),
+            _ = reviews.tick() => watcher.review_all(),
         }
     }
 }
 
-/// The keys that the patterns match.
+/// Separates literal names from glob patterns, which need a scan. Without arguments, all names are watched.
+fn split_names_and_patterns(mut arguments: Vec<String>) -> Result<(Vec<Key>, Vec<GlobMatcher>), InvalidInput> {
+    if arguments.is_empty() {
+        arguments.push("*".to_owned());
+    }
+
+    let (patterns, names): (Vec<_>, Vec<_>) =
+        arguments.into_iter().partition(|argument| argument.contains(['*', '?', '[', '{']));
+    let patterns = patterns.iter().map(|text| glob(text)).collect::<Result<_, _>>().map_err(InvalidInput)?;
+    Ok((names.into_iter().map(Key::from).collect(), patterns))
+}
+
+/// Scans the table after `delay`. Returns the keys to watch, and gives the scanner back for the next scan.
 async fn scan_after(
-    time: Duration,
+    delay: Duration,
     mut scanner: Scanner,
     locks: &LockClient,
     store: &StoreOptions,
     patterns: &[GlobMatcher],
 ) -> (anyhow::Result<Vec<Key>>, Scanner) {
-    sleep(time).await;
+    sleep(delay).await;
     let is_wanted = |name: &str| patterns.iter().any(|pattern| matches_name(pattern, name));
-    let found = scanner.scan(locks, store, false, is_wanted).await;
-    let keys = found.map(|found| {
-        let is_silent = |listed: &ScannedRecord| listed.is_in_doubt() || listed.record.state == RecordState::Expired;
-        let (silent, others): (Vec<_>, Vec<_>) = found.records.into_iter().partition(is_silent);
-        let keys = others.into_iter().chain(silent.into_iter().take(MAX_EXTRA_RECORDS)).filter_map(|listed| listed.key);
-        // Other programs may have written keys that no election can have.
-        keys.filter(|key| locks.has_lock(key).is_ok()).collect()
-    });
-    (keys, scanner)
+    let scan = scanner.scan(locks, store, false, is_wanted).await;
+    (scan.map(|scan| keys_to_watch(scan.records, locks)), scanner)
+}
+
+/// Chooses the scanned records to watch. A table may have thousands of records whose holders send no heartbeats, so
+/// only a few of those are chosen.
+fn keys_to_watch(records: Vec<ScannedRecord>, locks: &LockClient) -> Vec<Key> {
+    let is_silent = |scanned: &ScannedRecord| scanned.is_in_doubt() || scanned.record.state == RecordState::Expired;
+    let (silent, mut chosen): (Vec<_>, Vec<_>) = records.into_iter().partition(is_silent);
+    chosen.extend(silent.into_iter().take(MAX_EXTRA_RECORDS));
+
+    // Other programs may have written keys that are invalid for an election. `has_lock` fails for such a key.
+    let is_valid = |key: &Key| locks.has_lock(key).is_ok();
+    chosen.into_iter().filter_map(|scanned| scanned.key).filter(is_valid).collect()
 }
 
 impl ElectionWatcher {
     fn new(locks: &LockClient) -> Self {
-        let (news, looks, events) = (SelectAll::new(), FuturesUnordered::new(), FuturesOrdered::new());
-        Self { locks: locks.clone(), elections: HashMap::new(), news, looks, events }
+        Self {
+            locks: locks.clone(),
+            elections: HashMap::new(),
+            updates: SelectAll::new(),
+            liveness_reads: FuturesUnordered::new(),
+            events: FuturesOrdered::new(),
+        }
     }
 
+    /// Starts one observer for those of `keys` that are not watched yet.
     fn add(&mut self, keys: Vec<Key>) -> anyhow::Result<()> {
-        let mut keys: HashMap<String, Key> = keys.into_iter().map(|key| (key.to_string(), key)).collect();
-        keys.retain(|name, _| !self.elections.contains_key(name));
-        if keys.is_empty() {
+        let mut new_keys: HashMap<String, Key> = keys.into_iter().map(|key| (key.to_string(), key)).collect();
+        new_keys.retain(|name, _| !self.elections.contains_key(name));
+        if new_keys.is_empty() {
             return Ok(());
         }
-        let observer = Observer::builder(&self.locks).elections(keys.values().cloned()).start()?;
-        self.news.push(observer.transitions().map(ObserverUpdate::Transition).boxed());
-        for (name, key) in keys {
+
+        let observer = Observer::builder(&self.locks).elections(new_keys.values().cloned()).start()?;
+        self.updates.push(observer.transitions().map(ObserverUpdate::Transition).boxed());
+
+        for (name, key) in new_keys {
             let status = observer.status(&name).context("an observer follows the elections that it was started for")?;
-            self.news.push(statuses(name.clone(), status.clone()));
-            self.elections.insert(name, (LeaderChangeReporter::new(&self.locks, key, observer.clone(), status), None));
+            self.updates.push(status_updates(name.clone(), status.clone()));
+            let reporter = LeaderChangeReporter::new(&self.locks, key, observer.clone(), status);
+            self.elections.insert(name, WatchedElection { reporter, printed_error: None });
         }
         Ok(())
     }
 
-    fn note(&mut self, news: ObserverUpdate) -> anyhow::Result<()> {
-        match news {
+    fn on_update(&mut self, update: ObserverUpdate) -> anyhow::Result<()> {
+        match update {
             ObserverUpdate::Transition(ElectionTransition { transition: Transition::Stopped { .. }, .. }) => {
                 anyhow::bail!(CLIENT_FAILED)
             }
             ObserverUpdate::Transition(ElectionTransition { transition: Transition::Missed(changes), .. }) => {
-                self.say(None, WatchEventKind::Missed { changes });
+                self.queue_event(None, WatchEventKind::Missed { changes });
             }
             ObserverUpdate::Transition(ElectionTransition { election, transition, .. }) => {
                 let name = election.as_deref().unwrap_or_default();
-                if let Some(statement) = self.elections.get_mut(name).and_then(|(it, _)| it.on_transition(&transition))
+                if let Some(election) = self.elections.get_mut(name)
+                    && let Some(report) = election.reporter.on_transition(&transition)
                 {
-                    self.tell(name, statement);
+                    self.queue_report(name, report);
                 }
             }
-            ObserverUpdate::Status(name, error) => {
-                if let Some((_, printed)) = self.elections.get_mut(&name).filter(|(_, printed)| *printed != error) {
-                    printed.clone_from(&error);
-                    self.say(Some(&name), error.as_ref().map_or(WatchEventKind::StoreRecovered, WatchEventKind::from));
+            ObserverUpdate::Status { name, error } => {
+                if let Some(election) = self.elections.get_mut(&name)
+                    && election.printed_error != error
+                {
+                    election.printed_error.clone_from(&error);
+                    let kind = error.as_ref().map_or(WatchEventKind::StoreRecovered, WatchEventKind::from);
+                    self.queue_event(Some(&name), kind);
                 }
                 self.review(&name);
             }
@@ -217,35 +264,44 @@ impl ElectionWatcher {
     }
 
     fn review_all(&mut self) {
-        for name in self.elections.keys().cloned().collect::<Vec<_>>() {
+        let names: Vec<_> = self.elections.keys().cloned().collect();
+        for name in names {
             self.review(&name);
         }
     }
 
+    /// Queues an event if the election's leader has changed, and starts a read if the holder's liveness needs one.
     fn review(&mut self, name: &str) {
-        let Some((narrator, _)) = self.elections.get_mut(name) else { return };
-        if let Some(look) = narrator.due_read(&self.locks) {
+        let Some(election) = self.elections.get_mut(name) else { return };
+
+        if let Some(read) = election.reporter.due_read(&self.locks) {
             let name = name.to_owned();
-            self.looks.push(look.map(|()| name).boxed());
+            self.liveness_reads.push(read.map(|()| name).boxed());
         }
-        if let Some(statement) = narrator.poll() {
-            self.tell(name, statement);
+        if let Some(report) = election.reporter.poll() {
+            self.queue_report(name, report);
         }
     }
 
-    fn tell(&mut self, name: &str, statement: LeaderReport) {
-        match statement {
-            LeaderReport::Unknown(last_leader) => self.say(Some(name), WatchEventKind::LeaderUnknown { last_leader }),
-            LeaderReport::Unchanged(leader) => self.say(Some(name), WatchEventKind::LeaderUnchanged { leader }),
+    fn queue_report(&mut self, name: &str, report: LeaderReport) {
+        match report {
+            LeaderReport::Unknown(last_leader) => {
+                self.queue_event(Some(name), WatchEventKind::LeaderUnknown { last_leader });
+            }
+            LeaderReport::Unchanged(leader) => self.queue_event(Some(name), WatchEventKind::LeaderUnchanged { leader }),
             LeaderReport::Changed { leader, before, is_silent } => {
+                // Create the event now, so that its time does not include the read of the previous term.
                 let mut event = WatchEvent::new(Some(name), WatchEventKind::LeaderChanged { leader, previous: None });
-                let (locks, key) = (self.locks.clone(), self.elections.get(name).map(|(it, _)| it.key.clone()));
+                let locks = self.locks.clone();
+                let key = self.elections.get(name).map(|election| election.reporter.key.clone());
+
                 self.events.push_back(Box::pin(async move {
-                    if let (WatchEventKind::LeaderChanged { previous, .. }, Some((key, before))) =
-                        (&mut event.change, key.zip(before))
+                    if let WatchEventKind::LeaderChanged { previous, .. } = &mut event.kind
+                        && let Some(key) = key
+                        && let Some(previous_leader) = before
                     {
-                        *previous =
-                            timeout(END_PATIENCE, read_end(&locks, &key, &before, is_silent)).await.ok().flatten();
+                        let read = read_ended_term(&locks, &key, &previous_leader, is_silent);
+                        *previous = timeout(END_REASON_TIMEOUT, read).await.ok().flatten();
                     }
                     event
                 }));
@@ -253,36 +309,44 @@ impl ElectionWatcher {
         }
     }
 
-    fn say(&mut self, name: Option<&str>, change: WatchEventKind) {
-        self.events.push_back(std::future::ready(WatchEvent::new(name, change)).boxed());
+    fn queue_event(&mut self, name: Option<&str>, kind: WatchEventKind) {
+        self.events.push_back(std::future::ready(WatchEvent::new(name, kind)).boxed());
     }
 }
 
-/// The present status of an election, and each later one.
-fn statuses(name: String, watch: StatusWatch) -> BoxStream<'static, ObserverUpdate> {
-    watch.into_stream().map(move |status| ObserverUpdate::Status(name.clone(), status.last_error.clone())).boxed()
+/// Yields an update for the current status of an election, and for each later status.
+fn status_updates(name: String, watch: StatusWatch) -> BoxStream<'static, ObserverUpdate> {
+    watch
+        .into_stream()
+        .map(move |status| ObserverUpdate::Status { name: name.clone(), error: status.last_error.clone() })
+        .boxed()
 }
 
-/// How the term of `leader` has ended, if the table says so in time. Locks have no history.
-async fn read_end(locks: &LockClient, key: &Key, leader: &Leader, is_silent: bool) -> Option<EndedTerm> {
+/// Polls the election's history until it shows how the term of `leader` has ended. The caller must set a timeout.
+async fn read_ended_term(locks: &LockClient, key: &Key, leader: &Leader, is_silent: bool) -> Option<EndedTerm> {
     let mut term = Term { ended_ago: Some(Duration::ZERO), ..Term::new(&leader.owner, leader.fencing_token, None) };
-    // Only the next leader records a lease that has run out.
-    term.release = is_silent.then_some(ReleaseOutcome::Expired);
+    // Don't wait for the history if the lease has expired: only the next leader records that, and there may be none.
+    term.release = if is_silent { Some(ReleaseOutcome::Expired) } else { None };
+
+    // The holder of a lock has no candidate name, and a lock has no history to read.
+    let is_lock = leader.candidate_name.is_none();
     while term.release.is_none() {
-        leader.candidate_name.as_ref()?;
-        let past = locks.past_terms(key).await.ok()?;
-        match past.iter().rfind(|past| past.fencing_token == leader.fencing_token) {
+        if is_lock {
+            return None;
+        }
+        let past_terms = locks.past_terms(key).await.ok()?;
+        match past_terms.iter().rfind(|past| past.fencing_token == leader.fencing_token) {
             Some(past) => term = Term::recorded(past),
-            None => sleep(END_PATIENCE / 5).await,
+            None => sleep(END_REASON_TIMEOUT / 5).await,
         }
     }
+
     let text = format!("{}: {}", leader.title(), term.end()?.text(false));
-    let is_released = term.release == Some(ReleaseOutcome::Released);
     Some(EndedTerm {
         owner: term.owner,
         fencing_token: term.fencing_token,
         end_reason: term.end_reason,
-        is_released,
+        is_released: term.release == Some(ReleaseOutcome::Released),
         text,
     })
 }
@@ -294,25 +358,21 @@ impl From<&StoreError> for WatchEventKind {
 }
 
 impl WatchEvent {
-    fn new(name: Option<&str>, change: WatchEventKind) -> Self {
-        Self { unix_ms: Timestamp::now().as_millisecond(), name: name.map(str::to_owned), change }
+    fn new(name: Option<&str>, kind: WatchEventKind) -> Self {
+        Self { unix_ms: Timestamp::now().as_millisecond(), name: name.map(str::to_owned), kind }
     }
 
     fn print(&self, output: Output) -> anyhow::Result<()> {
         if output.json {
             return output.document(self);
         }
-        let who = |leader: Option<&Leader>, why: &str| {
-            let Some(leader) = leader else { return (Colour::Yellow, format!("no process leads{why}")) };
-            let token = leader.fencing_token.map(|token| format!(", fencing token {token}")).unwrap_or_default();
-            let verb = if leader.candidate_name.is_some() { "leads" } else { "holds the lock" };
-            (Colour::Green, format!("{} {verb}{token}{why}", leader.title()))
-        };
-        let (colour, text) = match &self.change {
+
+        let (colour, text) = match &self.kind {
             WatchEventKind::LeaderChanged { leader, previous } => {
-                who(leader.as_ref(), &previous.as_ref().map(|it| format!(" ({})", it.text)).unwrap_or_default())
+                let previous = previous.as_ref().map(|term| format!(" ({})", term.text));
+                describe_leader(leader.as_ref(), &previous.unwrap_or_default())
             }
-            WatchEventKind::LeaderUnchanged { leader } => who(leader.as_ref(), ", as before"),
+            WatchEventKind::LeaderUnchanged { leader } => describe_leader(leader.as_ref(), ", as before"),
             WatchEventKind::LeaderUnknown { last_leader } => {
                 let last = last_leader.as_ref().map(|leader| format!("; the last known holder is {}", leader.title()));
                 (Colour::Red, format!("unknown{}", last.unwrap_or_default()))
@@ -321,7 +381,17 @@ impl WatchEvent {
             WatchEventKind::StoreRecovered => (Colour::Green, "the table can be read again".to_owned()),
             WatchEventKind::Missed { changes } => (Colour::Red, format!("{changes} changes are missing here")),
         };
+
         let time = Timestamp::from_millisecond(self.unix_ms)?.strftime("%H:%M:%SZ").to_string();
-        output.marked_line(&time, colour, &format!("{}: {text}", self.name.as_deref().unwrap_or("all")))
+        let name = self.name.as_deref().unwrap_or("all");
+        output.marked_line(&time, colour, &format!("{name}: {text}"))
     }
+}
+
+fn describe_leader(leader: Option<&Leader>, suffix: &str) -> (Colour, String) {
+    let Some(leader) = leader else { return (Colour::Yellow, format!("no process leads{suffix}")) };
+
+    let token = leader.fencing_token.map(|token| format!(", fencing token {token}")).unwrap_or_default();
+    let verb = if leader.candidate_name.is_some() { "leads" } else { "holds the lock" };
+    (Colour::Green, format!("{} {verb}{token}{suffix}", leader.title()))
 }
