@@ -1,20 +1,25 @@
-//! The processes around a command.
+//! Starts a command under a guard process, which kills the command when the lease ends.
 //!
 //! ```text
-//! this program ── socket ──▶ guard ──▶ shim, which becomes the command ──▶ its descendants
+//! supervisor ── socket ──▶ guard ──▶ shim, which becomes the command ──▶ its descendants
 //! ```
 //!
-//! The guard kills the command and all its descendants when its deadline passes, and when this program is gone. So the
-//! command is dead before another process can lead, even if this program is killed, stopped or starved.
+//! The *supervisor* is the process that holds the lease. The guard kills the command and all its descendants when the
+//! kill deadline passes, or when the supervisor is gone. So the command is dead before another process can lead, even
+//! if the supervisor is killed, stopped or starved of CPU.
 //!
-//! On Linux, the guard finds all descendants: see [`descendants`]. The portable guard, which is the only [`guard_kind`] on macOS, knows
-//! just the command's process [`group`]. If a guard fails, this program steps in: see [`fallback_cleanup`].
-//!
-//! Both need [the right to kill](right_to_kill). If a process lives on all the same, see [`unkillable`].
-//!
-//! If this program has died, its last guard also releases the lease: see [`release`].
-//!
-//! In a terminal, the guard also starts the leader of the command's process group: see [`terminal`].
+//! | question | answered by |
+//! | --- | --- |
+//! | How does the supervisor start and control a command? | [`tree`], [`guard_handle`], [`handshake`], [`message`] |
+//! | What does the guard do, and when? | [`guard`], [`kill_deadline`] |
+//! | How does a guard find the processes to kill? | [`guard_kind`], [`descendants`], [`group`] |
+//! | What must the system allow? | [`requirements`], [`right_to_kill`] |
+//! | How are the guard and the command executed? | [`helper_process`], [`shim`] |
+//! | How does the command get the terminal? | [`terminal`] |
+//! | What happens if the guard dies? | [`fallback_cleanup`] |
+//! | What happens if the supervisor dies? | [`release`] |
+//! | What happens if a signal fails, or a process survives SIGKILL? | [`send_signal`], [`unkillable`] |
+//! | Who reaps children that the supervisor did not start? | [`orphans`] |
 
 #[cfg(target_os = "linux")]
 mod descendants;
@@ -54,26 +59,26 @@ pub(crate) use shim::raise_file_limit;
 pub(crate) use tree::ProcessTree;
 pub(crate) use unkillable::unkillable_processes;
 
-/// Only on Linux does this program adopt orphans, as a subreaper or as the first process of a container.
+/// Does nothing, because the supervisor adopts orphans only on Linux, as a subreaper or as PID 1 of a container.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn reap_orphans() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Only Linux has capabilities, with which a process can have the right to change its user but not the right to kill.
+/// Always succeeds. Only Linux has capabilities, which can let a process change its user without the right to kill.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn check_right_to_kill(_: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs this process if it is one beside a command.
+/// If the first argument names a [`HelperProcess`], runs that helper and returns its exit code.
 pub(crate) fn run_helper_process() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    match words.next()?.to_str()? {
-        guard::GuardProcess::NAME => Some(guard::GuardProcess::read(words)),
-        shim::ExecShim::NAME => Some(shim::ExecShim::read(words)),
-        release::ReleaseProcess::NAME => Some(release::ReleaseProcess::read(words)),
-        terminal::TerminalGroupLeader::NAME => Some(terminal::TerminalGroupLeader::read(words)),
+    let mut args = std::env::args_os().skip(1);
+    match args.next()?.to_str()? {
+        guard::GuardProcess::NAME => Some(guard::GuardProcess::run_from_args(args)),
+        shim::ExecShim::NAME => Some(shim::ExecShim::run_from_args(args)),
+        release::ReleaseProcess::NAME => Some(release::ReleaseProcess::run_from_args(args)),
+        terminal::TerminalGroupLeader::NAME => Some(terminal::TerminalGroupLeader::run_from_args(args)),
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! Kills process trees, whatever groups and sessions their processes have moved to.
+//! Finds processes through `/proc`, and kills all descendants, whichever groups and sessions they have moved to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -14,148 +14,179 @@ use super::send_signal::{SignalError, SignalTarget, send_to_all};
 use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::{KillRounds, ProcessSource, SurvivorState};
 
-/// In place of the id of processes that could not be read. They count as children. No process has this id, so no signal
-/// reaches anybody. It must not be 0, which is the parent of the first process of the machine.
+/// A placeholder id for processes whose entries could not be read, which count as living children. No real process has
+/// this id, so signals to it are harmless. It must not be 0, which is the parent id of PID 1.
 const UNKNOWN: i32 = i32::MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct ProcessEntry {
     pid: i32,
     parent: i32,
-    /// 0 if it is not known.
+    /// The id of the process group, or 0 if it is not known.
     group: i32,
-    /// All its threads have ended. `false` if that is not known.
+    /// Whether all threads of the process are known to have ended.
     is_zombie: bool,
 }
 
-/// Kills all descendants of this process, and returns when none is left. It must be a subreaper, so that orphans become
-/// its children. `ended` gets the status of each direct child.
-pub(super) fn kill_descendants(mut ended: impl FnMut(Pid, WaitStatus)) {
-    let mut reap = || loop {
+/// Kills all descendants of this process, and returns when none is left. This process must be a subreaper, so that it
+/// adopts orphans. `on_reaped` is called with the status of each direct child.
+pub(super) fn kill_descendants(mut on_reaped: impl FnMut(Pid, WaitStatus)) {
+    let mut reap_all = || loop {
         match wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) => ended(pid, status),
+            Ok(Some((pid, status))) => on_reaped(pid, status),
             Ok(None) => return false,
             Err(Errno::INTR) => {}
             // No child is left.
             Err(_) => return true,
         }
     };
-    // Most commands leave nothing.
-    if !reap() {
-        kill_until(|_| false, || false, |_| reap());
+
+    // Most commands leave no process behind, and then `/proc` need not be read.
+    let is_done = reap_all();
+    if !is_done {
+        kill_until(|_| false, || false, |_| reap_all());
     }
 }
 
-/// The same for a process that has other children too. Those that are spared keep their descendants and their exit codes.
-/// `is_overdue` says whether the deadline of the others has passed.
+/// Kills all descendants, except for the children that `is_spared` selects and their own descendants. Spared children
+/// are not reaped either. `is_overdue` says whether the kill deadline has passed.
 pub(super) fn kill_descendants_except(is_spared: impl Fn(i32) -> bool, is_overdue: impl Fn() -> bool) {
-    let mut times_empty = 0;
-    kill_until(is_spared, is_overdue, |left| {
-        left.iter().copied().filter_map(Pid::from_raw).for_each(|pid| _ = waitpid(Some(pid), WaitOptions::NOHANG));
-        times_empty = if left.is_empty() { times_empty + 1 } else { 0 };
-        let any = waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
-        // A process that was forked meanwhile may be missing in a round.
-        times_empty > 5 || matches!(any, Err(Errno::CHILD))
+    let mut empty_rounds = 0;
+    kill_until(is_spared, is_overdue, |found| {
+        for pid in found.iter().copied().filter_map(Pid::from_raw) {
+            _ = waitpid(Some(pid), WaitOptions::NOHANG);
+        }
+        empty_rounds = if found.is_empty() { empty_rounds + 1 } else { 0 };
+
+        let any_child = waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
+        let has_no_children = matches!(any_child, Err(Errno::CHILD));
+        // One empty round is no proof, because a round can miss a process that is forked while `/proc` is read.
+        empty_rounds > 5 || has_no_children
     });
 }
 
-/// `is_spared` is asked of the children of this process. `is_done` gets those that were found in each round.
+/// Kills descendants in rounds until `is_done`, which gets the processes that the round has found. `is_spared` is
+/// called only for direct children.
 fn kill_until(
     is_spared: impl Fn(i32) -> bool,
     is_overdue: impl Fn() -> bool,
     mut is_done: impl FnMut(&BTreeSet<i32>) -> bool,
 ) {
-    let (start, this, mut hunt) = (Instant::now(), getpid().as_raw_nonzero().get(), KillRounds::new(has_lists()));
+    let start = Instant::now();
+    let own_pid = getpid().as_raw_nonzero().get();
+    let mut rounds = KillRounds::new(has_child_lists());
     let mut alarm = UnkillableAlarm::new();
+
+    // This is called after the child was read from `/proc`, so that a guard which has just started is known by then.
+    let is_spared_child =
+        |process: &ProcessEntry| process.parent == own_pid && process.pid != UNKNOWN && is_spared(process.pid);
+
     loop {
-        // A child is asked for after it was read, so that a guard which has just started is known.
-        let spares =
-            |process: &ProcessEntry| process.parent == this && process.pid != UNKNOWN && is_spared(process.pid);
-        let processes = match hunt.source(start.elapsed()) {
-            ProcessSource::ChildLists => listed_descendants(spares),
-            // It stays in the table, so that its group is not killed as a whole.
+        let processes = match rounds.source(start.elapsed()) {
+            ProcessSource::ChildLists => listed_descendants(is_spared_child),
             ProcessSource::ProcessTable => {
-                processes().iter().map(|it| if spares(it) { ProcessEntry { parent: 0, ..*it } } else { *it }).collect()
+                // Detach spared children, but keep them in the table so that their groups are not killed as a whole.
+                let mut table = process_table();
+                for process in &mut table {
+                    if is_spared_child(process) {
+                        process.parent = 0;
+                    }
+                }
+                table
             }
         };
-        let (left, sent) = kill_once(&processes);
-        sent.unwrap_or_else(|refusal| alarm.refused(refusal));
-        if is_done(&left) {
+
+        let (found, sent) = kill_once(&processes);
+        if let Err(error) = sent {
+            alarm.record_signal_error(error);
+        }
+        if is_done(&found) {
             return;
         }
-        alarm.found(&left, SurvivorState::of(start.elapsed(), sent.is_err(), is_overdue()));
-        std::thread::sleep(hunt.pause_after(left, start.elapsed()));
+
+        alarm.record_survivors(&found, SurvivorState::of(start.elapsed(), sent.is_err(), is_overdue()));
+        std::thread::sleep(rounds.pause_after(found, start.elapsed()));
     }
 }
 
-/// Returns those that were found, and whether the kernel has refused a signal.
+/// Sends SIGKILL to the descendants among `processes`. Returns their ids, and an error if any signal has failed.
 fn kill_once(processes: &[ProcessEntry]) -> (BTreeSet<i32>, Result<(), SignalError>) {
     let descendants = descendants(processes, getpid().as_raw_nonzero().get());
-    let (ours, others): (Vec<ProcessEntry>, Vec<ProcessEntry>) =
+    let (to_kill, unrelated): (Vec<ProcessEntry>, Vec<ProcessEntry>) =
         processes.iter().partition(|process| descendants.contains(&process.pid));
-    let shared: BTreeSet<i32> = others.iter().map(|process| process.group).collect();
-    // Those that could not be read may belong to any group.
+
+    // A group may be killed as a whole only if all its members are descendants. That can't be known if an entry is
+    // unreadable, because such a process may belong to any group.
+    let shared_groups: BTreeSet<i32> = unrelated.iter().map(|process| process.group).collect();
     let is_complete = processes.iter().all(|process| process.pid != UNKNOWN);
-    let (alone, in_shared): (Vec<ProcessEntry>, Vec<ProcessEntry>) =
-        ours.iter().partition(|process| is_complete && process.group != 0 && !shared.contains(&process.group));
-    // The kernel kills a group at one moment, so that processes that fork without end can't escape.
-    let groups: BTreeSet<i32> = alone.iter().map(|process| process.group).collect();
-    let groups = send_to_all(groups.into_iter().filter_map(Pid::from_raw).map(SignalTarget::Group), Signal::KILL);
-    // Stopped processes can't fork meanwhile.
-    let [stopped, killed] = [Signal::STOP, Signal::KILL].map(|signal| {
-        send_to_all(
-            in_shared.iter().filter_map(|process| Pid::from_raw(process.pid)).map(SignalTarget::Process),
-            signal,
-        )
-    });
-    (descendants, killed.and(groups).and(stopped))
+    let (by_group, one_by_one): (Vec<ProcessEntry>, Vec<ProcessEntry>) = to_kill
+        .iter()
+        .partition(|process| is_complete && process.group != 0 && !shared_groups.contains(&process.group));
+
+    // The kernel kills a group atomically, so even processes that keep forking can't escape.
+    let groups: BTreeSet<i32> = by_group.iter().map(|process| process.group).collect();
+    let groups = groups.into_iter().filter_map(Pid::from_raw).map(SignalTarget::Group);
+    let killed_groups = send_to_all(groups, Signal::KILL);
+
+    // Stop the other processes before killing them, so that they can't fork in the meantime.
+    let targets = one_by_one.iter().filter_map(|process| Pid::from_raw(process.pid)).map(SignalTarget::Process);
+    let stopped = send_to_all(targets.clone(), Signal::STOP);
+    let killed = send_to_all(targets, Signal::KILL);
+
+    (descendants, killed.and(killed_groups).and(stopped))
 }
 
-/// All processes below this one.
+/// The ids of all descendants of `ancestor` among `processes`.
 fn descendants(processes: &[ProcessEntry], ancestor: i32) -> BTreeSet<i32> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for process in processes {
         children.entry(process.parent).or_default().push(process.pid);
     }
+
     let mut found = BTreeSet::new();
-    let mut open = vec![ancestor];
-    while let Some(parent) = open.pop() {
-        let new = children.remove(&parent).unwrap_or_default();
-        found.extend(&new);
-        open.extend(new);
+    let mut to_visit = vec![ancestor];
+    while let Some(parent) = to_visit.pop() {
+        let direct_children = children.remove(&parent).unwrap_or_default();
+        found.extend(&direct_children);
+        to_visit.extend(direct_children);
     }
     found
 }
 
-/// The children of this process. Each start of a command needs them, so the table is read only if there are no lists.
+/// The children of this process. This runs at each start of a command, so it avoids the slow process table if it can.
 pub(super) fn children() -> BTreeSet<i32> {
     let parent = getpid().as_raw_nonzero().get();
-    let processes = if has_lists() { listed_children(parent) } else { processes() }.into_iter();
-    processes.filter(|process| process.parent == parent && process.pid != UNKNOWN).map(|process| process.pid).collect()
+    let processes = if has_child_lists() { listed_children(parent) } else { process_table() };
+    let is_child = |process: &ProcessEntry| process.parent == parent && process.pid != UNKNOWN;
+    processes.into_iter().filter(is_child).map(|process| process.pid).collect()
 }
 
-/// Some kernels have no lists of children. Without a free file descriptor, they seem to be missing too.
-fn has_lists() -> bool {
-    open("thread-self/children").is_ok()
+/// Whether `/proc` lists the children of each thread, which some kernels don't. Also `false` if no file can be opened.
+fn has_child_lists() -> bool {
+    open_proc_file("thread-self/children").is_ok()
 }
 
-/// Signals each descendant of this process once. One that is forked meanwhile may be missed.
+/// Signals each descendant of this process once. A process that is forked in the meantime may be missed.
 pub(super) fn signal_descendants(signal: Signal) {
-    let this = getpid().as_raw_nonzero().get();
-    let processes = if has_lists() { listed_descendants(|_| false) } else { processes() };
-    let targets = descendants(&processes, this).into_iter().filter_map(Pid::from_raw).map(SignalTarget::Process);
-    send_to_all(targets, signal).unwrap_or_else(SignalError::report);
+    let own_pid = getpid().as_raw_nonzero().get();
+    let processes = if has_child_lists() { listed_descendants(|_| false) } else { process_table() };
+    let targets = descendants(&processes, own_pid).into_iter().filter_map(Pid::from_raw).map(SignalTarget::Process);
+    if let Err(error) = send_to_all(targets, signal) {
+        error.report();
+    }
 }
 
-/// Whether a process is in the process group of this one. In a PID namespace, the group may have no number.
+/// Whether `pid` is in the caller's process group. This reads `/proc`, which also works if the group has no id in this
+/// PID namespace.
 pub(super) fn is_in_own_group(pid: i32) -> bool {
-    let group = |pid| process(pid).filter(|process| process.pid != UNKNOWN).map(|process| process.group);
-    group(pid).is_some_and(|other| Some(other) == group(getpid().as_raw_nonzero().get()))
+    let group_of = |pid| read_entry(pid).filter(|process| process.pid != UNKNOWN).map(|process| process.group);
+    let Some(group) = group_of(pid) else { return false };
+    group_of(getpid().as_raw_nonzero().get()) == Some(group)
 }
 
-/// The name and the id of each living process that descends from `guard`, or belongs to `group`.
+/// Lists each living process that descends from `guard` or belongs to `group`, as "name (pid)".
 pub(super) fn describe_tree(guard: Option<Pid>, group: Option<Pid>) -> Vec<String> {
-    let processes = processes();
+    let processes = process_table();
     let below_guard = guard.map(|guard| descendants(&processes, guard.as_raw_nonzero().get())).unwrap_or_default();
 
     let mut names = Vec::new();
@@ -164,7 +195,7 @@ pub(super) fn describe_tree(guard: Option<Pid>, group: Option<Pid>) -> Vec<Strin
         let is_of_tree = is_member || below_guard.contains(&process.pid);
         if is_of_tree
             && !process.is_zombie
-            && let Ok(name) = read(&format!("{}/comm", process.pid))
+            && let Ok(name) = read_proc_file(&format!("{}/comm", process.pid))
         {
             names.push(format!("{} ({})", String::from_utf8_lossy(&name).trim_end(), process.pid));
         }
@@ -172,9 +203,8 @@ pub(super) fn describe_tree(guard: Option<Pid>, group: Option<Pid>) -> Vec<Strin
     names
 }
 
-/// How many processes a group has.
-pub(super) fn members(group: Pid) -> usize {
-    processes().iter().filter(|process| Pid::from_raw(process.group) == Some(group)).count()
+pub(super) fn count_members(group: Pid) -> usize {
+    process_table().iter().filter(|process| Pid::from_raw(process.group) == Some(group)).count()
 }
 
 /// Finds out whether a process group consists of zombies, which `kill` can't tell from living processes.
@@ -188,76 +218,82 @@ impl ZombieCheck {
     pub(super) fn has_only_zombies(&mut self, group: Pid) -> bool {
         let may_be_member =
             |process: &ProcessEntry| process.pid == UNKNOWN || Pid::from_raw(process.group) == Some(group);
-        if let Some(known) = self.living_member.and_then(process)
+        if let Some(known) = self.living_member.and_then(read_entry)
             && may_be_member(&known)
             && !known.is_zombie
         {
             return false;
         }
 
-        let members: Vec<ProcessEntry> = processes().into_iter().filter(may_be_member).collect();
+        let members: Vec<ProcessEntry> = process_table().into_iter().filter(may_be_member).collect();
         self.living_member = members.iter().find(|member| !member.is_zombie).map(|member| member.pid);
-        // If the table shows no member at all, `hidepid` may hide them.
+        // A table without any member is no proof, because the mount option `hidepid` may hide living members.
         !members.is_empty() && self.living_member.is_none()
     }
 }
 
-/// From the kernel's lists of children. A list that nobody may read is no gap: when its process is dead, its children
-/// become children of this one.
-fn listed_descendants(is_left_out: impl Fn(&ProcessEntry) -> bool) -> Vec<ProcessEntry> {
-    let (mut found, mut open) = (Vec::new(), vec![getpid().as_raw_nonzero().get()]);
-    while let Some(parent) = open.pop() {
+/// Finds the descendants through the kernel's lists of children. A forbidden list only delays the discovery of those
+/// children, because this process adopts them once their parent is dead.
+fn listed_descendants(is_excluded: impl Fn(&ProcessEntry) -> bool) -> Vec<ProcessEntry> {
+    let mut found = Vec::new();
+    let mut to_visit = vec![getpid().as_raw_nonzero().get()];
+    while let Some(parent) = to_visit.pop() {
         let mut children = listed_children(parent);
-        children.retain(|child| !is_left_out(child));
-        open.extend(children.iter().map(|child| child.pid).filter(|pid| *pid != UNKNOWN));
+        children.retain(|child| !is_excluded(child));
+        to_visit.extend(children.iter().map(|child| child.pid).filter(|pid| *pid != UNKNOWN));
         found.extend(children);
     }
     found
 }
 
+/// Reads the children of all threads of `parent`. The lists contain only ids, so the children's groups are unknown.
 fn listed_children(parent: i32) -> Vec<ProcessEntry> {
-    let lists = match numbers(&format!("{parent}/task")) {
-        Ok(threads) => threads.iter().map(|thread| read(&format!("{parent}/task/{thread}/children"))).collect(),
+    let read_list = |thread| read_proc_file(&format!("{parent}/task/{thread}/children"));
+    let lists = match list_ids(&format!("{parent}/task")) {
+        Ok(threads) => threads.into_iter().map(read_list).collect(),
         Err(error) => vec![Err(error)],
     };
+
     let mut found = Vec::new();
     for list in lists {
-        found.extend(list.as_ref().err().and_then(unknown));
-        let list = String::from_utf8(list.unwrap_or_default()).unwrap_or_default();
-        found.extend(
-            list.split_whitespace()
-                .filter_map(|pid| Some(ProcessEntry { pid: pid.parse().ok()?, parent, group: 0, is_zombie: false })),
-        );
+        match list {
+            Ok(list) => {
+                let list = String::from_utf8(list).unwrap_or_default();
+                let pids = list.split_whitespace().filter_map(|pid| pid.parse().ok());
+                found.extend(pids.map(|pid| ProcessEntry { pid, parent, group: 0, is_zombie: false }));
+            }
+            Err(error) => found.extend(placeholder_for(&error)),
+        }
     }
     found
 }
 
-/// The process table.
-fn processes() -> Vec<ProcessEntry> {
-    match numbers(".") {
-        Ok(pids) => pids.into_iter().filter_map(process).collect(),
+fn process_table() -> Vec<ProcessEntry> {
+    match list_ids(".") {
+        Ok(pids) => pids.into_iter().filter_map(read_entry).collect(),
         Err(_) => vec![unknown_child()],
     }
 }
 
-fn process(pid: i32) -> Option<ProcessEntry> {
-    // The name of the program is in parentheses, and may have any bytes: the kernel cuts it, also within a character. Its
-    // state follows.
-    let stat = match read(&format!("{pid}/stat")) {
+fn read_entry(pid: i32) -> Option<ProcessEntry> {
+    let stat = match read_proc_file(&format!("{pid}/stat")) {
         Ok(stat) => stat,
-        Err(error) => return unknown(&error),
+        Err(error) => return placeholder_for(&error),
     };
-    let rest = stat.rsplit(|byte| *byte == b')').next()?;
-    let fields: Vec<&str> = str::from_utf8(rest).ok()?.split_whitespace().collect();
+
+    // The fields follow the program's name, which is in parentheses. The name may contain any bytes, and need not be
+    // UTF-8, because the kernel may truncate it within a character.
+    let after_name = stat.rsplit(|byte| *byte == b')').next()?;
+    let fields: Vec<&str> = str::from_utf8(after_name).ok()?.split_whitespace().collect();
     let [state, parent, group, ..] = fields[..] else { return None };
 
-    // The state is that of the main thread, which may end before the others.
-    let threads = fields.get(17);
-    let is_zombie = state == "Z" && threads == Some(&"1");
+    // The state describes only the main thread, which may exit while other threads still run.
+    let thread_count = fields.get(17);
+    let is_zombie = state == "Z" && thread_count == Some(&"1");
     Some(ProcessEntry { pid, parent: parent.parse().ok()?, group: group.parse().ok()?, is_zombie })
 }
 
-/// Opens `/proc`. Call it before the command starts, which may unmount it.
+/// Opens `/proc` once and keeps it open. Call it before the command starts, because the command may unmount `/proc`.
 pub(super) fn open_proc() -> io::Result<&'static File> {
     static PROC: OnceLock<File> = OnceLock::new();
     match PROC.get() {
@@ -266,26 +302,28 @@ pub(super) fn open_proc() -> io::Result<&'static File> {
     }
 }
 
-fn open(path: &str) -> io::Result<File> {
+fn open_proc_file(path: &str) -> io::Result<File> {
     Ok(openat(open_proc()?, path, OFlags::CLOEXEC, Mode::empty())?.into())
 }
 
-fn read(path: &str) -> io::Result<Vec<u8>> {
+fn read_proc_file(path: &str) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    open(path)?.read_to_end(&mut text)?;
+    open_proc_file(path)?.read_to_end(&mut text)?;
     Ok(text)
 }
 
-/// The folders of processes or threads.
-fn numbers(path: &str) -> io::Result<Vec<i32>> {
-    let entries = Dir::new(open(path)?)?;
+/// Lists the ids of the processes or threads in a folder of `/proc`.
+fn list_ids(path: &str) -> io::Result<Vec<i32>> {
+    let entries = Dir::new(open_proc_file(path)?)?;
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str().ok()?.parse().ok()).collect())
 }
 
-/// If this program can open no more files, it can't know who lives.
-fn unknown(error: &io::Error) -> Option<ProcessEntry> {
-    let is_lack = matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
-    is_lack.then(unknown_child)
+/// Returns a placeholder if a read has failed for lack of file descriptors or memory, because the process may be alive.
+fn placeholder_for(error: &io::Error) -> Option<ProcessEntry> {
+    match Errno::from_io_error(error) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => Some(unknown_child()),
+        _ => None,
+    }
 }
 
 fn unknown_child() -> ProcessEntry {
@@ -309,26 +347,32 @@ mod tests {
     }
 
     #[test]
-    fn unread_processes_make_no_others_descendants() {
-        let (this, process) =
-            (getpid().as_raw_nonzero().get(), |pid, parent| ProcessEntry { pid, parent, group: 0, is_zombie: false });
-        let table = [process(1, 0), process(2, 0), process(3, 1), process(this, 1), unknown_child()];
-        assert_eq!(descendants(&table, this), BTreeSet::from([UNKNOWN]));
-        assert!(Pid::from_raw(UNKNOWN).is_some_and(|pid| kill_process(pid, Signal::KILL).is_err()));
+    fn placeholder_has_no_descendants_and_cannot_be_signalled() {
+        let own_pid = getpid().as_raw_nonzero().get();
+        let process = |pid, parent| ProcessEntry { pid, parent, group: 0, is_zombie: false };
+        let table = [process(1, 0), process(2, 0), process(3, 1), process(own_pid, 1), unknown_child()];
+        assert_eq!(descendants(&table, own_pid), BTreeSet::from([UNKNOWN]));
+
+        let placeholder = Pid::from_raw(UNKNOWN).unwrap();
+        assert!(kill_process(placeholder, Signal::KILL).is_err());
     }
 
     #[test]
-    fn each_source_finds_grandchildren() {
-        // The kernel cuts names, also within a character.
+    fn child_lists_and_process_table_find_grandchildren() {
+        // The grandchild's name is not UTF-8, like a name that the kernel has truncated within a character.
         let script = r#"exec 3<&0; sh -c 'printf "\321" > /proc/$$/comm; echo; read x' <&3 & read x"#;
         let mut shell = Command::new("sh");
-        // Both end when the test closes stdin.
+        // Both shells exit when the test closes their stdin.
         let mut child = shell.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
         let pid = child.id().try_into().unwrap();
-        let found = [listed_descendants(|_| false), processes()].map(|source| descendants(&source, pid).len());
+        let in_lists = descendants(&listed_descendants(|_| false), pid);
+        let in_table = descendants(&process_table(), pid);
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_eq!(found, [1; 2]);
+
+        assert_eq!(in_lists.len(), 1);
+        assert_eq!(in_table.len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! What the supervisor does about a command whose guard has died, or does not respond.
+//! Lets the supervisor end a command whose guard has died, does not respond, or was dropped while the command ran.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use super::message::boot_time;
 use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::SurvivorState;
 
-/// How long a guard that has lost its supervisor may take to kill everything.
-const LAST_WORK: Duration = Duration::from_millis(100);
+/// How long the supervisor waits for the guard to exit before it sends the guard another signal.
+const GUARD_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct FallbackCleanup {
     pub(super) guard: Arc<GuardHandle>,
-    /// The guard's deadline, which moves for as long as the lease is renewed.
+    /// The guard's kill deadline, which moves for as long as the lease is renewed.
     pub(super) kill_at: watch::Receiver<Duration>,
     /// The command's process group, if the guard has reported it.
     pub(super) group: Option<Pid>,
-    /// Children that the supervisor had before it started the guard.
+    /// Children that the supervisor had before it started the guard. They are not the command's, so they are spared.
     pub(super) earlier_children: BTreeSet<i32>,
     /// Whether the command runs in the supervisor's own process group.
     pub(super) shares_group: bool,
@@ -44,29 +44,31 @@ impl FallbackCleanup {
         boot_time() >= *self.kill_at.borrow()
     }
 
-    /// The supervisor is a subreaper too, so it adopts what a dead guard leaves.
+    /// Kills the processes that a dead guard has left. The supervisor is a subreaper too, so it has adopted them.
     #[cfg(target_os = "linux")]
     fn kill_adopted_orphans(&self) {
         use super::descendants::{is_in_own_group, kill_descendants_except};
-        use super::guard_handle::guards;
+        use super::guard_handle::guard_pids;
 
-        if !self.guard.ends_within(LAST_WORK) {
-            // Somebody may have stopped the guard. If it outlasts this too, it is killed below, with its descendants.
+        if !self.guard.ends_within(GUARD_EXIT_TIMEOUT) {
+            // The guard may be stopped. If it is still alive after this wait, it is killed below like any other child.
             self.guard.signal(Signal::KILL);
-            self.guard.ends_within(LAST_WORK);
+            self.guard.ends_within(GUARD_EXIT_TIMEOUT);
         }
         self.guard.disown();
 
-        // The SDK starts `credential_process` at any time, in the supervisor's process group.
-        let is_foreign = |child| self.earlier_children.contains(&child) || !self.shares_group && is_in_own_group(child);
-        kill_descendants_except(|child| guards().contains(&child) || is_foreign(child), || self.is_overdue());
+        // Spare the supervisor's own process group, where the SDK may start a `credential_process` at any time.
+        let is_sdk_child = |child| !self.shares_group && is_in_own_group(child);
+        let is_unrelated = |child| self.earlier_children.contains(&child) || is_sdk_child(child);
+        kill_descendants_except(|child| guard_pids().contains(&child) || is_unrelated(child), || self.is_overdue());
     }
 
-    /// Only the guard knows whether the group's id is still the command's. So the guard is resumed and not killed.
+    /// Ends the process group of a portable guard's command. Only the guard knows whether the group's id is still
+    /// valid, so the supervisor resumes the guard and lets it kill the group.
     fn end_group(&self) {
         self.resume_guard_until_it_ends();
 
-        // A guard exits only after its group is dead, even if it has failed.
+        // A guard that was not killed by a signal has killed its group before it exited, even after an error.
         let has_exited = self.guard.exit_status().is_some_and(|status| status.code().is_some());
         if has_exited {
             return;
@@ -74,7 +76,7 @@ impl FallbackCleanup {
 
         let mut group = ProcessGroup::new(self.group);
         if self.is_overdue() {
-            // The supervisor may have stood still for any time since the guard's death, so the id may have been reused.
+            // The supervisor may have been suspended for any time since the guard died, so the id may have been reused.
             group.wait_until_dead();
         } else {
             group.kill(|| {});
@@ -86,11 +88,12 @@ impl FallbackCleanup {
         let alarm = UnkillableAlarm::new();
         loop {
             self.guard.signal(Signal::CONT);
-            if self.guard.ends_within(LAST_WORK) {
+            if self.guard.ends_within(GUARD_EXIT_TIMEOUT) {
                 return;
             }
             if let Some(group) = self.group {
-                alarm.found(&as_survivors(group), SurvivorState::of(start.elapsed(), false, self.is_overdue()));
+                let verdict = SurvivorState::of(start.elapsed(), false, self.is_overdue());
+                alarm.record_survivors(&as_survivors(group), verdict);
             }
         }
     }

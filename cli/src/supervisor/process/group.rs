@@ -1,4 +1,4 @@
-//! The process group of a command, which is all that the portable guard knows of the command's descendants.
+//! Signals and probes a command's process group. The portable guard has no other way to reach the descendants.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use super::send_signal::SignalTarget;
 use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::SurvivorState;
 
-/// The longest pause between two probes of a group whose first process has ended. Once the group is empty, an unrelated
-/// process may get its id.
-pub(super) const PROBE: Duration = Duration::from_millis(10);
+/// The longest time between two checks for an empty group, after the command has exited. It is short because the kernel
+/// may give the id of an empty group to an unrelated process.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct ProcessGroup {
@@ -23,7 +23,7 @@ pub(super) struct ProcessGroup {
 }
 
 impl ProcessGroup {
-    /// Without an id, the group is empty.
+    /// A group without an id counts as empty, and gets no signals.
     pub(super) fn new(id: Option<Pid>) -> Self {
         Self {
             id,
@@ -38,17 +38,17 @@ impl ProcessGroup {
         }
     }
 
-    /// Only ESRCH proves that the group is empty. Darwin answers EPERM for a group of zombies, but also for a group of
-    /// another user's living processes. Its init reaps zombies promptly, so a later probe tells the two apart.
+    /// Forgets the id if the group is empty, which only ESRCH proves. Darwin answers EPERM for a group of zombies, but
+    /// also for another user's living processes. Its init reaps zombies promptly, so a later probe tells the two apart.
     pub(super) fn forget_if_empty(&mut self) {
         self.id.take_if(|id| test_kill_process_group(*id) == Err(Errno::SRCH));
     }
 
-    /// Whether no process of the group can act any more.
+    /// Whether the group is empty or, on Linux, has only zombies left.
     pub(super) fn is_dead(&mut self) -> bool {
         self.forget_if_empty();
 
-        // The first process of a container may never reap the orphans that it adopts.
+        // Zombies may keep the group from becoming empty, because PID 1 of a container may never reap orphans.
         #[cfg(target_os = "linux")]
         if let Some(id) = self.id {
             return self.zombies.has_only_zombies(id);
@@ -61,12 +61,12 @@ impl ProcessGroup {
         self.signal_until_dead(Some(Signal::KILL), reap);
     }
 
-    /// Returns when the group has ended by itself. It sends no signal, so the id may be stale.
+    /// Blocks until the group has ended by itself. This sends no signal, so it is harmless if the id has been reused.
     pub(super) fn wait_until_dead(&mut self) {
         self.signal_until_dead(None, || {});
     }
 
-    /// Each round repeats the signal, because Darwin signals a copy of the list of members, which misses a new child.
+    /// Repeats the signal in each round, because Darwin signals a snapshot of the members, which may miss a new child.
     fn signal_until_dead(&mut self, signal: Option<Signal>, mut reap: impl FnMut()) {
         let start = Instant::now();
         let mut alarm = UnkillableAlarm::new();
@@ -78,25 +78,27 @@ impl ProcessGroup {
                 break;
             }
 
-            // An early refusal may only mean that zombies are left.
+            // On Darwin, an early error may only mean that zombies are left, so an error is reported only if it lasts.
             let verdict = SurvivorState::of(start.elapsed(), sent.is_err(), false);
-            if let Err(refusal) = sent
+            if let Err(error) = sent
                 && verdict != SurvivorState::Dying
             {
-                alarm.refused(refusal);
+                alarm.record_signal_error(error);
             }
-            alarm.found(&as_survivors(id), verdict);
-            std::thread::sleep((start.elapsed() / 4).clamp(PROBE / 10, PROBE));
+            alarm.record_survivors(&as_survivors(id), verdict);
+
+            let pause = (start.elapsed() / 4).clamp(PROBE_INTERVAL / 10, PROBE_INTERVAL);
+            std::thread::sleep(pause);
         }
     }
 }
 
-/// Names a group for an [`UnkillableAlarm`] as `kill` does, by its negative id.
+/// Represents a group in an [`UnkillableAlarm`] by its negated id, which is the notation of `kill`.
 pub(super) fn as_survivors(group: Pid) -> BTreeSet<i32> {
     BTreeSet::from([-group.as_raw_nonzero().get()])
 }
 
-/// The name and the id of each member of a group, if `ps` tells them promptly.
+/// Lists the members of a group as "name (pid)". `None` if `ps` fails or takes too long.
 #[cfg(not(target_os = "linux"))]
 pub(super) async fn describe_members(group: Option<Pid>) -> Option<Vec<String>> {
     let group = group?.to_string();
@@ -107,8 +109,8 @@ pub(super) async fn describe_members(group: Option<Pid>) -> Option<Vec<String>> 
     let mut names = Vec::new();
     for line in String::from_utf8_lossy(&table.stdout).lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
-        if let [its_group, pid, name @ ..] = words.as_slice()
-            && *its_group == group
+        if let [pgid, pid, name @ ..] = words.as_slice()
+            && *pgid == group
         {
             names.push(format!("{} ({pid})", name.join(" ")));
         }

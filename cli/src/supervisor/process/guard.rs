@@ -1,7 +1,7 @@
-//! Kills the command and all its descendants when its deadline passes, and when the program that campaigns is gone.
+//! The guard process, which kills the command and its descendants when the deadline passes or the supervisor is gone.
 //!
-//! It is a process of its own with one thread, so that nothing that stops the other program stops it. It fails closed:
-//! without a new deadline, it kills.
+//! The guard is a separate, single-threaded process, so that it keeps working when the supervisor is stopped or
+//! blocked. It fails closed: unless the supervisor keeps moving the deadline, the guard kills the command.
 //!
 //! Both [kinds of guard](GuardKind) run this code. They differ only in how they find the command's descendants.
 
@@ -25,12 +25,12 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(target_os = "linux")]
 use super::descendants::{kill_descendants, open_proc, signal_descendants};
-use super::group::{PROBE, ProcessGroup};
+use super::group::{PROBE_INTERVAL, ProcessGroup};
 use super::guard_kind::GuardKind;
 use super::handshake::greet_supervisor;
 use super::helper_process::HelperProcess;
 use super::kill_deadline::KillDeadline;
-use super::message::{FromGuard, ToGuard, line};
+use super::message::{FromGuard, ToGuard, encode_line};
 use super::release::{LeaseReleaser, LeaseReleaserOptions};
 use super::send_signal::SignalTarget;
 use super::shim::{CommandSetup, ExecShim};
@@ -40,26 +40,27 @@ use crate::output::{report, report_with_timeout};
 use crate::supervisor::files::prepare_file_removal;
 use crate::supervisor::signals::hold_signals;
 
-/// How many children are reaped before the deadline is read again.
-const BATCH: usize = 256;
-/// How long the leader of the command's group may take to end. Somebody may have stopped it.
-const LAST_SIGNALS: Duration = Duration::from_millis(500);
-/// From the stop at the deadline to the kill: well within [`KILL_MARGIN`](crate::connect::KILL_MARGIN).
-const FROZEN: Duration = Duration::from_millis(15);
-/// How long a reader of stderr that stands still may delay this process's exit.
-const LAST_LINE: Duration = Duration::from_millis(100);
+/// The largest number of children that the guard reaps between two checks of the deadline.
+const REAP_BATCH: usize = 256;
+/// How long the guard waits for the terminal's group leader to exit. The wait is limited because it may be stopped.
+const LEADER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time between SIGSTOP and SIGKILL at the deadline. It is well within
+/// [`KILL_MARGIN`](crate::connect::KILL_MARGIN).
+const FREEZE_TIME: Duration = Duration::from_millis(15);
+/// How long a stalled reader of stderr may delay the guard's exit.
+const EXIT_LOG_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The program that campaigns starts it.
+/// The settings with which the supervisor starts a guard.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct GuardProcess {
-    /// Files that must not outlive the command. Their names may be any bytes.
+    /// Files to remove once the command is dead. Unlike `PathBuf`, `OsString` can be serialized if it is not UTF-8.
     pub(super) remove: Vec<OsString>,
-    /// The command's group gets the terminal from this job, or joins it if other processes there may need the terminal.
+    /// The terminal's foreground job. The command takes the terminal from this job, or joins the job if it is shared.
     pub(super) job: Option<ForegroundJob>,
     pub(super) setup: CommandSetup,
-    /// If the other program dies, the last guard releases its lease.
+    /// Set if the last guard should release the lease after the supervisor has died.
     pub(super) lease: Option<LeaseReleaserOptions>,
-    /// Whether to log a kill at the deadline. A frozen supervisor can't know when its command has stopped.
+    /// Whether the guard logs a kill at the deadline. A suspended supervisor can't know when its command was killed.
     pub(super) logs_kill: bool,
 }
 
@@ -67,7 +68,7 @@ impl HelperProcess for GuardProcess {
     const NAME: &'static str = "__guard";
 
     fn run(mut self) -> ExitCode {
-        // A service manager may signal all processes at once. The command still gets its time to stop.
+        // A service manager may signal all processes at once. The guard must survive, so that the command can drain.
         hold_signals();
         let remove_files = match prepare_file_removal(std::mem::take(&mut self.remove)) {
             Ok(remove_files) => remove_files,
@@ -77,111 +78,113 @@ impl HelperProcess for GuardProcess {
             }
         };
 
-        let mut lease = None;
-        let mut tree = GuardedProcesses {
+        let mut releaser = None;
+        let mut processes = GuardedProcesses {
             command: None,
             group: ProcessGroup::new(None),
             leader: None,
             keys: KeySignalPipe::default(),
             foreground: None,
         };
-        let result = catch_unwind(AssertUnwindSafe(|| guard(&self, &mut tree, &mut lease)));
+        let result = catch_unwind(AssertUnwindSafe(|| guard_command(&self, &mut processes, &mut releaser)));
 
-        // Whatever has failed, nothing may go on without a guard.
-        tree.kill(|_| {});
-        if let Some(lease) = &lease {
-            lease.set_dead();
+        // Kill the processes after an error or a panic too, because they must not run without a guard.
+        processes.kill(|_| {});
+        if let Some(releaser) = &releaser {
+            releaser.mark_tree_dead();
         }
         remove_files();
+        let released = releaser.map_or(Ok(()), LeaseReleaser::release_if_last);
 
-        let released = lease.map_or(Ok(()), LeaseReleaser::release_if_last);
         if let Ok(Ok(Some(killed_at))) = result
             && self.logs_kill
         {
-            report_with_timeout(
-                format!("the guard killed the command at {killed_at:.3}, at the end of its lease"),
-                LAST_LINE,
-            );
+            let message = format!("the guard killed the command at {killed_at:.3}, at the end of its lease");
+            report_with_timeout(message, EXIT_LOG_TIMEOUT);
         }
         match result.map(|result| result.and(released)) {
             Ok(Ok(())) => return ExitCode::SUCCESS,
             Ok(Err(error)) => report(format_args!("the guard has failed: {error:#}")),
-            // The panic has printed its message.
+            // The panic hook has already printed the message.
             Err(_) => {}
         }
         ExitCode::from(exit::FAILED)
     }
 }
 
-/// Starts the command and watches it. The caller owns `tree` and `lease`, so that it can clean up after a failure.
+/// Starts the command, and watches it until all its processes are dead. The caller owns `processes` and `releaser`, so
+/// that it can clean up after an error.
 ///
-/// If the command still ran at the deadline, returns when all its processes were dead.
-fn guard(
+/// If the command was still running at the deadline, returns the time by which all its processes were dead.
+fn guard_command(
     options: &GuardProcess,
-    tree: &mut GuardedProcesses,
-    lease: &mut Option<LeaseReleaser>,
+    processes: &mut GuardedProcesses,
+    releaser: &mut Option<LeaseReleaser>,
 ) -> anyhow::Result<Option<Timestamp>> {
     #[cfg(target_os = "linux")]
     if GuardKind::chosen() == GuardKind::Subreaper {
-        // So `pkill dynamo-elector` does not hit the guard, which must outlive its supervisor.
+        // With another name, the guard survives `pkill dynamo-elector`. It must outlive its supervisor.
         rustix::thread::set_name(c"elector-guard")?;
-        // Orphans become children of this process, so that none escapes.
+        // The guard adopts the command's orphans, so that no descendant can escape.
         rustix::process::set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
         open_proc().context("can't open /proc")?;
     }
 
-    let (child_ended, wake) = UnixStream::pair()?;
-    child_ended.set_nonblocking(true)?;
-    signal_hook::low_level::pipe::register(SIGCHLD as i32, wake)?;
+    // SIGCHLD makes this socket readable, so that one `poll` can wait for both children and messages.
+    let (sigchld, sigchld_writer) = UnixStream::pair()?;
+    sigchld.set_nonblocking(true)?;
+    signal_hook::low_level::pipe::register(SIGCHLD as i32, sigchld_writer)?;
     SigSet::from(SIGCHLD).thread_unblock()?;
 
     let (socket, files) = greet_supervisor().context("the process that started this guard has exited")?;
     if let Some(options) = &options.lease {
-        *lease = Some(LeaseReleaser::new(&socket, files, options.clone())?);
+        *releaser = Some(LeaseReleaser::new(&socket, files, options.clone())?);
     }
-    let mut supervisor = SupervisorConnection { socket, partial: Vec::new() };
+    let mut supervisor = SupervisorConnection { socket, received: Vec::new() };
 
-    // The deadline comes before the command.
-    let mut deadline = KillDeadline::new(supervisor.first_deadline()?)?;
-    let started = tree.start(options, &deadline)?;
+    // The command must never run without a deadline, so wait for the first deadline before starting it.
+    let mut deadline = KillDeadline::new(supervisor.read_first_deadline()?)?;
+    let started = processes.start(options, &deadline)?;
     if options.setup.is_parked {
-        // Then only the shim reads that pipe, and the write that lets it go fails if it is dead.
-        dup2_stdin(&child_ended)?;
+        // Close the guard's copy of the shim's stdin, so that the start message fails to send if the shim is dead.
+        dup2_stdin(&sigchld)?;
     }
-    supervisor.tell(started);
-    // On a busy machine, this process must wake up in time, and kill faster than others fork. Only some users may do this.
+    supervisor.send(started);
+
+    // On a busy machine, the guard must wake up in time and kill faster than the command forks. Raising the priority
+    // needs a privilege, so a failure is ignored.
     _ = setpriority_process(None, -20);
 
-    tree.watch(&mut supervisor, &mut deadline, &child_ended)?;
-    let ran_until_deadline = tree.command.is_some() && deadline.has_passed();
-    tree.kill(|status| supervisor.tell(exited(status, false)));
+    processes.watch(&mut supervisor, &mut deadline, &sigchld)?;
+    let ran_until_deadline = processes.command.is_some() && deadline.has_passed();
+    processes.kill(|status| supervisor.send(exit_message(status, false)));
 
-    // The supervisor may start the next tree as soon as it knows.
-    if let Some(lease) = lease {
-        lease.set_dead();
+    // Mark the tree as dead first, because after `AllDead` the supervisor may reuse its slot for the next tree.
+    if let Some(releaser) = releaser {
+        releaser.mark_tree_dead();
     }
-    supervisor.tell(FromGuard::AllDead);
+    supervisor.send(FromGuard::AllDead);
     Ok(if ran_until_deadline { Some(Timestamp::now()) } else { None })
 }
 
-/// The ids that may be signalled. Each is forgotten as soon as the kernel may reuse it.
+/// The processes that the guard may signal. Each id is forgotten as soon as the kernel may reuse it.
 struct GuardedProcesses {
     command: Option<Pid>,
-    /// The command's group. It counts as empty if other programs share it.
+    /// The command's group. It counts as empty if the command has joined a job that has other programs in it.
     group: ProcessGroup,
-    /// The process that forwards the terminal's signals.
+    /// The [`TerminalGroupLeader`](super::terminal::TerminalGroupLeader), which forwards the terminal's signals.
     leader: Option<Pid>,
     keys: KeySignalPipe,
     /// The terminal's foreground group, if the command was started in it. It is only compared, and never signalled.
     foreground: Option<Pid>,
 }
 
-/// Which processes are left after reaping.
+/// Whether any of the command's processes are left after a round of reaping.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RemainingProcesses {
     Nothing,
     Living,
-    /// The batch was full.
+    /// The round has stopped after [`REAP_BATCH`] children, so there may be more to reap.
     Unknown,
 }
 
@@ -202,10 +205,12 @@ impl GuardedProcesses {
 
         ensure!(!deadline.has_passed(), "the lease ran out before the command could start");
         let shim = ExecShim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
-        // Without the terminal, the command leads its own group.
+
+        // Without the terminal there is no group to join, and the command becomes the leader of a new group.
         let group = self.leader.or(shared_group);
         self.foreground = group;
-        let command = Pid::from_child(&shim.start().process_group(Pid::as_raw(group)).spawn()?);
+        let child = shim.command().process_group(Pid::as_raw(group)).spawn()?;
+        let command = Pid::from_child(&child);
         let group = group.unwrap_or(command);
         self.command = Some(command);
         if shared_group.is_none() {
@@ -218,77 +223,80 @@ impl GuardedProcesses {
         Ok(FromGuard::Started { pid: command.as_raw_nonzero().get(), group: group.as_raw_nonzero().get() })
     }
 
-    /// Reaps and obeys, until no process is left or all must be killed.
+    /// Reaps children and handles the supervisor's messages, until no process is left or all must be killed.
     fn watch(
         &mut self,
         supervisor: &mut SupervisorConnection,
         deadline: &mut KillDeadline,
-        child_ended: &UnixStream,
+        sigchld: &UnixStream,
     ) -> anyhow::Result<()> {
-        let mut left = RemainingProcesses::Living;
-        while left != RemainingProcesses::Nothing {
-            let timeout = if left == RemainingProcesses::Unknown {
+        let mut remaining = RemainingProcesses::Living;
+        while remaining != RemainingProcesses::Nothing {
+            let timeout = if remaining == RemainingProcesses::Unknown {
                 Some(Duration::ZERO)
             } else if self.command.is_none() {
-                Some(PROBE)
+                Some(PROBE_INTERVAL)
             } else {
                 None
             };
-            let mut files = vec![supervisor.socket.as_fd(), child_ended.as_fd()];
+            let mut files = vec![supervisor.socket.as_fd(), sigchld.as_fd()];
             files.extend(self.keys.file());
             deadline.wait(&files, timeout)?;
 
-            // The deadline first: a flood of messages must not delay it.
+            // Check the deadline before reading messages, so that a flood of messages can't delay the kill.
             if deadline.has_passed() {
                 self.freeze();
                 break;
             }
-            if !supervisor.obey(deadline, self)? {
+            let may_keep_running = supervisor.handle_messages(deadline, self)?;
+            if !may_keep_running {
                 break;
             }
 
-            let mut status = None;
-            left = self.reap(child_ended, &mut status);
-            if status.is_some() {
-                self.end_leader(deadline, child_ended)?;
-                left = self.reap(child_ended, &mut None);
+            let mut command_status = None;
+            remaining = self.reap(sigchld, &mut command_status);
+            if command_status.is_some() {
+                self.end_leader(deadline, sigchld)?;
+                remaining = self.reap(sigchld, &mut None);
             }
 
-            // Keys come first, because one of them may have ended the command.
+            // Report keys before the exit, because the supervisor must know whether Ctrl-C has ended the command.
             for signal in self.keys.read() {
-                supervisor.tell(FromGuard::Key(signal));
+                supervisor.send(FromGuard::Key(signal));
             }
-            if let Some(status) = status {
-                supervisor.tell(exited(status, left != RemainingProcesses::Nothing));
+            if let Some(status) = command_status {
+                supervisor.send(exit_message(status, remaining != RemainingProcesses::Nothing));
             }
         }
         Ok(())
     }
 
-    /// The command has ended, perhaps by Ctrl-C. Lets the group's leader forward that signal before it is killed.
-    fn end_leader(&mut self, deadline: &KillDeadline, child_ended: &UnixStream) -> std::io::Result<()> {
+    /// Asks the group leader to exit after the command has ended, and waits for it. A leader that was killed instead
+    /// might not yet have forwarded the Ctrl-C that has ended the command.
+    fn end_leader(&mut self, deadline: &KillDeadline, sigchld: &UnixStream) -> std::io::Result<()> {
         let Some(leader) = self.leader else { return Ok(()) };
         ask_leader_to_end(leader);
 
         let start = Instant::now();
-        while self.leader.is_some() && start.elapsed() < LAST_SIGNALS && !deadline.has_passed() {
-            deadline.wait(&[child_ended.as_fd()], Some(PROBE))?;
-            self.reap(child_ended, &mut None);
+        while self.leader.is_some() && start.elapsed() < LEADER_EXIT_TIMEOUT && !deadline.has_passed() {
+            deadline.wait(&[sigchld.as_fd()], Some(PROBE_INTERVAL))?;
+            self.reap(sigchld, &mut None);
         }
         Ok(())
     }
 
-    /// Stops all processes, and leaves the processors to other guards for a moment.
+    /// Sends SIGSTOP to all processes, and then sleeps briefly so that other guards get the CPU to do the same.
     ///
-    /// All guards of a lease have the same deadline. A death takes far more processor time than a stop, so if each guard
-    /// killed at once, the commands of the last ones would act until most others were dead.
+    /// All guards of a lease have the same deadline, and killing a process takes far more CPU time than stopping it. If
+    /// each guard killed immediately, the commands of the last guards would run until most other commands were dead.
     fn freeze(&self) {
         self.group.signal(Signal::STOP);
         self.signal_all(Signal::STOP);
-        std::thread::sleep(FROZEN);
+        std::thread::sleep(FREEZE_TIME);
     }
 
-    /// Ctrl-C misses a command that was started without the terminal, or that has made its own group, as `timeout` does.
+    /// Sends a key's signal to the command's group, if the terminal has not done so. That happens if the command was
+    /// started without the terminal, or has created its own group, as `timeout` does.
     fn forward_key(&self, signal: Signal) {
         if let Some(command) = self.command
             && let Ok(group) = getpgid(Some(command))
@@ -306,25 +314,26 @@ impl GuardedProcesses {
         }
     }
 
-    /// Kills all processes, and returns when none is left. `command_ended` gets the status, if the command still ran.
-    fn kill(&mut self, mut command_ended: impl FnMut(WaitStatus)) {
+    /// Kills all processes, and returns when none is left. If the command was not reaped before, `on_command_exit` is
+    /// called with its status.
+    fn kill(&mut self, mut on_command_exit: impl FnMut(WaitStatus)) {
         let mut group = std::mem::replace(&mut self.group, ProcessGroup::new(None));
         let command = self.command.take();
         let mut reaped = |pid, status| {
             if Some(pid) == command {
-                command_ended(status);
+                on_command_exit(status);
             }
         };
 
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
             GuardKind::Subreaper => {
-                // On a busy machine, it takes long to find all descendants.
+                // Kill the group first, because finding all descendants takes long on a busy machine.
                 group.signal(Signal::KILL);
                 kill_descendants(reaped);
             }
             GuardKind::Portable => {
-                // The command itself may have left the group. As an unreaped child, it can be signalled all the same.
+                // The command may have left the group. Its own id is safe to signal, because it is an unreaped child.
                 if let Some(command) = command {
                     SignalTarget::Process(command).send_or_report(Signal::KILL);
                 }
@@ -340,106 +349,118 @@ impl GuardedProcesses {
         }
     }
 
-    /// Sets `command_status` if the command is among the dead.
-    fn reap(&mut self, mut child_ended: &UnixStream, command_status: &mut Option<WaitStatus>) -> RemainingProcesses {
-        // The socket is emptied first, so that a child that ends from now on wakes the next wait.
-        _ = child_ended.read(&mut [0; 1_024]);
+    /// Reaps the children that have exited, without blocking. Sets `command_status` if the command is one of them.
+    fn reap(&mut self, mut sigchld: &UnixStream, command_status: &mut Option<WaitStatus>) -> RemainingProcesses {
+        // Drain the socket before reaping, so that a child that exits from now on wakes the next wait.
+        _ = sigchld.read(&mut [0; 1_024]);
 
-        let left = (0..BATCH).find_map(|_| match wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) => {
-                self.leader.take_if(|leader| *leader == pid);
-                if self.command.take_if(|command| *command == pid).is_some() {
-                    *command_status = Some(status);
-                }
-                None
-            }
-            Ok(None) => Some(RemainingProcesses::Living),
-            Err(_) => Some(RemainingProcesses::Nothing),
-        });
+        let remaining = self.reap_batch(command_status);
         self.group.forget_if_empty();
 
-        // The portable guard adopts no orphans, so the command's descendants are not its children.
-        if left == Some(RemainingProcesses::Nothing)
-            && GuardKind::chosen() == GuardKind::Portable
-            && !self.group.is_dead()
-        {
+        // The portable guard adopts no orphans, so the command's descendants may live although the guard has no child.
+        let has_no_children = remaining == RemainingProcesses::Nothing;
+        if has_no_children && GuardKind::chosen() == GuardKind::Portable && !self.group.is_dead() {
             return RemainingProcesses::Living;
         }
-        left.unwrap_or(RemainingProcesses::Unknown)
+        remaining
+    }
+
+    /// Reaps up to [`REAP_BATCH`] children, and forgets their ids. The result covers only the guard's own children.
+    fn reap_batch(&mut self, command_status: &mut Option<WaitStatus>) -> RemainingProcesses {
+        for _ in 0..REAP_BATCH {
+            let (pid, status) = match wait(WaitOptions::NOHANG) {
+                Ok(Some(child)) => child,
+                Ok(None) => return RemainingProcesses::Living,
+                Err(_) => return RemainingProcesses::Nothing,
+            };
+
+            if self.leader == Some(pid) {
+                self.leader = None;
+            }
+            if self.command == Some(pid) {
+                self.command = None;
+                *command_status = Some(status);
+            }
+        }
+        RemainingProcesses::Unknown
     }
 }
 
-/// Leaves the session of the command, so that the command's process group is orphaned: it has no parent in its session.
-/// A terminal can't stop such a group. So neither Ctrl-Z nor a read in the background suspends a command whose lease is
-/// renewed.
+/// Moves the guard out of the command's session, which makes the command's process group an orphaned group.
+///
+/// A terminal can't stop an orphaned group. So neither Ctrl-Z nor a read in the background suspends the command while
+/// the supervisor keeps renewing its lease.
 fn leave_session(group: Pid) -> anyhow::Result<()> {
-    // The leader of a group can't leave its session. So this process joins the command's group for a moment.
+    // The guard leads a group, and `setsid` fails for a group leader. So it joins the command's group first.
     setpgid(None, Some(group)).context("can't join the command's process group")?;
     setsid().context("can't leave the command's session")?;
     Ok(())
 }
 
-fn exited(status: WaitStatus, has_rest: bool) -> FromGuard {
+fn exit_message(status: WaitStatus, has_rest: bool) -> FromGuard {
     FromGuard::Exited { code: exit_code(status), is_by_signal: status.signaled(), has_rest }
 }
 
-/// As shells report it.
+/// Converts a status to the exit code that a shell would report, which is 128 + N after signal N.
 fn exit_code(status: WaitStatus) -> u8 {
     let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
     status.terminating_signal().map(exit::of_signal).or(code).unwrap_or(exit::FAILED)
 }
 
-/// The program that campaigns.
+/// The guard's end of the socket to the supervisor.
 struct SupervisorConnection {
     socket: UnixStream,
-    /// What has arrived of the next message.
-    partial: Vec<u8>,
+    /// Bytes that were read from the socket, but do not form a complete message yet.
+    received: Vec<u8>,
 }
 
 impl SupervisorConnection {
-    /// Waits for the first message. Later ones stay in the socket, since they are about the command.
-    fn first_deadline(&mut self) -> anyhow::Result<Duration> {
-        let (mut message, mut byte) = (Vec::new(), [0]);
+    /// Blocks until the first message has arrived. It reads byte by byte, so that later messages stay in the socket
+    /// until the command has started.
+    fn read_first_deadline(&mut self) -> anyhow::Result<Duration> {
+        let mut message = Vec::new();
+        let mut byte = [0];
         while byte != *b"\n" {
             self.socket.read_exact(&mut byte).context("the process that started this guard has exited")?;
             message.extend(byte);
         }
-        // A message that arrives in parts must not keep the guard from its deadline.
+
+        // From now on reads must not block, or an incomplete message could make the guard miss its deadline.
         self.socket.set_nonblocking(true)?;
         let ToGuard::KillAt(deadline) = serde_json::from_slice(&message)? else { bail!("no deadline") };
         Ok(deadline)
     }
 
-    /// Nobody may listen any more.
-    fn tell(&mut self, message: FromGuard) {
-        _ = self.socket.write_all(&line(&message));
+    /// Sends a message. Errors are ignored, because the supervisor may be dead.
+    fn send(&mut self, message: FromGuard) {
+        _ = self.socket.write_all(&encode_line(&message));
     }
 
-    /// Does what has arrived. `false` if everything must be killed.
-    fn obey(&mut self, deadline: &mut KillDeadline, tree: &GuardedProcesses) -> anyhow::Result<bool> {
+    /// Executes the messages that have arrived. Returns `false` if all processes must be killed.
+    fn handle_messages(&mut self, deadline: &mut KillDeadline, processes: &GuardedProcesses) -> anyhow::Result<bool> {
         let mut buffer = [0; 1_024];
         loop {
             match self.socket.read(&mut buffer) {
-                Ok(length @ 1..) => self.partial.extend(&buffer[..length]),
+                Ok(length @ 1..) => self.received.extend(&buffer[..length]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // That program is gone.
+                // The supervisor has died, or has closed the socket.
                 Ok(0) | Err(_) => return Ok(false),
             }
         }
-        let complete = self.partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        let messages: Vec<u8> = self.partial.drain(..complete).collect();
+
+        let complete_length = self.received.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let messages: Vec<u8> = self.received.drain(..complete_length).collect();
         for message in messages.split(|byte| *byte == b'\n').filter(|message| !message.is_empty()) {
             match serde_json::from_slice(message)? {
                 ToGuard::KillAt(time) => deadline.move_to(time)?,
                 ToGuard::Signal(signal) => {
-                    // It may have ended.
-                    if let Some(command) = tree.command {
-                        SignalTarget::Process(command).send_or_report(named(signal)?);
+                    if let Some(command) = processes.command {
+                        SignalTarget::Process(command).send_or_report(to_signal(signal)?);
                     }
                 }
-                ToGuard::SignalRest(signal) => tree.signal_all(named(signal)?),
-                ToGuard::ForwardKey(signal) => tree.forward_key(named(signal)?),
+                ToGuard::SignalRest(signal) => processes.signal_all(to_signal(signal)?),
+                ToGuard::ForwardKey(signal) => processes.forward_key(to_signal(signal)?),
                 ToGuard::Kill => return Ok(false),
             }
         }
@@ -447,7 +468,7 @@ impl SupervisorConnection {
     }
 }
 
-/// The other program sends only signals that have a name.
-fn named(signal: i32) -> anyhow::Result<Signal> {
+/// Converts the number of a signal. Real-time signals are rejected, but the supervisor never sends them.
+fn to_signal(signal: i32) -> anyhow::Result<Signal> {
     Signal::from_named_raw(signal).with_context(|| format!("there is no signal {signal}"))
 }

@@ -1,4 +1,4 @@
-//! A guard as a child process of the supervisor.
+//! The supervisor's handle for signalling and reaping a guard.
 //!
 //! The kernel reuses a child's id only after its parent has reaped it. Only its [`GuardHandle`] reaps a guard, and the
 //! handle forgets the id under the same lock. So no signal for a guard can reach another process.
@@ -14,14 +14,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::send_signal::SignalTarget;
 
-/// How often a thread asks whether the guard has ended.
-const POLL: Duration = Duration::from_millis(1);
+/// How often a blocking wait checks whether the guard has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-static GUARDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+static GUARD_PIDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
 /// The ids of all guards that belong to a handle. Code that kills or reaps other children must spare these.
-pub(super) fn guards() -> MutexGuard<'static, BTreeSet<i32>> {
-    GUARDS.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) fn guard_pids() -> MutexGuard<'static, BTreeSet<i32>> {
+    GUARD_PIDS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug)]
@@ -32,14 +32,14 @@ enum ChildState {
     /// The guard runs, or is a zombie.
     Unreaped(Child),
     Reaped(ExitStatus),
-    /// Other code may reap the guard, so its id means nothing any more.
+    /// Other code may reap the guard, so its id may be reused and must not be signalled.
     Disowned,
 }
 
 impl GuardHandle {
     pub(super) fn spawn(mut command: Command) -> io::Result<Self> {
         // The lock is taken first, so that no other thread sees the new child before it is known as a guard.
-        let mut guards = guards();
+        let mut guards = guard_pids();
         let child = command.spawn()?;
         guards.insert(child.id().cast_signed());
         Ok(Self(Mutex::new(ChildState::Unreaped(child))))
@@ -51,7 +51,7 @@ impl GuardHandle {
         }
     }
 
-    /// For reading the process table only. Signals go through [`signal`](Self::signal).
+    /// The guard's id, only for lookups in the process table. Signals must go through [`signal`](Self::signal).
     #[cfg(target_os = "linux")]
     pub(super) fn pid(&self) -> Option<Pid> {
         let ChildState::Unreaped(child) = &*self.state() else { return None };
@@ -77,14 +77,14 @@ impl GuardHandle {
         Ok(())
     }
 
-    /// Blocks the calling thread for up to `time`.
-    pub(super) fn ends_within(&self, time: Duration) -> bool {
+    /// Blocks until the guard has ended, for `timeout` at most. Returns whether it has ended.
+    pub(super) fn ends_within(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         while !self.has_ended() {
-            if start.elapsed() >= time {
+            if start.elapsed() >= timeout {
                 return false;
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         true
     }
@@ -92,9 +92,10 @@ impl GuardHandle {
     /// Lets the guard be killed and reaped like any other child.
     pub(super) fn disown(&self) {
         let ChildState::Unreaped(child) = std::mem::replace(&mut *self.state(), ChildState::Disowned) else { return };
-        guards().remove(&child.id().cast_signed());
+        guard_pids().remove(&child.id().cast_signed());
 
-        // Only Linux has the task that reaps orphans. If no thread can be started, a zombie remains, which is harmless.
+        // On Linux, the task that reaps orphans reaps the guard. Elsewhere a thread must do so. If that thread can't be
+        // started, the guard remains a zombie, which is harmless.
         if cfg!(not(target_os = "linux")) {
             _ = std::thread::Builder::new().spawn(|| child.wait_with_output());
         }
@@ -105,8 +106,8 @@ impl GuardHandle {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let ChildState::Unreaped(child) = &mut *state else { return state };
 
-        // No new guard may get this id between the reaping and the removal.
-        let mut guards = guards();
+        // Lock the set before reaping. Otherwise a new guard could reuse the id, and be removed from the set below.
+        let mut guards = guard_pids();
         let ended = match child.try_wait() {
             Ok(None) => return state,
             Ok(Some(status)) => ChildState::Reaped(status),
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn id_that_others_may_reap_gets_no_signal() {
+    fn disowned_guard_gets_no_signal() {
         let (guard, mut socket) = echo();
         guard.disown();
         guard.signal(Signal::KILL);

@@ -17,7 +17,7 @@ pub(crate) struct GuardOptions {
 }
 
 impl GuardOptions {
-    /// Chooses the kind of guard for this process. Call it before anything else of the supervisor.
+    /// Chooses the kind of guard for this process. Call it first: the first use of the kind fixes the default.
     pub(crate) fn choose(&self) {
         if self.portable_guard {
             GuardKind::Portable.choose();

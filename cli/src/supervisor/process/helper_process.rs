@@ -1,4 +1,4 @@
-//! How this program starts itself as a process beside a command.
+//! Starts the supervisor's own binary again as a helper process, such as a guard.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -11,36 +11,39 @@ use serde::de::DeserializeOwned;
 use super::guard_kind::GuardKind;
 use crate::output::{LogFormat, report};
 
-/// What this program is beside a command: a small process with one thread. It reads no settings, since its environment is
-/// that of the command.
+/// A small, single-threaded mode of this binary. The implementing type holds its settings, which are passed as an
+/// argument. A helper reads no options from the environment, because it shares the environment with the command.
 pub(super) trait HelperProcess: Serialize + DeserializeOwned {
+    /// The first argument, which selects this helper.
     const NAME: &'static str;
 
     fn run(self) -> ExitCode;
 
-    fn start(&self) -> Command {
-        // JSON, because clap would need a megabyte of memory in each of these processes.
+    /// Builds the command that starts this helper.
+    fn command(&self) -> Command {
+        // The settings are JSON, because parsing them with clap would take a megabyte of memory in each helper.
         let settings = serde_json::to_string(&(LogFormat::chosen(), GuardKind::chosen(), self)).unwrap_or_default();
-        let mut program = Command::new(own_program());
-        program.args([Self::NAME, &settings]);
-        program
+        let mut command = Command::new(own_program());
+        command.args([Self::NAME, &settings]);
+        command
     }
 
-    fn read(mut words: impl Iterator<Item = OsString>) -> ExitCode {
-        let settings = words.next().unwrap_or_default();
+    /// Parses the arguments that follow [`NAME`](Self::NAME), and runs the helper.
+    fn run_from_args(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+        let settings = args.next().unwrap_or_default();
         let settings = serde_json::from_slice::<(LogFormat, GuardKind, Self)>(settings.as_encoded_bytes());
-        let Ok((format, kind, this)) = settings else {
+        let Ok((log_format, guard_kind, helper)) = settings else {
             report("another version has replaced the program's file: restart dynamo-elector");
             return ExitCode::from(crate::exit::FAILED);
         };
 
-        format.choose();
-        kind.choose();
-        this.run()
+        log_format.choose();
+        guard_kind.choose();
+        helper.run()
     }
 }
 
-/// The file of this program. On Linux it is the running version, even after an update has replaced or deleted the file.
+/// The path of this binary. On Linux it names the running version, even after an update has replaced the file.
 pub(super) fn own_program() -> &'static Path {
     // Links are resolved once, because a package manager points them at each new version.
     static RESOLVED: LazyLock<PathBuf> =

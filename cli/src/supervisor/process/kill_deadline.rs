@@ -1,4 +1,4 @@
-//! The time at which a guard kills its command, and waits that end at that time.
+//! The time at which a guard kills its command, with a `poll` that returns by that time.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -10,15 +10,15 @@ use rustix::io::Errno;
 use super::guard_kind::GuardKind;
 use super::message::boot_time;
 
-/// The timeout of `poll` stands still while the machine sleeps, but the lease runs on. So a guard without a timer reads
-/// the clock this often.
-const CLOCK_CHECK: Duration = Duration::from_millis(50);
+/// How often a guard without a timer reads the clock. The timeout of `poll` does not count the time that the machine
+/// sleeps, but the lease does.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct KillDeadline {
-    /// A time of [`boot_time`].
+    /// The deadline, on the clock of [`boot_time`].
     time: Duration,
-    /// Becomes readable at that time, even if the machine has slept meanwhile. POSIX has no such timer.
+    /// Becomes readable at the deadline, even if the machine has slept. The portable guard has no such timer.
     timer: Option<OwnedFd>,
 }
 
@@ -56,13 +56,13 @@ impl KillDeadline {
         boot_time() >= self.time
     }
 
-    /// Waits until one of the sockets is readable, `timeout` is over, or the deadline has passed. It may return earlier.
+    /// Waits until a socket is readable, `timeout` has elapsed, or the deadline has passed. May also return early.
     pub(super) fn wait(&self, sockets: &[BorrowedFd<'_>], mut timeout: Option<Duration>) -> io::Result<()> {
         let mut files = sockets.to_vec();
         if let Some(timer) = &self.timer {
             files.push(timer.as_fd());
         } else {
-            let next_check = self.time.saturating_sub(boot_time()).min(CLOCK_CHECK);
+            let next_check = self.time.saturating_sub(boot_time()).min(CLOCK_CHECK_INTERVAL);
             timeout = Some(next_check.min(timeout.unwrap_or(Duration::MAX)));
         }
 

@@ -1,4 +1,4 @@
-//! What this program and its guard tell each other: one message a line.
+//! The messages between the supervisor and its helper processes. Each message is one line of JSON.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToGuard {
-    /// Kill everything at this time of [`boot_time`]. Each message replaces the last one.
+    /// Kill the command and its descendants at this time of [`boot_time`]. Replaces the previous deadline.
     KillAt(Duration),
     /// Send this signal to the command.
     Signal(i32),
@@ -15,7 +15,7 @@ pub(super) enum ToGuard {
     SignalRest(i32),
     /// Send this signal to the command's group, unless the terminal has done so.
     ForwardKey(i32),
-    /// Kill everything now.
+    /// Kill the command and its descendants now.
     Kill,
 }
 
@@ -28,7 +28,7 @@ pub(super) enum FromGuard {
     },
     /// The terminal has sent this signal to the command's group.
     Key(i32),
-    /// The command has ended, with this exit code. `has_rest`: other processes live on, until they are killed.
+    /// The command has ended with this exit code. `has_rest` is set if some of its descendants are still alive.
     Exited {
         code: u8,
         is_by_signal: bool,
@@ -38,7 +38,7 @@ pub(super) enum FromGuard {
     AllDead,
 }
 
-/// What a parked shim reads from stdin before it becomes the command.
+/// Tells a parked shim to execute the command. The shim reads this message from stdin.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StartMessage {
     /// The command must not start after this time of [`boot_time`].
@@ -46,14 +46,14 @@ pub(super) struct StartMessage {
     pub(super) variables: Vec<(String, String)>,
 }
 
-pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
-    // Numbers, texts and names of variants can always be written.
+pub(super) fn encode_line(message: &impl Serialize) -> Vec<u8> {
+    // Serialization can't fail, because messages contain only numbers, strings and variant names.
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
     line
 }
 
-/// The time since this machine was booted, with the time that it was suspended. Leases run on this clock.
+/// The time since this machine was booted, including the time that it was suspended. Leases run on this clock.
 pub(crate) fn boot_time() -> Duration {
     #[cfg(target_os = "linux")]
     let clock = rustix::time::ClockId::Boottime;

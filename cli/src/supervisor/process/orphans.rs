@@ -1,7 +1,7 @@
-//! Reaps the children that this program has not started.
+//! Reaps children that the supervisor did not start.
 //!
-//! It inherits them from a script that has replaced itself by this program. As the first process of a container, it
-//! also adopts the orphans of probes and of `docker exec`.
+//! The supervisor inherits such children from a script that starts it with `exec`. As PID 1 of a container, it also
+//! adopts the orphans of probes and of `docker exec`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,48 +10,52 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::descendants::{children, is_in_own_group};
-use super::guard_handle::guards;
+use super::guard_handle::guard_pids;
 
-/// Between two rounds, so that a flood of orphans costs little.
-const PAUSE: Duration = Duration::from_millis(20);
-/// The SDK starts `credential_process` in this program's process group, and needs its exit code. So a child of that
-/// group is left to its owner for this number of rounds.
-const OWNER_ROUNDS: u32 = 25;
+/// The pause between two rounds of reaping, which limits the CPU time that a flood of orphans can cost.
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// A zombie in the supervisor's own process group is reaped only in this round. It may be a `credential_process`, whose
+/// exit status the SDK needs to collect itself.
+const OWN_GROUP_GRACE_ROUNDS: u32 = 25;
 
-/// Starts the task that reaps them.
+/// Starts the background task that reaps orphans.
 pub(crate) fn reap_orphans() -> std::io::Result<()> {
-    let mut ended = signal(SignalKind::child())?;
+    let mut sigchld = signal(SignalKind::child())?;
     tokio::spawn(async move {
-        let mut rounds = BTreeMap::new();
+        let mut spared_zombies = BTreeMap::new();
         loop {
-            if has_ended(WaitId::All) {
-                rounds = reap(&rounds);
+            if has_exited(WaitId::All) {
+                spared_zombies = reap(&spared_zombies);
             } else {
-                rounds.clear();
-                ended.recv().await;
+                spared_zombies.clear();
+                sigchld.recv().await;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ROUND_INTERVAL).await;
         }
     });
     Ok(())
 }
 
-/// Returns the dead children that are left, and in how many rounds each was found.
-fn reap(rounds: &BTreeMap<i32, u32>) -> BTreeMap<i32, u32> {
-    let mut left = BTreeMap::new();
-    for child in &children() - &guards() {
-        let Some(pid) = Pid::from_raw(child).filter(|pid| has_ended(WaitId::Pid(*pid))) else { continue };
-        let round = rounds.get(&child).map_or(1, |round| round + 1);
-        if round < OWNER_ROUNDS && is_in_own_group(child) {
-            left.insert(child, round);
+/// Runs one round of reaping. Returns the zombies that it has spared, each with the number of rounds that have seen it.
+fn reap(spared_before: &BTreeMap<i32, u32>) -> BTreeMap<i32, u32> {
+    let mut spared = BTreeMap::new();
+    for child in &children() - &guard_pids() {
+        let Some(pid) = Pid::from_raw(child) else { continue };
+        if !has_exited(WaitId::Pid(pid)) {
+            continue;
+        }
+
+        let round = spared_before.get(&child).map_or(1, |round| round + 1);
+        if round < OWN_GROUP_GRACE_ROUNDS && is_in_own_group(child) {
+            spared.insert(child, round);
         } else {
             _ = waitpid(Some(pid), WaitOptions::NOHANG);
         }
     }
-    left
+    spared
 }
 
-/// Leaves the exit code where it is.
-fn has_ended(child: WaitId<'_>) -> bool {
+/// Whether a matching child has exited. This does not reap the child.
+fn has_exited(child: WaitId<'_>) -> bool {
     matches!(waitid(child, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT), Ok(Some(_)))
 }

@@ -1,10 +1,10 @@
-//! Releases the lease after this program has died, so that another machine need not wait until the lease is over.
+//! Releases the lease after the supervisor has died, so that the next leader need not wait for the lease to expire.
 //!
-//! The guards do it, since they outlive this program. There may be several at a time: for the command, a hook and a health
-//! check. Each of them kills its own tree, and marks it as dead. The one that finds no other tree alive sends the release.
+//! The guards do this, because they outlive the supervisor. Several guards may run at a time, for example for the
+//! command, a hook and a health check. Each guard kills its own process tree and marks that tree as dead in a shared
+//! file. The guard that finds all trees dead sends the release.
 //!
-//! Nothing is released if anything is in doubt: if this program is not certainly dead, or if a guard was killed too. Then
-//! the lease runs out.
+//! If the supervisor is not certainly dead, or if a guard was killed too, nothing is released and the lease expires.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -29,36 +29,39 @@ use super::helper_process::HelperProcess;
 use crate::connect::StoreOptions;
 use crate::output::{inform, report};
 
-/// A process whose sockets are closed is dead soon, unless somebody has closed them.
-const DEATH: Duration = Duration::from_secs(1);
-/// How often the guard asks meanwhile.
-const POLL: Duration = Duration::from_millis(1);
-/// A release that takes longer saves little time.
-const RELEASE: Duration = Duration::from_secs(10);
-/// Neither file in memory is longer.
+/// How long a guard waits for the supervisor's death after the socket has closed. A dying process closes its files
+/// shortly before its children get a new parent.
+const SUPERVISOR_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a guard checks whether the supervisor has died.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The time limit for sending the release. A slower release would save little over the expiry of the lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// An upper bound for the size of each of the two in-memory files.
 const FILE_SIZE: u64 = 64 * 1_024;
-/// In [`ReleaseOnCrashInner::trees`].
+/// The values of a byte in [`ReleaseOnCrashInner::trees`].
 const ALIVE: u8 = 1;
 const DEAD: u8 = 0;
 
-/// What guards need to release the lease after the death of this program.
+/// The state that the supervisor shares with its guards, so that they can release the lease if the supervisor dies.
 #[derive(Debug, Clone)]
 pub(crate) struct ReleaseOnCrash(Arc<ReleaseOnCrashInner>);
 
 #[derive(Debug)]
 struct ReleaseOnCrashInner {
-    /// The elector keeps the release there.
+    /// The file in which the elector stores the request that releases its current lease.
     release: File,
     /// One byte for each process tree: [`ALIVE`] from before its guard starts until all its processes are dead.
     trees: File,
-    /// The bytes that belong to a tree of this program.
+    /// The offsets in `trees` that belong to a [`TreeRegistration`].
     used: Mutex<BTreeSet<u64>>,
+    /// The [`StoreOptions`], as JSON.
     store: String,
     settle: Duration,
 }
 
 impl ReleaseOnCrash {
-    /// `settle`: how long to keep the lease after the last process is dead. `None` if the guards can't release it.
+    /// Returns `None` if guards can't release the lease. `settle` is how long they keep the lease after the last
+    /// process has died.
     pub(crate) fn new(store: &StoreOptions, settle: Duration) -> Option<Self> {
         if GuardKind::chosen() == GuardKind::Portable {
             return None;
@@ -69,9 +72,10 @@ impl ReleaseOnCrash {
     }
 
     fn create(store: &StoreOptions, settle: Duration) -> anyhow::Result<Self> {
-        // Otherwise, a write would kill this program.
-        let is_enough = getrlimit(Resource::Fsize).current.is_none_or(|limit| limit >= FILE_SIZE);
-        ensure!(is_enough, "`ulimit -f` does not allow files of {FILE_SIZE} bytes");
+        // A write beyond the limit on file sizes would kill the supervisor with SIGXFSZ.
+        let is_limit_enough = getrlimit(Resource::Fsize).current.is_none_or(|limit| limit >= FILE_SIZE);
+        ensure!(is_limit_enough, "`ulimit -f` does not allow files of {FILE_SIZE} bytes");
+
         Ok(Self(Arc::new(ReleaseOnCrashInner {
             release: memory_file("release")?,
             trees: memory_file("trees")?,
@@ -81,21 +85,23 @@ impl ReleaseOnCrash {
         })))
     }
 
-    /// For the elector.
+    /// The file in which the elector must store its release request.
     pub(crate) fn release_file(&self) -> std::io::Result<File> {
         self.0.release.try_clone()
     }
 
-    /// Call it before the guard of this tree starts.
+    /// Marks a new process tree as alive. Call it before the tree's guard starts.
     pub(super) fn register(&self) -> std::io::Result<TreeRegistration> {
         let mut used = self.0.used.lock().unwrap_or_else(PoisonError::into_inner);
-        let trees = read(&self.0.trees)?;
-        // A byte stays as it is if nobody could kill the tree.
+        let trees = read_tree_states(&self.0.trees)?;
+
+        // A byte that is still `ALIVE` is never reused, even without a registration: its tree may have survived.
         let is_free = |index: &u64| {
             let state = usize::try_from(*index).ok().and_then(|index| trees.get(index));
             !used.contains(index) && state.is_none_or(|state| *state == DEAD)
         };
         let index = (0..).find(is_free).unwrap_or_default();
+
         self.0.trees.write_all_at(&[ALIVE], index)?;
         used.insert(index);
         Ok(TreeRegistration { shared: Arc::clone(&self.0), index, is_started: AtomicBool::new(false) })
@@ -112,13 +118,13 @@ fn memory_file(_: &str) -> std::io::Result<File> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 
-fn read(trees: &File) -> std::io::Result<Vec<u8>> {
+fn read_tree_states(trees: &File) -> std::io::Result<Vec<u8>> {
     let mut bytes = vec![DEAD; usize::try_from(trees.metadata()?.len()).unwrap_or_default()];
     trees.read_exact_at(&mut bytes, 0)?;
     Ok(bytes)
 }
 
-/// A process tree, as this program sees it.
+/// The supervisor's handle for the byte of one process tree in [`ReleaseOnCrashInner::trees`].
 #[derive(Debug)]
 pub(super) struct TreeRegistration {
     shared: Arc<ReleaseOnCrashInner>,
@@ -141,14 +147,15 @@ impl TreeRegistration {
         [self.shared.release.as_fd(), self.shared.trees.as_fd()]
     }
 
-    /// Call it before the guard gets its first deadline, without which it starts no command.
-    pub(super) fn set_started(&self) {
+    /// Records that the command may start, so that dropping the registration no longer marks the tree as dead. Call it
+    /// before sending the guard its first deadline, without which the guard starts no command.
+    pub(super) fn mark_started(&self) {
         self.is_started.store(true, Ordering::Relaxed);
     }
 
-    /// This program has killed what a dead guard has left.
-    pub(super) fn set_dead(&self) {
-        // Otherwise, a later release waits until the lease is over.
+    /// Marks the tree as dead on behalf of its guard. Call it only when none of the tree's processes is left.
+    pub(super) fn mark_dead(&self) {
+        // If this write fails, the guards merely let the lease expire instead of releasing it.
         _ = self.shared.trees.write_all_at(&[DEAD], self.index);
     }
 }
@@ -156,24 +163,25 @@ impl TreeRegistration {
 impl Drop for TreeRegistration {
     fn drop(&mut self) {
         if !*self.is_started.get_mut() {
-            self.set_dead();
+            self.mark_dead();
         }
         self.shared.used.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.index);
     }
 }
 
-/// What a guard gets with its arguments.
+/// The settings of a [`LeaseReleaser`], which the guard gets as part of its arguments.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct LeaseReleaserOptions {
     /// The process id of the guard's parent.
     supervisor: i32,
+    /// The offset of this guard's byte in the file of tree states.
     tree: u64,
     /// The settings of the table, as JSON.
     store: String,
     settle: Duration,
 }
 
-/// What a guard needs when it has killed its tree.
+/// The guard's side of [`ReleaseOnCrash`]. It marks the guard's tree as dead, and releases the lease if that is safe.
 #[derive(Debug)]
 pub(super) struct LeaseReleaser {
     options: LeaseReleaserOptions,
@@ -184,7 +192,7 @@ pub(super) struct LeaseReleaser {
 }
 
 impl LeaseReleaser {
-    /// `files` are those of [`TreeRegistration::files`].
+    /// `files` must be the files that [`TreeRegistration::files`] has returned in the supervisor.
     pub(super) fn new(socket: &UnixStream, files: Vec<OwnedFd>, options: LeaseReleaserOptions) -> anyhow::Result<Self> {
         let files: [OwnedFd; 2] = files.try_into().ok().context("the files of the lease have not arrived")?;
         let [release, trees] = files.map(File::from);
@@ -192,38 +200,45 @@ impl LeaseReleaser {
         Ok(Self { options, socket, release, trees, is_marked: AtomicBool::new(false) })
     }
 
-    /// No process of the tree is left. Only the first call counts: later, the byte may belong to another tree.
-    pub(super) fn set_dead(&self) {
+    /// Marks this guard's tree as dead. Only the first call writes, because the byte may then be given to another tree.
+    pub(super) fn mark_tree_dead(&self) {
         if !self.is_marked.swap(true, Ordering::Relaxed) {
             _ = self.trees.write_all_at(&[DEAD], self.options.tree);
         }
     }
 
-    /// Releases the lease if this program was the last one that acted for it. Call it after [`set_dead`](Self::set_dead).
+    /// Releases the lease if the supervisor and all its process trees are dead. Call it after
+    /// [`mark_tree_dead`](Self::mark_tree_dead).
     pub(super) fn release_if_last(self) -> anyhow::Result<()> {
-        // In this order: a dead program starts no further tree. Two guards may both be the last one, which does no harm.
-        if !self.is_supervisor_dead(getppid) || read(&self.trees)?.iter().any(|tree| *tree != DEAD) {
+        // Check the supervisor before the trees, because only a dead supervisor can't start another tree.
+        if !self.is_supervisor_dead(getppid) {
             return Ok(());
         }
+        // Two guards may both find all trees dead. Sending the release twice does no harm.
+        let is_any_tree_alive = read_tree_states(&self.trees)?.iter().any(|state| *state != DEAD);
+        if is_any_tree_alive {
+            return Ok(());
+        }
+
         std::thread::sleep(self.options.settle);
-        ReleaseProcess { store: self.options.store }.start().stdin(self.release).stdout(Stdio::null()).spawn()?;
+        ReleaseProcess { store: self.options.store }.command().stdin(self.release).stdout(Stdio::null()).spawn()?;
         Ok(())
     }
 
-    /// The kernel gives a process another parent only when all threads of its parent have exited. A closed socket is no
-    /// proof, because the supervisor may be stopped, and act later.
+    /// Whether the guard has a new parent, which happens only after all threads of the supervisor have exited. A closed
+    /// socket is no proof of death, because the supervisor may only be stopped, and act later.
     fn is_supervisor_dead(&self, parent: impl Fn() -> Option<Pid>) -> bool {
-        let patience = if is_closed(&self.socket) { DEATH } else { Duration::ZERO };
+        let timeout = if is_closed(&self.socket) { SUPERVISOR_EXIT_TIMEOUT } else { Duration::ZERO };
         let start = Instant::now();
         loop {
             // A parent in another PID namespace has no id, which proves nothing.
             if parent().is_some_and(|parent| parent.as_raw_nonzero().get() != self.options.supervisor) {
                 return true;
             }
-            if start.elapsed() >= patience {
+            if start.elapsed() >= timeout {
                 return false;
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -234,7 +249,7 @@ fn is_closed(socket: &UnixStream) -> bool {
     retry_on_intr(|| poll(&mut hang_up, Some(&Timespec::default()))).is_ok_and(|ready| ready > 0)
 }
 
-/// A guard starts it, with the release as its stdin.
+/// The helper process that sends the release to DynamoDB. A guard starts it with the release file as its stdin.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ReleaseProcess {
     store: String,
@@ -257,17 +272,21 @@ impl HelperProcess for ReleaseProcess {
 }
 
 impl ReleaseProcess {
-    /// A release that comes late changes nothing, since it names only versions of the dead program.
+    /// Sends the release. A late release can't end a later term, because its condition names only record versions that
+    /// the dead supervisor has written.
     fn send(&self) -> anyhow::Result<ReleaseOutcome> {
-        // The guard blocks all signals. A service manager may send these to all that is left of the service.
+        // Replace the mask inherited from the guard, which blocks all signals. These stay blocked, because a service
+        // manager may send them to the remaining processes of the service.
         SigSet::from_iter([SIGTERM, SIGINT, SIGHUP, SIGTTOU]).thread_set_mask()?;
+
         let store: StoreOptions = serde_json::from_str(&self.store)?;
         let file = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let release = async { anyhow::Ok(store.connect(None).await?.release_from_file(&file).await?) };
-        let done = runtime.block_on(async { tokio::time::timeout(RELEASE, release).await });
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let result = runtime.block_on(async { tokio::time::timeout(RELEASE_TIMEOUT, release).await });
         runtime.shutdown_background();
-        done.context("no answer in time")?
+        result.context("no answer in time")?
     }
 }
 
@@ -277,19 +296,17 @@ mod tests {
     use super::*;
 
     fn lease() -> ReleaseOnCrash {
-        let file = || memory_file("test").unwrap();
-        let (release, trees, settle) = (file(), file(), Duration::ZERO);
         ReleaseOnCrash(Arc::new(ReleaseOnCrashInner {
-            release,
-            trees,
+            release: memory_file("test").unwrap(),
+            trees: memory_file("test").unwrap(),
             used: Mutex::default(),
             store: String::new(),
-            settle,
+            settle: Duration::ZERO,
         }))
     }
 
     #[test]
-    fn only_death_proves_death() {
+    fn only_a_new_parent_proves_that_the_supervisor_is_dead() {
         let tree = lease().register().unwrap();
         let files = tree.files().map(|file| file.try_clone_to_owned().unwrap());
         let (socket, other) = UnixStream::pair().unwrap();
@@ -304,21 +321,27 @@ mod tests {
     }
 
     #[test]
-    fn tree_counts_until_it_is_certainly_dead() {
+    fn tree_stays_alive_until_it_is_marked_dead_or_never_started() {
         let lease = lease();
         let start = || {
             let tree = lease.register().unwrap();
-            tree.set_started();
+            tree.mark_started();
             tree
         };
-        let trees = || read(&lease.0.trees).unwrap();
-        let (one, two) = (start(), start());
-        two.set_dead();
+        let trees = || read_tree_states(&lease.0.trees).unwrap();
+
+        let one = start();
+        let two = start();
+        two.mark_dead();
         assert_eq!(trees(), [ALIVE, DEAD]);
-        // This program has lost sight of the first one.
-        drop((one, two));
+
+        // The first tree is dropped without being marked dead, so only the byte of the second tree is reused.
+        drop(one);
+        drop(two);
         let three = start();
-        assert_eq!((three.index, trees()), (1, vec![ALIVE; 2]));
+        assert_eq!(three.index, 1);
+        assert_eq!(trees(), [ALIVE; 2]);
+
         let never_started = lease.register().unwrap();
         assert_eq!(trees(), [ALIVE; 3]);
         drop(never_started);

@@ -1,6 +1,6 @@
-//! What each kind of guard needs of the system.
+//! Checks that the system provides what the chosen kind of guard needs.
 
-/// Checks that this system has what the chosen guard needs. Makes this process a subreaper, if its guards are.
+/// Checks that this system supports the chosen guard. With subreaper guards, makes the supervisor a subreaper too.
 #[cfg(target_os = "linux")]
 pub(crate) fn check_system() -> anyhow::Result<()> {
     use anyhow::{Context, ensure};
@@ -8,7 +8,7 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
 
     use super::guard_kind::GuardKind;
 
-    // In another PID namespace, the guard would look for descendants of a foreign process.
+    // If `/proc` shows another PID namespace, its process ids mean other processes than the guard would signal.
     let is_own_proc =
         std::fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == getpid().to_string().as_str());
     ensure!(is_own_proc, "/proc is missing, or shows another PID namespace: mount it, as `unshare --mount-proc` does");
@@ -16,19 +16,20 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let refusal = |call: &str| {
+    let refused_call = |call: &str| {
         format!(
             "the kernel or a sandbox refuses {call}, which the guard process needs; permit that call, or add \
              --portable-guard, which stops only the command's process group"
         )
     };
-    // If the guard is killed, its orphans become children of this process, which kills them.
-    set_child_subreaper(Some(getpid())).with_context(|| refusal("prctl"))?;
-    super::kill_deadline::KillDeadline::new(std::time::Duration::ZERO).with_context(|| refusal("timerfd_create"))?;
+    // If the guard is killed, its orphans become children of the supervisor, which then kills them.
+    set_child_subreaper(Some(getpid())).with_context(|| refused_call("prctl"))?;
+    super::kill_deadline::KillDeadline::new(std::time::Duration::ZERO)
+        .with_context(|| refused_call("timerfd_create"))?;
     Ok(())
 }
 
-/// Checks that this program can start itself as a guard.
+/// Checks that the supervisor's binary still exists, because a guard is started from the same file.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn check_system() -> anyhow::Result<()> {
     let program = super::helper_process::own_program();

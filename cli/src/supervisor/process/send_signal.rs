@@ -1,4 +1,4 @@
-//! Sends signals. A process that is gone needs none; each other failure reaches the caller or the log.
+//! Sends signals. A target that no longer exists counts as success. Every other error is returned or logged.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::output::report_in_background;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SignalTarget {
     Process(Pid),
-    /// The kernel reports a refusal only if no process of the group has got the signal.
+    /// A process group. The kernel reports an error only if no member has received the signal.
     Group(Pid),
 }
 
@@ -24,7 +24,8 @@ pub(super) struct SignalError {
 
 impl fmt::Display for SignalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let signal = nix::sys::signal::Signal::try_from(self.signal.as_raw()).map_or("a signal", |it| it.as_str());
+        let signal = nix::sys::signal::Signal::try_from(self.signal.as_raw());
+        let signal = signal.map_or("a signal", |signal| signal.as_str());
         match self.target {
             SignalTarget::Process(pid) => write!(f, "can't send {signal} to process {pid}: {}", self.error)?,
             SignalTarget::Group(group) => write!(f, "can't send {signal} to process group {group}: {}", self.error)?,
@@ -37,7 +38,7 @@ impl fmt::Display for SignalError {
 }
 
 impl SignalError {
-    /// Never waits for the reader of the log.
+    /// Logs the error without blocking, even if the log's reader is stalled.
     pub(super) fn report(self) {
         report_in_background(self);
     }
@@ -58,18 +59,19 @@ impl SignalTarget {
     pub(super) fn send_or_report(self, signal: Signal) {
         match self.send(signal) {
             Ok(()) => {}
-            // Darwin also answers so for a group of zombies. `ProcessGroup::kill` reports a refusal that lasts.
+            // Darwin also returns EPERM for a group of zombies. `ProcessGroup::kill` reports the error if it lasts.
             Err(SignalError { target: Self::Group(_), error: Errno::PERM, .. }) if cfg!(target_vendor = "apple") => {}
-            Err(refusal) => refusal.report(),
+            Err(error) => error.report(),
         }
     }
 }
 
-/// A refusal spares no other target. Returns the first one.
+/// Signals all targets, even after an error. Returns the first error.
 pub(super) fn send_to_all(targets: impl Iterator<Item = SignalTarget>, signal: Signal) -> Result<(), SignalError> {
-    let mut first = Ok(());
+    let mut result = Ok(());
     for target in targets {
-        first = first.and(target.send(signal));
+        let sent = target.send(signal);
+        result = result.and(sent);
     }
-    first
+    result
 }

@@ -1,4 +1,4 @@
-//! Becomes the command, after it has set what a child must set itself.
+//! The helper process that sets up the command's user, signal mask and limits, and then replaces itself by the command.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -18,36 +18,38 @@ use crate::supervisor::command_line::CommandLine;
 use crate::supervisor::signals::block_only;
 use crate::supervisor::user::User;
 
-/// Marks the variables that are for the command alone. Under their own names, `AWS_PROFILE` or `LD_PRELOAD` would change
-/// the guard and its release. As arguments, every user could read them.
-const PREFIX: &str = "__ELECTOR_";
+/// Prefixes the names of the command's own environment variables while they pass through the guard. Under their real
+/// names, variables such as `AWS_PROFILE` or `LD_PRELOAD` would affect the guard and the release process. They are not
+/// passed as arguments, which every user can read.
+const VARIABLE_PREFIX: &str = "__ELECTOR_";
 
-/// The limit with which this program was started, if it has raised it.
-static OPEN_FILES: OnceLock<Option<u64>> = OnceLock::new();
+/// The supervisor's original limit on open files. It is set only if the supervisor has raised the limit.
+static ORIGINAL_FILE_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
 
-/// For many commands at a time: this program has several open files for each. They keep the former limit.
+/// Raises the supervisor's limit on open files, because it needs several files for each running command. The commands
+/// still get the original limit.
 pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     // Darwin's hard limit is usually infinite, and its older kernels refuse a soft limit above OPEN_MAX.
     const OPEN_MAX: u64 = 10_240;
     let raised = limit.maximum.or(limit.current.map(|current| current.max(OPEN_MAX)));
     if setrlimit(Resource::Nofile, Rlimit { current: raised, ..limit }).is_ok() {
-        _ = OPEN_FILES.set(limit.current);
+        _ = ORIGINAL_FILE_LIMIT.set(limit.current);
     }
 }
 
-/// The name under which a variable passes the guard.
-pub(super) fn wrapped(name: &OsStr) -> OsString {
-    [PREFIX.as_ref(), name].into_iter().collect()
+/// The name under which a variable of the command passes through the guard's environment.
+pub(super) fn prefixed_variable(name: &OsStr) -> OsString {
+    [VARIABLE_PREFIX.as_ref(), name].into_iter().collect()
 }
 
-/// The variable in which a word of the command passes the guard. Scripts ask `pgrep -f "$0"` whether they run already,
-/// and would find their own guard if the command were among its arguments.
+/// The name of the variable that carries one word of the command line to the shim. The words are not arguments of the
+/// guard, because a script that looks for another instance of itself with `pgrep -f "$0"` would find its own guard.
 pub(super) fn word_variable(index: usize) -> String {
     format!("__WORD{index}")
 }
 
-/// The guard starts it.
+/// The settings with which the guard starts the shim.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ExecShim {
     /// The process id of the guard.
@@ -55,7 +57,7 @@ pub(super) struct ExecShim {
     pub(super) setup: CommandSetup,
 }
 
-/// What the command has, and its guard has not.
+/// The settings that the shim applies to the command, and that must not affect the guard.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct CommandSetup {
     /// How many words the command has.
@@ -73,7 +75,7 @@ impl CommandSetup {
             words: command.words.len(),
             allow_new_privileges: command.allow_new_privileges,
             is_parked: command.is_parked,
-            open_files: OPEN_FILES.get().copied().flatten(),
+            open_files: ORIGINAL_FILE_LIMIT.get().copied().flatten(),
             blocked_signals: command.blocked_signals.clone(),
             user: command.user.clone(),
         }
@@ -86,15 +88,19 @@ impl HelperProcess for ExecShim {
     fn run(self) -> ExitCode {
         let mut variables: HashMap<OsString, OsString> = std::env::vars_os().collect();
         let words = (0..self.setup.words).map(|index| variables.remove(OsStr::new(&word_variable(index))));
-        become_command(&self, &words.collect::<Option<Vec<_>>>().unwrap_or_default())
+        let words: Option<Vec<OsString>> = words.collect();
+        exec_command(&self, &words.unwrap_or_default())
     }
 }
 
-fn become_command(options: &ExecShim, command: &[OsString]) -> ExitCode {
-    let Some((program, arguments)) = command.split_first() else { return ExitCode::from(exit::FAILED) };
-    // The guard blocks all signals.
+/// Replaces this process by the command. Returns only if that fails, or if the command must not start.
+fn exec_command(options: &ExecShim, words: &[OsString]) -> ExitCode {
+    let Some((program, arguments)) = words.split_first() else { return ExitCode::from(exit::FAILED) };
+
+    // Replace the mask inherited from the guard, which blocks all signals.
     block_only(&options.setup.blocked_signals);
-    // Before the next step, which a change of the user would undo.
+
+    // Change the user before `keep_killable`, because a change of user clears the parent-death signal.
     #[cfg(target_os = "linux")]
     if let Some(user) = &options.setup.user
         && let Err(error) = user.assume()
@@ -107,25 +113,29 @@ fn become_command(options: &ExecShim, command: &[OsString]) -> ExitCode {
         report(format_args!("{error:#}"));
         return ExitCode::from(exit::FAILED);
     }
+    // If the guard has already died, nothing would kill the command at the deadline.
     if getppid() != Pid::from_raw(options.guard) {
         return ExitCode::from(exit::FAILED);
     }
+
     if let current @ Some(_) = options.setup.open_files {
-        // A higher limit harms only few programs.
+        // A failure is ignored, because a higher limit harms only few programs.
         _ = setrlimit(Resource::Nofile, Rlimit { current, ..getrlimit(Resource::Nofile) });
     }
+
     let mut command = Command::new(program);
     for index in 0..options.setup.words {
         command.env_remove(word_variable(index));
     }
-    for (wrapped, value) in std::env::vars_os() {
-        if let Some(name) = wrapped.as_bytes().strip_prefix(PREFIX.as_bytes()) {
-            command.env_remove(&wrapped).env(OsStr::from_bytes(name), value);
+    for (prefixed_name, value) in std::env::vars_os() {
+        if let Some(name) = prefixed_name.as_bytes().strip_prefix(VARIABLE_PREFIX.as_bytes()) {
+            command.env_remove(&prefixed_name).env(OsStr::from_bytes(name), value);
         }
     }
     command.args(arguments);
+
     if options.setup.is_parked {
-        // Without a message, the command is no longer wanted.
+        // Wait for the start message. If stdin is closed without one, the supervisor no longer wants the command.
         let line = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
         let Ok(StartMessage { deadline, variables }) = serde_json::from_str(&line) else {
             return ExitCode::from(exit::FAILED);
@@ -136,6 +146,7 @@ fn become_command(options: &ExecShim, command: &[OsString]) -> ExitCode {
         }
         command.envs(variables);
     }
+
     let error = command.exec();
     if error.raw_os_error() == Some(nix::libc::ENOEXEC) {
         // If there is no shell, the first error is the one to report.
@@ -159,14 +170,14 @@ fn keep_killable(setup: &CommandSetup) -> anyhow::Result<()> {
 
     // If somebody kills the guard, the kernel kills the command.
     set_parent_process_death_signal(Some(Signal::KILL)).context("can't make the command die with its guard")?;
-    // A process of another user could not be killed.
+    // Keep set-user-ID programs from changing the user, because the guard could not kill another user's process.
     if !setup.allow_new_privileges {
         rustix::thread::set_no_new_privs(true).context("can't keep the command from gaining privileges")?;
     }
     Ok(())
 }
 
-/// For a script without a `#!` line. Shells and glibc's `execvp` run it with a shell, but musl's `execvp` does not.
+/// Runs a script without a `#!` line through `/bin/sh`. Shells and glibc's `execvp` do so too, but musl's does not.
 fn in_shell(script: &Command) -> Command {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", r#"exec "$0" "$@""#]).arg(script.get_program()).args(script.get_args());

@@ -1,8 +1,9 @@
 //! Gives the command the terminal, as a shell does for a job.
 //!
-//! The command's process group becomes the terminal's foreground group, so that the guard can kill all of it at one moment.
-//! Ctrl-C then reaches that group only. A small process leads it, and forwards the signals to this program's own group.
-//! It reports typed keys through the guard instead, so that this program can tell them from signals that a process sends.
+//! The command needs its own process group, so that the guard can kill it atomically. That group becomes the terminal's
+//! foreground group, so the terminal's signals no longer reach the supervisor. A helper process therefore leads the
+//! group, and forwards those signals to the supervisor's group. It reports Ctrl-C and `Ctrl-\` through the guard
+//! instead, so that the supervisor can tell typed keys from signals that a process has sent.
 
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Read, Write};
@@ -30,14 +31,14 @@ use crate::supervisor::decide::SignalSender;
 use crate::supervisor::signals::sender_of;
 
 /// Signals that a terminal sends to its foreground group.
-const OF_TERMINAL: [i32; 4] = [SIGINT, SIGQUIT, SIGTSTP, SIGHUP];
-/// The guard's request to end. Nobody else sends it.
-const END: Signal = Signal::URG;
+const TERMINAL_SIGNALS: [i32; 4] = [SIGINT, SIGQUIT, SIGTSTP, SIGHUP];
+/// The signal with which the guard asks the group leader to exit. No other process is expected to send it.
+const EXIT_SIGNAL: Signal = Signal::URG;
 
-/// Leads the command's process group. The guard starts it.
+/// The helper process that leads the command's process group, and forwards the terminal's signals. The guard starts it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct TerminalGroupLeader {
-    /// The process group that gets the terminal's signals too.
+    /// The supervisor's process group, to which the signals are forwarded.
     job: i32,
 }
 
@@ -64,18 +65,18 @@ fn foreground_group() -> Option<Pid> {
     tcgetpgrp(File::open("/dev/tty").ok()?).ok()
 }
 
-/// The terminal's job, if the program that campaigns belongs to it.
+/// The shell job to which the supervisor belongs, if that job is in the terminal's foreground.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct ForegroundJob {
-    /// Its process group.
+    /// The id of the job's process group.
     pub(super) group: i32,
-    /// Other processes may need the terminal too, such as a pager at the end of a pipeline.
+    /// Whether the job has other processes that may need the terminal too, such as a pager at the end of a pipeline.
     pub(super) is_shared: bool,
 }
 
 impl ForegroundJob {
     pub(super) fn current() -> Option<Self> {
-        // In another PID namespace, there may be no number for the group.
+        // This check comes before `getpgrp`, because it also rules out a group that has no id in this PID namespace.
         if !is_in_foreground() {
             return None;
         }
@@ -83,7 +84,7 @@ impl ForegroundJob {
         let group = getpgrp().as_raw_nonzero().get();
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
-            GuardKind::Subreaper => Some(Self { group, is_shared: super::descendants::members(getpgrp()) > 1 }),
+            GuardKind::Subreaper => Some(Self { group, is_shared: super::descendants::count_members(getpgrp()) > 1 }),
             // The portable guard needs the command in a group of its own, and only one group can have the terminal.
             GuardKind::Portable if may_others_need_terminal() => None,
             GuardKind::Portable => Some(Self { group, is_shared: false }),
@@ -91,12 +92,13 @@ impl ForegroundJob {
     }
 }
 
-/// Whether this process may be part of a pipeline, or a background command of a script. POSIX can't list a group.
+/// Whether the supervisor may be part of a pipeline, or a background command of a script. This is guessed from the
+/// standard streams, because POSIX has no call that lists the members of a process group.
 fn may_others_need_terminal() -> bool {
     !std::io::stdin().is_terminal() || is_pipe(std::io::stdout()) || is_pipe(std::io::stderr())
 }
 
-/// Some shells connect a pipeline with sockets.
+/// Whether the stream is a pipe or a socket. Some shells connect a pipeline with sockets.
 fn is_pipe(stream: impl AsFd) -> bool {
     fstat(stream).is_ok_and(|stat| matches!(FileType::from_raw_mode(stat.st_mode), FileType::Fifo | FileType::Socket))
 }
@@ -106,10 +108,11 @@ fn take_terminal() -> std::io::Result<()> {
     Ok(tcsetpgrp(File::open("/dev/tty")?, getpgrp())?)
 }
 
-/// Takes the terminal back from a command that is dead. After somebody has stopped this program, a shell may have it.
+/// Takes the terminal back if its foreground group is dead. A living group keeps the terminal, because that group may
+/// be the shell, which takes the terminal when the supervisor is stopped.
 pub(super) fn take_terminal_back() {
     if ProcessGroup::new(foreground_group()).is_dead() {
-        // The terminal may be gone.
+        // An error is ignored, because the terminal may have been closed.
         _ = take_terminal();
     }
 }
@@ -117,7 +120,7 @@ pub(super) fn take_terminal_back() {
 /// Takes the terminal from the processes that a command has left in its group.
 pub(super) fn take_terminal_from(group: Pid) {
     if foreground_group() == Some(group) {
-        // The terminal may be gone.
+        // An error is ignored, because the terminal may have been closed.
         _ = take_terminal();
     }
 }
@@ -127,7 +130,7 @@ pub(super) fn take_terminal_from(group: Pid) {
 pub(super) struct KeySignalPipe(Option<ChildStdout>);
 
 impl KeySignalPipe {
-    /// `None` if there is no leader, or if it has ended.
+    /// The pipe to poll. `None` if there is no group leader, or if the leader has exited.
     pub(super) fn file(&self) -> Option<BorrowedFd<'_>> {
         self.0.as_ref().map(AsFd::as_fd)
     }
@@ -147,48 +150,57 @@ impl KeySignalPipe {
 
 /// Starts the leader of the command's process group, and returns when that group has the terminal.
 pub(super) fn start_leader(job: i32) -> anyhow::Result<(Pid, KeySignalPipe)> {
-    let mut leader = TerminalGroupLeader { job }.start().process_group(0).stdout(Stdio::piped()).spawn()?;
+    let mut leader = TerminalGroupLeader { job }.command().process_group(0).stdout(Stdio::piped()).spawn()?;
     let mut pipe = leader.stdout.take().context("no pipe")?;
     pipe.read_exact(&mut [0]).context("can't give the terminal to the command")?;
     rustix::io::ioctl_fionbio(&pipe, true)?;
     Ok((Pid::from_child(&leader), KeySignalPipe(Some(pipe))))
 }
 
-/// The leader forwards the signals that it has got so far, and then exits.
+/// Asks the group leader to forward the signals that it has received so far, and then to exit.
 pub(super) fn ask_leader_to_end(leader: Pid) {
-    SignalTarget::Process(leader).send_or_report(END);
+    SignalTarget::Process(leader).send_or_report(EXIT_SIGNAL);
 }
 
 fn forward_signals(job: i32) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     if GuardKind::chosen() == GuardKind::Subreaper {
-        // `pkill dynamo-elector` is not meant for this process.
+        // With another name, the group leader survives `pkill dynamo-elector`.
         rustix::thread::set_name(c"elector-tty")?;
         // If somebody kills the guard, the kernel kills this process.
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     }
 
-    // The command may send the others to its whole group. This process outlives them.
-    let mut signals =
-        SignalsInfo::<WithRawSiginfo>::new(OF_TERMINAL.into_iter().chain([END.as_raw(), SIGTERM, SIGUSR1, SIGUSR2]))?;
-    // The guard blocks all signals.
+    // Handle SIGTERM, SIGUSR1 and SIGUSR2 only to survive them, because the command may send them to its whole group.
+    let handled = TERMINAL_SIGNALS.into_iter().chain([EXIT_SIGNAL.as_raw(), SIGTERM, SIGUSR1, SIGUSR2]);
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(handled)?;
+    // Replace the mask inherited from the guard, which blocks all signals. `take_terminal` needs SIGTTOU blocked.
     SigSet::from(SIGTTOU).thread_set_mask()?;
+
     take_terminal()?;
-    // The guard waits for it, and then starts the command.
+    // The guard waits for this byte before it starts the command.
     std::io::stdout().write_all(b"\n")?;
 
-    // Those of the terminal come before `END`, in the order above.
-    let signals = signals.forever().take_while(|info| info.si_signo != END.as_raw());
-    for info in signals.filter(|info| OF_TERMINAL.contains(&info.si_signo)) {
+    // Pending signals arrive in the order of their numbers, so on Linux the terminal's signals precede `EXIT_SIGNAL`.
+    for info in signals.forever() {
         let signal = info.si_signo;
+        if signal == EXIT_SIGNAL.as_raw() {
+            break;
+        }
+        if !TERMINAL_SIGNALS.contains(&signal) {
+            continue;
+        }
+
         if sender_of(&info) == SignalSender::Keyboard {
             let byte = u8::try_from(signal).map_err(std::io::Error::other)?;
             rustix::io::write(std::io::stdout(), &[byte])?;
             continue;
         }
 
-        // That group may be gone. Then the guard kills this process soon.
-        if let Some((job, signal)) = Pid::from_raw(job).zip(Signal::from_named_raw(signal)) {
+        // The supervisor's group may be gone. In that case the guard is about to kill this process.
+        if let Some(job) = Pid::from_raw(job)
+            && let Some(signal) = Signal::from_named_raw(signal)
+        {
             SignalTarget::Group(job).send_or_report(signal);
         }
     }

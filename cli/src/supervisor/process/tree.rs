@@ -1,4 +1,4 @@
-//! A command with its guard, as the program that campaigns sees them.
+//! The supervisor's handle for a running command, its descendants and its guard.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -27,51 +27,56 @@ use super::guard_handle::GuardHandle;
 use super::guard_kind::GuardKind;
 use super::handshake::greet_guard;
 use super::helper_process::HelperProcess;
-use super::message::{FromGuard, StartMessage, ToGuard, boot_time, line};
+use super::message::{FromGuard, StartMessage, ToGuard, boot_time, encode_line};
 use super::release::{ReleaseOnCrash, TreeRegistration};
 use super::requirements::check_system;
-use super::shim::{CommandSetup, word_variable, wrapped};
+use super::shim::{CommandSetup, prefixed_variable, word_variable};
 use super::terminal::{ForegroundJob, take_terminal_back, take_terminal_from};
 use crate::supervisor::command_line::{CommandKind, CommandLine};
 use crate::supervisor::decide::CommandEvent;
 
 /// How long the guard may take to start.
-const START: Duration = Duration::from_secs(10);
-/// How long the guard may take to end when everything is dead.
-const END: Duration = Duration::from_secs(1);
-/// How long the guard may leave a message, if the socket is full.
-const READ: Duration = Duration::from_millis(100);
-/// How many processes a message names.
-const NAMED: usize = 10;
+const GUARD_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the supervisor waits for the guard to exit, once no process of the command is left.
+const GUARD_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a message to the guard may wait for room in the socket. After that, the guard counts as unresponsive.
+const SEND_TIMEOUT: Duration = Duration::from_millis(100);
+/// The largest number of processes that a log message lists.
+const MAX_LISTED_PROCESSES: usize = 10;
 
-/// Dropping it kills the tree: the guard notices, and a thread kills what a guard that is gone has left.
+/// A command and its descendants, which run under a guard.
+///
+/// Dropping the value kills them: the guard sees its socket close, and a [`FallbackCleanup`] covers a dead guard.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
     guard: Arc<GuardHandle>,
     /// The command's process group, once the guard has reported it.
     group: Option<Pid>,
-    tree: Option<Arc<TreeRegistration>>,
+    /// Set if guards release the lease after the supervisor's death.
+    registration: Option<Arc<TreeRegistration>>,
     messages: Lines<BufReader<OwnedReadHalf>>,
     socket: OwnedWriteHalf,
-    /// The thread that kills what the guard has left reads it too.
+    /// The last deadline that was sent to the guard. The [`FallbackCleanup`] reads it from its thread.
     kill_at: watch::Sender<Duration>,
-    /// Dropped when no process is left, even if this value is dropped before.
-    living: Option<TaskTrackerToken>,
-    /// The stdin of a parked command.
-    gate: Option<PipeWriter>,
-    /// Children that this process had before. A shell starts some, and then replaces itself by this program.
-    others: BTreeSet<i32>,
-    /// Kills what the guard has left. Callers of [`next`](Self::next) may stop waiting for it, and ask again.
-    rest: Option<JoinHandle<()>>,
-    /// When everything is dead: how long to wait for the guard.
-    end: Option<Instant>,
-    /// The job whose terminal the command has got, or shares.
+    /// Held until no process is left. If this value is dropped earlier, the token moves to the cleanup thread.
+    liveness_token: Option<TaskTrackerToken>,
+    /// The pipe to a parked shim, on which [`start_parked`](Self::start_parked) sends the start message.
+    start_pipe: Option<PipeWriter>,
+    /// Children that the supervisor had before the guard started, such as those of a shell that has `exec`ed it.
+    earlier_children: BTreeSet<i32>,
+    /// The thread that runs the [`FallbackCleanup`]. It is stored so that [`next`](Self::next) is cancel safe.
+    cleanup: Option<JoinHandle<()>>,
+    /// Set once the guard has reported that all processes are dead. The supervisor waits until then for its exit.
+    guard_exit_deadline: Option<Instant>,
+    /// The foreground job whose terminal the command has taken over, or shares.
     job: Option<ForegroundJob>,
 }
 
 impl ProcessTree {
-    /// Starts the command. It is killed at `kill_at` of `boot_time`, unless [`kill_at`](Self::set_kill_deadline) moves that time.
-    /// The guard may take long to start, so that time is asked for afterwards. `pipes` replace stdout and stderr.
+    /// Starts the command under a new guard. `pipes` replace the command's stdout and stderr.
+    ///
+    /// `kill_at` returns the first kill deadline, on the clock of [`boot_time`]. It is called only when the guard is
+    /// ready, because the lease may be renewed while the guard starts.
     pub(crate) async fn start(
         command: &CommandLine,
         pipes: Option<[PipeWriter; 2]>,
@@ -79,107 +84,123 @@ impl ProcessTree {
         kill_at: impl Fn() -> Duration,
     ) -> anyhow::Result<Self> {
         check_system()?;
-        let others = other_children();
+        let earlier_children = other_children();
 
-        // The command has the terminal for itself.
+        // Only the main command gets the terminal.
         let job = if command.kind == CommandKind::Main { ForegroundJob::current() } else { None };
-        let files =
-            command.files.paths().filter(|_| matches!(command.kind, CommandKind::Main | CommandKind::FileGuard));
-        // Before the guard starts, so that no other one overlooks this tree.
-        let tree = lease.map(ReleaseOnCrash::register).transpose()?.map(Arc::new);
+        let mut files_to_remove = Vec::new();
+        if matches!(command.kind, CommandKind::Main | CommandKind::FileGuard) {
+            files_to_remove.extend(command.files.paths().map(|path| path.as_os_str().to_owned()));
+        }
+
+        // Register the tree before its guard starts, so that no other guard can release the lease while the tree lives.
+        let registration = lease.map(ReleaseOnCrash::register).transpose()?.map(Arc::new);
         let guard = GuardProcess {
-            remove: files.map(|path| path.as_os_str().to_owned()).collect(),
+            remove: files_to_remove,
             job,
             setup: CommandSetup::of(command),
-            lease: tree.as_deref().map(TreeRegistration::options),
+            lease: registration.as_deref().map(TreeRegistration::options),
             logs_kill: matches!(command.kind, CommandKind::Main | CommandKind::Shard | CommandKind::Job)
                 && !command.is_parked,
         };
-        let (guard, mut stream) = spawn(&guard, command, pipes).context("can't start the guard")?;
+        let (guard, mut stream) = spawn_guard(&guard, command, pipes).context("can't start the guard")?;
 
-        let (stdin, input) = stdin_of(command).context("can't start the guard")?;
+        let (stdin, stdin_writer) = stdin_of(command).context("can't start the guard")?;
         let mut open_files = vec![stdin.as_fd()];
-        if let Some(tree) = &tree {
-            open_files.extend(tree.files());
+        if let Some(registration) = &registration {
+            open_files.extend(registration.files());
         }
-        let greeted = tokio::time::timeout(START, greet_guard(&mut stream, &open_files)).await;
+        let greeted = tokio::time::timeout(GUARD_START_TIMEOUT, greet_guard(&mut stream, &open_files)).await;
         if let Err(error) = greeted.context("the guard did not start in time")? {
             return Err(explain_failed_start(&guard, error).await);
         }
-        if let Some(tree) = &tree {
-            tree.set_started();
+        if let Some(registration) = &registration {
+            registration.mark_started();
         }
 
+        let start_pipe = if command.is_parked {
+            stdin_writer
+        } else {
+            // Close the pipe now, so that the command sees the end of its input.
+            drop(stdin_writer);
+            None
+        };
         let (reader, socket) = stream.into_split();
         let mut tree = Self {
             guard: Arc::new(guard),
             group: None,
-            tree,
+            registration,
             messages: BufReader::new(reader).lines(),
             socket,
             kill_at: watch::Sender::new(Duration::MAX),
-            living: None,
-            gate: input.filter(|_| command.is_parked),
-            others,
-            rest: None,
-            end: None,
+            liveness_token: None,
+            start_pipe,
+            earlier_children,
+            cleanup: None,
+            guard_exit_deadline: None,
             job,
         };
         tree.set_kill_deadline(kill_at()).await;
         Ok(tree)
     }
 
-    /// Lets a parked command start, with further variables, and kills it at `kill_at`. `false` if it has certainly not
-    /// started, and never will.
+    /// Starts a parked command with additional variables, and with `kill_at` as its kill deadline. Returns `false` only
+    /// if the command has not started and never will.
     pub(crate) async fn start_parked(&mut self, variables: &[(OsString, OsString)], kill_at: Duration) -> bool {
-        let Some(mut gate) = self.gate.take() else { return false };
+        let Some(mut start_pipe) = self.start_pipe.take() else { return false };
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let variables = variables.iter().map(|(name, value)| (text(name), text(value))).collect();
-        let go = line(&StartMessage { deadline: kill_at, variables });
-        // Such a write is done whole or not at all, and does not wait.
-        if go.len() > PIPE_BUF || boot_time() >= kill_at || self.has_guard_ended() {
+        let message = encode_line(&StartMessage { deadline: kill_at, variables });
+
+        // A write of up to `PIPE_BUF` bytes to the empty pipe is atomic, and does not block.
+        if message.len() > PIPE_BUF || boot_time() >= kill_at || self.has_guard_ended() {
             return false;
         }
-        // The deadline comes before the command.
+
+        // Send the deadline to the guard first, so that the command never runs under the deadline of the parked shim.
         self.kill_at.send_replace(kill_at);
-        self.tell(ToGuard::KillAt(kill_at)).await && gate.write_all(&go).is_ok()
+        if !self.send(ToGuard::KillAt(kill_at)).await {
+            return false;
+        }
+        start_pipe.write_all(&message).is_ok()
     }
 
-    pub(crate) fn keep_until_dead(&mut self, living: TaskTrackerToken) {
-        self.living = Some(living);
+    /// Holds `token` until no process of the tree is left.
+    pub(crate) fn keep_until_dead(&mut self, token: TaskTrackerToken) {
+        self.liveness_token = Some(token);
     }
 
     pub(crate) fn has_guard_ended(&mut self) -> bool {
         self.guard.has_ended()
     }
 
-    /// Moves the time at which the guard kills everything.
+    /// Moves the time at which the guard kills the command and its descendants.
     pub(crate) async fn set_kill_deadline(&mut self, time: Duration) {
-        // Two readings of the clock differ a little, without a new deadline.
+        // Ignore tiny changes, because two conversions of the same deadline to this clock differ slightly.
         let has_moved = self.kill_at.borrow().abs_diff(time) > Duration::from_millis(1);
         if has_moved {
             self.kill_at.send_replace(time);
-            self.tell(ToGuard::KillAt(time)).await;
+            self.send(ToGuard::KillAt(time)).await;
         }
     }
 
     pub(crate) async fn signal(&mut self, signal: i32) {
-        self.tell(ToGuard::Signal(signal)).await;
+        self.send(ToGuard::Signal(signal)).await;
     }
 
     pub(crate) async fn signal_leftovers(&mut self, signal: i32) {
-        self.tell(ToGuard::SignalRest(signal)).await;
+        self.send(ToGuard::SignalRest(signal)).await;
     }
 
     pub(crate) async fn forward_key(&mut self, signal: i32) {
-        self.tell(ToGuard::ForwardKey(signal)).await;
+        self.send(ToGuard::ForwardKey(signal)).await;
     }
 
     pub(crate) async fn kill(&mut self) {
-        self.tell(ToGuard::Kill).await;
+        self.send(ToGuard::Kill).await;
     }
 
-    /// Takes the terminal back although the command has left processes.
+    /// Takes the terminal back from the processes that the command has left in its group.
     pub(crate) fn take_terminal(&self) {
         if let Some(group) = self.group {
             take_terminal_from(group);
@@ -196,8 +217,8 @@ impl ProcessTree {
         #[cfg(not(target_os = "linux"))]
         let mut names = super::group::describe_members(self.group).await.unwrap_or_default();
 
-        if names.len() > NAMED {
-            let others = names.split_off(NAMED);
+        if names.len() > MAX_LISTED_PROCESSES {
+            let others = names.split_off(MAX_LISTED_PROCESSES);
             names.push(format!("and {} more", others.len()));
         }
         if names.is_empty() { "their names are unknown".to_owned() } else { names.join(", ") }
@@ -206,41 +227,44 @@ impl ProcessTree {
     /// Ends a guard that does not respond, and its command.
     pub(crate) fn kill_guard(&mut self) {
         match GuardKind::chosen() {
-            // The kernel then kills the command, and `next` kills the rest.
+            // The kernel then kills the command, and `next` starts the cleanup that kills the descendants.
             #[cfg(target_os = "linux")]
             GuardKind::Subreaper => self.guard.signal(Signal::KILL),
-            GuardKind::Portable if self.end.is_some() => {}
-            // The command would outlive a killed guard. At the end of its input, a resumed guard kills the group itself.
+            GuardKind::Portable if self.guard_exit_deadline.is_some() => {}
+            // The command would outlive a killed portable guard. So close the socket and resume the guard, which then
+            // kills the group itself.
             GuardKind::Portable => {
                 // This fails only if the guard has closed the socket already.
                 _ = shutdown(self.socket.as_ref(), Shutdown::Write);
                 self.guard.signal(Signal::CONT);
-                self.kill_rest();
+                self.start_cleanup();
             }
         }
     }
 
-    /// Whether the message was sent. If the guard is gone, [`next`](Self::next) notices too.
-    async fn tell(&mut self, message: ToGuard) -> bool {
-        // Somebody may have stopped the guard. Waiting for it would keep this program from its own deadline.
-        let sent = tokio::time::timeout(READ, self.socket.write_all(&line(&message))).await;
+    /// Sends a message to the guard, and returns whether it was sent. Callers may ignore a failure, because
+    /// [`next`](Self::next) also notices a dead guard.
+    async fn send(&mut self, message: ToGuard) -> bool {
+        // The guard may be stopped. Waiting for it without a limit would make the supervisor miss its own deadline.
+        let sent = tokio::time::timeout(SEND_TIMEOUT, self.socket.write_all(&encode_line(&message))).await;
         if sent.is_err() {
             self.kill_guard();
         }
         matches!(sent, Ok(Ok(())))
     }
 
-    /// The next event. After [`CommandEvent::AllDead`] there is none.
+    /// Waits for the next event of the command. [`CommandEvent::AllDead`] is the last one.
     ///
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> anyhow::Result<CommandEvent> {
-        let end = loop {
-            if let Some(end) = self.end {
-                break end;
+        let exit_deadline = loop {
+            if let Some(exit_deadline) = self.guard_exit_deadline {
+                break exit_deadline;
             }
-            // A guard that is gone closes the socket.
+
+            // If the socket closes before `AllDead`, the guard has failed and may have left processes behind.
             let Some(message) = self.messages.next_line().await.unwrap_or_default() else {
-                self.kill_rest().await?;
+                self.start_cleanup().await?;
                 return Ok(CommandEvent::AllDead);
             };
             match serde_json::from_str(&message)? {
@@ -252,33 +276,34 @@ impl ProcessTree {
                 FromGuard::Exited { code, is_by_signal, has_rest } => {
                     return Ok(CommandEvent::Exited { code, is_by_signal, has_leftovers: has_rest });
                 }
-                FromGuard::AllDead => self.end = Some(Instant::now() + END),
+                FromGuard::AllDead => self.guard_exit_deadline = Some(Instant::now() + GUARD_EXIT_TIMEOUT),
             }
         };
-        // It removes files now. A dead network mount must not delay the release.
-        _ = timeout_at(end, self.guard.ended()).await;
+
+        // The guard now removes the term's files. The wait is limited, so that a hung mount can't delay the release.
+        _ = timeout_at(exit_deadline, self.guard.ended()).await;
         Ok(CommandEvent::AllDead)
     }
 
-    /// Waits for the end of the guard in a thread, and kills what it has left.
-    fn kill_rest(&mut self) -> &mut JoinHandle<()> {
-        self.rest.get_or_insert_with(|| {
+    /// Starts the [`FallbackCleanup`] in a thread, unless it has been started already. Returns that thread's handle.
+    fn start_cleanup(&mut self) -> &mut JoinHandle<()> {
+        self.cleanup.get_or_insert_with(|| {
             let cleanup = FallbackCleanup {
                 guard: Arc::clone(&self.guard),
                 kill_at: self.kill_at.subscribe(),
                 group: self.group,
-                earlier_children: std::mem::take(&mut self.others),
+                earlier_children: std::mem::take(&mut self.earlier_children),
                 shares_group: self.job.is_some_and(|job| job.is_shared),
             };
-            let tree = self.tree.clone();
-            let living = self.living.take();
+            let registration = self.registration.clone();
+            let liveness_token = self.liveness_token.take();
 
             tokio::task::spawn_blocking(move || {
                 cleanup.run();
-                if let Some(tree) = tree {
-                    tree.set_dead();
+                if let Some(registration) = registration {
+                    registration.mark_dead();
                 }
-                drop(living);
+                drop(liveness_token);
             })
         })
     }
@@ -286,10 +311,10 @@ impl ProcessTree {
 
 impl Drop for ProcessTree {
     fn drop(&mut self) {
-        // The elector drops this work at the hard limit. On a busy machine, that can be between the death of the guard and
-        // that of its orphans.
-        if self.end.is_none() && Handle::try_current().is_ok() {
-            self.kill_rest();
+        // The elector drops its work, and so this tree, at the hard deadline. On a busy machine, the guard may be dead
+        // by then while its orphans still live, so the cleanup must run.
+        if self.guard_exit_deadline.is_none() && Handle::try_current().is_ok() {
+            self.start_cleanup();
         }
         if self.job.is_some_and(|job| !job.is_shared) {
             take_terminal_back();
@@ -297,16 +322,16 @@ impl Drop for ProcessTree {
     }
 }
 
-/// The children of this process that are not guards. Only a subreaper must tell them from a command's orphans.
+/// The supervisor's children that are not guards. Only a subreaper needs to tell them from a command's orphans.
 fn other_children() -> BTreeSet<i32> {
     match GuardKind::chosen() {
         #[cfg(target_os = "linux")]
-        GuardKind::Subreaper => &super::descendants::children() - &super::guard_handle::guards(),
+        GuardKind::Subreaper => &super::descendants::children() - &super::guard_handle::guard_pids(),
         GuardKind::Portable => BTreeSet::new(),
     }
 }
 
-/// The command's stdin, and its other end unless the command shares the stdin of this program.
+/// Returns the command's stdin. If that is a new pipe rather than the supervisor's stdin, also returns its write end.
 fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWriter>)> {
     if command.kind == CommandKind::Main {
         return Ok((std::io::stdin().as_fd().try_clone_to_owned()?, None));
@@ -319,16 +344,17 @@ fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWrite
 }
 
 /// Starts the guard, and returns the socket to it.
-fn spawn(
+fn spawn_guard(
     guard: &GuardProcess,
     command: &CommandLine,
     pipes: Option<[PipeWriter; 2]>,
 ) -> std::io::Result<(GuardHandle, UnixStream)> {
-    let mut guard = guard.start();
-    // Inside another command of this program, it would be the token of the outer term.
+    let mut guard = guard.command();
+
+    // If the supervisor itself runs under another supervisor, these variables describe the outer term.
     guard.env_remove("ELECTION_FENCING_TOKEN").env_remove("ELECTION_TOKEN_FILE").env_remove("ELECTION_SLOT");
     guard.envs(command.words.iter().enumerate().map(|(index, word)| (word_variable(index), word)));
-    guard.envs(command.variables.iter().map(|(name, value)| (wrapped(name), value)));
+    guard.envs(command.variables.iter().map(|(name, value)| (prefixed_variable(name), value)));
 
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -339,14 +365,15 @@ fn spawn(
     } else if command.kind == CommandKind::Hook {
         guard.stdout(std::io::stderr());
     }
-    // Ctrl-C and Ctrl-Z at the terminal are for the command.
+
+    // In a group of its own, the guard gets neither Ctrl-C nor Ctrl-Z, which are meant for the command.
     guard.process_group(0);
     Ok((GuardHandle::spawn(guard)?, socket))
 }
 
-/// If the guard has died, its exit status says more than the error of the socket.
+/// Builds the error for a failed handshake. If the guard has died, its exit status says more than the socket's error.
 async fn explain_failed_start(guard: &GuardHandle, error: std::io::Error) -> anyhow::Error {
-    _ = tokio::time::timeout(END, guard.ended()).await;
+    _ = tokio::time::timeout(GUARD_EXIT_TIMEOUT, guard.ended()).await;
     match guard.exit_status() {
         Some(status) => anyhow!("the guard has ended before it could start the command: {status}"),
         None => anyhow!("can't pass the command's stdin to the guard: {error}"),

@@ -1,4 +1,4 @@
-//! What happens if a process does not die: it is logged, `/livez` fails, and the first process of a container ends.
+//! Reports processes that survive SIGKILL: they are logged, `/livez` fails, and a supervisor that is PID 1 exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,58 +10,62 @@ use crate::exit;
 use crate::output::{report_in_background, report_with_timeout};
 use crate::supervisor::decide::SurvivorState;
 
-/// How long the reader of the log may delay the end of the container.
-const LAST_LINE: Duration = Duration::from_millis(100);
-/// How many processes a message names.
-const NAMED: usize = 10;
+/// How long a stalled reader of the log may delay the exit that ends the container.
+const EXIT_LOG_TIMEOUT: Duration = Duration::from_millis(100);
+/// The largest number of process ids in one message.
+const MAX_LISTED_PROCESSES: usize = 10;
 
-/// The problem of each [`UnkillableAlarm`] that has gone off.
+/// The message of each [`UnkillableAlarm`] that is currently raised, by the alarm's id.
 static PROBLEMS: Mutex<BTreeMap<u64, String>> = Mutex::new(BTreeMap::new());
 
 fn problems() -> MutexGuard<'static, BTreeMap<u64, String>> {
     PROBLEMS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Describes processes that should be dead, for as long as there are any.
+/// Describes the processes that have survived SIGKILL. `None` if there are none at the moment.
 pub(crate) fn unkillable_processes() -> Option<String> {
     problems().values().next().cloned()
 }
 
-/// Follows the rounds in which one tree is killed. Drop it when all its processes are dead.
+/// Watches the attempts to kill one process tree, and is raised if processes survive. Dropping the alarm clears it.
 #[derive(Debug)]
 pub(super) struct UnkillableAlarm {
     id: u64,
-    /// The latest one.
-    refusal: Option<SignalError>,
+    last_error: Option<SignalError>,
 }
 
 impl UnkillableAlarm {
     pub(super) fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self { id: NEXT.fetch_add(1, Ordering::Relaxed), refusal: None }
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), last_error: None }
     }
 
-    /// Only the first one is logged, since each round repeats it.
-    pub(super) fn refused(&mut self, refusal: SignalError) {
-        if self.refusal.replace(refusal).is_none() {
-            refusal.report();
+    /// Records a failed signal. Only the first error is logged, because each round of signals repeats it.
+    pub(super) fn record_signal_error(&mut self, error: SignalError) {
+        let is_first = self.last_error.is_none();
+        self.last_error = Some(error);
+        if is_first {
+            error.report();
         }
     }
 
-    /// These processes are left after a round.
-    pub(super) fn found(&self, left: &BTreeSet<i32>, verdict: SurvivorState) {
-        if left.is_empty() || verdict == SurvivorState::Dying {
+    /// Records the processes that have survived a round of signals. Raises the alarm, unless they may still be dying.
+    pub(super) fn record_survivors(&self, survivors: &BTreeSet<i32>, verdict: SurvivorState) {
+        if survivors.is_empty() || verdict == SurvivorState::Dying {
             return;
         }
-        let left: Vec<&i32> = left.iter().take(NAMED).collect();
-        let why = self.refusal.map(|refusal| format!(": {refusal}")).unwrap_or_default();
-        let problem = format!("processes that can't be killed: {left:?}{why}");
-        // When the first process of a PID namespace ends, the kernel kills all others, whoever their user is. No destructor
-        // runs, so nothing is released.
+
+        let listed: Vec<&i32> = survivors.iter().take(MAX_LISTED_PROCESSES).collect();
+        let cause = self.last_error.map(|error| format!(": {error}")).unwrap_or_default();
+        let problem = format!("processes that can't be killed: {listed:?}{cause}");
+
+        // When PID 1 exits, the kernel kills all processes in its namespace, whatever their user. `exit` runs no
+        // destructors, so the lease is not released.
         if verdict == SurvivorState::Escaped && std::process::id() == 1 {
-            report_with_timeout(format!("ending the container, to stop {problem}"), LAST_LINE);
+            report_with_timeout(format!("ending the container, to stop {problem}"), EXIT_LOG_TIMEOUT);
             std::process::exit(exit::FAILED.into());
         }
+
         let is_new = problems().insert(self.id, problem.clone()).is_none();
         if is_new {
             report_in_background(format!("waiting for {problem}"));
