@@ -1,16 +1,16 @@
 //! Holds locks and terms for other programs, each for one client and for as long as that client renews it.
 //!
-//! A client learns for how long it may act, and the lease in the table is not released before that time is over. So the
-//! client is safe even if this process is killed or frozen right after its response. A renewal sends nothing to the
-//! table: the library's heartbeats go on by themselves.
+//! Each response promises the client a time for which it may act, and the lease in the table is not released before
+//! that time is over. So the client is safe even if this sidecar is killed or frozen right after the response. A
+//! client's renewal sends nothing to the table, because the library sends heartbeats on its own.
 //!
 //! | question | answered by |
 //! | --- | --- |
 //! | What is promised to a client, and when is its lease released? | [`promise`], which is pure |
-//! | Which request is one too many? | [`limits`], which is pure |
-//! | Who performs that? | [`lease_task`] |
-//! | Does the process of a client run, or has it ended? | [`client_process`] |
-//! | How is a lease won? | [`locks`], [`terms`] |
+//! | Which requests exceed a limit? | [`limits`], which is pure |
+//! | Which task serves the renewals and the release of a lease? | [`lease_task`] |
+//! | Is the process of a client running, or has it ended? | [`client_process`] |
+//! | How is a lease acquired? | [`locks`], [`terms`] |
 //! | How does a request find its lease? | [`state`] |
 
 mod client_process;

@@ -1,4 +1,4 @@
-//! Keeps one lock or term for its client: executes what its [`LeasePromise`] decides.
+//! The task that holds one lock or term for a client, for as long as its [`LeasePromise`] requires.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::supervisor::{Lease, boot_time};
 /// Users filter the JSON log by this target, so it does not follow the path of this module.
 const LOG_TARGET: &str = "dynamo_elector::broker::keep";
 
-/// A new lease of a client.
+/// The response to a successful request for a lock or a term.
 #[derive(Debug)]
 pub(crate) struct GrantedLease {
     pub(crate) id: Uuid,
@@ -25,7 +25,8 @@ pub(crate) struct GrantedLease {
     pub(crate) promised: RenewalReply,
 }
 
-/// A lease on its way to the request that has asked for it. That request may be dropped until it has taken the lease.
+/// A lease on its way from its task to the HTTP request. If the request is dropped before it takes the offer, the task
+/// releases the lease immediately, because the client has never learned of it.
 #[derive(Debug)]
 pub(super) struct LeaseOffer {
     granted: GrantedLease,
@@ -33,30 +34,31 @@ pub(super) struct LeaseOffer {
 }
 
 impl LeaseOffer {
-    /// `None` if the lease has ended meanwhile.
+    /// Accepts the lease. Returns `None` if the lease has ended in the meantime.
     pub(super) fn take(self) -> Option<GrantedLease> {
-        self.taken.send(()).ok().map(|()| self.granted)
+        self.taken.send(()).ok()?;
+        Some(self.granted)
     }
 }
 
 /// Why the client no longer acts on its lease.
 #[derive(Debug)]
 pub(super) enum ClientLeaseEnd {
-    /// It has said so.
+    /// The client has released the lease. Its request is answered when `_waiting` is dropped.
     Released { has_failed: bool, _waiting: oneshot::Sender<()> },
-    /// Its process has ended, to which it had tied the lease.
+    /// The process to which the client has bound the lease has exited.
     Exited,
-    /// It has not renewed: it is dead, or hangs.
+    /// The client has not renewed in time, because it is dead or hangs.
     Expired,
-    /// It was told to stop and its time is over, or it has never got the lease.
+    /// The client was told to stop and its time is over, or the client has never received the lease.
     Over,
 }
 
-/// A lock or a term, as far as promises depend on it.
+/// The operations that the lease task needs from a lock or a term.
 pub(super) trait HeldLease: Lease {
-    /// How long it stays valid if no further heartbeat succeeds.
+    /// How long the lease stays valid if no further heartbeat succeeds.
     fn remaining(&self) -> Duration;
-    /// Waits until the client is to stop.
+    /// Waits until the client must be told to stop.
     fn must_stop(&self, broker: &Broker) -> impl Future<Output = ()> + Send;
 }
 
@@ -75,41 +77,44 @@ impl HeldLease for dynamo_elector::LeadershipView {
         Self::remaining(self)
     }
 
-    /// At a shutdown, the leader works on while it announces the handoff.
+    /// Ignores the broker's shutdown, because a leader keeps working until its elector has announced the handoff.
     async fn must_stop(&self, _: &Broker) {
         self.cancelled().await;
     }
 }
 
 impl Broker {
-    /// Hands the lease to the client, and returns when it may be released.
+    /// Hands the lease to the client, serves its renewals, and returns when the lease may be released.
     ///
-    /// Dropping the future would let the lease be released while the client acts. So `serve` ends without dropping its
-    /// tasks. The elector drops it only after the lease has expired, when every promise is over.
-    pub(super) async fn keep(
+    /// Dropping the future would let the lease be released while the client acts. So `serve` exits without dropping its
+    /// tasks. The elector drops the future only after the lease has expired, when every promise is over.
+    pub(super) async fn hold_for_client(
         &self,
         held: &impl HeldLease,
-        mut place: AdmissionPermit,
-        wish: &LeaseRequest,
-        answer: oneshot::Sender<LeaseOffer>,
+        mut permit: AdmissionPermit,
+        request: &LeaseRequest,
+        reply: oneshot::Sender<LeaseOffer>,
     ) -> ClientLeaseEnd {
-        let mut promise = LeasePromise::new(wish.ttl, boot_time());
+        let mut promise = LeasePromise::new(request.ttl, boot_time());
         let renew = |promise: &mut LeasePromise| {
             let remaining = if held.is_valid() { held.remaining() } else { Duration::ZERO };
             promise.renew(remaining, boot_time())
         };
-        let (id, mut messages) = place.become_lease();
-        let granted = |promised| GrantedLease { id, fencing_token: held.fencing_token(), slot: None, promised };
-        let Some(granted) = renew(&mut promise).map(granted) else { return ClientLeaseEnd::Over };
+
+        let (id, mut messages) = permit.become_lease();
+        let Some(promised) = renew(&mut promise) else { return ClientLeaseEnd::Over };
+        let granted = GrantedLease { id, fencing_token: held.fencing_token(), slot: None, promised };
+
         let (taken, was_taken) = oneshot::channel();
-        // A refused offer is dropped, like one that the request leaves behind.
-        drop(answer.send(LeaseOffer { granted, taken }));
+        // If the request is gone, `send` returns the offer. Dropping the offer then ends the wait below.
+        drop(reply.send(LeaseOffer { granted, taken }));
         if was_taken.await.is_err() {
             return ClientLeaseEnd::Over;
         }
-        let mut exited = std::pin::pin!(exited(wish.process_binding));
+
+        let mut exited = std::pin::pin!(bound_process_exited(request.process_binding));
         let mut must_stop = std::pin::pin!(held.must_stop(self).fuse());
-        while let Some(left) = promise.ends_at().checked_sub(boot_time()) {
+        while let Some(time_left) = promise.ends_at().checked_sub(boot_time()) {
             tokio::select! { biased;
                 settle = &mut exited => {
                     tokio::time::sleep(settle).await;
@@ -117,46 +122,59 @@ impl Broker {
                 }
                 () = &mut must_stop => promise.stop(self.settings.drain, boot_time()),
                 Some(message) = messages.recv() => match message {
-                    ClientMessage::Renew(answer) => _ = answer.send(renew(&mut promise)),
-                    ClientMessage::Release { has_failed, waiting } => return ClientLeaseEnd::Released { has_failed, _waiting: waiting },
+                    ClientMessage::Renew(reply) => _ = reply.send(renew(&mut promise)),
+                    ClientMessage::Release { has_failed, waiting } => {
+                        return ClientLeaseEnd::Released { has_failed, _waiting: waiting };
+                    }
                 },
-                () = client_hangs(wish), if !promise.is_stopping() => {
+                () = client_hangs(request), if !promise.is_stopping() => {
                     renew(&mut promise);
                 }
-                () = tokio::time::sleep(left) => {}
+                () = tokio::time::sleep(time_left) => {}
             }
         }
         if promise.is_stopping() {
             return ClientLeaseEnd::Over;
         }
+
         metrics::counter!(FAILURES, "kind" => "expired").increment(1);
-        tracing::warn!(target: LOG_TARGET, name = %place.name, "the client has not renewed for {}, so its lease is released", format_duration(wish.ttl));
+        tracing::warn!(
+            target: LOG_TARGET,
+            name = %permit.name,
+            "the client has not renewed for {}, so its lease is released",
+            format_duration(request.ttl)
+        );
         ClientLeaseEnd::Expired
     }
 }
 
 /// Returns when a client has been silent for a while, although it runs and still wants its lock: its interpreter or
 /// event loop is blocked. The lock is then renewed on its behalf, which can only delay the release (R16).
-async fn client_hangs(wish: &LeaseRequest) {
+async fn client_hangs(request: &LeaseRequest) {
     loop {
-        // Clients renew more often than this. A process that is stopped at one look has two more.
-        tokio::time::sleep(wish.ttl / 4).await;
-        let Some(process) = process_to_watch(wish) else { return std::future::pending().await };
+        // A healthy client renews more often than this. A briefly stopped process gets two more checks within the TTL.
+        tokio::time::sleep(request.ttl / 4).await;
+        let Some(process) = process_to_watch(request) else { return std::future::pending().await };
         if is_running(process).await {
             return;
         }
     }
 }
 
-/// A living process may have forgotten its lock, or never have read the grant. It has then closed the connection.
-fn process_to_watch(wish: &LeaseRequest) -> Option<Pid> {
-    let is_connected = wish.connection.as_ref().is_some_and(|connection| connection.has_changed().is_ok());
-    wish.process_binding.filter(|_| is_connected).map(|tie| tie.process)
+/// The client's process, as long as the connection of its request is open. A running process alone is no reason to
+/// renew, because it may have dropped its lock or never have read the response. In both cases it closes the connection.
+fn process_to_watch(request: &LeaseRequest) -> Option<Pid> {
+    let is_connected = request.connection.as_ref().is_some_and(|connection| connection.has_changed().is_ok());
+    if !is_connected {
+        return None;
+    }
+    request.process_binding.map(|binding| binding.process)
 }
 
-/// Waits for the end of the process, and returns for how long its work may still have effects (R16).
-async fn exited(tie: Option<ProcessBinding>) -> Duration {
-    let Some(tie) = tie else { return std::future::pending().await };
-    process_ended(tie.process).await;
-    tie.settle
+/// Waits until the bound process has exited, and returns how long its work may still have effects (R16). Without a
+/// binding, it never returns.
+async fn bound_process_exited(binding: Option<ProcessBinding>) -> Duration {
+    let Some(binding) = binding else { return std::future::pending().await };
+    process_ended(binding.process).await;
+    binding.settle
 }

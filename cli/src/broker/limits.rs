@@ -1,15 +1,15 @@
-//! How many clients may wait and hold at a time.
+//! Limits the number of leases and of waiting requests.
 //!
-//! A name that many clients want must not keep others from theirs. So only those who queue behind another waiter share a
-//! small limit, and the first waiter of each name is admitted while there is room for its lease.
+//! One contended name must not block requests for other names. So a small limit applies only to requests that queue
+//! behind another waiter. The first waiter for a name is admitted as long as there is room for its lease.
 
 use std::collections::HashMap;
 
-/// Leases, and requests that wait for one. One lock client renews about twice as many on schedule.
+/// The limit on leases plus waiting requests. One lock client can renew about twice as many leases on time.
 pub(crate) const MAX_LEASES: u32 = 4_096;
-/// Requests that wait behind another one for the same name.
+/// The limit on requests that wait behind another request for the same name.
 const MAX_QUEUED: u32 = 1_024;
-/// Elections of clients. Each has its own series of metrics.
+/// The limit on elections that clients use. It is low because each election has its own series of metrics.
 pub(super) const MAX_ELECTIONS: usize = 256;
 
 /// The limit that a request would exceed.
@@ -27,9 +27,9 @@ pub(crate) enum LimitExceeded {
 pub(super) struct AdmissionLimits {
     leases: u32,
     waiters: u32,
-    /// Of the waiters, those behind another one.
+    /// The number of waiters that are queued behind another waiter for the same name.
     queued: u32,
-    /// The waiters of each name that has any.
+    /// The number of waiters for each name. Names without waiters have no entry.
     names: HashMap<String, u32>,
 }
 
@@ -54,22 +54,29 @@ impl AdmissionLimits {
         if is_queued && self.queued >= MAX_QUEUED {
             return Err(LimitExceeded::Queued);
         }
+
         *self.names.entry(name.to_owned()).or_default() += 1;
-        (self.waiters, self.queued) = (self.waiters + 1, self.queued + u32::from(is_queued));
+        self.waiters += 1;
+        if is_queued {
+            self.queued += 1;
+        }
         Ok(())
     }
 
-    /// A waiter has gone.
+    /// Removes one waiter for `name`.
     pub(super) fn leave(&mut self, name: &str) {
         match self.names.get_mut(name) {
             None => return,
             Some(1) => _ = self.names.remove(name),
-            Some(waiters) => (*waiters, self.queued) = (*waiters - 1, self.queued - 1),
+            Some(waiters) => {
+                *waiters -= 1;
+                self.queued -= 1;
+            }
         }
         self.waiters -= 1;
     }
 
-    /// A waiter has got its lease.
+    /// Counts one waiter for `name` as a lease from now on.
     pub(super) fn grant(&mut self, name: &str) {
         self.leave(name);
         self.leases += 1;
@@ -85,24 +92,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crowd_for_one_name_keeps_nobody_from_another() {
+    fn full_queue_for_one_name_does_not_block_other_names() {
         let mut limits = AdmissionLimits::default();
         let admitted = std::iter::repeat_with(|| limits.admit("hot")).take_while(Result::is_ok).count();
-        assert_eq!((admitted, limits.admit("hot")), (1_025, Err(LimitExceeded::Queued)));
+        assert_eq!(admitted, 1_025);
+        assert_eq!(limits.admit("hot"), Err(LimitExceeded::Queued));
         assert_eq!(limits.admit("other"), Ok(()));
+
         limits.grant("hot");
-        assert_eq!((limits.admit("hot"), limits.admit("hot")), (Ok(()), Err(LimitExceeded::Queued)));
-        (0..admitted).for_each(|_| limits.leave("hot"));
-        assert_eq!((limits.leases, limits.waiters, limits.queued, limits.names.len()), (1, 1, 0, 1));
+        assert_eq!(limits.admit("hot"), Ok(()));
+        assert_eq!(limits.admit("hot"), Err(LimitExceeded::Queued));
+
+        for _ in 0..admitted {
+            limits.leave("hot");
+        }
+        assert_eq!(limits.leases, 1);
+        assert_eq!(limits.waiters, 1);
+        assert_eq!(limits.queued, 0);
+        assert_eq!(limits.names.len(), 1);
     }
 
     #[test]
     fn each_admitted_waiter_has_room_for_its_lease() {
         let mut limits = AdmissionLimits::default();
         let names: Vec<String> = (0..MAX_LEASES).map(|number| number.to_string()).collect();
-        names.iter().for_each(|name| limits.admit(name).unwrap());
-        names[1..].iter().for_each(|name| limits.grant(name));
+        for name in &names {
+            limits.admit(name).unwrap();
+        }
+        for name in &names[1..] {
+            limits.grant(name);
+        }
         assert_eq!(limits.admit("next"), Err(LimitExceeded::Leases));
+
         limits.end_lease();
         assert_eq!(limits.admit("next"), Ok(()));
     }

@@ -1,12 +1,12 @@
-//! What is promised to the client of one lease, and when that lease may be released (R16). Time is an argument here.
+//! Decides for how long a client may act on its lease, and when the lease may be released (R16). It reads no clock.
 //!
-//! The client counts each promise from before its request, and this process counts it from the answer. So the promise
-//! ends first on the client's clock, if the clocks run at nearly the same rate.
+//! The client counts each promised time from before its request, and the sidecar counts it from the response. So the
+//! time ends first for the client, as long as both clocks run at nearly the same rate.
 
 use std::time::Duration;
 
-/// For the client to notice that its time is over. It is the shortest guard time of the library.
-const GUARD: Duration = Duration::from_millis(250);
+/// The time that a client gets to notice that its promise is over. It equals the library's shortest guard time.
+const GUARD_TIME: Duration = Duration::from_millis(250);
 
 /// The answer to a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,42 +20,49 @@ pub(crate) struct RenewalReply {
 pub(super) struct LeasePromise {
     ttl: Duration,
     renewed_at: Duration,
-    /// The end of the longest promise.
+    /// The latest time up to which the client was allowed to act.
     promised_until: Duration,
-    /// By then that promise is over on the client's clock too, and the client has noticed it.
+    /// The time by which all promises are over on the client's clock too, and the client has noticed that.
     safe_at: Duration,
-    /// The client was told to stop. No new promise goes beyond this time.
+    /// The end of the drain, once the client must stop. Renewals don't extend the promise beyond this time.
     stop_by: Option<Duration>,
 }
 
-/// A time after which `time` has passed on any clock, if each one is off by 1 % at most. Then comes the guard time.
-fn outlast(time: Duration) -> Duration {
-    time + time / 49 + GUARD
+/// Lengthens `time` so that it has also passed on the client's clock if each clock is off by 1 %, and adds the guard
+/// time.
+fn with_safety_margin(time: Duration) -> Duration {
+    time + time / 49 + GUARD_TIME
 }
 
 impl LeasePromise {
-    /// Nothing is promised yet.
+    /// Creates a promise that allows the client nothing until the first call of [`renew`](Self::renew).
     pub(super) fn new(ttl: Duration, now: Duration) -> Self {
         Self { ttl, renewed_at: now, promised_until: now, safe_at: now, stop_by: None }
     }
 
-    /// `remaining`: how long the lease in the table stays valid, as read before `now`. `None` if the client has lost it.
+    /// Extends the promise, or returns `None` if the client has lost the lease. `remaining` is how long the lease in
+    /// the table stays valid. It must have been read before `now`.
     pub(super) fn renew(&mut self, remaining: Duration, now: Duration) -> Option<RenewalReply> {
         if self.has_expired(now) {
             return None;
         }
-        let until_stop = self.stop_by.map_or(Duration::MAX, |by| by.max(self.promised_until).saturating_sub(now));
+
+        let until_stop = match self.stop_by {
+            Some(stop_by) => stop_by.max(self.promised_until).saturating_sub(now),
+            None => Duration::MAX,
+        };
         let valid_for = self.ttl.min(remaining).min(until_stop);
         if valid_for < Duration::from_millis(1) {
             return None;
         }
+
         self.renewed_at = now;
         self.promised_until = self.promised_until.max(now + valid_for);
-        self.safe_at = self.safe_at.max(now + outlast(valid_for));
+        self.safe_at = self.safe_at.max(now + with_safety_margin(valid_for));
         Some(RenewalReply { valid_for, must_stop: self.stop_by.is_some() })
     }
 
-    /// The lease is to end. The client keeps what it was promised, and can renew for the time of `drain`.
+    /// Starts the drain. The client keeps the time that it was promised, and can renew until `drain` has passed.
     pub(super) fn stop(&mut self, drain: Duration, now: Duration) {
         self.stop_by.get_or_insert(now.saturating_add(drain));
     }
@@ -71,7 +78,10 @@ impl LeasePromise {
 
     /// When the lease is released, unless the client renews or releases it before.
     pub(super) fn ends_at(&self) -> Duration {
-        if self.is_stopping() { self.safe_at } else { self.safe_at.max(self.renewed_at + outlast(self.ttl)) }
+        if self.is_stopping() {
+            return self.safe_at;
+        }
+        self.safe_at.max(self.renewed_at + with_safety_margin(self.ttl))
     }
 }
 
@@ -83,7 +93,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// The milliseconds that are promised, and whether the client is told to stop.
+    /// Renews the promise. Returns the promised milliseconds, and whether the client is told to stop.
     fn renew(promise: &mut LeasePromise, remaining: u64, now: u64) -> Option<(u128, bool)> {
         promise.renew(ms(remaining), ms(now)).map(|renewed| (renewed.valid_for.as_millis(), renewed.must_stop))
     }
@@ -111,28 +121,41 @@ mod tests {
         }
     }
 
-    /// The client's clock is slow by 1 % and ours is fast, requests take any time, and the table fails at any time.
+    /// The client's clock is 1 % slow and the sidecar's is 1 % fast. Renewals arrive at random times, and the remaining
+    /// validity of the lease is random too.
     #[test]
     fn lease_is_released_after_the_client_has_stopped_and_soon_after_it_is_gone() {
         let mut rng = fastrand::Rng::with_seed(1);
         for _ in 0..20_000 {
-            let (ttl, drain) = (ms(rng.u64(1_000..60_000)), ms(rng.u64(..30_000)));
-            let ours = |real: Duration| real.mul_f64(1.01);
-            let (mut promise, mut now, mut acts_until) = (LeasePromise::new(ttl, ms(0)), ms(0), ms(0));
-            let (mut asked_at, mut stop_by) = (now, Duration::MAX);
-            while ours(now) <= promise.ends_at() {
+            let ttl = ms(rng.u64(1_000..60_000));
+            let drain = ms(rng.u64(..30_000));
+            let sidecar_time = |real: Duration| real.mul_f64(1.01);
+            let mut promise = LeasePromise::new(ttl, ms(0));
+            // These two are in real time.
+            let mut now = ms(0);
+            let mut acts_until = ms(0);
+            // These two are on the sidecar's clock.
+            let mut renewed_at = ms(0);
+            let mut stop_by = Duration::MAX;
+
+            while sidecar_time(now) <= promise.ends_at() {
                 if rng.u8(..10) == 0 && !promise.is_stopping() {
-                    promise.stop(drain, ours(now));
-                    stop_by = ours(now) + drain.max(ttl);
+                    promise.stop(drain, sidecar_time(now));
+                    stop_by = sidecar_time(now) + drain.max(ttl);
                 }
+
                 let remaining = ms(rng.u64(..100_000).saturating_sub(5_000));
-                if let Some(renewed) = promise.renew(remaining, ours(now)) {
+                if let Some(renewed) = promise.renew(remaining, sidecar_time(now)) {
                     assert!(renewed.valid_for <= remaining.min(ttl));
-                    // It has read its clock just before, at the latest.
-                    (acts_until, asked_at) = (acts_until.max(now + renewed.valid_for.div_f64(0.99)), ours(now));
+                    // In the worst case, the client has read its clock immediately before the renewal.
+                    acts_until = acts_until.max(now + renewed.valid_for.div_f64(0.99));
+                    renewed_at = sidecar_time(now);
                 }
-                assert!(promise.ends_at() >= ours(acts_until) + ms(249) || acts_until.is_zero(), "{promise:?}");
-                assert!(promise.ends_at() <= (asked_at + ttl).min(stop_by) + ttl / 40 + GUARD, "{promise:?}");
+
+                if !acts_until.is_zero() {
+                    assert!(promise.ends_at() >= sidecar_time(acts_until) + ms(249), "{promise:?}");
+                }
+                assert!(promise.ends_at() <= (renewed_at + ttl).min(stop_by) + ttl / 40 + GUARD_TIME, "{promise:?}");
                 now += ttl.mul_f64(rng.f64() * 1.1);
             }
         }

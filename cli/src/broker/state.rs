@@ -1,4 +1,4 @@
-//! What all requests of clients share: the settings, the limits, and the way to each lease.
+//! The [`Broker`] with its settings and shared state. It admits requests, and routes them to the task of their lease.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +16,7 @@ use super::limits::{AdmissionLimits, LimitExceeded};
 use super::promise::RenewalReply;
 use crate::view::scan::matches_name;
 
-/// Counts what keeps clients from their work. `kind` is `expired` or `refused`.
+/// Counts leases that their client did not renew (`kind` is `expired`), and requests beyond a limit (`refused`).
 pub(super) const FAILURES: &str = "sidecar_client_failures_total";
 const LEASES: &str = "sidecar_client_leases";
 const WAITERS: &str = "sidecar_client_waiters";
@@ -25,22 +25,22 @@ pub(crate) struct Broker {
     pub(super) locks: LockClient,
     pub(super) settings: BrokerSettings,
     state: Mutex<BrokerState>,
-    /// Cancelled when this process is to stop.
+    /// Cancelled when the sidecar begins to shut down.
     pub(super) closing: CancellationToken,
     /// Cancelled when the lock client can serve no further request.
     pub(super) failed: CancellationToken,
-    /// One for each lease and each campaign.
+    /// The tasks of all leases and campaigns.
     pub(super) tasks: TaskTracker,
 }
 
 pub(crate) struct BrokerSettings {
-    /// What clients may hold.
+    /// The patterns of the names that clients may hold.
     pub(crate) names: Vec<GlobMatcher>,
     /// The elections in which this process campaigns for itself.
     pub(crate) own_elections: Vec<String>,
     /// How long a client may go on after it was told to stop.
     pub(crate) drain: Duration,
-    /// A client has started this process for itself.
+    /// Whether a client has started this sidecar for its own use.
     pub(crate) is_auto_started: bool,
     pub(crate) new_elector: ElectorFactory,
 }
@@ -48,12 +48,12 @@ pub(crate) struct BrokerSettings {
 #[derive(Default)]
 pub(super) struct BrokerState {
     limits: AdmissionLimits,
-    /// How to reach the task of each lease.
+    /// The channel to the task of each lease.
     leases: HashMap<Uuid, mpsc::UnboundedSender<ClientMessage>>,
     pub(super) elections: HashMap<String, Arc<ClientElection>>,
 }
 
-/// From a request of the client.
+/// A client's request, on its way to the task of its lease.
 #[derive(Debug)]
 pub(super) enum ClientMessage {
     Renew(oneshot::Sender<Option<RenewalReply>>),
@@ -67,10 +67,11 @@ pub(super) enum ClientMessage {
 /// Builds this process's candidate for the election that a client asks for.
 pub(crate) type ElectorFactory = Box<dyn Fn(&LeaseRequest) -> Result<Elector, dynamo_elector::Error> + Send + Sync>;
 
-/// It outlasts its clients, so that a pause, and the backoff after a failure or a handoff, hold for the next ones.
+/// The sidecar's candidate in an election that clients use. It outlives each client, so that a pause, or the backoff
+/// after a failure or a handoff, also applies to the next client.
 pub(super) struct ClientElection {
     pub(super) elector: Mutex<Elector>,
-    /// Held for the client whose campaign or term is in progress. Clients get it in the order of their arrival.
+    /// Locked for the client whose campaign or term is in progress. Clients get the lock in the order of their arrival.
     pub(super) turn: tokio::sync::Mutex<()>,
 }
 
@@ -80,21 +81,21 @@ impl ClientElection {
     }
 }
 
-/// What a client asks for.
+/// A client's request for a lock or a term.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaseRequest {
     pub(crate) name: String,
-    /// Any one of so many locks.
+    /// If set, the name is a semaphore with this number of slots, and the client wants any one of them.
     pub(crate) slots: Option<u8>,
     pub(crate) wait: Duration,
     /// How long the lease lasts without a renewal.
     pub(crate) ttl: Duration,
     pub(crate) process_binding: Option<ProcessBinding>,
-    /// If the client keeps its lease while it hangs: the connection of its request. The sender is dropped when that closes.
+    /// Set if the sidecar renews the lease for a client that hangs. The channel closes with the request's connection.
     pub(crate) connection: Option<watch::Receiver<()>>,
 }
 
-/// The client has said that its work ends with its process, or at most `settle` later.
+/// Binds a lease to a client's process. The client has declared that its work ends at most `settle` after that process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProcessBinding {
     pub(crate) process: Pid,
@@ -106,10 +107,10 @@ pub(crate) struct ProcessBinding {
 pub(crate) enum AcquireError {
     /// No pattern of `--for-clients` fits the name.
     Forbidden,
-    /// The name is also one of `--name`.
+    /// The sidecar campaigns for this name itself, because of `--name`.
     OwnElection,
     Full(LimitExceeded),
-    /// The time to wait is over. `holder` is an owner name.
+    /// The request's `wait` has elapsed. `holder` is the owner name of the current holder.
     Held {
         holder: Option<String>,
         is_paused: bool,
@@ -137,17 +138,26 @@ impl Broker {
         for kind in ["expired", "refused"] {
             metrics::counter!(FAILURES, "kind" => kind).increment(0);
         }
-        let (state, closing, failed, tasks) = Default::default();
-        let broker = Self { locks: locks.clone(), settings, state, closing, failed, tasks };
+
+        let broker = Self {
+            locks: locks.clone(),
+            settings,
+            state: Mutex::default(),
+            closing: CancellationToken::new(),
+            failed: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        };
+        // Publish the gauges, so that they exist before the first request.
         broker.change_limits(|_| {});
         Arc::new(broker)
     }
 
-    /// Nothing is awaited while this is held.
+    /// Locks the state. Don't hold the lock across an `await`.
     pub(super) fn state(&self) -> MutexGuard<'_, BrokerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Applies `change` to the counts of leases and waiters, and updates their gauges.
     fn change_limits<T>(&self, change: impl FnOnce(&mut AdmissionLimits) -> T) -> T {
         let limits = &mut self.state().limits;
         let result = change(limits);
@@ -160,18 +170,22 @@ impl Broker {
         self.state().limits.has_waiter(name)
     }
 
-    /// `None` if the lease is lost, or has never existed.
+    /// Renews a client's lease. Returns `None` if the lease is lost, or has never existed.
     pub(crate) async fn renew(&self, id: Uuid) -> Option<RenewalReply> {
-        let (answer, renewed) = oneshot::channel();
-        self.state().leases.get(&id)?.send(ClientMessage::Renew(answer)).ok()?;
+        let (reply, renewed) = oneshot::channel();
+        self.state().leases.get(&id)?.send(ClientMessage::Renew(reply)).ok()?;
         renewed.await.ok()?
     }
 
-    /// The client has stopped. Waits for the release, but not through an outage of the table.
+    /// Releases a client's lease. Waits for the write to the table, but for one operation timeout at most.
     pub(crate) async fn release(&self, id: Uuid, has_failed: bool) {
         let (waiting, released) = oneshot::channel();
-        // If the message can't be sent, it is dropped, which ends the wait too.
-        _ = self.state().leases.get(&id).map(move |lease| lease.send(ClientMessage::Release { has_failed, waiting }));
+        let message = ClientMessage::Release { has_failed, waiting };
+        // If the lease has already ended, the message is dropped, which ends the wait below immediately.
+        match self.state().leases.get(&id) {
+            Some(lease) => _ = lease.send(message),
+            None => drop(message),
+        }
         _ = tokio::time::timeout(self.locks.timing().operation_timeout(), released).await;
     }
 
@@ -194,11 +208,12 @@ impl Broker {
         self.closing.is_cancelled()
     }
 
-    /// Waits until this process must be restarted.
+    /// Waits until the lock client has failed for good, so that the sidecar must be restarted.
     pub(crate) async fn failed(&self) {
         self.failed.cancelled().await;
     }
 
+    /// Checks that clients may hold the name, and counts the request as a waiter. `keys` are the name's record keys.
     pub(super) fn admit(self: &Arc<Self>, name: &str, keys: &[String]) -> Result<AdmissionPermit, AcquireError> {
         let is_allowed = |name: &str| self.settings.names.iter().any(|pattern| matches_name(pattern, name));
         if !is_allowed(name) && !keys.iter().all(|key| is_allowed(key)) {
@@ -207,7 +222,8 @@ impl Broker {
         if keys.iter().any(|key| self.settings.own_elections.contains(key)) {
             return Err(AcquireError::OwnElection);
         }
-        self.change_limits(|limits| limits.admit(name)).map_err(full)?;
+
+        self.change_limits(|limits| limits.admit(name)).map_err(on_limit_exceeded)?;
         Ok(AdmissionPermit { broker: Arc::clone(self), name: name.to_owned(), lease: None })
     }
 
@@ -218,7 +234,8 @@ impl Broker {
         }
     }
 
-    pub(super) fn refusal(&self, error: &dynamo_elector::Error) -> AcquireError {
+    /// Converts an error of the library for the client. If the keeper has failed, also marks the broker as failed.
+    pub(super) fn on_library_error(&self, error: &dynamo_elector::Error) -> AcquireError {
         match error.kind() {
             ErrorKind::Timeout | ErrorKind::Held => {
                 AcquireError::Held { holder: error.holder().map(str::to_owned), is_paused: error.is_paused() }
@@ -233,17 +250,18 @@ impl Broker {
     }
 }
 
-pub(super) fn full(limit: LimitExceeded) -> AcquireError {
+/// Counts the refused request in the metrics, and returns the error for the client.
+pub(super) fn on_limit_exceeded(limit: LimitExceeded) -> AcquireError {
     metrics::counter!(FAILURES, "kind" => "refused").increment(1);
     AcquireError::Full(limit)
 }
 
-pub(super) fn too_late() -> AcquireError {
+pub(super) fn lease_ended_early() -> AcquireError {
     let message = "the lease ended before it could be handed out: ask again".to_owned();
     AcquireError::Failed { kind: ErrorKind::Unavailable, message }
 }
 
-/// What one request counts for in the limits: a waiter at first, and then a lease.
+/// Counts one request against the [`AdmissionLimits`] until it is dropped: first as a waiter, and then as a lease.
 pub(super) struct AdmissionPermit {
     broker: Arc<Broker>,
     pub(super) name: String,
@@ -251,10 +269,13 @@ pub(super) struct AdmissionPermit {
 }
 
 impl AdmissionPermit {
-    /// From now on, the messages of the client reach the receiver.
+    /// Counts the request as a lease from now on. Returns the lease's id, and the receiver of the client's messages.
     pub(super) fn become_lease(&mut self) -> (Uuid, mpsc::UnboundedReceiver<ClientMessage>) {
-        // Unbounded, because each message belongs to a connection that waits for its answer.
-        let (id, (sender, messages)) = (*self.lease.insert(Uuid::new_v4()), mpsc::unbounded_channel());
+        let id = Uuid::new_v4();
+        self.lease = Some(id);
+
+        // The channel needs no bound, because each message belongs to a connection that waits for its response.
+        let (sender, messages) = mpsc::unbounded_channel();
         self.broker.state().leases.insert(id, sender);
         self.broker.change_limits(|limits| limits.grant(&self.name));
         (id, messages)

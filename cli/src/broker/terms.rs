@@ -1,11 +1,11 @@
-//! Elections of clients. This process campaigns only while a client waits, and gives each term to that one client.
+//! Wins terms for clients. The sidecar campaigns only while a client waits, and gives each term to that one client.
 //!
-//! A term whose client stops renewing is recorded as failed. This process then lets other machines go first, so its own
-//! next client can lead only a few seconds later. Paths such as `/leader` report a `valid_for_ms` of 0 for these terms,
-//! because only the client that holds the term may act.
+//! A term whose client stops renewing is recorded as failed. The sidecar then lets other machines go first, so its own
+//! next client can lead only a few seconds later.
 //!
-//! The paths of elections serve these too, with `?name=`, except for the streams of events. A campaign lasts at least 2
-//! s with the default timing, even with `wait=0`.
+//! The HTTP paths for elections also serve these elections, with `?name=`, except for the event streams. Paths such as
+//! `/leader` report a `valid_for_ms` of 0 for them, because only the client that holds the term may act. With the
+//! default timing, a campaign gets at least 2 s, even with `wait=0`.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -19,51 +19,67 @@ use tokio_util::sync::CancellationToken;
 
 use super::lease_task::{ClientLeaseEnd, GrantedLease, LeaseOffer};
 use super::limits::{LimitExceeded, MAX_ELECTIONS};
-use super::state::{AcquireError, AdmissionPermit, Broker, ClientElection, LeaseRequest, full, too_late};
+use super::state::{
+    AcquireError, AdmissionPermit, Broker, ClientElection, LeaseRequest, lease_ended_early, on_limit_exceeded,
+};
 
-/// Between the beginnings of two terms that follow each other here. Otherwise two clients whose work returns at once
-/// would write without a pause.
-const SHORTEST_TURN: Duration = Duration::from_secs(1);
+/// The shortest time between the starts of two clients' turns in one election. Without it, two clients whose work
+/// returns immediately would write to the table without a pause.
+const MIN_TURN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An admitted request for a term, with the channel on which it waits for its lease.
+struct PendingRequest {
+    permit: AdmissionPermit,
+    request: LeaseRequest,
+    reply: oneshot::Sender<LeaseOffer>,
+}
 
 impl Broker {
-    /// Wins a term for a client. Dropping the future gives up.
-    pub(crate) async fn term(self: &Arc<Self>, wish: LeaseRequest) -> Result<GrantedLease, AcquireError> {
-        let place = self.admit(&wish.name, std::slice::from_ref(&wish.name))?;
-        let candidate = self.candidate(&wish)?;
-        // A campaign can't be a single try. Without time for a read and a claim it would never win.
-        let attempt = self.locks.timing().operation_timeout();
-        let wait = wish.wait.max(candidate.turn.try_lock().map_or(Duration::ZERO, |_| attempt));
-        let (given_up, (answer, offer)) = (CancellationToken::new(), oneshot::channel());
-        let _wanted = given_up.drop_guard_ref();
-        self.tasks.spawn(Arc::clone(self).take_turn(Arc::clone(&candidate), (place, wish, answer), given_up.clone()));
-        // The client learns of a missing permission after the first attempt, not after a long wait.
-        let hopeless = async {
-            sleep(attempt).await;
-            let error = candidate.elector().status().latest().last_error.as_ref().map(|error| error.kind);
+    /// Wins a term for a client. Dropping the future cancels the request.
+    pub(crate) async fn term(self: &Arc<Self>, request: LeaseRequest) -> Result<GrantedLease, AcquireError> {
+        let permit = self.admit(&request.name, std::slice::from_ref(&request.name))?;
+        let election = self.election_for(&request)?;
+
+        // A campaign needs time for a read and a claim, or it could never win. So a request that is first in line waits
+        // for at least one operation timeout.
+        let attempt_time = self.locks.timing().operation_timeout();
+        let is_first_in_line = election.turn.try_lock().is_ok();
+        let wait = if is_first_in_line { request.wait.max(attempt_time) } else { request.wait };
+
+        let given_up = CancellationToken::new();
+        let (reply, offer) = oneshot::channel();
+        let _give_up_on_drop = given_up.drop_guard_ref();
+        let pending = PendingRequest { permit, request, reply };
+        self.tasks.spawn(Arc::clone(self).take_turn(Arc::clone(&election), pending, given_up.clone()));
+
+        // Report a permanent error, such as a missing permission, after the first attempt instead of after a long wait.
+        let permanent_error = async {
+            sleep(attempt_time).await;
+            let error = election.elector().status().latest().last_error.as_ref().map(|error| error.kind);
             if error.is_none_or(|kind| kind.is_transient()) {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! { biased;
             () = self.closing.cancelled() => Err(AcquireError::Closing),
-            offer = offer => offer.ok().and_then(LeaseOffer::take).ok_or_else(too_late),
-            () = sleep(wait) => Err(why_not_elected(&candidate.elector())),
-            () = hopeless => Err(why_not_elected(&candidate.elector())),
+            offer = offer => offer.ok().and_then(LeaseOffer::take).ok_or_else(lease_ended_early),
+            () = sleep(wait) => Err(why_not_elected(&election.elector())),
+            () = permanent_error => Err(why_not_elected(&election.elector())),
         }
     }
 
-    /// The candidates that clients have asked for.
+    /// The electors of the elections that clients have asked for, sorted by name.
     pub(crate) fn electors(&self) -> Vec<Elector> {
-        let mut electors: Vec<_> = self.state().elections.values().map(|it| it.elector()).collect();
+        let mut electors: Vec<_> = self.state().elections.values().map(|election| election.elector()).collect();
         electors.sort_by(|one, other| one.name().cmp(other.name()));
         electors
     }
 
     pub(crate) fn elector(&self, name: &str) -> Option<Elector> {
-        self.state().elections.get(name).map(|candidate| candidate.elector())
+        self.state().elections.get(name).map(|election| election.elector())
     }
 
-    /// Whether this process has a candidate for it: its own, or one for clients.
+    /// Whether the sidecar has a candidate in this election, either for itself or for clients.
     pub(crate) fn knows_election(&self, name: &str) -> bool {
         self.settings.own_elections.iter().any(|own| own == name) || self.state().elections.contains_key(name)
     }
@@ -72,87 +88,117 @@ impl Broker {
         join_all(self.electors().iter().map(Elector::shutdown)).await;
     }
 
-    fn candidate(&self, wish: &LeaseRequest) -> Result<Arc<ClientElection>, AcquireError> {
-        // `leave_elections` would not know of it.
+    /// Returns the election that the request names, and creates it if necessary.
+    fn election_for(&self, request: &LeaseRequest) -> Result<Arc<ClientElection>, AcquireError> {
+        // An elector that is created during the shutdown would be missed by `leave_elections`.
         if self.is_closing() {
             return Err(AcquireError::Closing);
         }
+
         let elections = &mut self.state().elections;
-        if let Some(candidate) = elections.get(&wish.name) {
-            return Ok(Arc::clone(candidate));
+        if let Some(election) = elections.get(&request.name) {
+            return Ok(Arc::clone(election));
         }
-        let elector = (self.settings.new_elector)(wish).map_err(|error| self.refusal(&error))?;
+        let elector = (self.settings.new_elector)(request).map_err(|error| self.on_library_error(&error))?;
+
+        // At the limit, evict an election that no request uses. A paused elector stays, or its pause would be lost.
         if elections.len() >= MAX_ELECTIONS {
-            let is_unused =
-                |it: &mut Arc<ClientElection>| Arc::strong_count(it) == 1 && !it.elector().status().latest().is_paused;
-            let (_, unused) =
-                elections.extract_if(|_, it| is_unused(it)).next().ok_or_else(|| full(LimitExceeded::Elections))?;
+            let is_unused = |election: &Arc<ClientElection>| {
+                Arc::strong_count(election) == 1 && !election.elector().status().latest().is_paused
+            };
+            let Some((_, unused)) = elections.extract_if(|_, election| is_unused(election)).next() else {
+                return Err(on_limit_exceeded(LimitExceeded::Elections));
+            };
             self.tasks.spawn(async move { unused.elector().shutdown().await });
         }
-        let candidate = Arc::new(ClientElection { elector: elector.into(), turn: Mutex::default() });
-        Ok(Arc::clone(elections.entry(wish.name.clone()).or_insert(candidate)))
+
+        let election = Arc::new(ClientElection { elector: elector.into(), turn: Mutex::default() });
+        elections.insert(request.name.clone(), Arc::clone(&election));
+        Ok(election)
     }
 
-    /// Waits for the clients that came first, and lets this one lead.
+    /// Waits until all earlier clients of the election are done, and then campaigns for one term for this client.
     async fn take_turn(
         self: Arc<Self>,
-        candidate: Arc<ClientElection>,
-        request: PendingRequest,
+        election: Arc<ClientElection>,
+        pending: PendingRequest,
         given_up: CancellationToken,
     ) {
-        let Some(_turn) = given_up.run_until_cancelled(candidate.turn.lock()).await else { return };
-        let (elector, wish, began) = (candidate.elector(), request.1.clone(), Instant::now());
+        let Some(_turn) = given_up.run_until_cancelled(election.turn.lock()).await else { return };
+        let elector = election.elector();
+        let request = pending.request.clone();
+        let turn_start = Instant::now();
+
         let transitions = elector.transitions();
-        let Some(end) = self.lead_once(&elector, request, given_up).await else { return };
-        let reason = timeout(self.locks.timing().operation_timeout(), released(transitions)).await;
-        let is_awaited = self.has_waiter(&wish.name);
-        // Only now is a client's release answered. Its exit may be the end of the container, and so of this process.
+        let Some(end) = self.lead_once(&elector, pending, given_up).await else { return };
+        let reason = timeout(self.locks.timing().operation_timeout(), wait_for_release(transitions)).await;
+        let has_next_client = self.has_waiter(&request.name);
+
+        // Answer the client's release only now, because the client's exit may end the container, and so the sidecar.
         drop::<ClientLeaseEnd>(end);
-        if is_awaited && reason == Ok(Some(EndReason::WorkEnded)) {
-            self.closing.run_until_cancelled(sleep_until(began + SHORTEST_TURN)).await;
-            self.begin_anew(&candidate, &wish).await;
+
+        if has_next_client && reason == Ok(Some(EndReason::WorkEnded)) {
+            self.closing.run_until_cancelled(sleep_until(turn_start + MIN_TURN_INTERVAL)).await;
+            self.replace_elector(&election, &request).await;
         }
     }
 
-    /// After a term, an elector lets the others go first. The next client is one of those others, so it gets a new elector.
-    async fn begin_anew(&self, candidate: &ClientElection, wish: &LeaseRequest) {
-        let old = candidate.elector();
+    /// Gives the next client a new elector. After a term, the old elector would let other candidates go first, but the
+    /// next client has the same right to lead as they have.
+    async fn replace_elector(&self, election: &ClientElection, request: &LeaseRequest) {
+        let old = election.elector();
         if self.is_closing() || old.status().latest().is_paused {
             return;
         }
-        // The same settings have worked before. Without a new one, the next client only waits longer.
-        let Ok(new) = (self.settings.new_elector)(wish) else { return };
-        *candidate.elector.lock().unwrap_or_else(PoisonError::into_inner) = new;
+
+        // The same settings have worked before. If they fail now, the next client merely waits for the old elector.
+        let Ok(new) = (self.settings.new_elector)(request) else { return };
+        *election.elector.lock().unwrap_or_else(PoisonError::into_inner) = new;
         old.shutdown().await;
     }
 
-    /// Campaigns until the client gives up, or has had one term.
+    /// Campaigns until the client has given up, or has had one term. Returns how that term has ended.
     async fn lead_once(
         self: &Arc<Self>,
         elector: &Elector,
-        request: PendingRequest,
+        pending: PendingRequest,
         given_up: CancellationToken,
     ) -> Option<ClientLeaseEnd> {
-        let (begun, ended) = (CancellationToken::new(), CancellationToken::new());
-        let (report, mut reported) = oneshot::channel();
-        let (mut request, broker, term) = (Some((request, report)), Arc::clone(self), (begun.clone(), ended.clone()));
-        let work = move |leadership: Leadership| {
-            term.0.cancel();
-            let (request, broker, ends) = (request.take(), Arc::clone(&broker), term.1.clone().drop_guard());
-            async move {
-                let (_ends, Some(((place, wish, answer), report))) = (ends, request) else { return Ok(()) };
-                let end = broker.keep(&leadership.view(), place, &wish, answer).await;
-                let result = result_of(&end);
-                // The receiver outlives this work.
-                _ = report.send(end);
-                result
+        let term_begun = CancellationToken::new();
+        let term_ended = CancellationToken::new();
+        let (end_sender, mut end_receiver) = oneshot::channel();
+
+        let work = {
+            // The elector may call the work again, but only the first term goes to the client.
+            let mut first_term = Some((pending, end_sender));
+            let broker = Arc::clone(self);
+            let term_begun = term_begun.clone();
+            let term_ended = term_ended.clone();
+            move |leadership: Leadership| {
+                term_begun.cancel();
+                let first_term = first_term.take();
+                let broker = Arc::clone(&broker);
+                let end_on_drop = term_ended.clone().drop_guard();
+                async move {
+                    let _end_on_drop = end_on_drop;
+                    let Some((pending, end_sender)) = first_term else { return Ok(()) };
+                    let PendingRequest { permit, request, reply } = pending;
+
+                    let end = broker.hold_for_client(&leadership.view(), permit, &request, reply).await;
+                    let result = work_result(&end);
+                    // The receiver outlives this work, so the send can't fail.
+                    _ = end_sender.send(end);
+                    result
+                }
+                .boxed()
             }
-            .boxed()
         };
-        let over = async {
+
+        // A request that gives up ends the campaign, but not a term that has already begun.
+        let abandoned = async {
             given_up.cancelled().await;
-            if begun.is_cancelled() {
-                ended.cancelled().await;
+            if term_begun.is_cancelled() {
+                term_ended.cancelled().await;
             }
         };
         // Dropping `run` leaves the campaign. After a term, the release goes on, and the next campaign waits for it.
@@ -162,18 +208,17 @@ impl Broker {
                     self.failed.cancel();
                 }
             }
-            () = ended.cancelled() => {}
-            () = over => {}
+            () = term_ended.cancelled() => {}
+            () = abandoned => {}
         }
-        reported.try_recv().ok()
+        end_receiver.try_recv().ok()
     }
 }
 
-type PendingRequest = (AdmissionPermit, LeaseRequest, oneshot::Sender<LeaseOffer>);
-
-/// Waits until the next term has ended and its release is over. Returns why it has ended, if that was seen.
-async fn released(transitions: impl Stream<Item = Transition>) -> Option<EndReason> {
-    let (mut transitions, mut ended) = (std::pin::pin!(transitions), None);
+/// Waits until the next term has ended and has been released. Returns why it has ended, or `None` if the stream ends.
+async fn wait_for_release(transitions: impl Stream<Item = Transition>) -> Option<EndReason> {
+    let mut transitions = std::pin::pin!(transitions);
+    let mut ended = None;
     loop {
         match transitions.next().await? {
             Transition::Demoted { reason, .. } => ended = Some(reason),
@@ -183,8 +228,8 @@ async fn released(transitions: impl Stream<Item = Transition>) -> Option<EndReas
     }
 }
 
-/// A failure is recorded with the term, and lets the candidates of other machines go first.
-fn result_of(end: &ClientLeaseEnd) -> WorkResult {
+/// The result of the term's work. An error is recorded with the term, and lets candidates on other machines go first.
+fn work_result(end: &ClientLeaseEnd) -> WorkResult {
     match end {
         ClientLeaseEnd::Released { has_failed: true, .. } => Err("the client's work has failed".into()),
         ClientLeaseEnd::Expired => Err("the client has stopped renewing".into()),
