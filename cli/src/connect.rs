@@ -1,4 +1,4 @@
-//! The settings of the lock table, and the client that they describe.
+//! The options that describe the lock table, and the construction of a lock client from them.
 
 mod aws;
 mod credentials;
@@ -8,6 +8,7 @@ mod renewal;
 pub(crate) mod scan_meter;
 mod trust;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use crate::output::{InvalidInput, TableLocation, millis, store_time};
 use aws::AwsBackend;
 pub(crate) use aws::configured_region;
 
-/// Before another process can have the lease, all processes are dead for so long. Killing takes some milliseconds.
+/// How long before the lease's hard deadline a command is killed. Killing its processes takes some milliseconds.
 pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(50);
 
 /// Where the elections are, and how this process takes part.
@@ -102,7 +103,7 @@ enum LeaseFormatOption {
     Java,
 }
 
-/// What answers requests.
+/// Where requests go: to the embedded engine, or to DynamoDB.
 #[derive(Debug)]
 pub(crate) enum Backend {
     Embedded(Embedded),
@@ -110,10 +111,10 @@ pub(crate) enum Backend {
 }
 
 impl Backend {
-    /// For requests beside those of the lock client. By default, the SDK would wait for ever.
+    /// An SDK client for requests that bypass the lock client. It has a timeout, because by default the SDK has none.
     ///
-    /// Its pauses between attempts must fit into the time limit. Otherwise a table that throttles each attempt would seem
-    /// not to respond at all.
+    /// The backoff between attempts must fit into that timeout. Otherwise a table that throttles each attempt would be
+    /// reported as not responding at all.
     pub(crate) fn client(&self) -> Client {
         let config = match self {
             Self::Embedded(engine) => engine.client().config().to_builder(),
@@ -151,7 +152,7 @@ impl TimingProfile {
     }
 }
 
-/// The timing, or one that gives up sooner, so that a command has `grace` to stop in any case.
+/// Shortens the validity if necessary, so that a command has `grace` to stop even after the lease is lost.
 fn with_grace(timing: Timing, grace: Option<Duration>) -> anyhow::Result<Timing> {
     let Some(grace) = grace else { return Ok(timing) };
     let validity = timing.hard_limit().saturating_sub(KILL_MARGIN + grace).min(timing.validity());
@@ -163,24 +164,26 @@ fn with_grace(timing: Timing, grace: Option<Duration>) -> anyhow::Result<Timing>
 }
 
 impl StoreOptions {
-    /// A long lease keeps the heartbeats of the profile, by which waiters soon learn that a holder lives.
+    /// The timing that `--timing` and `--lease` describe. A longer lease keeps the profile's heartbeat interval, so
+    /// that waiters still learn quickly that a holder is alive.
     pub(crate) fn timing(&self) -> Result<Timing, InvalidInput> {
         let profile = self.timing.timing();
         let Some(lease) = self.lease else { return Ok(profile) };
-        // The record has whole milliseconds.
+        // The record stores the lease in whole milliseconds.
         let lease = Duration::from_millis(millis(lease));
         let timing = profile.with_lease(lease).or_else(|_| Timing::builder().lease(lease).build());
         timing.map_err(|error| InvalidInput(format!("--lease {lease:?} can't work: {error}")))
     }
 
-    /// The settings of the client. `grace` is what a command needs to stop, if it is more than usual.
+    /// The builder of a lock client. `grace` is the time that a command needs to stop, if that is longer than usual.
     pub(crate) async fn builder(&self, grace: Option<Duration>) -> anyhow::Result<LockClientBuilder> {
         let timing = with_grace(self.timing()?, grace)?;
-        // One may be an option, and the other one a variable.
+        // Check the pair after parsing, because one may come from an option and the other from an environment variable.
         ensure!(
             self.sort_key.is_some() == self.sort_value.is_some(),
             "--sort-key and --sort-value must be used together"
         );
+
         let builder = match self.backend().await? {
             Backend::Embedded(engine) => LockClient::embedded(engine, &self.table),
             Backend::Aws(aws) => {
@@ -192,9 +195,9 @@ impl StoreOptions {
         Ok(self.configure(builder).timing(timing))
     }
 
-    /// Adds how records are named and written.
+    /// Applies the options that say how records are named and written.
     pub(crate) fn configure(&self, mut builder: LockClientBuilder) -> LockClientBuilder {
-        // This program never had the former names of metrics, and CloudWatch bills each name.
+        // The command line has never published the deprecated metric names, and CloudWatch bills for each name.
         builder = builder.partition_key_name(&self.partition_key).deprecated_metrics(false);
         if let Some((name, value)) = self.sort_key.as_ref().zip(self.sort_value.as_ref()) {
             builder = builder.sort_key_name(name).sort_key_value(value);
@@ -217,8 +220,11 @@ impl StoreOptions {
 
     /// The first call opens the file, or loads the AWS settings and credentials.
     pub(crate) async fn backend(&self) -> anyhow::Result<&Backend> {
-        let (profile, region, url) = (self.profile.as_deref(), self.region.as_deref(), self.endpoint_url.as_deref());
+        let profile = self.profile.as_deref();
+        let region = self.region.as_deref();
+        let url = self.endpoint_url.as_deref();
         ensure!(region.is_none_or(input::is_region), "--region needs a form such as eu-west-1");
+
         let open = async {
             match &self.embedded {
                 Some(file) => Embedded::open(file)
@@ -228,13 +234,14 @@ impl StoreOptions {
             }
         };
         let backend = self.backend.get_or_try_init(|| open).await?;
+
         if let Some(location) = self.location() {
             location.set_in_use();
         }
         Ok(backend)
     }
 
-    /// On AWS, `None` until [`backend`](Self::backend) has loaded the settings.
+    /// Where the table is. On AWS, this is `None` until [`backend`](Self::backend) has loaded the settings.
     fn location(&self) -> Option<TableLocation> {
         match self.backend.get() {
             Some(Backend::Aws(aws)) => Some(aws.location()),
@@ -250,30 +257,35 @@ impl StoreOptions {
         }
     }
 
-    /// Begins a write to the item with this name.
+    /// Builds an `UpdateItem` request for the item with this name.
     pub(crate) async fn update(&self, name: &str) -> anyhow::Result<UpdateItemFluentBuilder> {
-        let sort = self.sort_key.clone().zip(self.sort_value.clone());
-        let key = sort.into_iter().chain([(self.partition_key.clone(), name.to_owned())]);
-        let key = key.map(|(attribute, value)| (attribute, AttributeValue::S(value))).collect();
-        Ok(self.backend().await?.client().update_item().table_name(&self.table).set_key(Some(key)))
+        let mut key = HashMap::new();
+        if let Some((attribute, value)) = self.sort_key.clone().zip(self.sort_value.clone()) {
+            key.insert(attribute, AttributeValue::S(value));
+        }
+        key.insert(self.partition_key.clone(), AttributeValue::S(name.to_owned()));
+
+        let client = self.backend().await?.client();
+        Ok(client.update_item().table_name(&self.table).set_key(Some(key)))
     }
 }
 
-/// A client for reading and repairs. It creates neither a file nor a table on the way.
+/// Connects to an existing table, to inspect or repair it. Unlike [`StoreOptions::connect`], this creates neither the
+/// embedded file nor a table in it.
 pub(crate) async fn connect(store: &StoreOptions) -> anyhow::Result<LockClient> {
     build(store, builder(store).await?).await
 }
 
-/// The same with other settings.
+/// Like [`connect`], but with a [`builder`] that the caller has adjusted.
 pub(crate) async fn build(store: &StoreOptions, builder: LockClientBuilder) -> anyhow::Result<LockClient> {
     if store.embedded.is_some() {
-        // The engine would create a missing table.
+        // Check the table first, because the embedded engine would create a missing table.
         builder.table()?.check().await?;
     }
     Ok(builder.build().await.inspect(store_time::sync_with)?)
 }
 
-/// The settings of such a client.
+/// The builder that [`connect`] uses. Fails if the embedded file does not exist.
 pub(crate) async fn builder(store: &StoreOptions) -> anyhow::Result<LockClientBuilder> {
     if let Some(file) = &store.embedded
         && !file.try_exists().with_context(|| format!("can't open {}", file.display()))?

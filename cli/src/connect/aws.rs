@@ -1,4 +1,4 @@
-//! The SDK client that the AWS settings of this machine describe.
+//! Builds the SDK client from the AWS settings in options, environment variables and the AWS files.
 
 use aws_config::meta::region::ProvideRegion;
 use aws_config::provider_config::ProviderConfig;
@@ -19,38 +19,43 @@ pub(crate) struct AwsBackend {
     pub(super) client: Client,
     pub(crate) trust: TrustedCertificates,
     pub(crate) region: Region,
-    /// `None` for the usual endpoint of the Region.
+    /// The URL of a custom endpoint. `None` for the Region's default endpoint.
     endpoint: Option<String>,
     /// Where the credentials come from.
     pub(crate) source: String,
-    /// `None` if they could not be loaded yet.
+    /// The access key id. `None` if the credentials could not be loaded at startup.
     pub(crate) key_id: Option<String>,
 }
 
 impl AwsBackend {
-    /// The arguments are options, which win over variables and files.
+    /// Loads the settings. The arguments are command-line options, which override environment variables and files.
     pub(super) async fn load(profile: Option<&str>, region: Option<&str>, url: Option<&str>) -> anyhow::Result<Self> {
         let profile = AwsProfile::load(profile).await?;
         let trust = TrustedCertificates::load(variable("AWS_CA_BUNDLE").as_deref().or(profile.get("ca_bundle")))?;
+
         let version = BehaviorVersion::latest();
         let providers = ProviderConfig::without_region().with_http_client(credentials_http::http_client(&trust)?);
         let providers = providers.with_behavior_version(Some(version));
         let region = find_region(region, &profile, &providers).await?;
+
         let mut shared = aws_config::defaults(version).profile_name(&profile.name).region(region.clone());
         if let Some(url) = url {
             shared = shared.endpoint_url(url);
         }
         let shared = shared.http_client(trust.http_client(0)?).no_credentials().load().await;
+
         let providers = providers.with_region(Some(region.clone()));
         let providers = providers.with_use_fips(shared.use_fips()).with_use_dual_stack(shared.use_dual_stack());
         let mut credentials = CredentialsSource::choose(&profile, &providers).await?;
         credentials.check().await?;
-        let (source, key_id) = (credentials.name.clone(), credentials.key_id());
+        let source = credentials.name.clone();
+        let key_id = credentials.key_id();
         let credentials = if credentials.is_of_profile {
             SharedCredentialsProvider::new(ReloadingCredentials::new(profile, credentials, providers))
         } else {
             SharedCredentialsProvider::new(credentials)
         };
+
         let client = Client::from_conf(config::Builder::from(&shared).credentials_provider(credentials).build());
         let endpoint = url.map(str::to_owned).or_else(|| configured_endpoint(&shared));
         Ok(Self { client, trust, region, endpoint, source, key_id })
@@ -65,7 +70,7 @@ impl AwsBackend {
     }
 }
 
-/// The endpoint in variables or in the profile. The SDK's client chooses it in the same way, but has no accessor for it.
+/// The endpoint that environment variables or the profile set. This repeats the SDK's lookup, which has no accessor.
 fn configured_endpoint(shared: &SdkConfig) -> Option<String> {
     let key = ServiceConfigKey::builder().service_id("DynamoDB").env("AWS_ENDPOINT_URL").profile("endpoint_url");
     let key = key.build().ok()?;
@@ -73,7 +78,7 @@ fn configured_endpoint(shared: &SdkConfig) -> Option<String> {
     of_service.or_else(|| shared.endpoint_url().map(str::to_owned))
 }
 
-/// The Region in variables or in the profile, if that can be read. Sends no request.
+/// The Region that environment variables or the profile set. `None` if the profile can't be read. Sends no request.
 pub(crate) async fn configured_region(profile: Option<&str>) -> Option<String> {
     match exported_region() {
         Some(region) => Some(region),
@@ -85,6 +90,7 @@ fn exported_region() -> Option<String> {
     variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
 }
 
+/// Takes the Region from the option, the environment, the profile or the EC2 metadata service, in this order.
 async fn find_region(
     option: Option<&str>,
     profile: &AwsProfile,
@@ -93,8 +99,8 @@ async fn find_region(
     let region = match option.map(str::to_owned).or_else(exported_region).or_else(|| profile.region()) {
         Some(name) => Some(Region::new(name)),
         None => {
-            ProvideRegion::region(&aws_config::imds::region::ImdsRegionProvider::builder().configure(config).build())
-                .await
+            let metadata_service = aws_config::imds::region::ImdsRegionProvider::builder().configure(config).build();
+            ProvideRegion::region(&metadata_service).await
         }
     };
     let advice = "set --region or AWS_REGION, or use --embedded FILE on one machine";

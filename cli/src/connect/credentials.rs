@@ -1,4 +1,4 @@
-//! Who signs requests. The order of sources is that of the AWS CLI, from which the SDK's own differs.
+//! Chooses the source of AWS credentials. Sources are tried in the order of the AWS CLI, which differs from the SDK's.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,23 +18,25 @@ use tokio::time::{Instant, timeout};
 use super::profile::{AwsProfile, variable};
 use crate::output::NoCredentials;
 
-/// The library's limit for one load.
-const LOAD: Duration = Duration::from_secs(60);
-/// For this long, all clients of this process get the first credentials: a `credential_process` may ask a person.
-const REUSE: Duration = Duration::from_secs(30);
-/// Parts of the error codes with which STS, SSO and sign-in report a failure of their own.
-const OUTAGES: [&str; 6] =
+/// The time limit for loading credentials, which is the same as in the library.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// For this long after startup, all clients reuse the first credentials, because a `credential_process` may prompt the
+/// user each time that it runs.
+const REUSE_TIME: Duration = Duration::from_secs(30);
+/// Parts of the error codes with which STS, SSO and sign-in report an outage rather than a wrong configuration.
+const OUTAGE_CODES: [&str; 6] =
     ["Throttl", "TooManyRequests", "ServiceUnavailable", "InternalFailure", "InternalServer", "IDPCommunication"];
 
 #[derive(Debug)]
 pub(super) struct CredentialsSource {
-    /// Completes "credentials from".
+    /// Describes the source in messages, after the words "credentials from".
     pub(super) name: String,
-    /// The AWS files describe it, rather than variables or the platform.
+    /// Whether the source is configured in the AWS files, rather than by environment variables or the platform.
     pub(super) is_of_profile: bool,
     provider: SharedCredentialsProvider,
-    /// What helps if it fails. `None` for the platform's own, which may just be late.
+    /// What the user should do if loading fails. `None` for the platform's credentials, which may only be late.
     advice: Option<String>,
+    /// The credentials that [`check`](Self::check) has loaded, and when it did so.
     first: Option<(Instant, Credentials)>,
 }
 
@@ -54,16 +56,17 @@ impl CredentialsSource {
             let provider = WebIdentityTokenCredentialsProvider::builder().configure(config).build();
             return Ok(Self::new("AWS_WEB_IDENTITY_TOKEN_FILE", provider, None));
         }
+
         if let Some(source) = Self::of_profile(profile, config).await? {
             return Ok(Self { is_of_profile: true, ..source });
         }
-        if variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-            .or(variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"))
-            .is_some()
-        {
+
+        let container_uris = ["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
+        if container_uris.into_iter().any(|name| variable(name).is_some()) {
             let provider = EcsCredentialsProvider::builder().configure(config).build();
             return Ok(Self::new("the role of this task or pod", provider, None));
         }
+
         let is_disabled = variable("AWS_EC2_METADATA_DISABLED").is_some_and(|text| text.eq_ignore_ascii_case("true"));
         ensure!(
             !is_disabled,
@@ -77,7 +80,7 @@ impl CredentialsSource {
         Ok(Self::new("the EC2 instance role, since no others are configured", provider, None))
     }
 
-    /// `None` if it has no setting about credentials.
+    /// The source that the profile configures. `None` if the profile has no setting about credentials.
     pub(super) async fn of_profile(profile: &AwsProfile, config: &ProviderConfig) -> anyhow::Result<Option<Self>> {
         let name = &profile.name;
         let settings = [
@@ -93,6 +96,8 @@ impl CredentialsSource {
         let Some(setting) = settings.into_iter().find(|setting| profile.get(setting).is_some()) else {
             return Ok(None);
         };
+
+        // As in the AWS CLI, keys in the file `credentials` take precedence over these two settings.
         if matches!(setting, "login_session" | "credential_process")
             && let Some(file) = profile.in_credentials_file().await
             && let Some((key, secret)) = file.get("aws_access_key_id").zip(file.get("aws_secret_access_key"))
@@ -100,6 +105,7 @@ impl CredentialsSource {
             let keys = Credentials::new(key, secret, file.get("aws_session_token").map(str::to_owned), None, "file");
             return Ok(Some(Self::new(&format!("aws_access_key_id of profile {name}"), keys, None)));
         }
+
         ensure!(
             profile.chain().all(|link| link.get("role_arn").and(link.get("mfa_serial")).is_none()),
             NoCredentials(format!(
@@ -107,6 +113,7 @@ impl CredentialsSource {
                  `eval \"$(aws configure export-credentials --profile {name} --format env)\"`, and leave out --profile"
             ))
         );
+
         let advice = profile.chain().last().and_then(|base| match base.name() {
             _ if base.get("credential_source").is_some() => None,
             name if base.get("sso_role_name").is_some() => Some(format!("run `aws sso login --profile {name}`")),
@@ -117,16 +124,18 @@ impl CredentialsSource {
         Ok(Some(Self::new(&format!("{setting} of profile {name}"), provider, advice)))
     }
 
-    /// Loads credentials once, so that a wrong configuration ends the program. After an outage, the client tries again.
+    /// Loads credentials once, so that a wrong configuration fails at startup. An outage is only logged, because the
+    /// lock client retries.
     pub(super) async fn check(&mut self) -> Result<(), NoCredentials> {
-        let error = match timeout(LOAD, self.provider.provide_credentials()).await {
+        let error = match timeout(LOAD_TIMEOUT, self.provider.provide_credentials()).await {
             Ok(Ok(credentials)) => {
                 self.first = Some((Instant::now(), credentials));
                 return Ok(());
             }
             Ok(Err(error)) => error,
-            Err(_) => CredentialsError::provider_timed_out(LOAD),
+            Err(_) => CredentialsError::provider_timed_out(LOAD_TIMEOUT),
         };
+
         let advice = match error {
             CredentialsError::InvalidConfiguration(_) => Some("correct the AWS settings"),
             CredentialsError::ProviderTimedOut(_) => None,
@@ -136,8 +145,9 @@ impl CredentialsSource {
         let mut causes: Vec<_> = error.chain().map(ToString::to_string).collect();
         causes.dedup();
         let message = format!("no credentials from {}: {}", self.name, causes.join(": ").trim());
+
         let is_outage = error.chain().any(|cause| cause.is::<ConnectorError>())
-            || OUTAGES.iter().any(|code| message.contains(code));
+            || OUTAGE_CODES.iter().any(|code| message.contains(code));
         match advice {
             Some(advice) if !is_outage => return Err(NoCredentials(format!("{message}; {advice}"))),
             _ => tracing::warn!("{message}"),
@@ -145,7 +155,7 @@ impl CredentialsSource {
         Ok(())
     }
 
-    /// The id of the key that was loaded first. It is no secret: each request shows it.
+    /// The access key id of the first credentials. It is no secret, because each request contains it.
     pub(super) fn key_id(&self) -> Option<String> {
         self.first.as_ref().map(|(_, credentials)| credentials.access_key_id().to_owned())
     }
@@ -156,9 +166,10 @@ impl ProvideCredentials for CredentialsSource {
     where
         Self: 'a,
     {
-        let lasts = |first: &Credentials| first.expiry().is_none_or(|end| end > SystemTime::now() + 2 * REUSE);
+        let stays_valid =
+            |first: &Credentials| first.expiry().is_none_or(|end| end > SystemTime::now() + 2 * REUSE_TIME);
         match &self.first {
-            Some((at, first)) if at.elapsed() < REUSE && lasts(first) => {
+            Some((loaded_at, first)) if loaded_at.elapsed() < REUSE_TIME && stays_valid(first) => {
                 future::ProvideCredentials::ready(Ok(first.clone()))
             }
             _ => self.provider.provide_credentials(),

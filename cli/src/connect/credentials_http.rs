@@ -1,7 +1,7 @@
-//! The HTTP client of credentials providers, which reaches the agents of this machine without a proxy.
+//! The HTTP client for credentials providers, which bypasses the proxy for plain HTTP.
 //!
-//! The agents of ECS and EKS and the metadata service of EC2 speak plain HTTP. A proxy would read the token of the request,
-//! and could not reach them. STS, SSO and sign-in speak HTTPS, and may need the proxy.
+//! The credentials agents of ECS and EKS and the metadata service of EC2 speak plain HTTP. A proxy could not reach
+//! them, and would see the request's authorization token. STS, SSO and sign-in speak HTTPS, and may need the proxy.
 
 use aws_smithy_http_client::proxy::ProxyConfig;
 use aws_smithy_runtime_api::client::http::{
@@ -12,10 +12,13 @@ use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use super::trust::TrustedCertificates;
 
 pub(super) fn http_client(trust: &TrustedCertificates) -> anyhow::Result<SharedHttpClient> {
-    // The keeper loads credentials too, and must not wait for a connection of another thread (R10).
-    let clients = [trust.http_client_with(0, ProxyConfig::disabled())?, trust.http_client(0)?];
+    // Keep no idle connections. The keeper loads credentials too, and must not depend on a connection that another
+    // thread's runtime drives (R10).
+    let direct = trust.http_client_with(0, ProxyConfig::disabled())?;
+    let proxied = trust.http_client(0)?;
     Ok(http_client_fn(move |settings, components| {
-        let [plain, https] = clients.each_ref().map(|client| client.http_connector(settings, components));
+        let plain = direct.http_connector(settings, components);
+        let https = proxied.http_connector(settings, components);
         SharedHttpConnector::new(ConnectorByScheme { plain, https })
     }))
 }

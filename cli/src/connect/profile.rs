@@ -1,4 +1,4 @@
-//! The AWS profile that applies, and the variables beside it.
+//! Selects the AWS profile, and reads its settings from the AWS files.
 
 use anyhow::{anyhow, ensure};
 use aws_config::profile::{Profile, ProfileSet};
@@ -21,7 +21,7 @@ const ONE_LINE_SETTINGS: [&str; 9] = [
     "sso_role_name",
 ];
 
-/// `None` also if it is empty.
+/// Reads an environment variable. An empty variable counts as unset.
 pub(super) fn variable(name: &str) -> Option<String> {
     input::word(&std::env::var(name).ok()?).ok()
 }
@@ -29,13 +29,13 @@ pub(super) fn variable(name: &str) -> Option<String> {
 #[derive(PartialEq, Eq)]
 pub(super) struct AwsProfile {
     pub(super) name: String,
-    /// `--profile` has named it, so credentials in variables do not count.
+    /// Whether `--profile` has selected the profile. Credentials in environment variables are then ignored.
     pub(super) is_explicit: bool,
     all: ProfileSet,
 }
 
 impl std::fmt::Debug for AwsProfile {
-    /// The settings contain secrets.
+    /// Shows only the name, because the settings contain secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AwsProfile").field("name", &self.name).finish_non_exhaustive()
     }
@@ -46,8 +46,9 @@ impl AwsProfile {
         let of_variable = |name| Some((name, variable(name)?));
         let named = option.map(|name| ("--profile", name.to_owned()));
         let named = named.or_else(|| of_variable("AWS_PROFILE")).or_else(|| of_variable("AWS_DEFAULT_PROFILE"));
+
         let all = match read(&EnvConfigFiles::default()).await {
-            // The files do not decide who signs.
+            // Unreadable files are no error if the credentials come from environment variables.
             Err(_) if named.is_none() && variable("AWS_ACCESS_KEY_ID").is_some() => ProfileSet::default(),
             all => all?,
         };
@@ -57,13 +58,14 @@ impl AwsProfile {
             let message = format!("there is no AWS profile {name}: {advice}");
             ensure!(name == "default" || all.get_profile(name).is_some(), InvalidInput(message));
         }
+
         let name = named.map_or_else(|| "default".to_owned(), |(_, name)| name);
         let profile = Self { name, is_explicit: option.is_some(), all };
         profile.warn_of_continued_values();
         Ok(profile)
     }
 
-    /// The same profile, as the files describe it now.
+    /// Reads the AWS files again, and returns the current version of this profile.
     pub(super) async fn read_again(&self) -> anyhow::Result<Self> {
         Ok(Self {
             name: self.name.clone(),
@@ -72,7 +74,7 @@ impl AwsProfile {
         })
     }
 
-    /// The SDK appends an indented line to the value above it, even a comment, which the AWS CLI skips.
+    /// Warns of indented lines, which the SDK appends to the value above, even comments that the AWS CLI would skip.
     fn warn_of_continued_values(&self) {
         for profile in self.chain() {
             let is_continued = |setting: &&str| profile.get(setting).is_some_and(|value| value.trim().contains('\n'));
@@ -93,14 +95,17 @@ impl AwsProfile {
         self.chain().find_map(|profile| profile.get("region")).map(str::to_owned)
     }
 
-    /// This profile, and those whose credentials assume its role. The SDK reports a circle.
+    /// This profile, followed by the chain of source profiles through which it assumes its role. A cycle is cut off
+    /// here, and reported by the SDK.
     pub(super) fn chain(&self) -> impl Iterator<Item = &Profile> {
-        let source =
-            |profile: &&Profile| self.all.get_profile(profile.get("role_arn").and(profile.get("source_profile"))?);
+        let source = |profile: &&Profile| {
+            profile.get("role_arn")?;
+            self.all.get_profile(profile.get("source_profile")?)
+        };
         std::iter::successors(self.all.get_profile(&self.name), source).take(self.all.profiles().count())
     }
 
-    /// The part of it that is in the file `credentials`.
+    /// The settings of this profile that are in the file `credentials`, without those in the file `config`.
     pub(super) async fn in_credentials_file(&self) -> Option<Profile> {
         let file = EnvConfigFiles::builder().include_default_credentials_file(true);
         let file = file.with_contents(EnvConfigFileKind::Config, "").build();
@@ -111,7 +116,7 @@ impl AwsProfile {
 async fn read(files: &EnvConfigFiles) -> anyhow::Result<ProfileSet> {
     aws_config::profile::load(&Fs::real(), &Env::real(), files, None).await.map_err(|error| {
         let error = anyhow::Error::new(error);
-        // It names the file and the line.
+        // The root cause names the file and the line.
         let cause = error.root_cause().to_string().replace("\n ", "");
         match indentation_advice(&cause) {
             Some(advice) => anyhow!("can't read the AWS settings: {cause}; {advice}"),
@@ -120,7 +125,7 @@ async fn read(files: &EnvConfigFiles) -> anyhow::Result<ProfileSet> {
     })
 }
 
-/// The AWS CLI accepts indented lines that the SDK refuses. The SDK's errors can be told apart only by their words.
+/// Advice for indented lines that the AWS CLI accepts but the SDK rejects. The SDK's errors differ only in their text.
 fn indentation_advice(cause: &str) -> Option<&'static str> {
     if cause.contains("found continuation") {
         Some("that line is indented: remove the indentation from the lines of its profile")

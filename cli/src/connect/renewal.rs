@@ -1,4 +1,4 @@
-//! Credentials of a profile, which follow changes of the AWS files. The SDK's provider reads those files only once.
+//! A credentials provider that follows changes of the AWS files. The SDK's own provider reads those files only once.
 //!
 //! The library loads credentials again when DynamoDB refuses them, and before they expire. Each load reads the files.
 
@@ -17,7 +17,7 @@ pub(super) struct ReloadingCredentials {
     latest: Mutex<Arc<ProfileSnapshot>>,
 }
 
-/// What the files said, and the source that this describes.
+/// One version of the profile, with the source of credentials that it configures.
 #[derive(Debug)]
 struct ProfileSnapshot {
     profile: AwsProfile,
@@ -41,15 +41,15 @@ impl ReloadingCredentials {
                 *self.latest() = Arc::new(changed);
                 return Ok(credentials);
             }
-            // The source stays, since it may remember a session.
+            // Keep the existing source, because it may have cached a session.
             Ok(None) => {}
-            // A file may be half written. That is no reason to sign as someone else, such as the role of the machine.
+            // A file may be half written. That must not switch to another identity, such as the machine's role.
             Err(error) => tracing::warn!("the earlier AWS settings stay in use: {error:#}"),
         }
         known.source.provide_credentials().await
     }
 
-    /// `None` if the files say what they said before.
+    /// Reads the AWS files again. Returns `None` if they are unchanged.
     async fn read_change(&self, known: &AwsProfile) -> anyhow::Result<Option<ProfileSnapshot>> {
         let profile = known.read_again().await?;
         if profile == *known {

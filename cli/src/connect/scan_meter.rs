@@ -1,4 +1,4 @@
-//! The read units that the scans of this process consume.
+//! Counts the read capacity units that the scans of this process consume.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,8 +10,8 @@ use dynamo_elector::aws_sdk_dynamodb::operation::scan::ScanOutput;
 /// The read units that all scans of this process have consumed, as the bits of an `f64`.
 static CONSUMED: AtomicU64 = AtomicU64::new(0);
 
-/// Counts what DynamoDB bills for scans. The number of records does not tell: histories and the items of other programs
-/// are read too, and are much larger.
+/// An SDK interceptor that adds up the capacity that DynamoDB bills for scans. The number of records is no measure of
+/// that, because a scan also reads histories and the items of other programs, which are much larger.
 #[derive(Debug)]
 pub(super) struct ScanCapacityMeter;
 
@@ -35,6 +35,7 @@ impl Intercept for ScanCapacityMeter {
     }
 }
 
+/// The read capacity units that all scans of this process have consumed so far.
 pub(crate) fn consumed() -> f64 {
     f64::from_bits(CONSUMED.load(Ordering::Relaxed))
 }
