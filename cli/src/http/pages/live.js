@@ -1,7 +1,7 @@
-// Keeps a page up to date. Without this script, reloading does the same.
+// Keeps a page up to date. The pages also work without this script, but the user must then reload them.
 "use strict";
 
-/** A stream that is silent for longer is broken or held back by a proxy. The page is then read at this interval. */
+/** A stream that is silent for `SILENCE_MS` is broken or buffered by a proxy, so the script polls at `POLL_MS`. */
 const SILENCE_MS = 5000;
 const POLL_MS = 2000;
 
@@ -9,14 +9,14 @@ const main = document.querySelector("main");
 const live = document.getElementById("live");
 const news = document.getElementById("news");
 let loaded = performance.now();
-/** When the stream last said something, and since when it has had the chance to. */
+/** `heard` is the time of the stream's last event. `listened` is the time at which the script began to listen. */
 let heard = -Infinity;
 let listened = performance.now();
 let source = null;
 let isLoading = false;
 let isStale = false;
 
-/** A duration that changes, as the server writes it. */
+/** Formats a duration in the same way as the server's `format_live_duration`. */
 function span(ms) {
   const seconds = Math.max(ms, 0) / 1000;
   if (seconds < 120) return `${seconds.toFixed(1)} s`;
@@ -25,7 +25,7 @@ function span(ms) {
   return `${Math.round(seconds / 86400)} d`;
 }
 
-/** Counts on what the server has written: ages rise, and leases run down. */
+/** Advances the times that the server has rendered: ages count up, and leases and due times count down. */
 function tick() {
   const passed = performance.now() - loaded;
   for (const time of main.querySelectorAll("time[data-ago]")) {
@@ -44,7 +44,7 @@ function tick() {
   }
 }
 
-/** Leases that were renewed: name, time left, time in all. */
+/** Resets the bars of renewed leases. Each entry has the election's name, the remaining time and the full duration. */
 function renew(leases) {
   const passed = performance.now() - loaded;
   const places = new Map([...main.querySelectorAll("[data-name]")].map((place) => [place.dataset.name, place]));
@@ -60,7 +60,7 @@ function renew(leases) {
   tick();
 }
 
-/** Makes `old` like `fresh`, and keeps all nodes that are the same. So focus and selection stay where they are. */
+/** Updates the DOM tree `old` to match `fresh`. Matching nodes are reused, which preserves focus and selection. */
 function patch(old, fresh) {
   if (old.nodeName !== fresh.nodeName) {
     old.replaceWith(fresh);
@@ -70,7 +70,7 @@ function patch(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
-  // The reader decides what is folded.
+  // Keep a `<details>` element open or closed, as the user has left it.
   if (old.nodeName === "DETAILS") fresh.open = old.open;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
@@ -103,7 +103,7 @@ function leaders() {
   return new Map(places.map(({ dataset }) => [dataset.name, dataset.leader]));
 }
 
-/** Reads the page again, and reports who leads now. */
+/** Fetches the page again, updates the DOM, and announces changes of leader to screen readers. */
 async function load() {
   isStale = true;
   if (isLoading) return;
@@ -113,13 +113,13 @@ async function load() {
     try {
       const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(2 * SILENCE_MS) });
       const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
-      // A proxy has pages of its own, such as that of an error. They make nothing here newer.
+      // A response without the element `news` is not from this server. It may be a proxy's error page.
       if (!fresh.getElementById("news")) throw new Error("another page");
       const [before, focused] = [leaders(), document.activeElement];
       loaded = performance.now();
       document.title = fresh.title;
       patch(main, fresh.querySelector("main"));
-      // A row that has moved has lost it.
+      // Moving a row in the DOM takes the focus away from it, so restore the focus.
       if (focused.isConnected && focused !== document.activeElement) focused.focus({ preventScroll: true });
       tick();
       const changed = [...leaders()].filter(([name, leader]) => before.has(name) && before.get(name) !== leader);
@@ -128,7 +128,7 @@ async function load() {
       }
       if (changed.length) news.textContent = changed.map(([name, by]) => `${name}: ${by || "nobody"} leads`).join(". ");
     } catch {
-      // `watch` says so, and tries again.
+      // `watch` tells the user if the page is out of date, and retries while the stream is silent.
     }
   }
   isLoading = false;
@@ -139,7 +139,7 @@ function show(state, text) {
   if (live.textContent !== text) live.textContent = text;
 }
 
-/** Reads the page while the stream is silent, and says how far the page can be trusted. */
+/** Polls the server while the stream is silent, and tells the user whether the page is still up to date. */
 function watch() {
   const now = performance.now();
   if (document.hidden || now - Math.max(heard, listened) < SILENCE_MS) return;
@@ -160,13 +160,13 @@ function follow() {
   }
   source.addEventListener("error", () => {
     heard = listened = -Infinity;
-    // After some errors, browsers do not try again.
+    // After some errors the browser does not reconnect by itself, so the script opens a new stream.
     const isOver = () => source.readyState === EventSource.CLOSED && !document.hidden;
     if (isOver()) setTimeout(() => isOver() && follow(), 3000);
   });
 }
 
-/** Sends a form without leaving it, so that after an error such as a wrong API token nothing has to be typed again. */
+/** Submits a form without leaving the page, so that the fields keep their values after an error. */
 async function submit(/** @type {SubmitEvent} */ event) {
   event.preventDefault();
   const form = event.target;
@@ -179,7 +179,7 @@ async function submit(/** @type {SubmitEvent} */ event) {
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     error = page.querySelector("h1")?.textContent ?? error;
   } catch {
-    // The error above is shown.
+    // The request has failed, so `error` keeps its default text.
   } finally {
     button.disabled = false;
   }
@@ -195,11 +195,11 @@ if (main.dataset.events) {
   follow();
   setInterval(tick, 200);
   setInterval(watch, 1000);
-  // What was asked is news for some time. Then the next change removes it.
+  // The parameter `asked` makes the server confirm an action. Remove it after 10 s, so that the notice goes away.
   const address = new URL(location.href);
   address.searchParams.delete("asked");
   setTimeout(() => history.replaceState(null, "", address), 10000);
-  // Browsers allow six connections to a server. A page that nobody sees needs none.
+  // Close the stream while the tab is hidden, because browsers allow only six connections to one server.
   document.addEventListener("visibilitychange", () => {
     source.close();
     listened = performance.now();
