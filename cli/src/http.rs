@@ -2,16 +2,17 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Where does it listen, and who may connect? | [`listener`], [`connection`] |
-//! | Which paths are there? | [`routes`] |
+//! | Where does the server listen, and who may connect? | [`listener`], [`connection`] |
+//! | Which paths does the server have? | [`routes`] |
+//! | What do the handlers share? | [`api_state`], [`request`] |
 //! | Does this process lead now? | [`election`], at each request |
-//! | Has it shown that it can work? | [`probes`] |
-//! | What has changed since? | [`transition_log`], [`events`] |
-//! | Who may change something? | [`authorization`] |
-//! | What can they do with this process, and with a whole election? | [`process_actions`], [`operator_requests`] |
+//! | When do the startup and readiness probes begin to pass? | [`probes`] |
+//! | How does a client follow changes of leadership? | [`transition_log`], [`events`] |
+//! | Which clients may make changes? | [`authorization`] |
+//! | How does an operator control this process, or a whole election? | [`process_actions`], [`operator_requests`] |
 //! | How does a client get a lock or a term of its own? | [`client_leases`] |
-//! | What does a member of a group serve? | [`shards`], [`checkpoints`] |
-//! | What do people see? | [`pages`] |
+//! | What does a member of a shard group serve? | [`shards`], [`checkpoints`] |
+//! | What does the web UI show? | [`pages`] |
 
 mod api_state;
 mod authorization;
@@ -58,8 +59,8 @@ use crate::metrics::Metrics;
 use crate::output::inform;
 use crate::view::View;
 
-/// How long responses may take after the elections have ended.
-const LAST_RESPONSES: Duration = Duration::from_millis(500);
+/// How long [`RunningServer::close`] waits for the responses that are in flight.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The HTTP server of a command that has another purpose.
 #[derive(Debug, Args)]
@@ -74,7 +75,7 @@ pub(crate) struct HttpOptions {
 }
 
 impl HttpOptions {
-    /// `None`: no server is wanted.
+    /// Binds the address that `--http` names. Returns `None` if the user has not given that option.
     pub(crate) async fn bind(&self) -> anyhow::Result<Option<BoundServer>> {
         match &self.http {
             Some(address) => BoundServer::bind(address, self.api_token_file.clone()).await.map(Some),
@@ -83,42 +84,42 @@ impl HttpOptions {
     }
 }
 
-/// A server that listens and does not respond yet.
+/// A server that has bound its socket, but does not accept connections yet.
 #[derive(Debug)]
 pub(crate) struct BoundServer {
     listener: Listener,
-    access: Authorizer,
+    authorizer: Authorizer,
     broker: Option<Arc<Broker>>,
-    starting: StartupGate,
+    startup_gate: StartupGate,
 }
 
 impl BoundServer {
     pub(crate) async fn bind(address: &ListenAddress, api_token_file: Option<PathBuf>) -> anyhow::Result<Self> {
-        let access = Authorizer::new(api_token_file).await?;
+        let authorizer = Authorizer::new(api_token_file).await?;
         let listener = Listener::bind(address).await.with_context(|| format!("can't listen on {address}"))?;
-        Ok(Self { listener, access, broker: None, starting: StartupGate::over() })
+        Ok(Self { listener, authorizer, broker: None, startup_gate: StartupGate::open() })
     }
 
-    /// For the processes of this user alone. Returns the name of the socket too.
+    /// Binds a Unix socket that only processes of the same user may use. Returns the server and the socket's name.
     pub(crate) async fn bind_private() -> anyhow::Result<(Self, PathBuf)> {
         let (listener, socket) = Listener::bind_private().context("can't listen on a private socket")?;
-        Ok((
-            Self { listener, access: Authorizer::new(None).await?, broker: None, starting: StartupGate::over() },
-            socket,
-        ))
+        let authorizer = Authorizer::new(None).await?;
+        let server = Self { listener, authorizer, broker: None, startup_gate: StartupGate::open() };
+        Ok((server, socket))
     }
 
-    /// Also serves locks and terms for single clients.
+    /// Lets clients acquire locks and terms of their own through `broker`.
     pub(crate) fn with_broker(self, broker: Option<Arc<Broker>>) -> Self {
         Self { broker, ..self }
     }
 
-    /// `/readyz` and `/startupz` fail while there is a reason.
+    /// Makes `/readyz` and `/startupz` fail while `reason` holds a text, which says why the startup is incomplete.
     pub(crate) fn with_startup_gate(self, reason: watch::Receiver<Option<String>>) -> Self {
-        Self { starting: StartupGate(reason), ..self }
+        Self { startup_gate: StartupGate(reason), ..self }
     }
 
-    /// Call this before the elections start, so that no change is missing.
+    /// Serves the API and the web UI for `elections`. Call this before the elections start, so that the server sees
+    /// all their transitions.
     pub(crate) fn serve(
         self,
         locks: &LockClient,
@@ -126,26 +127,30 @@ impl BoundServer {
         metrics: Arc<Metrics>,
     ) -> RunningServer {
         inform(format_args!("HTTP on {}", self.listener));
-        let (tasks, closing) = (JoinSet::new(), CancellationToken::new());
-        let mut server = RunningServer { tasks, closing: closing.clone() };
-        let electors = elections.iter().map(|election| election.elector.clone());
-        let (view, follower) = View::of_process(locks, electors.collect());
-        let scheduled = elections.iter().filter(|election| election.has_jobs).map(ServedElection::name);
-        view.schedules.set(locks, scheduled.map(|name| (name.to_owned(), name.into())));
-        // Each client may wait or renew on a connection of its own.
-        let clients = self.broker.as_ref().map_or(0, |_| MAX_LEASES as usize);
-        let app = ApiState::new(elections, self.broker, view, self.access, metrics, closing.clone());
-        server.tasks.spawn(api_state::record(Arc::clone(&app)));
-        let upkeep = Arc::clone(&app);
-        server.tasks.spawn(async move { upkeep.metrics.upkeep().await });
-        server.tasks.spawn(follower);
-        let pages = pages::routes(&app.view, app.access.clone(), Some(Arc::clone(&app)), closing.clone());
-        let routes = routes::routes(app, &self.starting).merge(pages);
-        server.tasks.spawn(connection::accept(self.listener, routes, clients, closing));
-        server
+        let mut tasks = JoinSet::new();
+        let closing = CancellationToken::new();
+
+        let electors = elections.iter().map(|election| election.elector.clone()).collect();
+        let (view, update_view) = View::of_process(locks, electors);
+        let names_with_jobs = elections.iter().filter(|election| election.has_jobs).map(ServedElection::name);
+        view.schedules.set(locks, names_with_jobs.map(|name| (name.to_owned(), name.into())));
+
+        // Each client of the broker may use a connection of its own to wait for its lease or to renew it.
+        let extra_connections = if self.broker.is_some() { MAX_LEASES as usize } else { 0 };
+        let api = ApiState::new(elections, self.broker, view, self.authorizer, metrics, closing.clone());
+
+        tasks.spawn(api_state::record_transitions(Arc::clone(&api)));
+        let upkeep_api = Arc::clone(&api);
+        tasks.spawn(async move { upkeep_api.metrics.upkeep().await });
+        tasks.spawn(update_view);
+
+        let pages = pages::routes(&api.view, api.authorizer.clone(), Some(Arc::clone(&api)), closing.clone());
+        let routes = routes::routes(api, &self.startup_gate).merge(pages);
+        tasks.spawn(connection::accept(self.listener, routes, extra_connections, closing.clone()));
+        RunningServer { tasks, closing }
     }
 
-    /// Serves a member of the group with this name.
+    /// Serves the API and the web UI for a member of the shard group `name`.
     pub(crate) fn serve_shards(
         self,
         locks: &LockClient,
@@ -154,35 +159,41 @@ impl BoundServer {
         metrics: Arc<Metrics>,
     ) -> std::io::Result<(RunningServer, CheckpointApi)> {
         inform(format_args!("HTTP on {}", self.listener));
-        let (mut tasks, closing) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let closing = CancellationToken::new();
+
         let view = View::new(format!("process {}", locks.owner()), locks);
         view.groups.set(locks, [(name.to_owned(), name.into())]);
-        let upkeep = Arc::clone(&metrics);
-        tasks.spawn(async move { upkeep.upkeep().await });
+
+        let upkeep_metrics = Arc::clone(&metrics);
+        tasks.spawn(async move { upkeep_metrics.upkeep().await });
+
         let checkpoints = CheckpointApi::new(self.listener.origin()?);
         let member = shards::ShardApiState {
-            name: name.to_owned(),
+            group_name: name.to_owned(),
             shards: shards.clone(),
             groups: view.groups.clone(),
             metrics,
         };
-        let pages = pages::routes(&view, self.access, None, closing.clone());
-        let routes = shards::routes(member, &self.starting).merge(checkpoints.routes()).merge(pages);
+        let pages = pages::routes(&view, self.authorizer, None, closing.clone());
+        let routes = shards::routes(member, &self.startup_gate).merge(checkpoints.routes()).merge(pages);
         tasks.spawn(connection::accept(self.listener, routes, 0, closing.clone()));
         Ok((RunningServer { tasks, closing }, checkpoints))
     }
 
-    /// Serves nothing but pages.
+    /// Serves only the web UI, without the API.
     pub(crate) fn serve_pages(self, view: &Arc<View>) -> RunningServer {
         inform(format_args!("pages on {}/ui/", self.listener));
-        let (mut tasks, closing) = (JoinSet::new(), CancellationToken::new());
-        let pages = pages::routes(view, self.access, None, closing.clone());
+        let mut tasks = JoinSet::new();
+        let closing = CancellationToken::new();
+
+        let pages = pages::routes(view, self.authorizer, None, closing.clone());
         tasks.spawn(connection::accept(self.listener, pages, 0, closing.clone()));
         RunningServer { tasks, closing }
     }
 }
 
-/// A running server. It ends when this is dropped.
+/// The tasks of a server that accepts connections. Dropping this value aborts the tasks.
 #[derive(Debug)]
 pub(crate) struct RunningServer {
     tasks: JoinSet<()>,
@@ -190,12 +201,15 @@ pub(crate) struct RunningServer {
 }
 
 impl RunningServer {
-    /// Ends the server after the responses in progress. Streams get the last changes.
+    /// Shuts the server down gracefully: responses in flight may finish, and event streams get the last transitions.
     pub(crate) async fn close(mut self) {
         self.closing.cancel();
-        // The upkeep of metrics may never end: only the connections are worth waiting for.
-        let _ = tokio::time::timeout(LAST_RESPONSES, async {
-            while self.tasks.len() > 1 && self.tasks.join_next().await.is_some() {}
+
+        // Wait for all tasks but one, because the task for the upkeep of metrics may never end.
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
+            while self.tasks.len() > 1 {
+                self.tasks.join_next().await;
+            }
         })
         .await;
     }

@@ -1,4 +1,4 @@
-//! What all requests share.
+//! The state that the handlers of the election API share, and the lookup of the election that a request names.
 
 use std::sync::Arc;
 
@@ -15,22 +15,23 @@ use crate::broker::Broker;
 use crate::metrics::Metrics;
 use crate::view::View;
 
-/// How many clients may wait for news at a time.
-pub(super) const MAX_STREAMS: usize = 256;
+/// The maximum number of event streams and long polls that may be open concurrently.
+pub(super) const MAX_SUBSCRIBERS: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct ApiState {
-    /// Those in which this process campaigns for as long as it lives.
+    /// The elections in which this process campaigns for its whole lifetime.
     pub(super) elections: Vec<ServedElection>,
-    /// Has the elections of clients, which come and go.
+    /// Holds locks and terms on behalf of clients. The broker's elections come and go, and are not in `elections`.
     pub(super) broker: Option<Arc<Broker>>,
-    pub(super) journal: TransitionLog,
-    /// What people see of them.
+    pub(super) transitions: TransitionLog,
+    /// The snapshots and histories of elections, for the web UI, `/v1/history` and operators' requests.
     pub(super) view: Arc<View>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) access: Authorizer,
-    /// A permit for each client that waits for news.
-    pub(super) streams: Arc<Semaphore>,
+    pub(super) authorizer: Authorizer,
+    /// Each open event stream or long poll holds one of these permits.
+    pub(super) subscriber_permits: Arc<Semaphore>,
+    /// Cancelled when the server begins to shut down.
     pub(super) closing: CancellationToken,
 }
 
@@ -39,64 +40,77 @@ impl ApiState {
         elections: Vec<ServedElection>,
         broker: Option<Arc<Broker>>,
         view: Arc<View>,
-        access: Authorizer,
+        authorizer: Authorizer,
         metrics: Arc<Metrics>,
         closing: CancellationToken,
     ) -> Arc<Self> {
-        let journal = TransitionLog::new(elections.len());
-        let streams = Arc::new(Semaphore::new(MAX_STREAMS));
-        Arc::new(Self { elections, broker, journal, view, metrics, access, streams, closing })
+        let transitions = TransitionLog::new(elections.len());
+        let subscriber_permits = Arc::new(Semaphore::new(MAX_SUBSCRIBERS));
+        Arc::new(Self { elections, broker, transitions, view, metrics, authorizer, subscriber_permits, closing })
     }
 
-    fn index(&self, name: &str) -> Result<usize, ApiError> {
-        let found = self.elections.iter().position(|election| election.name() == name);
-        found.ok_or(ApiError(StatusCode::NOT_FOUND, "this process does not take part in that election"))
+    fn election_index(&self, name: &str) -> Result<usize, ApiError> {
+        let index = self.elections.iter().position(|election| election.name() == name);
+        index.ok_or(ApiError(StatusCode::NOT_FOUND, "this process does not take part in that election"))
     }
 
-    /// The elections that a request is about.
-    pub(super) fn filter(&self, query: &QueryParams) -> Result<ElectionFilter, ApiError> {
-        query.get("name").map(|name| self.index(name)).transpose()
+    /// Selects the election that `?name=` names, or all elections if the request has no such parameter.
+    pub(super) fn requested_filter(&self, query: &QueryParams) -> Result<ElectionFilter, ApiError> {
+        query.get("name").map(|name| self.election_index(name)).transpose()
     }
 
-    /// Of this process, or of its clients.
-    pub(super) fn named(&self, name: &str) -> Result<ServedElection, ApiError> {
-        let of_client =
-            self.broker.as_ref().and_then(|broker| Some(ServedElection::for_broker(&broker.elector(name)?, broker)));
-        of_client.map_or_else(|| self.index(name).map(|index| self.elections[index].clone()), Ok)
+    /// Looks for an election first among the broker's elections, and then among this process's own.
+    pub(super) fn election_by_name(&self, name: &str) -> Result<ServedElection, ApiError> {
+        if let Some(broker) = &self.broker
+            && let Some(elector) = broker.elector(name)
+        {
+            return Ok(ServedElection::for_broker(&elector, broker));
+        }
+        let index = self.election_index(name)?;
+        Ok(self.elections[index].clone())
     }
 
     pub(super) fn all_elections(&self) -> Vec<ServedElection> {
-        let for_clients =
-            |broker| Broker::electors(broker).into_iter().map(move |it| ServedElection::for_broker(&it, broker));
-        self.elections.iter().cloned().chain(self.broker.as_deref().into_iter().flat_map(for_clients)).collect()
+        let mut elections = self.elections.clone();
+        if let Some(broker) = &self.broker {
+            for elector in broker.electors() {
+                elections.push(ServedElection::for_broker(&elector, broker));
+            }
+        }
+        elections
     }
 
-    /// The election that a request is about.
-    pub(super) fn election(&self, query: &QueryParams) -> Result<ServedElection, ApiError> {
-        match (query.get("name"), &self.elections[..]) {
-            (Some(name), _) => self.named(name),
-            (None, [only]) => Ok(only.clone()),
-            (None, []) => Err(ApiError(StatusCode::BAD_REQUEST, "name the election: add ?name=")),
-            (None, _) => Err(ApiError(StatusCode::BAD_REQUEST, "there are several elections: add ?name=")),
+    /// The election that `?name=` names. A request may omit the parameter if this process has only one election.
+    pub(super) fn requested_election(&self, query: &QueryParams) -> Result<ServedElection, ApiError> {
+        if let Some(name) = query.get("name") {
+            return self.election_by_name(name);
+        }
+        match &self.elections[..] {
+            [only] => Ok(only.clone()),
+            [] => Err(ApiError(StatusCode::BAD_REQUEST, "name the election: add ?name=")),
+            _ => Err(ApiError(StatusCode::BAD_REQUEST, "there are several elections: add ?name=")),
         }
     }
 }
 
-/// Follows all elections until they have stopped. It misses nothing that happens after this call.
-pub(super) fn record(app: Arc<ApiState>) -> impl Future<Output = ()> + Send + 'static {
-    let elections = app.elections.iter().enumerate();
-    let streams: Vec<_> = elections
-        .map(|(index, election)| election.elector.transitions().map(move |transition| (index, transition)))
-        .collect();
+/// Returns a future that appends the transitions of all elections to the log, until the electors have stopped. This
+/// call subscribes immediately, so that no transition is lost before the future is first polled.
+pub(super) fn record_transitions(api: Arc<ApiState>) -> impl Future<Output = ()> + Send + 'static {
+    let mut streams = Vec::new();
+    for (index, election) in api.elections.iter().enumerate() {
+        streams.push(election.elector.transitions().map(move |transition| (index, transition)));
+    }
+
     async move {
-        let mut changes = stream::select_all(streams);
-        while let Some((election, transition)) = changes.next().await {
-            app.journal.add(election, transition);
+        let mut transitions = stream::select_all(streams);
+        while let Some((index, transition)) = transitions.next().await {
+            api.transitions.append(index, transition);
         }
-        // With clients alone there is nothing to follow, and the streams last as long as the server.
-        if app.elections.is_empty() {
-            app.closing.cancelled().await;
+
+        // A server with only a broker has no elections of its own. Its log stays open until the server shuts down.
+        if api.elections.is_empty() {
+            api.closing.cancelled().await;
         }
-        app.journal.changed.send_replace(true);
+        api.transitions.is_finished.send_replace(true);
     }
 }

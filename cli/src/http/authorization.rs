@@ -1,4 +1,4 @@
-//! Who may change something.
+//! Decides whether a client may make changes, such as a handoff or a pause.
 //!
 //! The API token is read from its file at each request, and compared in constant time.
 
@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 use super::listener::Peer;
 use super::request::ApiError;
 
-/// Whoever knows the token in a file. Without a file, only processes of the same user.
+/// Authorises clients that send the API token, and processes of the same user that connect to a Unix socket.
 #[derive(Debug, Clone)]
 pub(super) struct Authorizer {
     api_token_file: Option<PathBuf>,
@@ -22,7 +22,7 @@ pub(super) struct Authorizer {
 impl Authorizer {
     /// # Errors
     ///
-    /// The file can't be read, or is empty.
+    /// The file with the API token can't be read, or is empty.
     pub(super) async fn new(api_token_file: Option<PathBuf>) -> anyhow::Result<Self> {
         if let Some(file) = &api_token_file {
             read_token(file).await?;
@@ -30,7 +30,7 @@ impl Authorizer {
         Ok(Self { api_token_file })
     }
 
-    /// Whether there is a token that people can type.
+    /// Whether an API token is configured. The forms of the web UI can't be used without an API token.
     pub(super) const fn has_token(&self) -> bool {
         self.api_token_file.is_some()
     }
@@ -41,46 +41,53 @@ impl Authorizer {
             Peer::Network => check_host(headers)?,
             Peer::Local { .. } => {}
         }
-        let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let given =
-            given.and_then(|value| value.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        self.check_token(given.map(|(_, token)| token)).await
+        self.check_token(bearer_token(headers)).await
     }
 
     pub(super) async fn check_token(&self, given: Option<&str>) -> Result<(), ApiError> {
         let Some(file) = &self.api_token_file else {
             return Err(unauthorized("start dynamo-elector with --api-token-file to allow this"));
         };
-        // Read at each request, so that the token can be replaced.
+
+        // The file is read at each request, so that the API token can be rotated without a restart.
         let token = read_token(file).await.map_err(|_| unauthorized("the token file is unusable"))?;
-        match given.map(str::trim).filter(|given| !given.is_empty()) {
+        match given.map(str::trim) {
+            None | Some("") => Err(unauthorized("a bearer token is needed")),
             Some(given) if bool::from(given.as_bytes().ct_eq(token.as_bytes())) => Ok(()),
             Some(_) => Err(unauthorized("the token is wrong: use the one in the file of --api-token-file")),
-            None => Err(unauthorized("a bearer token is needed")),
         }
     }
 }
 
-const fn unauthorized(why: &'static str) -> ApiError {
-    ApiError(StatusCode::UNAUTHORIZED, why)
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = authorization.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") { Some(token) } else { None }
+}
+
+const fn unauthorized(message: &'static str) -> ApiError {
+    ApiError(StatusCode::UNAUTHORIZED, message)
 }
 
 pub(super) fn check_host(headers: &HeaderMap) -> Result<(), ApiError> {
-    let why = "use the IP address of this server, or localhost";
-    if has_trusted_host(headers) { Ok(()) } else { Err(ApiError(StatusCode::MISDIRECTED_REQUEST, why)) }
+    if has_trusted_host(headers) {
+        Ok(())
+    } else {
+        Err(ApiError(StatusCode::MISDIRECTED_REQUEST, "use the IP address of this server, or localhost"))
+    }
 }
 
-/// A web page can let its own DNS name point to this machine, and then send requests with that name as `Host`. It can't
-/// do so with an IP address or `localhost`.
+/// Whether the `Host` header is an IP address or `localhost`. This guards against DNS rebinding, in which a hostile
+/// web site points its own DNS name at this machine. The browser then sends that DNS name as `Host`.
 fn has_trusted_host(headers: &HeaderMap) -> bool {
-    let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    host.is_some_and(|host| {
-        let host = host.host().trim_start_matches('[').trim_end_matches(']');
-        host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
-    })
+    let Some(value) = headers.get(header::HOST) else { return false };
+    let Ok(authority) = Authority::try_from(value.as_bytes()) else { return false };
+
+    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
+    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
 }
 
-/// The token in a file, without white space around it.
+/// Reads the API token from `file`, and trims the white space around it.
 async fn read_token(file: &Path) -> anyhow::Result<String> {
     let bytes = tokio::fs::read(file).await.with_context(|| format!("can't read {}", file.display()))?;
     let text = crate::input::text(&bytes).with_context(|| format!("{} is not text", file.display()))?;
@@ -95,14 +102,17 @@ mod tests {
 
     use super::*;
 
+    fn is_trusted(host: &str) -> bool {
+        let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_str(host).unwrap())]);
+        has_trusted_host(&headers)
+    }
+
     #[test]
     fn host_with_dns_name_is_refused() {
-        let is_trusted = |host: &str| {
-            has_trusted_host(&HeaderMap::from_iter([(header::HOST, HeaderValue::from_str(host).unwrap())]))
-        };
         for host in ["127.0.0.1:4040", "127.0.0.1", "[::1]:4040", "localhost:4040", "LOCALHOST", "10.0.0.7:80"] {
             assert!(is_trusted(host), "{host}");
         }
+
         for host in ["evil.example", "evil.example:4040", "127.0.0.1.evil.example", "localhost.evil.example", "", "a b"]
         {
             assert!(!is_trusted(host), "{host}");

@@ -1,7 +1,8 @@
-//! The checkpoints of the shards that run here.
+//! Lets the command that runs for a shard load and save that shard's checkpoint over HTTP.
 //!
-//! Each execution of a command gets a URL with a secret. The secret stands for the shard and its fencing token, and ends
-//! with the command. So no other process, and no earlier execution, can read or write through this server.
+//! Each execution of a command gets a URL with a random secret. The secret identifies the shard and its fencing token,
+//! and is revoked when the command ends. So neither another process nor an earlier execution can read or write the
+//! checkpoint through this server.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,22 +19,24 @@ use uuid::Uuid;
 
 use super::request::{ApiError, unavailable};
 
-const ENDED: ApiError = ApiError(StatusCode::CONFLICT, "no command that owns a shard has this ELECTION_CHECKPOINT_URL");
+const URL_REVOKED: ApiError =
+    ApiError(StatusCode::CONFLICT, "no command that owns a shard has this ELECTION_CHECKPOINT_URL");
 
 #[derive(Clone)]
 pub(crate) struct CheckpointApi {
-    /// How a process of this machine reaches the server.
+    /// The scheme, host and port by which a process of this machine reaches the server.
     origin: String,
-    open: Arc<Mutex<HashMap<String, Arc<CachedCheckpoint>>>>,
+    by_secret: Arc<Mutex<HashMap<String, Arc<CachedCheckpoint>>>>,
 }
 
 struct CachedCheckpoint {
     shard: Shard,
-    /// `None` before the first request, and after a save whose result is unknown.
-    loaded: tokio::sync::Mutex<Option<Checkpoint>>,
+    /// The checkpoint as it was last loaded or saved. This is `None` before the first request and after a failed or
+    /// cancelled save, so that the next request reads the table.
+    cache: tokio::sync::Mutex<Option<Checkpoint>>,
 }
 
-/// The URL works until this is dropped. The shard can't move before.
+/// Keeps a checkpoint URL valid. The shard can't move to another member until this guard is dropped.
 pub(crate) struct CheckpointUrlGuard<'a> {
     checkpoints: &'a CheckpointApi,
     secret: String,
@@ -41,7 +44,7 @@ pub(crate) struct CheckpointUrlGuard<'a> {
 
 impl CheckpointApi {
     pub(super) fn new(origin: String) -> Self {
-        Self { origin, open: Arc::default() }
+        Self { origin, by_secret: Arc::default() }
     }
 
     pub(super) fn routes(&self) -> Router {
@@ -49,40 +52,49 @@ impl CheckpointApi {
         Router::new().route("/v1/checkpoints/{secret}", methods).with_state(self.clone())
     }
 
+    /// Creates a checkpoint URL for one execution of the command for `shard`.
     pub(crate) fn grant(&self, shard: &Shard) -> CheckpointUrlGuard<'_> {
         let secret = Uuid::new_v4().simple().to_string();
-        self.lock().insert(secret.clone(), Arc::new(CachedCheckpoint { shard: shard.clone(), loaded: None.into() }));
+        let checkpoint = CachedCheckpoint { shard: shard.clone(), cache: None.into() };
+        self.lock().insert(secret.clone(), Arc::new(checkpoint));
         CheckpointUrlGuard { checkpoints: self, secret }
     }
 
-    /// Saves a value, if there is one. Returns the stored value.
-    async fn exchange(&self, secret: &str, value: Option<Bytes>) -> Result<Option<Vec<u8>>, ApiError> {
-        let entry = self.lock().get(secret).filter(|entry| entry.shard.is_valid()).cloned().ok_or(ENDED)?;
-        entry.exchange(value).await.map_err(|error| {
-            tracing::warn!(shard = entry.shard.name(), "the checkpoint can't be used: {error}");
+    /// Saves `new_value`, if given, in the checkpoint that `secret` identifies. Returns the checkpoint's current value.
+    async fn load_or_save(&self, secret: &str, new_value: Option<Bytes>) -> Result<Option<Vec<u8>>, ApiError> {
+        let checkpoint = match self.lock().get(secret) {
+            Some(checkpoint) if checkpoint.shard.is_valid() => Arc::clone(checkpoint),
+            _ => return Err(URL_REVOKED),
+        };
+
+        checkpoint.load_or_save(new_value).await.map_err(|error| {
+            tracing::warn!(shard = checkpoint.shard.name(), "the checkpoint can't be used: {error}");
             match error.kind() {
-                ErrorKind::NotHeld => ENDED,
+                ErrorKind::NotHeld => URL_REVOKED,
                 _ => unavailable("the checkpoint can't be read or written: the log of dynamo-elector says why"),
             }
         })
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<CachedCheckpoint>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_secret.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl CachedCheckpoint {
-    async fn exchange(&self, value: Option<Bytes>) -> Result<Option<Vec<u8>>, Error> {
-        let mut loaded = self.loaded.lock().await;
-        let mut checkpoint = match loaded.take() {
+    async fn load_or_save(&self, new_value: Option<Bytes>) -> Result<Option<Vec<u8>>, Error> {
+        let mut cache = self.cache.lock().await;
+        let mut checkpoint = match cache.take() {
             Some(checkpoint) => checkpoint,
             None => self.shard.checkpoint().await?,
         };
-        if let Some(value) = value {
+        if let Some(value) = new_value {
             checkpoint.save(value).await?;
         }
-        Ok(loaded.insert(checkpoint).value().map(<[u8]>::to_vec))
+
+        let value = checkpoint.value().map(<[u8]>::to_vec);
+        *cache = Some(checkpoint);
+        Ok(value)
     }
 }
 
@@ -99,8 +111,10 @@ impl Drop for CheckpointUrlGuard<'_> {
 }
 
 async fn load(State(checkpoints): State<CheckpointApi>, Path(secret): Path<String>) -> Result<Response, ApiError> {
-    let value = checkpoints.exchange(&secret, None).await?;
-    Ok(value.map_or_else(|| StatusCode::NO_CONTENT.into_response(), IntoResponse::into_response))
+    match checkpoints.load_or_save(&secret, None).await? {
+        Some(value) => Ok(value.into_response()),
+        None => Ok(StatusCode::NO_CONTENT.into_response()),
+    }
 }
 
 async fn save(
@@ -108,5 +122,6 @@ async fn save(
     Path(secret): Path<String>,
     value: Bytes,
 ) -> Result<StatusCode, ApiError> {
-    checkpoints.exchange(&secret, Some(value)).await.map(|_| StatusCode::NO_CONTENT)
+    checkpoints.load_or_save(&secret, Some(value)).await?;
+    Ok(StatusCode::NO_CONTENT)
 }

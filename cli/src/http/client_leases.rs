@@ -1,6 +1,6 @@
-//! Locks and terms that each belong to one client: the paths of `serve --for-clients`.
+//! The paths of `serve --for-clients`, by which a client acquires, renews and releases a lock or a term of its own.
 //!
-//! A client can renew or release only a lease whose random id it knows, so no log or page may show these ids. Each name
+//! A client can renew or release any lease whose random ID it knows, so no log or page may show these IDs. Each name
 //! that `--for-clients` allows also allows its slots, `NAME/0` to `NAME/63`.
 
 use std::ops::RangeInclusive;
@@ -20,21 +20,22 @@ use super::api_state::ApiState;
 use super::connection::DisconnectNotifier;
 use super::election::SCHEMA;
 use super::listener::Peer;
-use super::request::{ApiError, QueryParams, refusal};
+use super::request::{ApiError, QueryParams, error_response};
 use crate::broker::{AcquireError, Broker, GrantedLease, LeaseRequest, ProcessBinding};
 use crate::input;
 use crate::output::{format_duration, millis};
 
 const HOUR: Duration = Duration::from_secs(3_600);
-const WAIT: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
-/// A shorter time would be lost to a busy host.
-const TTL: RangeInclusive<Duration> = Duration::from_secs(1)..=HOUR;
+/// The allowed values of the parameters `wait` and `settle`.
+const WAIT_RANGE: RangeInclusive<Duration> = Duration::ZERO..=HOUR;
+/// The allowed values of the parameter `ttl`. On a busy host, a client could not renew a shorter lease in time.
+const TTL_RANGE: RangeInclusive<Duration> = Duration::from_secs(1)..=HOUR;
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
 pub(super) fn routes() -> Router<Arc<ApiState>> {
     Router::new()
-        .route("/v1/locks", post(lock))
-        .route("/v1/terms", post(term))
+        .route("/v1/locks", post(acquire_lock))
+        .route("/v1/terms", post(acquire_term))
         .route("/v1/leases/{id}/renew", post(renew))
         .route("/v1/leases/{id}", delete(release))
         .method_not_allowed_fallback(async || {
@@ -42,50 +43,59 @@ pub(super) fn routes() -> Router<Arc<ApiState>> {
         })
 }
 
-/// The broker, for a request that may use it.
+/// An extractor that gives a handler the broker, if the server has a broker and the client is authorised.
 struct AuthorizedBroker(Arc<Broker>);
 
 impl FromRequestParts<Arc<ApiState>> for AuthorizedBroker {
     type Rejection = ApiError;
 
-    async fn from_request_parts(request: &mut Parts, app: &Arc<ApiState>) -> Result<Self, ApiError> {
-        let off = ApiError(StatusCode::NOT_FOUND, "there is no such path: only `serve --for-clients` has it");
-        let broker = app.broker.clone().ok_or(off)?;
+    async fn from_request_parts(request: &mut Parts, api: &Arc<ApiState>) -> Result<Self, ApiError> {
+        let Some(broker) = &api.broker else {
+            return Err(ApiError(StatusCode::NOT_FOUND, "there is no such path: only `serve --for-clients` has it"));
+        };
+
         let peer = request.extensions.get().copied().unwrap_or(Peer::Network);
-        app.access.authorize(peer, &request.headers).await?;
-        Ok(Self(broker))
+        api.authorizer.authorize(peer, &request.headers).await?;
+        Ok(Self(Arc::clone(broker)))
     }
 }
 
-/// What is wrong with the parameters of a request.
+/// A response with the status 400, whose message says which parameter of the request is invalid.
 struct InvalidParameter(String);
 
 impl IntoResponse for InvalidParameter {
     fn into_response(self) -> Response {
-        refusal(StatusCode::BAD_REQUEST, &self.0, json!({}))
+        error_response(StatusCode::BAD_REQUEST, &self.0, json!({}))
     }
 }
 
-async fn lock(
+async fn acquire_lock(
     AuthorizedBroker(broker): AuthorizedBroker,
     Extension(peer): Extension<Peer>,
-    Extension(open): Extension<DisconnectNotifier>,
+    Extension(disconnect): Extension<DisconnectNotifier>,
     query: QueryParams,
 ) -> Result<Response, InvalidParameter> {
-    let mut wish = wish(&query, peer, &["name", "wait", "ttl", "slots", "settle"])?;
-    // A client that names a `ttl` wants to lose the lock after that time, whatever keeps it from renewing.
-    let may_hang = query.get("ttl").is_none() && wish.process_binding.is_some() && broker.is_auto_started();
-    wish.connection = may_hang.then(|| open.watch());
-    Ok(answer(&wish.name.clone(), broker.lock(wish).await))
+    let mut request = parse_lease_request(&query, peer, &["name", "wait", "ttl", "slots", "settle"])?;
+
+    // A client that has started this server for itself may keep its lock without renewals, while its connection is
+    // open. But a client that gives a `ttl` wants to lose the lock after that time, whatever delays its renewals.
+    let may_outlive_ttl = query.get("ttl").is_none() && request.process_binding.is_some() && broker.is_auto_started();
+    if may_outlive_ttl {
+        request.connection = Some(disconnect.subscribe());
+    }
+
+    let name = request.name.clone();
+    Ok(acquisition_response(&name, broker.lock(request).await))
 }
 
-async fn term(
+async fn acquire_term(
     AuthorizedBroker(broker): AuthorizedBroker,
     Extension(peer): Extension<Peer>,
     query: QueryParams,
 ) -> Result<Response, InvalidParameter> {
-    let wish = wish(&query, peer, &["name", "wait", "ttl", "settle"])?;
-    Ok(answer(&wish.name.clone(), broker.term(wish).await))
+    let request = parse_lease_request(&query, peer, &["name", "wait", "ttl", "settle"])?;
+    let name = request.name.clone();
+    Ok(acquisition_response(&name, broker.term(request).await))
 }
 
 async fn renew(
@@ -93,14 +103,13 @@ async fn renew(
     Path(id): Path<String>,
     query: QueryParams,
 ) -> Result<Response, InvalidParameter> {
-    check_names(&query, &[])?;
-    Ok(match broker.renew(lease_id(&id)?).await {
-        Some(renewed) => {
-            let valid_for_ms = millis(renewed.valid_for);
-            Json(json!({ "schema": SCHEMA, "valid_for_ms": valid_for_ms, "stop": renewed.must_stop })).into_response()
-        }
-        None => ApiError(StatusCode::GONE, "this lease is lost or released: stop its work").into_response(),
-    })
+    check_parameter_names(&query, &[])?;
+    let Some(renewed) = broker.renew(parse_lease_id(&id)?).await else {
+        return Ok(ApiError(StatusCode::GONE, "this lease is lost or released: stop its work").into_response());
+    };
+
+    let body = json!({ "schema": SCHEMA, "valid_for_ms": millis(renewed.valid_for), "stop": renewed.must_stop });
+    Ok(Json(body).into_response())
 }
 
 async fn release(
@@ -108,30 +117,30 @@ async fn release(
     Path(id): Path<String>,
     query: QueryParams,
 ) -> Result<StatusCode, InvalidParameter> {
-    check_names(&query, &["failed"])?;
+    check_parameter_names(&query, &["failed"])?;
     let has_failed = match query.get("failed").map(str::to_ascii_lowercase).as_deref() {
         None | Some("false" | "0" | "no") => false,
         Some("true" | "1" | "yes" | "") => true,
         Some(_) => return Err(InvalidParameter("failed must be true or false".to_owned())),
     };
-    broker.release(lease_id(&id)?, has_failed).await;
+
+    broker.release(parse_lease_id(&id)?, has_failed).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// A release with a garbled id must not look as if it had released something.
-fn lease_id(text: &str) -> Result<uuid::Uuid, InvalidParameter> {
-    text.trim()
-        .parse()
-        .map_err(|_| InvalidParameter("this is not a lease ID: use the field `id` of the response".to_owned()))
+/// Rejects a malformed lease ID, because a release with such an ID would otherwise appear to succeed.
+fn parse_lease_id(text: &str) -> Result<uuid::Uuid, InvalidParameter> {
+    let message = "this is not a lease ID: use the field `id` of the response";
+    text.trim().parse().map_err(|_| InvalidParameter(message.to_owned()))
 }
 
-/// A misspelt parameter would silently get its default.
-fn check_names(query: &QueryParams, known: &[&str]) -> Result<(), InvalidParameter> {
+/// Rejects unknown and repeated parameters. Otherwise a misspelt parameter would silently get its default value.
+fn check_parameter_names(query: &QueryParams, allowed: &[&str]) -> Result<(), InvalidParameter> {
     let mut seen = Vec::new();
     for name in query.names() {
-        if !known.contains(&name) {
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            return Err(InvalidParameter(format!("there is no parameter {name:.40?}: this path has {known}")));
+        if !allowed.contains(&name) {
+            let allowed = if allowed.is_empty() { "none".to_owned() } else { allowed.join(", ") };
+            return Err(InvalidParameter(format!("there is no parameter {name:.40?}: this path has {allowed}")));
         }
         if seen.contains(&name) {
             return Err(InvalidParameter(format!("the parameter {name} is given twice")));
@@ -141,57 +150,66 @@ fn check_names(query: &QueryParams, known: &[&str]) -> Result<(), InvalidParamet
     Ok(())
 }
 
-fn wish(query: &QueryParams, peer: Peer, known: &[&str]) -> Result<LeaseRequest, InvalidParameter> {
-    check_names(query, known)?;
-    let duration = |name, limits: RangeInclusive<Duration>, default| {
-        let Some(text) = query.get(name) else { return Ok(default) };
-        let time = input::duration_without_unit_hint(text).map_err(|why| InvalidParameter(format!("{name}: {why}")))?;
-        let outside = || InvalidParameter(format!("{name} must be from {} to 1 h", format_duration(*limits.start())));
-        Some(time).filter(|time| limits.contains(time)).ok_or_else(outside)
-    };
-    let name = query.get("name").filter(|name| !name.is_empty());
-    let name = name.ok_or_else(|| {
-        InvalidParameter(
-            "the name is missing or empty: name the lock or election (over HTTP, add ?name= \
-             to the URL; no body is read)"
-                .to_owned(),
-        )
-    })?;
-    // Decoding has replaced each invalid byte by this character, so different names would become one.
+fn parse_lease_request(query: &QueryParams, peer: Peer, allowed: &[&str]) -> Result<LeaseRequest, InvalidParameter> {
+    check_parameter_names(query, allowed)?;
+
+    let name = query.get("name").unwrap_or_default();
+    if name.is_empty() {
+        let message = "the name is missing or empty: name the lock or election (over HTTP, add ?name= \
+                       to the URL; no body is read)";
+        return Err(InvalidParameter(message.to_owned()));
+    }
+    // URL decoding replaces invalid UTF-8 with U+FFFD, so that different invalid names would refer to the same lock.
     if name.contains(char::REPLACEMENT_CHARACTER) {
         return Err(InvalidParameter("the name is not UTF-8".to_owned()));
     }
-    let process_binding = match (query.get("settle"), peer) {
-        (None, _) => None,
-        (Some(_), Peer::Local { process: Some(process), .. }) => {
-            Some(ProcessBinding { process, settle: duration("settle", WAIT, Duration::ZERO)? })
-        }
-        (Some(_), _) => {
-            let why = "settle needs a process that the sidecar can see: use a Unix socket, and share the PID namespace";
-            return Err(InvalidParameter(why.to_owned()));
-        }
-    };
-    Ok(LeaseRequest {
-        process_binding,
-        connection: None,
-        name: name.to_owned(),
-        slots: query
-            .get("slots")
-            .map(input::slots)
-            .transpose()
-            .map_err(|why| InvalidParameter(format!("slots: {why}")))?,
-        wait: duration("wait", WAIT, Duration::ZERO)?,
-        ttl: duration("ttl", TTL, DEFAULT_TTL)?,
-    })
+
+    let mut process_binding = None;
+    if query.get("settle").is_some() {
+        let Peer::Local { process: Some(process), .. } = peer else {
+            let message =
+                "settle needs a process that the sidecar can see: use a Unix socket, and share the PID namespace";
+            return Err(InvalidParameter(message.to_owned()));
+        };
+        let settle = parse_duration(query, "settle", WAIT_RANGE, Duration::ZERO)?;
+        process_binding = Some(ProcessBinding { process, settle });
+    }
+
+    let slots = query.get("slots").map(input::slots).transpose();
+    let slots = slots.map_err(|error| InvalidParameter(format!("slots: {error}")))?;
+    let wait = parse_duration(query, "wait", WAIT_RANGE, Duration::ZERO)?;
+    let ttl = parse_duration(query, "ttl", TTL_RANGE, DEFAULT_TTL)?;
+    Ok(LeaseRequest { name: name.to_owned(), slots, wait, ttl, process_binding, connection: None })
 }
 
-fn answer(name: &str, result: Result<GrantedLease, AcquireError>) -> Response {
+fn parse_duration(
+    query: &QueryParams,
+    name: &str,
+    allowed: RangeInclusive<Duration>,
+    default: Duration,
+) -> Result<Duration, InvalidParameter> {
+    let Some(text) = query.get(name) else { return Ok(default) };
+
+    let duration =
+        input::duration_without_unit_hint(text).map_err(|error| InvalidParameter(format!("{name}: {error}")))?;
+    if !allowed.contains(&duration) {
+        return Err(InvalidParameter(format!("{name} must be from {} to 1 h", format_duration(*allowed.start()))));
+    }
+    Ok(duration)
+}
+
+fn acquisition_response(name: &str, result: Result<GrantedLease, AcquireError>) -> Response {
     let GrantedLease { id, fencing_token, slot, promised } = match result {
         Ok(granted) => granted,
         Err(refused) => return refused.into_response(),
     };
+
     let body = json!({
-        "schema": SCHEMA, "id": id.to_string(), "name": name, "slot": slot, "fencing_token": fencing_token,
+        "schema": SCHEMA,
+        "id": id.to_string(),
+        "name": name,
+        "slot": slot,
+        "fencing_token": fencing_token,
         "valid_for_ms": millis(promised.valid_for),
     });
     (StatusCode::CREATED, [(header::LOCATION, format!("/v1/leases/{id}"))], Json(body)).into_response()
@@ -199,7 +217,7 @@ fn answer(name: &str, result: Result<GrantedLease, AcquireError>) -> Response {
 
 impl IntoResponse for AcquireError {
     fn into_response(self) -> Response {
-        let plain = |status, why: &str| refusal(status, why, json!({}));
+        let plain = |status, message: &str| error_response(status, message, json!({}));
         match self {
             Self::Forbidden => plain(StatusCode::FORBIDDEN, "clients may not hold this name: add it to --for-clients"),
             Self::OwnElection => {
@@ -208,20 +226,18 @@ impl IntoResponse for AcquireError {
             Self::Full(limit) => plain(StatusCode::TOO_MANY_REQUESTS, &limit.to_string()),
             Self::Closing => plain(StatusCode::SERVICE_UNAVAILABLE, "this process is stopping"),
             Self::Held { holder, is_paused } => {
-                let why = match &holder {
+                let message = match &holder {
                     _ if is_paused => "it is paused by an operator".to_owned(),
                     Some(holder) => format!("it is held by {holder}"),
                     None => "it could not be acquired in time: ask again, with a longer wait".to_owned(),
                 };
-                refusal(
-                    StatusCode::CONFLICT,
-                    &why,
-                    json!({ "holder": holder, "is_paused": is_paused, "may_be_dead": false }),
-                )
+                let details = json!({ "holder": holder, "is_paused": is_paused, "may_be_dead": false });
+                error_response(StatusCode::CONFLICT, &message, details)
             }
             Self::HolderMayBeDead => {
-                let why = "its holder may be dead: ask again, to take over after a whole lease without a heartbeat";
-                refusal(StatusCode::CONFLICT, why, json!({ "holder": null, "is_paused": false, "may_be_dead": true }))
+                let message = "its holder may be dead: ask again, to take over after a whole lease without a heartbeat";
+                let details = json!({ "holder": null, "is_paused": false, "may_be_dead": true });
+                error_response(StatusCode::CONFLICT, message, details)
             }
             Self::Failed { kind, message } => {
                 let status = match kind {
@@ -229,7 +245,7 @@ impl IntoResponse for AcquireError {
                     kind if kind.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
                     _ => StatusCode::INTERNAL_SERVER_ERROR,
                 };
-                refusal(status, &message, json!({ "kind": kind.as_str() }))
+                error_response(status, &message, json!({ "kind": kind.as_str() }))
             }
         }
     }

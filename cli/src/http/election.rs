@@ -1,7 +1,7 @@
-//! One election, as this process knows it at the time of a request.
+//! An election that the server reports on: its status document, its health, and the pauses of this process.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Elector, EndReason, Health, Instruction, LeaderInfo, LockClient, Role, StoreError};
@@ -15,112 +15,134 @@ use crate::output::millis;
 use crate::supervisor::RunningCommand;
 use crate::view::record::{author, reason};
 
-/// The version of all JSON documents of the server. Fields may be added to one version.
+/// The schema version of all JSON documents of the server. Adding a field does not need a new version.
 pub(super) const SCHEMA: u32 = 1;
 
-/// An election and what depends on it.
+/// An elector of this process, with the details that the server needs to report on it and to pause it.
 #[derive(Debug, Clone)]
 pub(crate) struct ServedElection {
     pub(super) elector: Elector,
-    /// The name of this process in records.
+    /// The owner name that this process writes into records.
     owner: String,
     command: Option<CommandObserver>,
-    /// How long the lease is kept after a handoff has begun, if that is certain.
+    /// How long the lease is certain to be kept after a handoff has begun. This caps the validity that clients are
+    /// promised, and `None` means that there is no cap.
     drain: Option<Duration>,
     pub(super) has_jobs: bool,
-    pauses: Arc<Mutex<BTreeSet<PauseCause>>>,
+    pause_causes: Arc<Mutex<BTreeSet<PauseCause>>>,
 }
 
-/// Why this process claims nothing. The end of one cause does not end the pause of another.
+/// Why this process has stopped campaigning. The process resumes only when all causes have ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PauseCause {
     Operator,
-    /// `serve --check` fails.
+    /// The health check of `serve --check` fails.
     Unhealthy,
 }
 
-/// The command that `run` runs while this process leads.
+/// Observes the command that `dynamo-elector run` supervises while this process leads.
 #[derive(Debug, Clone)]
 struct CommandObserver {
     running: watch::Receiver<Option<RunningCommand>>,
     starts: watch::Receiver<CommandStarts>,
 }
 
+/// How often the supervised command was started, and when it was last started.
 #[derive(Debug, Clone, Copy)]
 struct CommandStarts {
-    number: u64,
+    count: u64,
     latest: Instant,
 }
 
-/// A term that was valid at the time of the request.
+/// A lease of this process that was valid at the time of the request.
 struct ValidLease {
     fencing_token: u64,
     valid_for: Duration,
 }
 
 impl ServedElection {
-    /// An election without a command: the clients of the server do the work. They have `drain` to stop.
+    /// An election whose work is done by the server's clients. After a handoff has begun, the clients have the time
+    /// `drain` to stop their work.
     pub(crate) fn for_clients(elector: &Elector, locks: &LockClient, drain: Duration) -> Self {
         Self { drain: Some(drain), ..Self::new(elector, locks) }
     }
 
-    /// An election with a command.
+    /// An election whose work is a supervised command. The status document also describes the command's process.
     pub(crate) fn for_command(
         elector: &Elector,
         locks: &LockClient,
         running: watch::Receiver<Option<RunningCommand>>,
     ) -> Self {
-        let (sender, starts) = watch::channel(CommandStarts { number: 0, latest: Instant::now() });
+        let (sender, starts) = watch::channel(CommandStarts { count: 0, latest: Instant::now() });
         tokio::spawn(count_starts(running.clone(), sender));
         Self { command: Some(CommandObserver { running, starts }), ..Self::new(elector, locks) }
     }
 
-    /// An election whose work this process stops itself.
+    /// An election whose work this process starts and stops itself, such as scheduled jobs.
     pub(crate) fn new(elector: &Elector, locks: &LockClient) -> Self {
-        let (elector, owner) = (elector.clone(), locks.owner().to_owned());
-        Self { elector, owner, command: None, drain: None, has_jobs: false, pauses: Arc::default() }
+        Self {
+            elector: elector.clone(),
+            owner: locks.owner().to_owned(),
+            command: None,
+            drain: None,
+            has_jobs: false,
+            pause_causes: Arc::default(),
+        }
     }
 
-    /// An election whose terms each belong to one client. That client may release it at once, so others get no promise.
+    /// An election in which the broker holds each term for one client. That client may release the term at any moment,
+    /// so the status document promises a validity of zero.
     pub(super) fn for_broker(elector: &Elector, broker: &Broker) -> Self {
         Self::for_clients(elector, broker.locks(), Duration::ZERO)
     }
 
-    /// A leader steps down in the background.
+    /// Adds or removes one cause of a pause. If this process leads when a pause begins, it steps down in the
+    /// background.
     pub(crate) fn set_paused(&self, cause: PauseCause, is_paused: bool) {
-        let mut causes = self.pauses.lock().unwrap_or_else(PoisonError::into_inner);
-        _ = if is_paused { causes.insert(cause) } else { causes.remove(&cause) };
+        let mut causes = self.pause_causes();
+        if is_paused {
+            causes.insert(cause);
+        } else {
+            causes.remove(&cause);
+        }
+
         if causes.is_empty() {
             self.elector.resume();
         } else {
-            // The pause begins with the first poll, and goes on without the future.
+            // The first poll of the future begins the pause, and dropping the future does not cancel the pause.
             self.elector.pause().now_or_never();
         }
     }
 
-    /// That of the elector. But a process that can't lead for its own reasons is not ready, or a rollout would go on.
+    fn pause_causes(&self) -> MutexGuard<'_, BTreeSet<PauseCause>> {
+        self.pause_causes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The elector's health, except that the process is not ready while `--check` fails. That stops a rollout from
+    /// replacing more processes with a version that can't lead.
     pub(super) fn health(&self) -> Health {
         let mut health = self.elector.health();
-        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&PauseCause::Unhealthy) {
+        if self.pause_causes().contains(&PauseCause::Unhealthy) {
             health.is_ready = false;
             health.problems.push("--check does not pass".to_owned());
         }
         health
     }
 
-    /// The health, and the pauses that keep this process from being elected. It stays ready, or a pause would block rollouts.
+    /// The [health](Self::health), with operators' pauses added to the list of problems. Such a pause does not make
+    /// the process unready, because it would then block rollouts.
     pub(super) fn readiness(&self) -> Health {
         let mut health = self.health();
         if let Some(pause) = &self.elector.status().latest().election_pause {
             health.problems.push(format!("the election is paused by {}{}", author(pause), reason(pause)));
         }
-        if self.pauses.lock().unwrap_or_else(PoisonError::into_inner).contains(&PauseCause::Operator) {
+        if self.pause_causes().contains(&PauseCause::Operator) {
             health.problems.push("an operator has taken this process out of the election".to_owned());
         }
         health
     }
 
-    /// Its pages show scheduled jobs.
+    /// Makes the web UI show the scheduled jobs of this election.
     pub(crate) fn with_jobs(self) -> Self {
         Self { has_jobs: true, ..self }
     }
@@ -129,20 +151,29 @@ impl ServedElection {
         self.elector.name()
     }
 
-    /// Reads the lease and the clock. `None` from the moment at which work must stop.
-    fn lease(&self) -> Option<ValidLease> {
-        // A release waits for the view, so it is dropped at once.
-        let view = self.elector.leadership()?;
-        let remaining = view.remaining();
+    /// Compares the lease of this process with the clock. Returns `None` from the moment at which work must stop.
+    fn valid_lease(&self) -> Option<ValidLease> {
+        // A `Leadership` delays the release of the lease, so it must not outlive this function.
+        let leadership = self.elector.leadership()?;
+        let remaining = leadership.remaining();
+        if !leadership.is_valid() {
+            return None;
+        }
+
         let valid_for = self.drain.map_or(remaining, |drain| remaining.min(drain));
-        view.is_valid().then(|| ValidLease { fencing_token: view.fencing_token(), valid_for })
+        Some(ValidLease { fencing_token: leadership.fencing_token(), valid_for })
     }
 
-    pub(super) fn report(&self) -> StatusDocument {
-        let lease = self.lease();
+    pub(super) fn status_document(&self) -> StatusDocument {
+        let lease = self.valid_lease();
         let status = self.elector.status().latest();
-        let expires_in = status.leader_expires_in().filter(|time| !time.is_zero());
-        let leader = status.leader.clone().zip(expires_in);
+        let leader = match (&status.leader, status.leader_expires_in()) {
+            (Some(info), Some(expires_in)) if !expires_in.is_zero() => {
+                Some(LeaderDocument { info: Arc::clone(info), expires_in_ms: Some(millis(expires_in)) })
+            }
+            _ => None,
+        };
+
         StatusDocument {
             schema: SCHEMA,
             name: self.name().to_owned(),
@@ -157,15 +188,15 @@ impl ServedElection {
             is_paused: status.is_paused,
             election_pause: status.election_pause.clone(),
             last_error: status.last_error.clone(),
-            leader: leader.map(|(info, expires_in)| LeaderDocument { info, expires_in_ms: Some(millis(expires_in)) }),
-            child: self.command.as_ref().map(CommandObserver::child),
+            leader,
+            child: self.command.as_ref().map(CommandObserver::document),
             last_end: status.last_end,
         }
     }
 
-    /// Whether this process takes part and does not lead.
-    pub(super) fn is_standby(&self, report: &StatusDocument) -> bool {
-        report.role == Role::Follower && !report.is_leader && self.health().is_ready
+    /// Whether this process is a follower that is ready to take over.
+    pub(super) fn is_standby(&self, status: &StatusDocument) -> bool {
+        status.role == Role::Follower && !status.is_leader && self.health().is_ready
     }
 
     pub(super) fn owner(&self) -> &str {
@@ -174,8 +205,9 @@ impl ServedElection {
 }
 
 impl CommandObserver {
-    fn child(&self) -> ChildProcessDocument {
-        let (running, starts) = (*self.running.borrow(), *self.starts.borrow());
+    fn document(&self) -> ChildProcessDocument {
+        let running = *self.running.borrow();
+        let starts = *self.starts.borrow();
         ChildProcessDocument {
             pid: running.map(|command| command.pid),
             state: match running {
@@ -183,47 +215,51 @@ impl CommandObserver {
                 Some(_) => "running",
                 None => "stopped",
             },
-            uptime_ms: running.map(|_| millis(starts.latest.elapsed())),
-            starts: starts.number,
+            uptime_ms: if running.is_some() { Some(millis(starts.latest.elapsed())) } else { None },
+            starts: starts.count,
         }
     }
 }
 
+/// Counts a start of the command whenever `running` shows a new process ID.
 async fn count_starts(mut running: watch::Receiver<Option<RunningCommand>>, starts: watch::Sender<CommandStarts>) {
-    let mut known = None;
+    let mut previous_pid = None;
     while running.changed().await.is_ok() {
         let pid = running.borrow_and_update().map(|command| command.pid);
-        if pid.is_some() && pid != known {
-            starts.send_modify(|starts| *starts = CommandStarts { number: starts.number + 1, latest: Instant::now() });
+        if pid.is_some() && pid != previous_pid {
+            starts.send_modify(|starts| {
+                starts.count += 1;
+                starts.latest = Instant::now();
+            });
         }
-        known = pid;
+        previous_pid = pid;
     }
 }
 
-/// The document of `/v1/status`.
+/// The JSON document of `/v1/status`.
 #[derive(Debug, Serialize)]
 pub(super) struct StatusDocument {
     schema: u32,
     pub(super) name: String,
     owner: String,
     pub(super) role: Role,
-    /// Whether the lease was valid at the time of the request. `role` may be behind.
+    /// Whether the lease was valid at the time of the request. `role` may lag behind this field.
     pub(super) is_leader: bool,
     pub(super) fencing_token: Option<u64>,
-    /// Counts from the time at which the client sent the request.
+    /// How long the client may act as the leader, counted from the time at which it sent the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) valid_for_ms: Option<u64>,
     pub(super) epoch: u64,
     in_role_for_ms: u64,
     last_contact_ms: Option<u64>,
-    /// This process alone.
+    /// Whether this process has stopped campaigning. Other candidates are not affected.
     is_paused: bool,
-    /// The whole election: nobody claims it.
+    /// An operator's pause of the whole election, during which no candidate claims the lease.
     election_pause: Option<Arc<Instruction>>,
     last_error: Option<StoreError>,
-    /// `None` as soon as its lease is over.
+    /// The current leader, or `None` as soon as the leader's lease has expired.
     pub(super) leader: Option<LeaderDocument>,
-    /// `None` without a command.
+    /// The process of the supervised command, or `None` if the election has no command.
     child: Option<ChildProcessDocument>,
     last_end: Option<EndReason>,
 }
@@ -245,13 +281,14 @@ struct ChildProcessDocument {
 }
 
 impl StatusDocument {
-    /// Whether this process leads, and its command runs and was not asked to stop.
-    pub(super) fn serves(&self) -> bool {
+    /// Whether this process leads, and its command, if it has one, is running and was not asked to stop.
+    pub(super) fn is_serving(&self) -> bool {
         self.is_leader && self.child.as_ref().is_none_or(|child| child.state == "running")
     }
 
-    /// For a stream. Its reader does not know how old a line is, so the line must not promise any time.
-    pub(super) fn without_promise(mut self) -> Self {
+    /// Removes the remaining lease times, for an event stream or a long poll. The client of a stream can't know how
+    /// old an event is, so it must not rely on a remaining time.
+    pub(super) fn without_lease_times(mut self) -> Self {
         self.valid_for_ms = None;
         if let Some(leader) = &mut self.leader {
             leader.expires_in_ms = None;

@@ -1,4 +1,4 @@
-//! Changes as they happen: a stream of server-sent events, and a long poll for clients without them.
+//! Sends the transitions of elections to clients, as server-sent events or in the response to a long poll.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -17,158 +17,183 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use super::api_state::ApiState;
 use super::election::SCHEMA;
 use super::request::{ApiError, QueryParams, unavailable};
-use super::transition_log::{ElectionFilter, LoggedTransition, TransitionBatch, TransitionName};
+use super::transition_log::{ElectionFilter, LoggedTransition, TransitionBatch, transition_name};
 
-/// How long a long poll waits by default, and at most.
-const WAIT: Duration = Duration::from_secs(30);
-const MAX_WAIT: Duration = Duration::from_secs(60);
-/// When a client connects again.
-const RETRY: Duration = Duration::from_secs(1);
-/// So that proxies and clients know that the stream is alive.
-const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
+const DEFAULT_LONG_POLL_WAIT: Duration = Duration::from_secs(30);
+const MAX_LONG_POLL_WAIT: Duration = Duration::from_secs(60);
+/// How long a client is told to wait before it reconnects to a broken event stream.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// An idle event stream sends a comment at this interval, so that proxies and clients know that it is alive.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// A client that waits for changes.
+/// The cursor of one event stream or long poll in the transition log.
 struct TransitionSubscriber {
-    app: Arc<ApiState>,
+    api: Arc<ApiState>,
     filter: ElectionFilter,
-    /// The number of the latest change that it has.
-    number: u64,
-    changed: watch::Receiver<bool>,
+    /// The sequence number of the latest transition that this subscriber has read.
+    sequence: u64,
+    /// Wakes the subscriber after each new transition, and says whether the log is finished.
+    is_log_finished: watch::Receiver<bool>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl TransitionSubscriber {
-    /// It starts after the latest change. `None`: too many clients wait.
-    fn new(app: &Arc<ApiState>, filter: ElectionFilter) -> Option<Self> {
-        let permit = Arc::clone(&app.streams).try_acquire_owned().ok()?;
-        let (number, changed) = (app.journal.latest(filter), app.journal.changed.subscribe());
-        Some(Self { app: Arc::clone(app), filter, number, changed, _permit: permit })
+    /// Starts after the latest transition in the log. Fails if there are too many subscribers.
+    fn new(api: &Arc<ApiState>, filter: ElectionFilter) -> Result<Self, ApiError> {
+        let permit = Arc::clone(&api.subscriber_permits)
+            .try_acquire_owned()
+            .map_err(|_| unavailable("too many clients wait for changes"))?;
+        let sequence = api.transitions.latest_sequence(filter);
+        let is_log_finished = api.transitions.is_finished.subscribe();
+        Ok(Self { api: Arc::clone(api), filter, sequence, is_log_finished, _permit: permit })
     }
 
-    /// The next changes. `None` if there will be none.
-    async fn next(&mut self) -> Option<TransitionBatch> {
+    /// Waits for the next transitions. Returns `None` if the server shuts down and the log has no more transitions.
+    async fn next_batch(&mut self) -> Option<TransitionBatch> {
         loop {
-            // Seen before the journal is read: a change in between wakes this reader.
-            let is_last = *self.changed.borrow_and_update();
-            let batch = self.app.journal.after(self.filter, self.number);
-            self.number = batch.changes.last().map_or(self.number + batch.missed, |last| last.number(self.filter));
-            if batch.missed > 0 || !batch.changes.is_empty() {
+            // Mark the notification as seen before reading the log, so that a later transition wakes the wait below.
+            let is_log_finished = *self.is_log_finished.borrow_and_update();
+            let batch = self.api.transitions.read_after(self.filter, self.sequence);
+            self.sequence = match batch.transitions.last() {
+                Some(last) => last.sequence(self.filter),
+                None => self.sequence + batch.missed,
+            };
+            if batch.missed > 0 || !batch.transitions.is_empty() {
                 return Some(batch);
             }
-            let is_closing = self.app.closing.is_cancelled();
-            if is_closing && is_last {
+
+            let is_closing = self.api.closing.is_cancelled();
+            if is_closing && is_log_finished {
                 return None;
             }
             tokio::select! {
-                changed = self.changed.changed() => changed.ok()?,
-                () = self.app.closing.cancelled(), if !is_closing => {}
+                changed = self.is_log_finished.changed() => changed.ok()?,
+                () = self.api.closing.cancelled(), if !is_closing => {}
             }
         }
     }
 
-    /// Status of the elections that this reader follows, without times: nobody knows how old a line of a stream is.
+    /// The current status documents of the elections that this subscriber follows.
     fn snapshot(&self) -> Value {
-        let elections = self.app.elections.iter().enumerate();
-        let followed = elections.filter(|(index, _)| self.filter.is_none_or(|only| only == *index));
-        let reports: Vec<_> = followed.map(|(_, election)| election.report().without_promise()).collect();
-        json!({ "schema": SCHEMA, "elections": reports })
+        let mut statuses = Vec::new();
+        for (index, election) in self.api.elections.iter().enumerate() {
+            if self.filter.is_none_or(|only| only == index) {
+                statuses.push(election.status_document().without_lease_times());
+            }
+        }
+        json!({ "schema": SCHEMA, "elections": statuses })
     }
 
-    fn event(&self, kind: &str, number: u64, data: &Value) -> Event {
-        Event::default().event(kind).id(self.app.journal.position(number)).data(data.to_string())
+    fn event(&self, name: &str, sequence: u64, data: &Value) -> Event {
+        Event::default().event(name).id(self.api.transitions.position(sequence)).data(data.to_string())
     }
 
-    fn snapshot_event(&self, number: u64) -> Event {
-        self.event("snapshot", number, &self.snapshot()).retry(RETRY)
+    fn snapshot_event(&self) -> Event {
+        self.event("snapshot", self.sequence, &self.snapshot()).retry(RECONNECT_DELAY)
     }
 
-    fn change_event(&self, change: &LoggedTransition) -> Event {
-        let mut data = describe(&self.app, change);
+    fn transition_event(&self, logged: &LoggedTransition) -> Event {
+        let election = &self.api.elections[logged.election_index];
+        let mut data = transition_document(&self.api, logged);
         data["schema"] = json!(SCHEMA);
-        data["status"] = json!(self.app.elections[change.election].report().without_promise());
-        self.event(&TransitionName(&change.transition).to_string(), change.number(self.filter), &data)
+        data["status"] = json!(election.status_document().without_lease_times());
+        self.event(transition_name(&logged.transition), logged.sequence(self.filter), &data)
     }
 
-    fn missed_event(&self, missed: Option<u64>, number: u64) -> Event {
-        self.event("missed", number, &json!({ "schema": SCHEMA, "missed": missed }))
+    fn missed_event(&self, missed: Option<u64>, sequence: u64) -> Event {
+        self.event("missed", sequence, &json!({ "schema": SCHEMA, "missed": missed }))
     }
 }
 
-fn describe(app: &ApiState, change: &LoggedTransition) -> Value {
-    json!({ "name": app.elections[change.election].name(), "epoch": change.epoch, "transition": change.transition })
+fn transition_document(api: &ApiState, logged: &LoggedTransition) -> Value {
+    let name = api.elections[logged.election_index].name();
+    json!({ "name": name, "epoch": logged.epoch, "transition": logged.transition })
 }
 
-/// What a stream sends before it waits again.
+/// An event that a stream sends before it reads the transition log again.
 enum QueuedEvent {
-    Event(Event),
-    LoggedTransition(LoggedTransition),
+    Rendered(Event),
+    /// A transition is rendered only when it is sent, so that its event includes the election's latest status.
+    Transition(LoggedTransition),
 }
 
-/// `/v1/events`
-pub(super) async fn events(
-    State(app): State<Arc<ApiState>>,
+/// Handles `/v1/events`, the stream of server-sent events. A client resumes a stream by sending `Last-Event-ID`.
+pub(super) async fn event_stream(
+    State(api): State<Arc<ApiState>>,
     query: QueryParams,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let filter = app.filter(&query)?;
-    let mut reader =
-        TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
-    let mut first = VecDeque::new();
-    let position = headers.get("last-event-id").and_then(|position| position.to_str().ok());
-    match position.map(|position| app.journal.number(filter, position)) {
-        Some(Some(number)) => reader.number = number,
-        // The client knows another process, so it can't be said how much it missed.
-        Some(None) => {
-            first.push_back(QueuedEvent::Event(reader.missed_event(None, reader.number)));
-            first.push_back(QueuedEvent::Event(reader.snapshot_event(reader.number)));
+    let filter = api.requested_filter(&query)?;
+    let mut subscriber = TransitionSubscriber::new(&api, filter)?;
+
+    let mut queue = VecDeque::new();
+    if let Some(position) = headers.get("last-event-id").and_then(|position| position.to_str().ok()) {
+        if let Some(sequence) = api.transitions.parse_position(filter, position) {
+            subscriber.sequence = sequence;
+        } else {
+            // The position is not from this process, so the number of missed transitions is unknown.
+            queue.push_back(QueuedEvent::Rendered(subscriber.missed_event(None, subscriber.sequence)));
+            queue.push_back(QueuedEvent::Rendered(subscriber.snapshot_event()));
         }
-        None => first.push_back(QueuedEvent::Event(reader.snapshot_event(reader.number))),
+    } else {
+        queue.push_back(QueuedEvent::Rendered(subscriber.snapshot_event()));
     }
-    let events = stream::unfold((reader, first), |(mut reader, mut next)| async move {
-        while next.is_empty() {
-            let before = reader.number;
-            let batch = reader.next().await?;
+
+    let events = stream::unfold((subscriber, queue), |(mut subscriber, mut queue)| async move {
+        while queue.is_empty() {
+            let previous_sequence = subscriber.sequence;
+            let batch = subscriber.next_batch().await?;
             if batch.missed > 0 {
-                next.push_back(QueuedEvent::Event(reader.missed_event(Some(batch.missed), before + batch.missed)));
+                let missed = subscriber.missed_event(Some(batch.missed), previous_sequence + batch.missed);
+                queue.push_back(QueuedEvent::Rendered(missed));
             }
-            next.extend(batch.changes.into_iter().map(QueuedEvent::LoggedTransition));
+            queue.extend(batch.transitions.into_iter().map(QueuedEvent::Transition));
         }
-        let event = match next.pop_front()? {
-            QueuedEvent::Event(event) => event,
-            QueuedEvent::LoggedTransition(change) => reader.change_event(&change),
+
+        let event = match queue.pop_front()? {
+            QueuedEvent::Rendered(event) => event,
+            QueuedEvent::Transition(logged) => subscriber.transition_event(&logged),
         };
-        Some((Ok::<_, Infallible>(event), (reader, next)))
+        Some((Ok::<_, Infallible>(event), (subscriber, queue)))
     });
-    Ok(super::sse::respond(events, KeepAlive::new().interval(COMMENT_INTERVAL)))
+    Ok(super::sse::respond(events, KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }
 
-/// `/v1/changes`
-pub(super) async fn changes(State(app): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
-    let filter = app.filter(&query)?;
+/// Handles `/v1/changes`, which waits for transitions after the position `?after=`.
+pub(super) async fn long_poll(State(api): State<Arc<ApiState>>, query: QueryParams) -> Result<Response, ApiError> {
+    let filter = api.requested_filter(&query)?;
     let wait = match query.get("wait") {
         Some(text) => humantime::parse_duration(text)
             .map_err(|_| ApiError(StatusCode::BAD_REQUEST, "wait must be a duration such as 30s"))?,
-        None => WAIT,
+        None => DEFAULT_LONG_POLL_WAIT,
     };
-    let mut reader =
-        TransitionSubscriber::new(&app, filter).ok_or_else(|| unavailable("too many clients wait for changes"))?;
-    let position = query.get("after").map(|position| app.journal.number(filter, position));
-    let Some(Some(number)) = position else {
-        // A client without a position starts with the present state.
-        return Ok(respond(&reader, &[], position.is_none()));
+    let mut subscriber = TransitionSubscriber::new(&api, filter)?;
+
+    // A client without a valid position immediately gets the current status, and a position to continue from.
+    let Some(position) = query.get("after") else {
+        return Ok(long_poll_response(&subscriber, &[], true));
     };
-    reader.number = number;
-    match tokio::time::timeout(wait.min(MAX_WAIT), reader.next()).await {
-        Ok(Some(batch)) => Ok(respond(&reader, &batch.changes, batch.missed == 0)),
+    let Some(sequence) = api.transitions.parse_position(filter, position) else {
+        return Ok(long_poll_response(&subscriber, &[], false));
+    };
+
+    subscriber.sequence = sequence;
+    match tokio::time::timeout(wait.min(MAX_LONG_POLL_WAIT), subscriber.next_batch()).await {
+        Ok(Some(batch)) => Ok(long_poll_response(&subscriber, &batch.transitions, batch.missed == 0)),
         Ok(None) | Err(_) => Ok(StatusCode::NO_CONTENT.into_response()),
     }
 }
 
-fn respond(reader: &TransitionSubscriber, changes: &[LoggedTransition], is_complete: bool) -> Response {
-    let mut body = reader.snapshot();
-    body["epoch"] = json!(reader.number);
-    body["next"] = json!(reader.app.journal.position(reader.number));
-    body["changes"] = changes.iter().map(|change| describe(&reader.app, change)).collect();
+/// `is_complete` is false if the client may have missed transitions.
+fn long_poll_response(
+    subscriber: &TransitionSubscriber,
+    transitions: &[LoggedTransition],
+    is_complete: bool,
+) -> Response {
+    let mut body = subscriber.snapshot();
+    body["epoch"] = json!(subscriber.sequence);
+    body["next"] = json!(subscriber.api.transitions.position(subscriber.sequence));
+    body["changes"] = transitions.iter().map(|logged| transition_document(&subscriber.api, logged)).collect();
     body["is_complete"] = json!(is_complete);
     Json(body).into_response()
 }

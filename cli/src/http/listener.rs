@@ -1,4 +1,4 @@
-//! Where the server listens.
+//! Parses the server's listen address, and accepts connections on a TCP or Unix socket.
 
 use std::fmt;
 use std::io;
@@ -11,11 +11,11 @@ use rustix::process::Pid;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
-/// An address of this machine. Other machines reach it only if it is not a loopback address.
+/// The address that the user has told the server to listen on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ListenAddress {
     Tcp(SocketAddr),
-    /// A port for IPv4 and, where the machine has it, IPv6.
+    /// A port on all interfaces, for IPv4 and, if the machine supports it, for IPv6.
     AllInterfaces(u16),
     Unix(PathBuf),
 }
@@ -27,7 +27,7 @@ impl FromStr for ListenAddress {
         match text.strip_prefix("unix:") {
             Some("") => Err("the path of the socket is missing".to_owned()),
             Some(path) => Ok(Self::Unix(path.into())),
-            None => Self::tcp(&text.trim().to_lowercase()).ok_or_else(|| {
+            None => Self::parse_tcp(&text.trim().to_lowercase()).ok_or_else(|| {
                 "use a form such as localhost:4040, 10.0.0.7:4040, :4040 or unix:/run/x.sock".to_owned()
             }),
         }
@@ -35,11 +35,13 @@ impl FromStr for ListenAddress {
 }
 
 impl ListenAddress {
-    fn tcp(text: &str) -> Option<Self> {
+    fn parse_tcp(text: &str) -> Option<Self> {
         let text = text.trim_start_matches("http://").trim_end_matches('/');
-        Some(match text.rsplit_once(':').unwrap_or(("localhost", text)) {
-            ("", port) => Self::AllInterfaces(port.parse().ok()?),
-            ("localhost", port) => Self::Tcp((Ipv4Addr::LOCALHOST, port.parse().ok()?).into()),
+        // A port without a colon means that port on localhost.
+        let (host, port) = text.rsplit_once(':').unwrap_or(("localhost", text));
+        Some(match host {
+            "" => Self::AllInterfaces(port.parse().ok()?),
+            "localhost" => Self::Tcp((Ipv4Addr::LOCALHOST, port.parse().ok()?).into()),
             _ => Self::Tcp(text.parse().ok()?),
         })
     }
@@ -55,18 +57,20 @@ impl fmt::Display for ListenAddress {
     }
 }
 
-/// Who has connected.
+/// The client at the other end of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Peer {
+    /// A client on a TCP socket, whose user and process are unknown.
     Network,
     /// A process of this machine, on a Unix socket.
     Local {
         is_same_user: bool,
-        /// `None` if it is outside of our PID namespace.
+        /// The client's process ID, or `None` if the client is outside of the server's PID namespace.
         process: Option<Pid>,
     },
 }
 
+/// The TCP or Unix stream of an accepted connection.
 pub(super) trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for S {}
@@ -75,17 +79,17 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for S {}
 pub(super) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener, SocketFileGuard),
-    /// Only for processes of the same user.
+    /// A Unix socket that accepts only processes of the same user.
     Private(UnixListener, SocketFileGuard),
 }
 
-/// Removes the socket when the server ends.
+/// Removes the file of a Unix socket when the listener is dropped.
 #[derive(Debug)]
 pub(super) struct SocketFileGuard(PathBuf);
 
 impl Drop for SocketFileGuard {
     fn drop(&mut self) {
-        // It may be gone already, or have been replaced.
+        // Errors are ignored, because the socket file may already have been removed or replaced.
         let _ = remove_socket(&self.0);
     }
 }
@@ -95,31 +99,40 @@ impl Listener {
         match address {
             ListenAddress::Tcp(address) => TcpListener::bind(address).await.map(Self::Tcp),
             ListenAddress::AllInterfaces(port) => match bind_dual_stack(*port) {
+                // The machine may not support IPv6, so fall back to IPv4.
                 Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
                     TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).await.map(Self::Tcp)
                 }
                 bound => bound.map(Self::Tcp),
             },
             ListenAddress::Unix(path) => {
-                remove_stale(path).await?;
+                remove_stale_socket(path).await?;
                 Ok(Self::Unix(UnixListener::bind(path)?, SocketFileGuard(path.clone())))
             }
         }
     }
 
-    /// Returns the name to connect to. On Linux it is an abstract one, which needs no writable folder, leaves no file after
-    /// a kill, and is safe from programs that clean `/tmp`.
+    /// Binds a Unix socket with a random name, and returns that name too. On Linux the socket is in the abstract
+    /// namespace, so it needs no writable folder, leaves no file after a kill, and is safe from cleaners of `/tmp`.
     pub(super) fn bind_private() -> io::Result<(Self, PathBuf)> {
         let name = format!("dynamo-elector-{}", uuid::Uuid::new_v4().simple());
-        // It fills the whole address, because Node.js 20 pads a shorter one with zeros.
-        let path =
-            if cfg!(target_os = "linux") { format!("\0{name:-<107}").into() } else { std::env::temp_dir().join(name) };
-        Ok((Self::Private(UnixListener::bind(&path)?, SocketFileGuard(path.clone())), path))
+        let path = if cfg!(target_os = "linux") {
+            // The name is padded to the full length of a socket address, because Node.js 20 pads a shorter name with
+            // zeros and would connect to a different socket.
+            format!("\0{name:-<107}").into()
+        } else {
+            std::env::temp_dir().join(name)
+        };
+
+        let listener = Self::Private(UnixListener::bind(&path)?, SocketFileGuard(path.clone()));
+        Ok((listener, path))
     }
 
-    /// How the URLs for a process of this machine begin. The client of a Unix socket needs its path too.
+    /// The scheme, host and port by which a process of this machine reaches the server. For a Unix socket the host is
+    /// a placeholder, and the client must also know the socket's path.
     pub(super) fn origin(&self) -> io::Result<String> {
         let Self::Tcp(listener) = self else { return Ok("http://localhost".to_owned()) };
+
         let mut address = listener.local_addr()?;
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -131,16 +144,18 @@ impl Listener {
         match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
-                // Events are small, and each of them matters at once.
+                // Disable Nagle's algorithm, because server-sent events are small and must arrive immediately.
                 stream.set_nodelay(true)?;
                 Ok((Box::new(stream), Peer::Network))
             }
             Self::Unix(listener, _) | Self::Private(listener, _) => loop {
                 let (stream, _) = listener.accept().await?;
-                let peer = stream.peer_cred()?;
-                let is_same_user = peer.uid() == rustix::process::geteuid().as_raw();
-                let process = peer.pid().and_then(Pid::from_raw);
-                if is_same_user || matches!(self, Self::Unix(..)) {
+                let credentials = stream.peer_cred()?;
+                let is_same_user = credentials.uid() == rustix::process::geteuid().as_raw();
+                let process = credentials.pid().and_then(Pid::from_raw);
+
+                let allows_other_users = matches!(self, Self::Unix(..));
+                if is_same_user || allows_other_users {
                     return Ok((Box::new(stream), Peer::Local { is_same_user, process }));
                 }
             },
@@ -157,7 +172,8 @@ fn bind_dual_stack(port: u16) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Any other file refuses connections too.
+/// Removes the file at `path` only if it is a socket. A regular file refuses connections just as a stale socket does,
+/// and must not be deleted by mistake.
 fn remove_socket(path: &Path) -> io::Result<()> {
     if !std::fs::symlink_metadata(path)?.file_type().is_socket() {
         return Err(io::Error::other("it exists, and is not a socket; choose another path"));
@@ -165,12 +181,12 @@ fn remove_socket(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
-/// Removes the socket of a process that was killed.
-async fn remove_stale(path: &Path) -> io::Result<()> {
+/// Removes the socket file that a killed process has left at `path`. Fails if a process still listens there.
+async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     match UnixStream::connect(path).await {
         Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens there")),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => remove_socket(path),
-        // Whatever else is wrong with it, binding reports.
+        // Usually the file does not exist. The caller's `bind` reports any other problem with the path.
         Err(_) => Ok(()),
     }
 }

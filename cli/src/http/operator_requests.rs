@@ -1,4 +1,4 @@
-//! Requests that concern a whole election of the table, whichever process leads it.
+//! Operators' requests to hand off, transfer, pause or resume any election in the table, whichever process leads it.
 //!
 //! The server remembers the last 100 requests, and follows each for five minutes. If the leader's work has not stopped
 //! by then, the final outcome is `in_progress`.
@@ -19,20 +19,22 @@ use tokio::time::timeout;
 use super::api_state::ApiState;
 use super::election::SCHEMA;
 use super::listener::Peer;
-use super::request::{ApiError, QueryParams, refusal, unavailable};
+use super::request::{ApiError, QueryParams, error_response, unavailable};
 use crate::output::{ErrorText, millis};
 use crate::view::non_election_names::{group_of_record, hint_at_other_kind};
 use crate::view::requests::RequestOutcome;
 use crate::view::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest};
 
-/// How long a response waits for the record.
-const MAX_READ: Duration = Duration::from_secs(5);
+/// The timeout of the read that checks whether an election exists and has a leader.
+const RECORD_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> Router<Arc<ApiState>> {
-    Router::new().route("/v1/operator/{action}", post(instruct)).route("/v1/operator/requests/{id}", get(request))
+    Router::new()
+        .route("/v1/operator/{action}", post(submit_request))
+        .route("/v1/operator/requests/{id}", get(request_status))
 }
 
-/// The document of a request.
+/// The JSON document that describes an operator's request and its outcome so far.
 #[derive(Debug, Serialize)]
 struct OperatorRequestDocument {
     schema: u32,
@@ -46,7 +48,7 @@ struct OperatorRequestDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ErrorText>,
     began_ms_ago: u64,
-    /// `None` while this process waits for the end.
+    /// `None` while the server still waits for the outcome of the request.
     ended_ms_ago: Option<u64>,
 }
 
@@ -66,49 +68,64 @@ impl From<TrackedRequest> for OperatorRequestDocument {
     }
 }
 
-async fn instruct(
-    State(app): State<Arc<ApiState>>,
+async fn submit_request(
+    State(api): State<Arc<ApiState>>,
     Extension(peer): Extension<Peer>,
     Path(action): Path<String>,
     query: QueryParams,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    app.access.authorize(peer, &headers).await?;
-    let bad = |why| ApiError(StatusCode::BAD_REQUEST, why);
-    let change = ElectionChange::named(&action, query.get("to"))
-        .ok_or(ApiError(StatusCode::NOT_FOUND, "there is no such path"))?;
-    let name = query.get("name").ok_or(bad("name the election: add ?name="))?;
-    let by = query.get("by").ok_or(bad("the operator's name is missing: add &by="))?.to_owned();
+    api.authorizer.authorize(peer, &headers).await?;
+
+    let Some(change) = ElectionChange::named(&action, query.get("to")) else {
+        return Err(ApiError(StatusCode::NOT_FOUND, "there is no such path"));
+    };
+    let name = query.get("name").ok_or(bad_request("name the election: add ?name="))?;
+    let by = query.get("by").ok_or(bad_request("the operator's name is missing: add &by="))?.to_owned();
     let needs_leader = change.needs_leader();
     let order = ElectionRequest { change, by, reason: query.get("reason").map(str::to_owned), term: None };
-    match timeout(MAX_READ, app.view.is_led(name)).await.map_err(|_| unavailable("the table does not respond"))? {
+
+    // The election must exist, and some actions also need a leader.
+    let Ok(has_leader) = timeout(RECORD_READ_TIMEOUT, api.view.is_led(name)).await else {
+        return Err(unavailable("the table does not respond"));
+    };
+    match has_leader {
         Ok(None) => {
-            let hint = hint_at_other_kind(&app.view.locks, name).await;
-            let why = hint.as_deref().unwrap_or("no process has ever led such an election");
-            return Ok(refusal(StatusCode::NOT_FOUND, why, json!({})));
+            let hint = hint_at_other_kind(&api.view.locks, name).await;
+            let message = hint.as_deref().unwrap_or("no process has ever led such an election");
+            return Ok(error_response(StatusCode::NOT_FOUND, message, json!({})));
         }
         Ok(Some(false)) if needs_leader => {
             return Err(ApiError(StatusCode::CONFLICT, "no process leads this election"));
         }
         Ok(Some(_)) => {}
-        Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(bad("no election can have this name")),
+        Err(error) if error.kind() == ErrorKind::InvalidInput => {
+            return Err(bad_request("no election can have this name"));
+        }
         Err(_) => return Err(unavailable("the record can't be read")),
     }
-    let group = group_of_record(&app.view.locks, name).await.map_err(|_| unavailable("the record can't be read"))?;
+
+    let group = group_of_record(&api.view.locks, name).await.map_err(|_| unavailable("the record can't be read"))?;
     if group.is_some() && order.change != ElectionChange::Resume {
-        return Err(bad("this record belongs to a group of shards: use the verb `shards`"));
+        return Err(bad_request("this record belongs to a group of shards: use the verb `shards`"));
     }
-    let request = app.view.instruct(name, order).map_err(|why| match why {
-        TrackRequestError::Invalid(_) => bad("a name or reason must be one line of 1 to 256 bytes"),
+
+    let request = api.view.instruct(name, order).map_err(|error| match error {
+        TrackRequestError::Invalid(_) => bad_request("a name or reason must be one line of 1 to 256 bytes"),
         TrackRequestError::Busy => unavailable("too many requests are in progress"),
     })?;
     let location = format!("/v1/operator/requests/{}", request.id);
-    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(OperatorRequestDocument::from(request)))
-        .into_response())
+    let document = OperatorRequestDocument::from(request);
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(document)).into_response())
 }
 
-async fn request(State(app): State<Arc<ApiState>>, Path(id): Path<String>) -> Result<Response, ApiError> {
-    let found = id.parse().ok().and_then(|id| app.view.requests.get(id));
-    let request = found.ok_or(ApiError(StatusCode::NOT_FOUND, "this request is unknown or has expired"))?;
+const fn bad_request(message: &'static str) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, message)
+}
+
+async fn request_status(State(api): State<Arc<ApiState>>, Path(id): Path<String>) -> Result<Response, ApiError> {
+    let Some(request) = id.parse().ok().and_then(|id| api.view.requests.get(id)) else {
+        return Err(ApiError(StatusCode::NOT_FOUND, "this request is unknown or has expired"));
+    };
     Ok(Json(OperatorRequestDocument::from(request)).into_response())
 }

@@ -1,13 +1,14 @@
-//! Pages for people. The server makes all of the HTML. The script asks for the page again when something has changed.
+//! The web UI. The server renders all HTML, and the script `live.js` fetches a page again when its content has changed.
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | What do all pages have in common? | [`layout`] |
-//! | Which elections need somebody? | [`overview`] |
-//! | What has happened in one of them? | [`election`], [`charts`] |
+//! | What do all pages have in common? | [`layout`], [`page_state`] |
+//! | How does an open page stay up to date? | [`live_updates`] |
+//! | Which elections need attention? | [`overview`] |
+//! | What has happened in one election? | [`election`], [`charts`] |
 //! | Who owns which shard, and how old is its checkpoint? | [`shard_groups`], [`shard`] |
-//! | What do scheduled jobs do? | [`jobs`] |
-//! | Who may change something, and how? | [`election_actions`], [`job_actions`], [`shard_actions`], [`forms`] |
+//! | What is the state of the scheduled jobs? | [`jobs`] |
+//! | How does an operator make changes? | [`election_actions`], [`job_actions`], [`shard_actions`], [`forms`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
 
@@ -41,21 +42,23 @@ use super::authorization::Authorizer;
 use crate::view::View;
 use page_state::{ErrorPage, PageState};
 
-/// How many pages may follow changes. Others still work, by reloading.
-const MAX_STREAMS: usize = 64;
-/// The pages use nothing but the files of this server, and have no inline script or style. No page can frame them.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+/// The maximum number of open pages that get live updates. Further pages fall back to polling.
+const MAX_LIVE_PAGES: usize = 64;
+/// Pages may load only files of this server, may have no inline script or style, and may not be shown in a frame.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                                       connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
+/// The routes of the web UI. `api` is `None` if this server has no election API.
 pub(super) fn routes(
     view: &Arc<View>,
-    access: Authorizer,
-    app: Option<Arc<ApiState>>,
+    authorizer: Authorizer,
+    api: Option<Arc<ApiState>>,
     closing: CancellationToken,
 ) -> Router {
-    let has_other_paths = app.is_some();
-    let (view, streams) = (Arc::clone(view), Arc::new(Semaphore::new(MAX_STREAMS)));
-    let pages = Arc::new(PageState { view, access, app, streams, closing });
+    let has_election_api = api.is_some();
+    let stream_permits = Arc::new(Semaphore::new(MAX_LIVE_PAGES));
+    let pages = Arc::new(PageState { view: Arc::clone(view), authorizer, api, stream_permits, closing });
+
     let routes = Router::new()
         .route("/ui", get(async || Redirect::permanent("ui/")))
         .route("/ui/", get(overview::page))
@@ -64,30 +67,32 @@ pub(super) fn routes(
         .route("/ui/shard", get(shard::page))
         .route("/ui/operate-shards", get(shard_actions::form).post(shard_actions::submit))
         .route("/ui/operate", get(election_actions::form).post(election_actions::submit))
-        .route("/ui/jobs", get(jobs::all))
-        .route("/ui/job", get(jobs::one))
+        .route("/ui/jobs", get(jobs::list_page))
+        .route("/ui/job", get(jobs::job_page))
         .route("/ui/operate-job", get(job_actions::form).post(job_actions::submit))
         .route("/ui/events", get(live_updates::events))
-        .route("/ui/live.js", file("text/javascript; charset=utf-8", include_str!("pages/live.js")))
-        .route("/ui/style.css", file("text/css; charset=utf-8", include_str!("pages/style.css")))
-        .route("/ui/icon.svg", file("image/svg+xml", include_str!("pages/icon.svg")));
-    let routes = if has_other_paths {
+        .route("/ui/live.js", static_file("text/javascript; charset=utf-8", include_str!("pages/live.js")))
+        .route("/ui/style.css", static_file("text/css; charset=utf-8", include_str!("pages/style.css")))
+        .route("/ui/icon.svg", static_file("image/svg+xml", include_str!("pages/icon.svg")));
+
+    // The election API has its own handlers for `/` and for unknown paths.
+    let routes = if has_election_api {
         routes
     } else {
-        let missing = async || ErrorPage(StatusCode::NOT_FOUND, "There is no such page.".to_owned());
-        routes.route("/", get(async || Redirect::temporary("ui/"))).fallback(missing)
+        let not_found = async || ErrorPage(StatusCode::NOT_FOUND, "There is no such page.".to_owned());
+        routes.route("/", get(async || Redirect::temporary("ui/"))).fallback(not_found)
     };
-    routes.layer(axum::middleware::map_response(protect)).with_state(pages)
+    routes.layer(axum::middleware::map_response(add_security_headers)).with_state(pages)
 }
 
-fn file(kind: &'static str, text: &'static str) -> MethodRouter<Arc<PageState>> {
-    get(async move || ([(header::CONTENT_TYPE, kind)], text))
+fn static_file(content_type: &'static str, text: &'static str) -> MethodRouter<Arc<PageState>> {
+    get(async move || ([(header::CONTENT_TYPE, content_type)], text))
 }
 
-async fn protect(mut response: Response) -> Response {
+async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-    // Forms need the header `Origin`, which `no-referrer` would hide.
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+    // The check against cross-site forms needs the header `Origin`, which the policy `no-referrer` would hide.
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
     response

@@ -1,10 +1,11 @@
-//! Requests that end or pause the term of this process, and of no other.
+//! Requests that make this process hand off, pause or resume. Unlike [operators' requests](super::operator_requests),
+//! they act on the local elector and write no instruction into the record.
 
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use axum::{Extension, Json, Router};
 
@@ -15,52 +16,60 @@ use super::request::{ApiError, QueryParams};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProcessAction {
-    /// Another candidate takes over.
+    /// This process ends its term, so that another candidate takes over.
     HandOff,
-    /// This process claims nothing until `Resume`.
+    /// This process steps down, and does not campaign until `Resume`.
     Pause,
     Resume,
 }
 
 pub(super) fn routes() -> Router<Arc<ApiState>> {
     Router::new()
-        .route("/v1/hand-off", verb(ProcessAction::HandOff))
-        .route("/v1/resign", verb(ProcessAction::HandOff))
-        .route("/v1/pause", verb(ProcessAction::Pause))
-        .route("/v1/resume", verb(ProcessAction::Resume))
+        .route("/v1/hand-off", route(ProcessAction::HandOff))
+        .route("/v1/resign", route(ProcessAction::HandOff))
+        .route("/v1/pause", route(ProcessAction::Pause))
+        .route("/v1/resume", route(ProcessAction::Resume))
 }
 
-fn verb(verb: ProcessAction) -> MethodRouter<Arc<ApiState>> {
-    post(
-        async move |State(app): State<Arc<ApiState>>,
-                    Extension(peer): Extension<Peer>,
-                    query: QueryParams,
-                    headers: HeaderMap| {
-            app.access.authorize(peer, &headers).await?;
-            let report = start(&app.election(&query)?, verb)?;
-            let name: String = form_urlencoded::byte_serialize(report.name.as_bytes()).collect();
-            let location = format!("/v1/status?name={name}");
-            Ok::<_, ApiError>((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(report)).into_response())
-        },
-    )
+fn route(action: ProcessAction) -> MethodRouter<Arc<ApiState>> {
+    post(move |state, peer, query, headers| handle(action, state, peer, query, headers))
 }
 
-/// Returns before the term has ended: `/v1/status` and `/v1/events` show when it has.
-pub(super) fn start(election: &ServedElection, verb: ProcessAction) -> Result<StatusDocument, ApiError> {
-    let elector = election.elector.clone();
-    let report = election.report();
-    if report.role.stop_reason().is_some() {
+async fn handle(
+    action: ProcessAction,
+    State(api): State<Arc<ApiState>>,
+    Extension(peer): Extension<Peer>,
+    query: QueryParams,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    api.authorizer.authorize(peer, &headers).await?;
+    let election = api.requested_election(&query)?;
+    let status = start(&election, action)?;
+
+    let encoded_name: String = form_urlencoded::byte_serialize(status.name.as_bytes()).collect();
+    let location = format!("/v1/status?name={encoded_name}");
+    Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(status)).into_response())
+}
+
+/// Starts `action`, and returns the status from before the action. This does not wait for the term to end: clients
+/// learn of the end from `/v1/status` or `/v1/events`.
+pub(super) fn start(election: &ServedElection, action: ProcessAction) -> Result<StatusDocument, ApiError> {
+    let status = election.status_document();
+    if status.role.stop_reason().is_some() {
         return Err(ApiError(StatusCode::CONFLICT, "this process has left the election"));
     }
-    match verb {
-        ProcessAction::HandOff if !report.is_leader => {
-            return Err(ApiError(StatusCode::CONFLICT, "this process does not lead"));
+
+    match action {
+        ProcessAction::HandOff => {
+            if !status.is_leader {
+                return Err(ApiError(StatusCode::CONFLICT, "this process does not lead"));
+            }
+            // The handoff has a task of its own, so that it continues if the client disconnects.
+            let elector = election.elector.clone();
+            tokio::spawn(async move { elector.hand_off().await });
         }
-        // It goes on if the client disconnects.
-        ProcessAction::HandOff => _ = tokio::spawn(async move { elector.hand_off().await }),
-        ProcessAction::Pause | ProcessAction::Resume => {
-            election.set_paused(PauseCause::Operator, verb == ProcessAction::Pause)
-        }
+        ProcessAction::Pause => election.set_paused(PauseCause::Operator, true),
+        ProcessAction::Resume => election.set_paused(PauseCause::Operator, false),
     }
-    Ok(report)
+    Ok(status)
 }

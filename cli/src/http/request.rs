@@ -1,25 +1,23 @@
-//! The parameters of a request, and its refusal.
+//! Helpers of all handlers: the query parameters of a request, JSON error responses, and a check of URLs.
 
-use std::borrow::Cow;
 use std::convert::Infallible;
 
 use axum::Json;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::election::SCHEMA;
 
-/// The parameters after `?`.
+/// The decoded names and values of a query string, or of a URL-encoded form.
 #[derive(Debug)]
 pub(super) struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
     pub(super) fn parse(text: &[u8]) -> Self {
-        let pairs = form_urlencoded::parse(text);
-        Self(pairs.map(|(key, value)| (Cow::into_owned(key), Cow::into_owned(value))).collect())
+        Self(form_urlencoded::parse(text).into_owned().collect())
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -39,29 +37,40 @@ impl<S: Sync> FromRequestParts<S> for QueryParams {
     }
 }
 
-/// Why a request has no other response.
+/// The status and the message of an error response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ApiError(pub(super) StatusCode, pub(super) &'static str);
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        refusal(self.0, self.1, json!({}))
+        error_response(self.0, self.1, json!({}))
     }
 }
 
-/// The same with any text. `details` is an object with further fields.
-pub(super) fn refusal(status: StatusCode, why: &str, mut details: Value) -> Response {
-    (details["schema"], details["error"]) = (SCHEMA.into(), why.into());
+/// Builds an error response by adding `message` and the schema version to `details`, which must be a JSON object.
+pub(super) fn error_response(status: StatusCode, message: &str, mut details: Value) -> Response {
+    details["schema"] = SCHEMA.into();
+    details["error"] = message.into();
     let mut response = (status, Json(details)).into_response();
-    let header = match status {
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Some((header::RETRY_AFTER, "1")),
-        StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Bearer")),
-        _ => None,
-    };
-    response.headers_mut().extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));
+
+    match status {
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        StatusCode::UNAUTHORIZED => {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        _ => {}
+    }
     response
 }
 
-pub(super) const fn unavailable(why: &'static str) -> ApiError {
-    ApiError(StatusCode::SERVICE_UNAVAILABLE, why)
+pub(super) const fn unavailable(message: &'static str) -> ApiError {
+    ApiError(StatusCode::SERVICE_UNAVAILABLE, message)
+}
+
+/// Whether `text` is an `http` or `https` URL with a host, and so may be the target of a link or a redirect.
+pub(super) fn is_web_url(text: &str) -> bool {
+    let Ok(uri) = text.parse::<Uri>() else { return false };
+    matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some_and(|host| !host.is_empty())
 }

@@ -6,7 +6,8 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::Stream;
 
-/// nginx holds a response back until its buffer is full, unless a header tells it not to.
+/// Streams `events` to the client. The header `X-Accel-Buffering` stops an nginx proxy from delaying events until its
+/// buffer is full.
 pub(super) fn respond(
     events: impl Stream<Item = Result<Event, Infallible>> + Send + 'static,
     keep_alive: KeepAlive,

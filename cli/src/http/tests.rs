@@ -1,4 +1,4 @@
-//! The routes without a network, in states that a process on its own can't be brought to.
+//! Tests that call the routes without a socket, in states that an end-to-end test can't easily produce.
 
 use std::time::Duration;
 
@@ -9,17 +9,21 @@ use dynamo_elector::{Elector, Embedded, LockClient, Timing, Transition};
 use futures::StreamExt;
 use tower::ServiceExt;
 
-use super::api_state::MAX_STREAMS;
+use super::api_state::MAX_SUBSCRIBERS;
 use super::*;
 
-async fn leading() -> (LockClient, Arc<ApiState>, Router) {
+/// Builds the API for one election, and waits until this process leads that election.
+async fn api_of_leader() -> (LockClient, Arc<ApiState>, Router) {
     let engine = Embedded::in_memory().unwrap();
     let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
     let elector = Elector::builder(&locks, "jobs").build().unwrap();
+
     let election = ServedElection::for_clients(&elector, &locks, Duration::ZERO);
     let (view, _) = View::of_process(&locks, vec![elector.clone()]);
-    let access = Authorizer::new(None).await.unwrap();
-    let app = ApiState::new(vec![election], None, view, access, Arc::new(Metrics::Unused), CancellationToken::new());
+    let authorizer = Authorizer::new(None).await.unwrap();
+    let metrics = Arc::new(Metrics::Unused);
+    let api = ApiState::new(vec![election], None, view, authorizer, metrics, CancellationToken::new());
+
     elector
         .run_in_background(async |leadership| {
             leadership.cancelled().await;
@@ -27,50 +31,59 @@ async fn leading() -> (LockClient, Arc<ApiState>, Router) {
         })
         .unwrap();
     elector.wait_for_leadership().await.unwrap();
-    (locks, Arc::clone(&app), routes::routes(app, &StartupGate::over()))
+
+    let routes = routes::routes(Arc::clone(&api), &StartupGate::open());
+    (locks, api, routes)
 }
 
-async fn status(routes: &Router, path: &str) -> StatusCode {
+async fn status_of(routes: &Router, path: &str) -> StatusCode {
     let request = Request::get(path).body(Body::empty()).unwrap();
     routes.clone().oneshot(request).await.unwrap().status()
 }
 
 #[tokio::test]
-async fn failed_keeper_neither_leads_nor_lives() {
-    let (locks, app, routes) = leading().await;
+async fn role_and_health_probes_fail_after_keeper_failure() {
+    let (locks, api, routes) = api_of_leader().await;
     for path in ["/leader", "/livez", "/readyz"] {
-        assert_eq!(status(&routes, path).await, StatusCode::OK, "{path}");
+        assert_eq!(status_of(&routes, path).await, StatusCode::OK, "{path}");
     }
+
     locks.fail_keeper();
-    app.elections[0].elector.stopped().await;
+    api.elections[0].elector.stopped().await;
     for path in ["/leader", "/leader?standby=200", "/follower", "/livez", "/readyz"] {
-        assert_eq!(status(&routes, path).await, StatusCode::SERVICE_UNAVAILABLE, "{path}");
+        assert_eq!(status_of(&routes, path).await, StatusCode::SERVICE_UNAVAILABLE, "{path}");
     }
 }
 
 #[tokio::test]
-async fn slow_stream_reports_what_it_missed() {
-    let (_locks, app, routes) = leading().await;
+async fn slow_event_stream_reports_number_of_missed_transitions() {
+    let (_locks, api, routes) = api_of_leader().await;
     let request = Request::get("/v1/events").body(Body::empty()).unwrap();
     let mut events = routes.oneshot(request).await.unwrap().into_body().into_data_stream();
-    let mut next = async || String::from_utf8(events.next().await.unwrap().unwrap().to_vec()).unwrap();
-    assert!(next().await.contains("event: snapshot"));
+    let mut next_event = async || String::from_utf8(events.next().await.unwrap().unwrap().to_vec()).unwrap();
+    assert!(next_event().await.contains("event: snapshot"));
+
+    // The log keeps 4,096 transitions, so it evicts the first 904.
     for _ in 0..5_000 {
-        app.journal.add(0, Transition::Missed(1));
+        api.transitions.append(0, Transition::Missed(1));
     }
-    let missed = next().await;
-    assert!(missed.contains("event: missed") && missed.contains("\"missed\":904"), "{missed}");
-    assert!(next().await.contains("\"epoch\":905"));
+
+    let missed = next_event().await;
+    assert!(missed.contains("event: missed"), "{missed}");
+    assert!(missed.contains("\"missed\":904"), "{missed}");
+    assert!(next_event().await.contains("\"epoch\":905"));
 }
 
 #[tokio::test]
-async fn waiting_clients_are_limited() {
-    let (_locks, app, routes) = leading().await;
-    let permits = Arc::clone(&app.streams).try_acquire_many_owned(MAX_STREAMS.try_into().unwrap()).unwrap();
+async fn event_streams_and_long_polls_are_limited() {
+    let (_locks, api, routes) = api_of_leader().await;
+    let permit_count = MAX_SUBSCRIBERS.try_into().unwrap();
+    let permits = Arc::clone(&api.subscriber_permits).try_acquire_many_owned(permit_count).unwrap();
     for path in ["/v1/events", "/v1/changes"] {
-        assert_eq!(status(&routes, path).await, StatusCode::SERVICE_UNAVAILABLE, "{path}");
+        assert_eq!(status_of(&routes, path).await, StatusCode::SERVICE_UNAVAILABLE, "{path}");
     }
-    assert_eq!(status(&routes, "/leader").await, StatusCode::OK);
+    assert_eq!(status_of(&routes, "/leader").await, StatusCode::OK);
+
     drop(permits);
-    assert_eq!(status(&routes, "/v1/events").await, StatusCode::OK);
+    assert_eq!(status_of(&routes, "/v1/events").await, StatusCode::OK);
 }

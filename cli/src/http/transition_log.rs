@@ -1,144 +1,163 @@
-//! The latest changes of all elections, in order.
+//! A bounded log of the latest transitions of this process's elections.
 //!
-//! Readers have a position and no queue. So a slow reader costs no memory, and delays no one. It misses what is no
-//! longer here.
+//! A subscriber has only a position in the log, and no queue of its own. So a slow subscriber costs no memory and
+//! delays no other subscriber, but it misses the transitions that the log has evicted.
 //!
-//! A position looks like `17-c926d908e5793192`. The number counts the changes that this process has seen, over all its
-//! elections, and the rest identifies the process.
+//! A *position* looks like `17-c926d908e5793192`. The first part is a *sequence number*, which counts the transitions
+//! of the elections that the subscriber follows. The second part is a random ID of this process.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dynamo_elector::Transition;
 use tokio::sync::watch;
 
-/// How many changes are kept.
+/// How many transitions the log keeps.
 const CAPACITY: usize = 4_096;
-/// How many a reader gets at a time.
-const BATCH: usize = 64;
+/// The maximum number of transitions that one read returns.
+const MAX_BATCH_LEN: usize = 64;
 
-/// One change of one election.
+/// One entry of the log.
 #[derive(Debug, Clone)]
 pub(super) struct LoggedTransition {
-    pub(super) election: usize,
-    /// The epoch of this election after the change.
+    /// The index of the election in the server's list of elections.
+    pub(super) election_index: usize,
+    /// The epoch of that election after the transition.
     pub(super) epoch: u64,
-    /// The sum of the epochs of all elections.
-    sum: u64,
+    /// The sum of the epochs of all elections after the transition.
+    epoch_sum: u64,
     pub(super) transition: Transition,
 }
 
-/// Which elections a reader is interested in: one, or all.
+/// The index of the only election that a subscriber follows, or `None` if the subscriber follows all elections.
 pub(super) type ElectionFilter = Option<usize>;
 
-/// What a reader gets.
+/// The result of one read of the log.
 #[derive(Debug, Default)]
 pub(super) struct TransitionBatch {
-    /// How many changes are no longer here.
+    /// How many transitions were evicted before the subscriber could read them.
     pub(super) missed: u64,
-    pub(super) changes: Vec<LoggedTransition>,
+    pub(super) transitions: Vec<LoggedTransition>,
 }
 
 #[derive(Debug)]
 pub(super) struct TransitionLog {
-    /// Tells this process apart from an earlier one, whose epochs mean something else.
-    process: String,
-    kept: Mutex<TransitionBuffer>,
-    /// Wakes readers. `true`: no further change will come.
-    pub(super) changed: watch::Sender<bool>,
+    /// A random ID that is part of each position. Epochs begin anew after a restart, so the positions of an earlier
+    /// process must be rejected.
+    process_id: String,
+    buffer: Mutex<TransitionBuffer>,
+    /// Wakes the subscribers after each new transition. The value becomes `true` when no more transitions will come.
+    pub(super) is_finished: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
 struct TransitionBuffer {
-    changes: VecDeque<LoggedTransition>,
+    transitions: VecDeque<LoggedTransition>,
+    /// For each election, the epoch of its latest transition.
     latest: ElectionEpochs,
-    /// The epochs of the latest changes that were dropped.
-    dropped: ElectionEpochs,
+    /// For each election, the epoch of its latest transition that was evicted.
+    evicted: ElectionEpochs,
 }
 
-/// The epoch of each election.
+/// One epoch for each election, by the election's index.
 #[derive(Debug, Clone)]
 struct ElectionEpochs(Vec<u64>);
 
 impl ElectionEpochs {
-    /// For all elections it is the sum. So with one election both are the same.
-    fn of(&self, filter: ElectionFilter) -> u64 {
-        filter.map_or_else(|| self.0.iter().sum(), |election| self.0[election])
+    /// The epoch of the election that `filter` selects, or the sum of all epochs if `filter` selects all elections.
+    fn sequence(&self, filter: ElectionFilter) -> u64 {
+        match filter {
+            Some(election_index) => self.0[election_index],
+            None => self.0.iter().sum(),
+        }
     }
 }
 
 impl LoggedTransition {
-    pub(super) fn number(&self, filter: ElectionFilter) -> u64 {
-        if filter.is_some() { self.epoch } else { self.sum }
+    /// The sequence number of this transition for a subscriber with `filter`.
+    pub(super) fn sequence(&self, filter: ElectionFilter) -> u64 {
+        if filter.is_some() { self.epoch } else { self.epoch_sum }
     }
 }
 
 impl TransitionLog {
-    pub(super) fn new(elections: usize) -> Self {
-        let epochs = ElectionEpochs(vec![0; elections]);
-        let kept = TransitionBuffer { changes: VecDeque::new(), latest: epochs.clone(), dropped: epochs };
-        // The standard library seeds it at random.
-        let process = format!("{:016x}", RandomState::new().hash_one(()));
-        Self { process, kept: Mutex::new(kept), changed: watch::Sender::new(false) }
+    pub(super) fn new(election_count: usize) -> Self {
+        let epochs = ElectionEpochs(vec![0; election_count]);
+        let buffer = TransitionBuffer { transitions: VecDeque::new(), latest: epochs.clone(), evicted: epochs };
+        // `RandomState` has a random seed, so the hash of any value is a random number.
+        let process_id = format!("{:016x}", RandomState::new().hash_one(()));
+        Self { process_id, buffer: Mutex::new(buffer), is_finished: watch::Sender::new(false) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, TransitionBuffer> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn buffer(&self) -> MutexGuard<'_, TransitionBuffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn add(&self, election: usize, transition: Transition) {
-        let mut kept = self.kept();
+    pub(super) fn append(&self, election_index: usize, transition: Transition) {
+        let mut buffer = self.buffer();
+        let previous_epoch = buffer.latest.0[election_index];
         let epoch = match &transition {
-            Transition::Missed(missed) => kept.latest.0[election] + missed,
-            transition => epoch(transition).unwrap_or(kept.latest.0[election] + 1),
+            Transition::Missed(missed) => previous_epoch + missed,
+            transition => epoch_of(transition).unwrap_or(previous_epoch + 1),
         };
-        kept.latest.0[election] = epoch;
-        let sum = kept.latest.of(None);
-        kept.changes.push_back(LoggedTransition { election, epoch, sum, transition });
-        if kept.changes.len() > CAPACITY
-            && let Some(oldest) = kept.changes.pop_front()
+        buffer.latest.0[election_index] = epoch;
+        let epoch_sum = buffer.latest.sequence(None);
+        buffer.transitions.push_back(LoggedTransition { election_index, epoch, epoch_sum, transition });
+
+        if buffer.transitions.len() > CAPACITY
+            && let Some(oldest) = buffer.transitions.pop_front()
         {
-            kept.dropped.0[oldest.election] = oldest.epoch;
+            buffer.evicted.0[oldest.election_index] = oldest.epoch;
         }
-        drop(kept);
-        self.changed.send_modify(|_| ());
+        drop(buffer);
+
+        // Wake the subscribers without changing the value.
+        self.is_finished.send_modify(|_| ());
     }
 
-    /// The number of the latest change.
-    pub(super) fn latest(&self, filter: ElectionFilter) -> u64 {
-        self.kept().latest.of(filter)
+    pub(super) fn latest_sequence(&self, filter: ElectionFilter) -> u64 {
+        self.buffer().latest.sequence(filter)
     }
 
-    /// The changes after a number, oldest first.
-    pub(super) fn after(&self, filter: ElectionFilter, number: u64) -> TransitionBatch {
-        let kept = self.kept();
-        let is_next = |change: &&LoggedTransition| {
-            filter.is_none_or(|only| change.election == only) && change.number(filter) > number
+    /// Returns the next transitions after the sequence number `sequence`, oldest first.
+    pub(super) fn read_after(&self, filter: ElectionFilter, sequence: u64) -> TransitionBatch {
+        let buffer = self.buffer();
+        // Most subscribers are near the end of the log. Without a filter, a binary search skips the older entries.
+        let start = match filter {
+            None => buffer.transitions.partition_point(|logged| logged.epoch_sum <= sequence),
+            Some(_) => 0,
         };
-        // Readers are close to the end, as a rule.
-        let start = if filter.is_none() { kept.changes.partition_point(|change| change.sum <= number) } else { 0 };
+        let unread = buffer
+            .transitions
+            .range(start..)
+            .filter(|logged| filter.is_none_or(|only| logged.election_index == only))
+            .filter(|logged| logged.sequence(filter) > sequence);
+
         TransitionBatch {
-            missed: kept.dropped.of(filter).saturating_sub(number),
-            changes: kept.changes.range(start..).filter(is_next).take(BATCH).cloned().collect(),
+            missed: buffer.evicted.sequence(filter).saturating_sub(sequence),
+            transitions: unread.take(MAX_BATCH_LEN).cloned().collect(),
         }
     }
 
-    /// The position after a change, as a text for clients.
-    pub(super) fn position(&self, number: u64) -> String {
-        format!("{number}-{}", self.process)
+    /// Formats a sequence number as a position, from which a client can resume later.
+    pub(super) fn position(&self, sequence: u64) -> String {
+        format!("{sequence}-{}", self.process_id)
     }
 
-    /// The number in a position. `None` if it belongs to another process, or to nothing.
-    pub(super) fn number(&self, filter: ElectionFilter, position: &str) -> Option<u64> {
-        let (number, process) = position.split_once('-').unwrap_or((position, &self.process));
-        let number = number.parse().ok()?;
-        (process == self.process && number <= self.latest(filter)).then_some(number)
+    /// Returns the sequence number in a client's `position`, which may also be a bare number. Returns `None` if the
+    /// position is malformed, is from another process, or lies beyond the end of the log.
+    pub(super) fn parse_position(&self, filter: ElectionFilter, position: &str) -> Option<u64> {
+        let (sequence, process_id) = position.split_once('-').unwrap_or((position, &self.process_id));
+        let sequence = sequence.parse().ok()?;
+        if process_id != self.process_id || sequence > self.latest_sequence(filter) {
+            return None;
+        }
+        Some(sequence)
     }
 }
 
-fn epoch(transition: &Transition) -> Option<u64> {
+fn epoch_of(transition: &Transition) -> Option<u64> {
     match transition {
         Transition::Elected { epoch, .. }
         | Transition::Demoted { epoch, .. }
@@ -149,20 +168,16 @@ fn epoch(transition: &Transition) -> Option<u64> {
     }
 }
 
-/// The name of a transition, as in its JSON.
-pub(super) struct TransitionName<'a>(pub(super) &'a Transition);
-
-impl fmt::Display for TransitionName<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.0 {
-            Transition::Elected { .. } => "elected",
-            Transition::Demoted { .. } => "demoted",
-            Transition::Released { .. } => "released",
-            Transition::LeaderChanged { .. } => "leader_changed",
-            Transition::Stopped { .. } => "stopped",
-            Transition::Missed(_) => "missed",
-            _ => "changed",
-        })
+/// The name of the server-sent event for `transition`. The transition's JSON uses the same name.
+pub(super) const fn transition_name(transition: &Transition) -> &'static str {
+    match transition {
+        Transition::Elected { .. } => "elected",
+        Transition::Demoted { .. } => "demoted",
+        Transition::Released { .. } => "released",
+        Transition::LeaderChanged { .. } => "leader_changed",
+        Transition::Stopped { .. } => "stopped",
+        Transition::Missed(_) => "missed",
+        _ => "changed",
     }
 }
 
@@ -170,46 +185,52 @@ impl fmt::Display for TransitionName<'_> {
 mod tests {
     use super::*;
 
-    /// Two elections, in turn.
-    fn journal(changes: u64) -> TransitionLog {
-        let journal = TransitionLog::new(2);
-        for number in 0..changes {
-            journal.add((number % 2) as usize, Transition::Missed(1));
+    /// A log with `count` transitions, which alternate between two elections.
+    fn log_of_two_elections(count: u64) -> TransitionLog {
+        let log = TransitionLog::new(2);
+        for number in 0..count {
+            log.append((number % 2) as usize, Transition::Missed(1));
         }
-        journal
+        log
     }
 
     #[test]
-    fn reader_gets_each_change_once() {
-        let journal = journal(300);
+    fn subscriber_gets_each_transition_once() {
+        let log = log_of_two_elections(300);
         for (filter, expected) in [(None, 300), (Some(0), 150), (Some(1), 150)] {
-            let (mut number, mut count) = (0, 0);
+            let mut sequence = 0;
+            let mut count = 0;
             loop {
-                let batch = journal.after(filter, number);
+                let batch = log.read_after(filter, sequence);
                 assert_eq!(batch.missed, 0);
-                let Some(last) = batch.changes.last() else { break };
-                assert!(batch.changes.iter().map(|change| change.number(filter)).eq(number + 1..=last.number(filter)));
-                (number, count) = (last.number(filter), count + batch.changes.len() as u64);
+                let Some(last) = batch.transitions.last() else { break };
+
+                let sequences = batch.transitions.iter().map(|logged| logged.sequence(filter));
+                assert!(sequences.eq(sequence + 1..=last.sequence(filter)));
+                sequence = last.sequence(filter);
+                count += batch.transitions.len() as u64;
             }
-            assert_eq!((number, count), (expected, expected));
+            assert_eq!(sequence, expected);
+            assert_eq!(count, expected);
         }
     }
 
     #[test]
-    fn slow_reader_learns_what_it_missed() {
-        let journal = journal(CAPACITY as u64 + 100);
-        let batch = journal.after(None, 10);
-        assert_eq!((batch.missed, batch.changes[0].number(None)), (90, 101));
-        assert_eq!(journal.after(Some(1), 10).missed, 40);
+    fn slow_subscriber_learns_how_many_transitions_were_evicted() {
+        let log = log_of_two_elections(CAPACITY as u64 + 100);
+        let batch = log.read_after(None, 10);
+        assert_eq!(batch.missed, 90);
+        assert_eq!(batch.transitions[0].sequence(None), 101);
+        assert_eq!(log.read_after(Some(1), 10).missed, 40);
     }
 
     #[test]
     fn positions_of_other_processes_are_refused() {
-        let journal = journal(4);
-        assert_eq!(journal.number(None, &journal.position(3)), Some(3));
-        assert_eq!(journal.number(None, "4"), Some(4));
-        for wrong in ["5", "3-00000000", "", "-", "x", "-1"] {
-            assert_eq!(journal.number(None, wrong), None, "{wrong}");
+        let log = log_of_two_elections(4);
+        assert_eq!(log.parse_position(None, &log.position(3)), Some(3));
+        assert_eq!(log.parse_position(None, "4"), Some(4));
+        for invalid in ["5", "3-00000000", "", "-", "x", "-1"] {
+            assert_eq!(log.parse_position(None, invalid), None, "{invalid}");
         }
     }
 }

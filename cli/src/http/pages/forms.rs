@@ -1,4 +1,4 @@
-//! What all forms of operators have in common.
+//! The fields that operators' forms share, and the checks of a submitted form.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::http::authorization::check_host;
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
 
-/// The size of a form, and how long a browser may take to send it.
 const MAX_FORM_BYTES: usize = 4 * 1024;
+/// How long a browser may take to send the body of a form.
 const FORM_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn text(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Markup {
+pub(super) fn text_field(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Markup {
     html! {
         label for=(name) { (label) }
         input id=(name) type="text" name=(name) autocomplete=(autocomplete) maxlength="256" required[is_required];
     }
 }
 
-pub(super) fn token() -> Markup {
+pub(super) fn api_token_field() -> Markup {
     html! {
         label for="token" { "API token" }
         input #token type="password" name="token" autocomplete="current-password" required aria-describedby="hint";
@@ -31,27 +31,31 @@ pub(super) fn token() -> Markup {
     }
 }
 
-/// The fields of a form that one of these pages has sent. The caller checks the token.
-pub(super) async fn read(peer: Peer, headers: &HeaderMap, body: Body) -> Result<QueryParams, ErrorPage> {
+/// Reads the fields of a submitted form, and rejects cross-site requests. The caller must check the API token.
+pub(super) async fn read_submitted(peer: Peer, headers: &HeaderMap, body: Body) -> Result<QueryParams, ErrorPage> {
     if matches!(peer, Peer::Network) {
         check_host(headers)?;
     }
-    if !is_from_here(headers) {
-        let why = "This form was sent by another page. Nothing was done.";
-        return Err(ErrorPage(StatusCode::FORBIDDEN, why.to_owned()));
+    if !is_same_origin(headers) {
+        let message = "This form was sent by another page. Nothing was done.";
+        return Err(ErrorPage(StatusCode::FORBIDDEN, message.to_owned()));
     }
-    let body = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await.ok().and_then(Result::ok);
-    Ok(QueryParams::parse(
-        &body.ok_or_else(|| ErrorPage(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()))?,
-    ))
+
+    let Ok(Ok(body)) = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await else {
+        return Err(ErrorPage(StatusCode::BAD_REQUEST, "The form is incomplete.".to_owned()));
+    };
+    Ok(QueryParams::parse(&body))
 }
 
-/// Browsers say which page has sent a form, and no page can change that.
-fn is_from_here(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    if let Some(site) = text("sec-fetch-site") {
+/// Whether a page of this server has sent the request. The browser sets the headers `Sec-Fetch-Site` and `Origin`, and
+/// a hostile page can't forge them.
+fn is_same_origin(headers: &HeaderMap) -> bool {
+    let header_text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    if let Some(site) = header_text("sec-fetch-site") {
         return site == "same-origin";
     }
-    let origin = text(header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
-    origin.is_some_and(|(_, origin)| Some(origin) == text(header::HOST.as_str()))
+
+    let Some(origin) = header_text(header::ORIGIN.as_str()) else { return false };
+    let Some((_scheme, origin_host)) = origin.split_once("://") else { return false };
+    header_text(header::HOST.as_str()) == Some(origin_host)
 }

@@ -1,4 +1,6 @@
-//! The scheduled jobs of an election, and the last runs of one of them.
+//! The page that lists the scheduled jobs of an election, and the page of one job with its last runs.
+
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Html;
@@ -6,38 +8,48 @@ use dynamo_elector::schedule::RunState;
 use maud::{Markup, html};
 
 use super::job_actions::{self, link, no_such_job};
-use super::layout::{StatusIcon, clock, encoded, message, page as layout, sign, time_ago, time_left, time_so_far};
-use super::page_state::{ErrorPage, PageState, PageStateExtractor, respond};
+use super::layout::{
+    StatusIcon, format_message, page_frame, status_icon, time_ago, time_left, time_of_day, time_so_far, url_encode,
+};
+use super::page_state::{ErrorPage, PageState, html_response};
 use crate::http::request::QueryParams;
 use crate::output::format_duration;
 use crate::view::ElectionSnapshot;
 use crate::view::failed_terms::restart_or_retire;
 use crate::view::job::{JobHealth, JobView, RunView, since, until};
 
-/// How many jobs one page has. A search finds the others.
+/// The maximum number of jobs in the list. Users find further jobs by a search.
 const MAX_ROWS: usize = 200;
-/// With more, there is a search.
-const MANY: usize = 15;
+/// The list has a search field if there are more jobs than this.
+const SEARCH_THRESHOLD: usize = 15;
 
-/// Leads to the jobs of an election, if it has some.
+/// A link to the list of an election's jobs, whose text sums up their state. Returns `None` if the election has no
+/// schedule.
 pub(super) fn summary(pages: &PageState, election: &ElectionSnapshot) -> Option<Markup> {
     let (text, _) = pages.view.schedules.get(&election.name)?.latest().summary(election);
-    Some(html! { a href={ "jobs?name=" (encoded(&election.name)) } { (text) } })
+    Some(html! { a href={ "jobs?name=" (url_encode(&election.name)) } { (text) } })
 }
 
-pub(super) async fn all(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn list_page(
+    State(pages): State<Arc<PageState>>,
+    query: QueryParams,
+) -> Result<Html<String>, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
-    let (reading, name) = (schedule.fresh_jobs().await, &election.name);
-    let (mut jobs, (summary, is_trouble)) = (reading.jobs(&election), reading.summary(&election));
+    let name = &election.name;
+    let reading = schedule.fresh_jobs().await;
+    let mut jobs = reading.jobs(&election);
+    let (summary, is_trouble) = reading.summary(&election);
+
     let search = query.get("search").unwrap_or_default().trim();
-    let has_search = jobs.len() > MANY || !search.is_empty();
+    let has_search = jobs.len() > SEARCH_THRESHOLD || !search.is_empty();
     jobs.retain(|job| job.status.name.contains(search));
+
     let content = html! {
-        h1 { "Jobs of " a href={ "election?name=" (encoded(name)) } { (name) } }
+        h1 { "Jobs of " a href={ "election?name=" (url_encode(name)) } { (name) } }
         p.problem[is_trouble] {
-            (summary) ". " (leader(&election))
+            (summary) ". " (leader_sentence(&election))
             @if is_trouble && election.liveness.is_vacant() && election.pause.is_none() {
-                span.advice { (message(&restart_or_retire(name))) }
+                span.advice { (format_message(&restart_or_retire(name))) }
             }
         }
         @if has_search {
@@ -50,41 +62,53 @@ pub(super) async fn all(State(pages): PageStateExtractor, query: QueryParams) ->
         }
         @if !jobs.is_empty() {
             table.jobs role="table" {
-                (header(&["Job", "Next run", "Last run", "Details"]))
-                tbody role="rowgroup" { @for job in jobs.iter().take(MAX_ROWS) { (row(name, *job)) } }
+                (table_header(&["Job", "Next run", "Last run", "Details"]))
+                tbody role="rowgroup" { @for job in jobs.iter().take(MAX_ROWS) { (job_row(name, *job)) } }
             }
         } @else if has_search {
             p { "No matches." }
         }
         @if jobs.len() > MAX_ROWS { p { "Showing " (MAX_ROWS) " of " (jobs.len()) ". Search for the others." } }
     };
-    Ok(live(&pages, name, &summary, &content))
+    Ok(live_page(&pages, name, &summary, &content))
 }
 
-pub(super) async fn one(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn job_page(
+    State(pages): State<Arc<PageState>>,
+    query: QueryParams,
+) -> Result<Html<String>, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
-    let (reading, name) = (schedule.fresh_jobs().await, &election.name);
+    let name = &election.name;
+    let reading = schedule.fresh_jobs().await;
     let job = reading.jobs(&election).into_iter().find(|job| query.get("job") == Some(job.status.name.as_str()));
     let Some(job) = job else {
+        if reading.is_read() {
+            return Err(no_such_job());
+        }
+        // The jobs have not been read yet. The placeholder is a live page, so it shows the job as soon as possible.
         let (summary, _) = reading.summary(&election);
-        let waiting = html! { h1 { (summary) } };
-        return if reading.is_read() { Err(no_such_job()) } else { Ok(live(&pages, name, &summary, &waiting)) };
+        let placeholder = html! { h1 { (summary) } };
+        return Ok(live_page(&pages, name, &summary, &placeholder));
     };
+
     let content = html! {
-        h1 { (mark(job)) (job.status.name) }
-        (job_actions::requests(&pages, name, &job.status.name))
-        p { "One of the " a href={ "jobs?name=" (encoded(name)) } { "jobs of " (name) } ". " (leader(&election)) }
+        h1 { (job_icon(job)) (job.status.name) }
+        (job_actions::request_notices(&pages, name, &job.status.name))
+        p {
+            "One of the " a href={ "jobs?name=" (url_encode(name)) } { "jobs of " (name) } ". "
+            (leader_sentence(&election))
+        }
         @if let Some(error) = &reading.error { p.problem { "Out of date: " (error) } }
         @if !job.details().is_empty() {
             @let class = match job.health() {
                 JobHealth::Paused => "paused",
-                condition if condition.is_trouble() => "problem",
+                health if health.is_trouble() => "problem",
                 _ => "notice",
             };
-            p.(class) #details { (details(job, &job.details().join("; "))) }
+            p.(class) #details { (details_with_progress(job, &job.details().join("; "))) }
         }
         dl.facts #facts {
-            div { dt { "Next run" } dd { (next(job)) } }
+            div { dt { "Next run" } dd { (next_run(job)) } }
             div { dt { "Schedule" } dd { (job.status.timetable) } }
             div { dt { "Runs" } dd { (job.status.runs) } }
             div { dt { "Last success" } dd {
@@ -94,28 +118,30 @@ pub(super) async fn one(State(pages): PageStateExtractor, query: QueryParams) ->
             div { dt { "Skipped runs" } dd { (job.missed().as_deref().unwrap_or("0")) } }
         }
         p.muted {
-            "To find this job in a crontab, look for its name in the " code { "job defined" } " lines of the leader's log."
+            "To find this job in a crontab, look for its name in the " code { "job defined" }
+            " lines of the leader's log."
         }
         h2 { "Last runs" }
         @if job.runs().next().is_none() {
             p { "It has not run yet." }
         } @else {
             table role="table" {
-                (header(&["Run", "Result", "Started", "Took", "Reason"]))
+                (table_header(&["Run", "Result", "Started", "Took", "Reason"]))
                 tbody role="rowgroup" { @for run in job.runs() { (run_row(run, job.status.host.as_deref())) } }
             }
         }
-        (job_actions::offers(&pages, name, job.status))
+        (job_actions::action_list(&pages, name, job.status))
     };
-    Ok(live(&pages, name, &job.status.name, &content))
+    Ok(live_page(&pages, name, &job.status.name, &content))
 }
 
-fn live(pages: &PageState, election: &str, title: &str, content: &Markup) -> Html<String> {
-    let events = format!("events?name={}", encoded(election));
-    respond(layout(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
+/// Renders a page that updates itself whenever the state of `election` or of its jobs changes.
+fn live_page(pages: &PageState, election: &str, title: &str, content: &Markup) -> Html<String> {
+    let events = format!("events?name={}", url_encode(election));
+    html_response(page_frame(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
 }
 
-fn leader(election: &ElectionSnapshot) -> Markup {
+fn leader_sentence(election: &ElectionSnapshot) -> Markup {
     html! {
         @match (election.leader_title(), election.without_leader()) {
             (Some(leader), _) => { "Leader: " (leader) "." }
@@ -125,14 +151,16 @@ fn leader(election: &ElectionSnapshot) -> Markup {
     }
 }
 
-fn header(titles: &[&str]) -> Markup {
+fn table_header(titles: &[&str]) -> Markup {
     html! {
-        thead role="rowgroup" { tr role="row" { @for title in titles { th role="columnheader" scope="col" { (title) } } } }
+        thead role="rowgroup" {
+            tr role="row" { @for title in titles { th role="columnheader" scope="col" { (title) } } }
+        }
     }
 }
 
-fn mark(job: JobView<'_>) -> Markup {
-    sign(match job.health() {
+fn job_icon(job: JobView<'_>) -> Markup {
+    status_icon(match job.health() {
         JobHealth::Damaged
         | JobHealth::Stalled
         | JobHealth::Silenced
@@ -145,17 +173,18 @@ fn mark(job: JobView<'_>) -> Markup {
     })
 }
 
-fn row(election: &str, job: JobView<'_>) -> Markup {
-    let (name, last) = (&job.status.name, job.runs().next());
+fn job_row(election: &str, job: JobView<'_>) -> Markup {
+    let name = &job.status.name;
+    let last_run = job.runs().next();
     html! {
-        tr role="row" id={ "job-" (encoded(name)) } {
+        tr role="row" id={ "job-" (url_encode(name)) } {
             th role="rowheader" scope="row" {
-                (mark(job)) a href=(link(election, name)) { (name) }
+                (job_icon(job)) a href=(link(election, name)) { (name) }
                 span.address.muted { (job.status.timetable) }
             }
-            td.bad[job.overdue().is_some()] role="cell" data-title="Next run" { (next(job)) }
-            td.bad[last.is_some_and(RunView::has_failed)] role="cell" data-title="Last run" {
-                @if let Some(run) = last {
+            td.bad[job.overdue().is_some()] role="cell" data-title="Next run" { (next_run(job)) }
+            td.bad[last_run.is_some_and(RunView::has_failed)] role="cell" data-title="Last run" {
+                @if let Some(run) = last_run {
                     (run.state.as_str())
                     @if let Some(took) = run.took() { " after " (format_duration(took)) }
                     @if run.state != RunState::Retrying {
@@ -163,12 +192,12 @@ fn row(election: &str, job: JobView<'_>) -> Markup {
                     }
                 } @else { "–" }
             }
-            td role="cell" data-title="Details" { (details(job, &job.report())) }
+            td role="cell" data-title="Details" { (details_with_progress(job, &job.report())) }
         }
     }
 }
 
-fn next(job: JobView<'_>) -> Markup {
+fn next_run(job: JobView<'_>) -> Markup {
     let Some(next) = job.next_due() else { return html! { "–" } };
     let time = jiff::Timestamp::try_from(next).unwrap_or_default();
     html! {
@@ -177,8 +206,10 @@ fn next(job: JobView<'_>) -> Markup {
     }
 }
 
-fn details(job: JobView<'_>, text: &str) -> Markup {
-    let (started, left) = (job.status.backfill_started, job.status.backfill_left);
+/// Shows `text`, followed by a progress bar if the job has a backfill in progress.
+fn details_with_progress(job: JobView<'_>, text: &str) -> Markup {
+    let started = job.status.backfill_started;
+    let left = job.status.backfill_left;
     html! {
         (text)
         @if left > 0 { progress value=(started) max=(started + left) aria-label="Backfill" {} }
@@ -192,11 +223,13 @@ fn run_row(run: RunView<'_>, host: Option<&str>) -> Markup {
             th role="rowheader" scope="row" { (status.run) }
             td.bad[run.has_failed()] role="cell" data-title="Result" {
                 (run.state.as_str()) @if status.attempts > 1 { ", " (status.attempts) " attempts" }
-                @if let Some(host) = host.filter(|_| run.state == RunState::Running) { " on " (host) }
+                @if run.state == RunState::Running {
+                    @if let Some(host) = host { " on " (host) }
+                }
             }
             td role="cell" data-title="Started" {
                 @if run.state == RunState::Retrying { "again " (time_left(until(status.started))) }
-                @else { (clock(since(status.started))) }
+                @else { (time_of_day(since(status.started))) }
             }
             td role="cell" data-title="Took" {
                 @if let Some(took) = run.took() { (format_duration(took)) }

@@ -1,17 +1,20 @@
-//! What all pages have in common. Text of records comes here as text, and `maud` escapes it.
+//! The frame of all pages, and small parts that several pages use, such as times and icons.
+//!
+//! Text from records is untrusted. It is always inserted as text, which `maud` escapes.
 
 use std::time::Duration;
 
-use axum::http::Uri;
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 
+use crate::http::request::is_web_url;
 use crate::output::{format_live_duration, millis, store_time};
 use crate::view::problem::Problem;
 use crate::view::{ElectionSnapshot, ElectionState, RemainingLease};
 
-/// `events` is the stream that keeps the content up to date, if one does.
-pub(super) fn page(title: &str, events: Option<&str>, source: &str, content: &Markup) -> Markup {
+/// Wraps `content` in a complete HTML document. `events` is the URL of the stream that keeps the content up to date, if
+/// any. `source` is shown in the header, and names the table or the process that the data comes from.
+pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, content: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -29,7 +32,7 @@ pub(super) fn page(title: &str, events: Option<&str>, source: &str, content: &Ma
                     a.home href="./" { img src="icon.svg" alt="" width="20" height="20"; "Elections" }
                     span.source { (source) }
                     @if events.is_some() {
-                        p #live { "Read at " (clock(Duration::ZERO)) noscript { ". Reload to update." } }
+                        p #live { "Read at " (time_of_day(Duration::ZERO)) noscript { ". Reload to update." } }
                     }
                 }
                 main data-events=[events] { (content) }
@@ -39,48 +42,47 @@ pub(super) fn page(title: &str, events: Option<&str>, source: &str, content: &Ma
     }
 }
 
-/// As it is in a link.
-pub(super) fn encoded(text: &str) -> String {
+pub(super) fn url_encode(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
-fn iso(age: Duration) -> String {
+fn iso_timestamp(age: Duration) -> String {
     let time = store_time::now().checked_sub(age).unwrap_or(Timestamp::MIN);
     time.strftime("%Y-%m-%dT%H:%M:%S.%3fZ").to_string()
 }
 
-/// An age, which the script counts on.
+/// Shows `age` as "5.0 s ago". The page's script keeps counting up.
 pub(super) fn time_ago(age: Duration) -> Markup {
-    let time = iso(age);
-    html! { time datetime=(time) title=(time) data-ago=(millis(age)) data-end=" ago" { (format_live_duration(age)) " ago" } }
+    let time = iso_timestamp(age);
+    html! {
+        time datetime=(time) title=(time) data-ago=(millis(age)) data-end=" ago" { (format_live_duration(age)) " ago" }
+    }
 }
 
-/// How long something lasts that still goes on. The script counts on, too.
+/// Shows how long an activity that is still in progress has lasted. The page's script keeps counting up.
 pub(super) fn time_so_far(age: Duration) -> Markup {
-    html! { time datetime=(iso(age)) data-ago=(millis(age)) data-end="" { (format_live_duration(age)) } }
+    html! { time datetime=(iso_timestamp(age)) data-ago=(millis(age)) data-end="" { (format_live_duration(age)) } }
 }
 
-/// The time until something is due. The script counts down.
+/// Shows the time until an event is due. The page's script keeps counting down.
 pub(super) fn time_left(left: Duration) -> Markup {
     html! { span data-in=(millis(left)) { @if left.is_zero() { "now" } @else { "in " (format_live_duration(left)) } } }
 }
 
-/// The time of the day, with the date if it was another one.
-pub(super) fn clock(age: Duration) -> Markup {
-    let (now, time) = (store_time::now(), store_time::now().checked_sub(age).unwrap_or(Timestamp::MIN));
+/// Shows the UTC time of the moment that was `age` ago, with the date unless that moment was today.
+pub(super) fn time_of_day(age: Duration) -> Markup {
+    let now = store_time::now();
+    let time = store_time::now().checked_sub(age).unwrap_or(Timestamp::MIN);
     let day = |time: Timestamp| time.strftime("%F").to_string();
-    let form = if day(now) == day(time) { "%H:%M:%S UTC" } else { "%F %H:%M:%S UTC" };
-    html! { time datetime=(iso(age)) { (time.strftime(form).to_string()) } }
+    let format = if day(now) == day(time) { "%H:%M:%S UTC" } else { "%F %H:%M:%S UTC" };
+    html! { time datetime=(iso_timestamp(age)) { (time.strftime(format).to_string()) } }
 }
 
-/// What a leader advertises. It is a link only if it is a URL of the web: any client can write it.
-pub(super) fn advertised(text: &str) -> Markup {
-    let uri = text.parse::<Uri>().ok();
-    let is_link = uri.is_some_and(|uri| {
-        matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some_and(|host| !host.is_empty())
-    });
+/// Shows the address that a leader or a member advertises. Only `http` and `https` URLs become links, because any
+/// client with write access to the record can choose this text.
+pub(super) fn advertised_address(text: &str) -> Markup {
     html! {
-        @if is_link {
+        @if is_web_url(text) {
             a href=(text) rel="noreferrer noopener" { (text.trim_start_matches("http://")) }
         } @else {
             (text)
@@ -88,44 +90,48 @@ pub(super) fn advertised(text: &str) -> Markup {
     }
 }
 
-/// A message of this program. Words that it quotes for a terminal, such as `` `scheduler` ``, become code.
-pub(super) fn message(text: &str) -> Markup {
-    let is_word =
+/// Shows a message that was written for a terminal. Words in backticks, such as `` `scheduler` ``, become `<code>`.
+pub(super) fn format_message(text: &str) -> Markup {
+    let is_code_char =
         |c: char| c.is_ascii_alphanumeric() || matches!(c, ' ' | '-' | '_' | ':' | '/' | '.' | '=' | '$' | '(' | ')');
-    let is_code = |(_, (code, _)): &(&str, (&str, &str))| !code.is_empty() && code.chars().all(is_word);
-    let (mut parts, mut rest) = (Vec::new(), text);
-    while let Some((before, (code, after))) =
-        rest.split_once(" `").and_then(|(before, rest)| Some((before, rest.split_once('`')?))).filter(is_code)
-    {
+
+    let mut parts = Vec::new();
+    let mut rest = text;
+    while let Some((before, after_backtick)) = rest.split_once(" `") {
+        let Some((code, after)) = after_backtick.split_once('`') else { break };
+        if code.is_empty() || !code.chars().all(is_code_char) {
+            break;
+        }
         parts.push((before, code));
         rest = after;
     }
+
     html! { @for (before, word) in parts { (before) " " code { (word) } } (rest) }
 }
 
-/// A box with what is wrong, and the advice below it.
+/// Shows a box that describes `problem`, with the advice below the description.
 pub(super) fn problem_box(problem: &Problem) -> Markup {
     html! {
         p.problem {
-            (message(&problem.what))
-            @if let Some(advice) = &problem.advice { ". " span.advice { (message(advice)) } }
+            (format_message(&problem.what))
+            @if let Some(advice) = &problem.advice { ". " span.advice { (format_message(advice)) } }
         }
     }
 }
 
-/// The age of the last heartbeat, also of a leader that has died.
+/// Shows the age of the last heartbeat, even if the leader that sent it has died.
 pub(super) fn last_heartbeat(election: &ElectionSnapshot) -> Markup {
     let age = election.lease.map(RemainingLease::age).or(election.last_heartbeat);
     html! { @if let Some(age) = age { span.beat { (time_ago(age)) } } @else { "–" } }
 }
 
-/// How old the knowledge is that there is no holder. A process may have acquired the record since.
-pub(super) fn checked(election: &ElectionSnapshot) -> Markup {
+/// Shows when a record without a known holder was last read, because a process may have acquired it since.
+pub(super) fn last_checked(election: &ElectionSnapshot) -> Markup {
     html! { @if let Some(age) = election.read_age { span.address.muted { "checked " (time_ago(age)) } } }
 }
 
-/// A bar that runs down until the next heartbeat. The script moves it.
-pub(super) fn lease(lease: RemainingLease) -> Markup {
+/// Shows the remaining time of a lease as a bar. The page's script shrinks the bar until the next heartbeat.
+pub(super) fn lease_bar(lease: RemainingLease) -> Markup {
     html! {
         span.lease data-left=(millis(lease.left)) data-full=(millis(lease.full)) {
             svg aria-hidden="true" {
@@ -149,8 +155,8 @@ pub(super) enum StatusIcon {
     Idle,
 }
 
-pub(super) fn mark(election: &ElectionSnapshot) -> Markup {
-    sign(match election.state {
+pub(super) fn election_icon(election: &ElectionSnapshot) -> Markup {
+    status_icon(match election.state {
         _ if election.is_trouble() => StatusIcon::Problem,
         _ if election.pause.is_some() || election.is_taken_out => StatusIcon::Paused,
         ElectionState::Led => StatusIcon::Healthy,
@@ -158,9 +164,9 @@ pub(super) fn mark(election: &ElectionSnapshot) -> Markup {
     })
 }
 
-/// A shape for each state, so that no one has to tell colours apart.
-pub(super) fn sign(sign: StatusIcon) -> Markup {
-    let (class, shape) = match sign {
+/// Draws `icon` as SVG. Each icon has its own shape, so that colour-blind users can tell the icons apart.
+pub(super) fn status_icon(icon: StatusIcon) -> Markup {
+    let (class, shape) = match icon {
         StatusIcon::Problem => ("bad", "M6 1 11.5 11H.5Z"),
         StatusIcon::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
         StatusIcon::Healthy => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),

@@ -1,11 +1,14 @@
-//! The stream that keeps a page up to date: `changed` when the page has to be read again, `leases` with those that were
-//! renewed, and `alive` when there is nothing else to say.
+//! The stream of server-sent events that keeps an open page up to date.
+//!
+//! The event `changed` makes the page's script fetch the page again, `leases` lists the leases that were renewed, and
+//! `alive` shows that an idle stream still works.
 //!
 //! If a proxy buffers the stream, the page says "Not live" and polls the server every 2 s. If polling fails too, the
 //! page turns grey to show that its data is stale.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -13,87 +16,134 @@ use axum::response::Response;
 use axum::response::sse::{Event, KeepAlive};
 use futures::stream;
 use serde_json::json;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::super::request::{QueryParams, unavailable};
-use super::super::sse;
-use super::page_state::{ErrorPage, PageStateExtractor};
+use super::page_state::{ErrorPage, PageState};
+use crate::http::request::{QueryParams, unavailable};
+use crate::http::sse;
 use crate::output::millis;
 use crate::view::ElectionSnapshot;
 
-/// How often leases are sent, and how often a page is read again while something is wrong.
-const PERIOD: Duration = Duration::from_secs(1);
-/// Changes that follow each other as fast as in a handoff are one.
-const SETTLE: Duration = Duration::from_millis(50);
-const RETRY: Duration = Duration::from_secs(1);
-/// The script takes a stream for broken if it is silent for much longer.
-const MAX_SILENCE: Duration = Duration::from_secs(2);
+/// How often the stream sends renewed leases, and how often it makes the page reload while an election has a problem.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The stream waits this long after a change, so that a burst of changes, as in a handoff, causes only one event.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+/// How long the browser is told to wait before it reconnects to a broken stream.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// How often an idle stream sends `alive`. This must be well below `SILENCE_MS` in `live.js`, after which the script
+/// considers the stream broken.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) async fn events(State(pages): PageStateExtractor, query: QueryParams) -> Result<Response, ErrorPage> {
-    let permit = pages.streams.clone().try_acquire_owned().map_err(|_| unavailable("too many pages follow changes"))?;
+/// The state of the stream of one open page.
+struct PageUpdateStream {
+    pages: Arc<PageState>,
+    /// The election that the page shows, or `None` if the page follows all elections and shard groups.
+    election_name: Option<String>,
+    changes: watch::Receiver<u64>,
+    ticks: Interval,
+    /// For each election, its count of heartbeats when the stream last checked for renewals.
+    heartbeat_counts: HashMap<String, u64>,
+    /// Whether the previous tick made the page reload because of a problem or a missing leader.
+    had_problem: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+pub(super) async fn events(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Response, ErrorPage> {
+    let Ok(permit) = Arc::clone(&pages.stream_permits).try_acquire_owned() else {
+        return Err(unavailable("too many pages follow changes").into());
+    };
+
+    // Begin with the event `changed`, because a change may have happened since the page was rendered.
     let mut changes = pages.view.changes();
-    // The page may be older than this stream.
     changes.mark_changed();
-    let mut ticks = interval(PERIOD);
+    let mut ticks = interval(TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let only = query.get("name").map(str::to_owned);
-    let start = (pages, changes, ticks, HashMap::new(), false, permit);
-    let events = stream::unfold(start, move |(pages, mut changes, mut ticks, mut sent, mut had_trouble, permit)| {
-        let only = only.clone();
-        async move {
-            let event = loop {
-                tokio::select! { biased;
-                    () = pages.closing.cancelled() => return None,
-                    changed = changes.changed() => {
-                        changed.ok()?;
-                        tokio::time::sleep(SETTLE).await;
-                        break changed_event(*changes.borrow_and_update());
-                    }
-                    _ = ticks.tick() => {
-                        if let Some(name) = &only {
-                            pages.view.refresh_soon(name);
-                        } else {
-                            pages.view.groups.refresh_due();
-                            pages.view.schedules.refresh_due();
-                        }
-                        let elections = match &only {
-                            Some(name) => pages.view.election(name).into_iter().collect(),
-                            None => pages.view.elections(),
-                        };
-                        // Heartbeats that do not come are no change of the status. The time without a leader changes
-                        // all the time.
-                        let is_vacant = |election: &ElectionSnapshot| only.is_some() && election.lease.is_none();
-                        let has_trouble =
-                            elections.iter().any(|election| election.state.is_trouble() || is_vacant(election));
-                        if std::mem::replace(&mut had_trouble, has_trouble) || has_trouble {
-                            break changed_event(*changes.borrow());
-                        }
-                        let renewed = renewed(elections, &mut sent);
-                        if !renewed.is_empty() {
-                            break Event::default().event("leases").data(json!(renewed).to_string());
-                        }
+    let updates = PageUpdateStream {
+        pages,
+        election_name: query.get("name").map(str::to_owned),
+        changes,
+        ticks,
+        heartbeat_counts: HashMap::new(),
+        had_problem: false,
+        _permit: permit,
+    };
+    let events = stream::unfold(updates, |mut updates| async move {
+        let event = updates.next_event().await?;
+        Some((Ok::<_, Infallible>(event), updates))
+    });
+
+    // The keep-alive is an event instead of the usual comment, because browsers hide comments from scripts.
+    let alive = Event::default().event("alive").data("1");
+    Ok(sse::respond(events, KeepAlive::new().interval(KEEP_ALIVE_INTERVAL).event(alive)))
+}
+
+impl PageUpdateStream {
+    /// Waits for the next event. Returns `None` when the server shuts down.
+    async fn next_event(&mut self) -> Option<Event> {
+        loop {
+            tokio::select! { biased;
+                () = self.pages.closing.cancelled() => return None,
+                changed = self.changes.changed() => {
+                    changed.ok()?;
+                    tokio::time::sleep(DEBOUNCE).await;
+                    return Some(changed_event(*self.changes.borrow_and_update()));
+                }
+                _ = self.ticks.tick() => {
+                    if let Some(event) = self.on_tick() {
+                        return Some(event);
                     }
                 }
-            };
-            Some((Ok::<_, Infallible>(event), (pages, changes, ticks, sent, had_trouble, permit)))
+            }
         }
-    });
-    // Scripts see no comments.
-    Ok(sse::respond(events, KeepAlive::new().interval(MAX_SILENCE).event(Event::default().event("alive").data("1"))))
+    }
+
+    fn on_tick(&mut self) -> Option<Event> {
+        // Refresh the page's data in the background, and take the snapshots that are available now.
+        let view = &self.pages.view;
+        let elections: Vec<ElectionSnapshot> = if let Some(name) = &self.election_name {
+            view.refresh_soon(name);
+            view.election(name).into_iter().collect()
+        } else {
+            view.groups.refresh_due();
+            view.schedules.refresh_due();
+            view.elections()
+        };
+
+        // Missing heartbeats and a growing time without a leader cause no change notification. So the page reloads at
+        // each tick while such a problem lasts, and once more after it has ended.
+        let is_vacant = |election: &ElectionSnapshot| self.election_name.is_some() && election.lease.is_none();
+        let has_problem = elections.iter().any(|election| election.state.is_trouble() || is_vacant(election));
+        let must_reload = has_problem || self.had_problem;
+        self.had_problem = has_problem;
+        if must_reload {
+            return Some(changed_event(*self.changes.borrow()));
+        }
+
+        let renewed = self.renewed_leases(elections);
+        if renewed.is_empty() {
+            return None;
+        }
+        Some(Event::default().event("leases").data(json!(renewed).to_string()))
+    }
+
+    /// For each lease that was renewed since the last call, returns the election's name, the remaining time of the
+    /// lease and its full duration. Both times are in milliseconds.
+    fn renewed_leases(&mut self, elections: Vec<ElectionSnapshot>) -> Vec<(String, u64, u64)> {
+        let mut renewed = Vec::new();
+        for election in elections {
+            let previous_count = self.heartbeat_counts.insert(election.name.clone(), election.heartbeat_count);
+            if previous_count != Some(election.heartbeat_count)
+                && let Some(lease) = election.lease
+            {
+                renewed.push((election.name, millis(lease.left), millis(lease.full)));
+            }
+        }
+        renewed
+    }
 }
 
-/// Browsers ignore an event without data, so it has a number.
-fn changed_event(number: u64) -> Event {
-    Event::default().event("changed").retry(RETRY).data(number.to_string())
-}
-
-/// For each lease that was renewed since the last call: the name, what is left, and how long it is in all.
-fn renewed(elections: Vec<ElectionSnapshot>, sent: &mut HashMap<String, u64>) -> Vec<(String, u64, u64)> {
-    let is_new = |election: &ElectionSnapshot| {
-        sent.insert(election.name.clone(), election.heartbeat_count) != Some(election.heartbeat_count)
-    };
-    let new = elections.into_iter().filter(is_new);
-    new.filter_map(|election| Some((election.lease?, election.name)))
-        .map(|(lease, name)| (name, millis(lease.left), millis(lease.full)))
-        .collect()
+/// The event `changed`. It has the view's change count as its data only because browsers ignore events without data.
+fn changed_event(change_count: u64) -> Event {
+    Event::default().event("changed").retry(RECONNECT_DELAY).data(change_count.to_string())
 }

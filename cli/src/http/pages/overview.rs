@@ -1,5 +1,6 @@
-//! All elections, locks and groups, and first what needs somebody.
+//! The start page. It lists all elections, locks and shard groups, below the problems that need attention.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -7,50 +8,46 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::layout::{
-    StatusIcon, advertised, checked, encoded, last_heartbeat, lease, mark, message, page as layout, sign,
+    StatusIcon, advertised_address, election_icon, format_message, last_checked, last_heartbeat, lease_bar, page_frame,
+    status_icon, url_encode,
 };
-use super::page_state::{PageState, PageStateExtractor, respond};
+use super::page_state::{PageState, html_response};
 use super::{jobs, shard_actions};
 use crate::http::request::QueryParams;
 use crate::view::groups::GroupReadResult;
 use crate::view::{self, ElectionSnapshot};
 
-/// How many troubles and how many pauses are listed.
-const MAX_LISTED: usize = 50;
-/// How many elections one table has. A search finds the others.
+/// The maximum length of the list of problems, and of the list of pauses.
+const MAX_ALERTS: usize = 50;
+/// The maximum number of rows in one HTML table. Users find further elections by a search.
 const MAX_ROWS: usize = 500;
-/// With this many, there is a search.
-const MANY: usize = 15;
-/// How long the page waits for the table.
-const MAX_REVIEW: Duration = Duration::from_millis(500);
+/// The page has a search field if there are more elections than this.
+const SEARCH_THRESHOLD: usize = 15;
+/// How long the page waits for fresh data from DynamoDB. After this time it shows the data that the server has.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Html<String> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Html<String> {
     let search = query.get("search").unwrap_or_default().trim();
+
     pages.view.schedules.refresh_due();
-    _ = tokio::time::timeout(
-        MAX_REVIEW,
-        futures::future::join(pages.view.refresh_due(), pages.view.groups.refresh_due()),
-    )
-    .await;
+    let refresh = futures::future::join(pages.view.refresh_due(), pages.view.groups.refresh_due());
+    _ = tokio::time::timeout(REFRESH_TIMEOUT, refresh).await;
     let all = pages.view.elections();
     let groups = pages.view.groups.latest();
     let headline = view::headline(&all, &groups);
-    let has_search = all.len() > MANY || !search.is_empty();
+
+    let has_search = all.len() > SEARCH_THRESHOLD || !search.is_empty();
     let found = all.iter().filter(|election| election.name.contains(search));
-    let (free, others): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
+    let (idle, active): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
     let has_groups = groups.iter().any(|(name, _)| name.contains(search));
-    let pauses = all.iter().filter_map(|it| Some((link(it), it.name.as_str(), it.pause_text()?)));
-    let paused_shards = groups.iter().filter_map(|(name, reading)| {
-        let shards = reading.as_ref().ok()?.names("paused")?;
-        Some((shard_actions::link(name, None), name.as_str(), format!("Paused by an operator: {shards}")))
-    });
+
     let content = html! {
         h1 { (headline) }
         @if let Some(error) = pages.view.error() {
-            p.problem { "New elections may be missing, because the table can't be listed: " (message(&error)) }
+            p.problem { "New elections may be missing, because the table can't be listed: " (format_message(&error)) }
         }
-        (list("troubles", StatusIcon::Problem, troubles(&all, &groups)))
-        (list("troubles paused", StatusIcon::Paused, pauses.chain(paused_shards)))
+        (alert_list("troubles", StatusIcon::Problem, &problem_alerts(&all, &groups)))
+        (alert_list("troubles paused", StatusIcon::Paused, &pause_alerts(&all, &groups)))
         @if has_search {
             form.search role="search" {
                 label for="search" { "Name contains" }
@@ -58,123 +55,183 @@ pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -
                 button { "Search" }
             }
         }
-        @if !others.is_empty() { section #active { (tables(&pages, &others)) } }
-        @if others.is_empty() && free.is_empty() && !has_groups {
+        @if !active.is_empty() { section #active { (tables(&pages, &active)) } }
+        @if active.is_empty() && idle.is_empty() && !has_groups {
             p {
-                @if all.is_empty() { "Nothing uses this table yet. If something should, check the table name and the Region." }
-                @else { "No matches." }
+                @if all.is_empty() {
+                    "Nothing uses this table yet. If something should, check the table name and the Region."
+                } @else {
+                    "No matches."
+                }
             }
         }
         (super::shard_groups::overview(&groups, search))
-        @if !free.is_empty() {
-            details #free open[!search.is_empty() || others.is_empty() && !has_groups] {
-                summary { (free.len()) " not in use" }
-                (tables(&pages, &free))
+        @if !idle.is_empty() {
+            details #free open[!search.is_empty() || active.is_empty() && !has_groups] {
+                summary { (idle.len()) " not in use" }
+                (tables(&pages, &idle))
             }
         }
         @if let Some(text) = pages.view.scan_text() { p.muted #scan { (text) } }
     };
-    respond(layout(&headline, Some("events"), &pages.view.title, &content))
+    html_response(page_frame(&headline, Some("events"), &pages.view.title, &content))
 }
 
-/// A link, its name, and what to say about it.
-type AlertListItem<'a> = (String, &'a str, String);
+/// One line in the list of problems or of pauses.
+struct AlertListItem<'a> {
+    link: String,
+    /// The name of the election or the shard group.
+    name: &'a str,
+    text: String,
+}
 
-/// All that needs somebody: elections, their jobs, and groups.
-fn troubles<'a>(
-    all: &'a [ElectionSnapshot],
+/// The problems of shard groups, scheduled jobs and elections, in that order. Elections come last because the list is
+/// truncated, and many locks with dead holders must not hide the other problems.
+fn problem_alerts<'a>(
+    elections: &'a [ElectionSnapshot],
     groups: &'a [(String, GroupReadResult)],
-) -> impl Iterator<Item = AlertListItem<'a>> {
-    let elections = all.iter().filter(|it| it.state.is_trouble());
-    let elections = elections.filter_map(|it| Some((link(it), it.name.as_str(), cause(it)?)));
-    let jobs = all
-        .iter()
-        .filter_map(|it| Some((format!("jobs?name={}", encoded(&it.name)), it.name.as_str(), it.job_trouble.clone()?)));
-    let groups = groups.iter().filter_map(|(name, reading)| {
-        Some((shard_actions::link(name, None), name.as_str(), view::groups::problem(reading)?.clone()))
-    });
-    // Dead locks can be many, and must not push the rest out.
-    groups.chain(jobs).chain(elections)
+) -> Vec<AlertListItem<'a>> {
+    let mut alerts = Vec::new();
+    for (name, reading) in groups {
+        if let Some(text) = view::groups::problem(reading) {
+            alerts.push(AlertListItem { link: shard_actions::link(name, None), name, text: text.clone() });
+        }
+    }
+
+    for election in elections {
+        if let Some(text) = &election.job_trouble {
+            let link = format!("jobs?name={}", url_encode(&election.name));
+            alerts.push(AlertListItem { link, name: &election.name, text: text.clone() });
+        }
+    }
+
+    for election in elections {
+        if election.state.is_trouble()
+            && let Some(text) = problem_text(election)
+        {
+            alerts.push(AlertListItem { link: link(election), name: &election.name, text });
+        }
+    }
+    alerts
 }
 
-/// What is wrong, and the error of this process, which often is the cause.
-fn cause(election: &ElectionSnapshot) -> Option<String> {
-    let first = &election.problems.first()?.what;
-    Some(election.problems.get(1).map_or_else(|| first.clone(), |second| format!("{first}. {}", second.what)))
+/// Joins the first two problems of an election. The second is often an error of this process that explains the first.
+fn problem_text(election: &ElectionSnapshot) -> Option<String> {
+    match &election.problems[..] {
+        [] => None,
+        [only] => Some(only.what.clone()),
+        [first, second, ..] => Some(format!("{}. {}", first.what, second.what)),
+    }
 }
 
-fn list<'a>(class: &str, shape: StatusIcon, mut items: impl Iterator<Item = AlertListItem<'a>>) -> Markup {
-    let (listed, more) = (items.by_ref().take(MAX_LISTED).collect::<Vec<_>>(), items.count());
+/// The elections that are paused, followed by the groups that have paused shards.
+fn pause_alerts<'a>(
+    elections: &'a [ElectionSnapshot],
+    groups: &'a [(String, GroupReadResult)],
+) -> Vec<AlertListItem<'a>> {
+    let mut alerts = Vec::new();
+    for election in elections {
+        if let Some(text) = election.pause_text() {
+            alerts.push(AlertListItem { link: link(election), name: &election.name, text });
+        }
+    }
+
+    for (name, reading) in groups {
+        if let Ok(group) = reading
+            && let Some(shards) = group.names("paused")
+        {
+            let text = format!("Paused by an operator: {shards}");
+            alerts.push(AlertListItem { link: shard_actions::link(name, None), name, text });
+        }
+    }
+    alerts
+}
+
+fn alert_list(class: &str, icon: StatusIcon, alerts: &[AlertListItem<'_>]) -> Markup {
+    let omitted = alerts.len().saturating_sub(MAX_ALERTS);
     html! {
-        @if !listed.is_empty() {
+        @if !alerts.is_empty() {
             ul.(class) {
-                @for (link, name, text) in listed { li { (sign(shape)) a href=(link) { (name) } span { (message(&text)) } } }
-                @if more > 0 { li { "And " (more) " more." } }
+                @for alert in alerts.iter().take(MAX_ALERTS) {
+                    li {
+                        (status_icon(icon))
+                        a href=(alert.link) { (alert.name) }
+                        span { (format_message(&alert.text)) }
+                    }
+                }
+                @if omitted > 0 { li { "And " (omitted) " more." } }
             }
         }
     }
 }
 
 pub(super) fn link(election: &ElectionSnapshot) -> String {
-    format!("election?name={}", encoded(&election.name))
+    format!("election?name={}", url_encode(&election.name))
 }
 
-/// Who leads an election without a known leader, for the script's announcements.
-pub(super) fn announced(election: &ElectionSnapshot) -> String {
+/// The value of the attribute `data-leader` if no leader is known. When that attribute changes, the page's script tells
+/// screen readers that "… leads", and says "nobody" for an empty value.
+pub(super) fn leader_placeholder(election: &ElectionSnapshot) -> String {
     if election.liveness.is_vacant() { String::new() } else { "it is unknown who".to_owned() }
 }
 
-/// Elections first, and then locks.
+/// Shows one table of elections, and below it one table of plain locks.
 fn tables(pages: &PageState, all: &[&ElectionSnapshot]) -> Markup {
     let (locks, elections): (Vec<_>, Vec<_>) = all.iter().copied().partition(|snapshot| snapshot.is_lock);
     html! {
-        @if !elections.is_empty() { (table(pages, ["Election", "Leader"], &elections)) }
-        @if !locks.is_empty() { (table(pages, ["Lock", "Holder"], &locks)) }
+        @if !elections.is_empty() { (table(pages, "Election", "Leader", &elections)) }
+        @if !locks.is_empty() { (table(pages, "Lock", "Holder", &locks)) }
     }
 }
 
-/// The roles are needed because a small screen shows rows as blocks, and then browsers forget that this is a table.
-fn table(pages: &PageState, [kind, role]: [&str; 2], elections: &[&ElectionSnapshot]) -> Markup {
-    let takes_part = elections.iter().any(|election| election.role.is_some());
+/// The table has explicit ARIA roles. On a small screen the style sheet shows rows as blocks, and browsers would then
+/// no longer present the table as a table to screen readers.
+fn table(pages: &PageState, name_title: &str, leader_title: &str, elections: &[&ElectionSnapshot]) -> Markup {
+    let is_candidate_in_any = elections.iter().any(|election| election.role.is_some());
     html! {
         table.list role="table" {
             thead role="rowgroup" {
                 tr role="row" {
-                    @for title in [kind, role, "Fencing token", "Lease", "Last heartbeat"] {
+                    @for title in [name_title, leader_title, "Fencing token", "Lease", "Last heartbeat"] {
                         th role="columnheader" scope="col" { (title) }
                     }
-                    @if takes_part { th role="columnheader" scope="col" { "This process" } }
+                    @if is_candidate_in_any { th role="columnheader" scope="col" { "This process" } }
                 }
             }
             tbody role="rowgroup" { @for election in elections.iter().take(MAX_ROWS) { (row(pages, election)) } }
         }
-        @if elections.len() > MAX_ROWS { p { "Showing " (MAX_ROWS) " of " (elections.len()) ". Search for the others." } }
+        @if elections.len() > MAX_ROWS {
+            p { "Showing " (MAX_ROWS) " of " (elections.len()) ". Search for the others." }
+        }
     }
 }
 
 fn row(pages: &PageState, election: &ElectionSnapshot) -> Markup {
-    let (leader, role) = (election.leader.as_ref(), if election.is_lock { "Holder" } else { "Leader" });
+    let leader_column = if election.is_lock { "Holder" } else { "Leader" };
+    let no_leader_class = if election.state.is_trouble() { "bad" } else { "muted" };
     html! {
-        tr role="row" id={ "row-" (encoded(&election.name)) } data-name=(election.name)
-            data-leader=(election.leader_title().unwrap_or_else(|| announced(election))) {
+        tr role="row" id={ "row-" (url_encode(&election.name)) } data-name=(election.name)
+            data-leader=(election.leader_title().unwrap_or_else(|| leader_placeholder(election))) {
             th role="rowheader" scope="row" {
-                (mark(election)) a href=(link(election)) { (election.name) }
+                (election_icon(election)) a href=(link(election)) { (election.name) }
                 @if let Some(jobs) = jobs::summary(pages, election) { span.address { (jobs) } }
             }
-            @match leader {
-                Some(leader) => td role="cell" data-title=(role) {
+            @match &election.leader {
+                Some(leader) => td role="cell" data-title=(leader_column) {
                     span.owner { (election.leader_title().unwrap_or_default()) }
-                    @if let Some(text) = &leader.advertised { span.address { (advertised(text)) } }
+                    @if let Some(text) = &leader.advertised { span.address { (advertised_address(text)) } }
                 },
-                None => td.(if election.state.is_trouble() { "bad" } else { "muted" }) role="cell" data-title=(role) {
+                None => td.(no_leader_class) role="cell" data-title=(leader_column) {
                     span.owner { (election.without_leader()) }
-                    (checked(election))
+                    (last_checked(election))
                 },
             }
             td.number role="cell" data-title="Fencing token" {
                 @if let Some(token) = election.fencing_token { (token) } @else { "–" }
             }
-            td role="cell" data-title="Lease" { @if let Some(left) = election.lease { (lease(left)) } @else { "–" } }
+            td role="cell" data-title="Lease" {
+                @if let Some(lease) = election.lease { (lease_bar(lease)) } @else { "–" }
+            }
             td role="cell" data-title="Last heartbeat" { (last_heartbeat(election)) }
             @if let Some(role) = election.role_text() { td role="cell" data-title="This process" { (role) } }
         }

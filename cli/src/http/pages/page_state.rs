@@ -1,8 +1,7 @@
-//! What the handlers of all pages share.
+//! The state that the handlers of all pages share, and the page that reports an error.
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use dynamo_elector::shards::ShardAdmin;
@@ -20,10 +19,11 @@ use crate::view::{ElectionSnapshot, View};
 
 pub(super) struct PageState {
     pub(super) view: Arc<View>,
-    pub(super) access: Authorizer,
-    /// The elections that this process takes part in.
-    pub(super) app: Option<Arc<ApiState>>,
-    pub(super) streams: Arc<Semaphore>,
+    pub(super) authorizer: Authorizer,
+    /// The state of the election API, or `None` if this server has no such API.
+    pub(super) api: Option<Arc<ApiState>>,
+    /// Each stream of live updates holds one of these permits.
+    pub(super) stream_permits: Arc<Semaphore>,
     pub(super) closing: CancellationToken,
 }
 
@@ -33,21 +33,28 @@ impl PageState {
         election.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
     }
 
-    /// The name of the group that the query asks for, the way to change it, and its state.
+    /// Reads the shard group that `?name=` names. Returns its name, a handle for changing it, and its state.
     pub(super) async fn group<'a>(
         &self,
         query: &'a QueryParams,
     ) -> Result<(&'a str, ShardAdmin, Arc<Group>), ErrorPage> {
-        let (name, groups) = (query.get("name").unwrap_or_default(), &self.view.groups);
-        let (admin, reading) = groups.admin(name).zip(groups.read(name).await).ok_or_else(no_such_group)?;
-        let unread = |error| ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"));
-        Ok((name, admin, reading.map_err(unread)?))
+        let name = query.get("name").unwrap_or_default();
+        let admin = self.view.groups.admin(name);
+        let reading = self.view.groups.read(name).await;
+        let (Some(admin), Some(reading)) = (admin, reading) else { return Err(no_such_group()) };
+
+        match reading {
+            Ok(group) => Ok((name, admin, group)),
+            Err(error) => Err(ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"))),
+        }
     }
 
     pub(super) fn schedule(&self, query: &QueryParams) -> Result<(ElectionSnapshot, Arc<TrackedSchedule>), ErrorPage> {
         let election = self.election(query)?;
-        let schedule = self.view.schedules.get(&election.name);
-        Ok((election, schedule.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "this election has no jobs"))?))
+        let Some(schedule) = self.view.schedules.get(&election.name) else {
+            return Err(ErrorPage::new(StatusCode::NOT_FOUND, "this election has no jobs"));
+        };
+        Ok((election, schedule))
     }
 }
 
@@ -55,21 +62,23 @@ pub(super) fn no_such_group() -> ErrorPage {
     ErrorPage::new(StatusCode::NOT_FOUND, "there is no such group here")
 }
 
-/// A page that says why there is no other.
+/// The status and the headline of a page that reports an error.
 pub(super) struct ErrorPage(pub(super) StatusCode, pub(super) String);
 
 impl From<ApiError> for ErrorPage {
-    fn from(ApiError(status, why): ApiError) -> Self {
-        Self::new(status, why)
+    fn from(ApiError(status, message): ApiError) -> Self {
+        Self::new(status, message)
     }
 }
 
 impl ErrorPage {
-    /// Makes a sentence of an error.
-    pub(super) fn new(status: StatusCode, why: &str) -> Self {
-        let mut letters = why.chars();
-        let first = letters.next().map(|first| first.to_ascii_uppercase());
-        Self(status, first.into_iter().chain(letters).chain(['.']).collect())
+    /// Turns an error message into a sentence, with a capital letter and a full stop.
+    pub(super) fn new(status: StatusCode, message: &str) -> Self {
+        let mut sentence = format!("{message}.");
+        if let Some(first_letter) = sentence.get_mut(..1) {
+            first_letter.make_ascii_uppercase();
+        }
+        Self(status, sentence)
     }
 }
 
@@ -79,15 +88,14 @@ impl IntoResponse for ErrorPage {
             h1 { (self.1) }
             p { a href="./" { "All elections" } }
         };
-        (self.0, respond(layout::page(&self.1, None, "", &content))).into_response()
+        (self.0, html_response(layout::page_frame(&self.1, None, "", &content))).into_response()
     }
 }
 
-/// A record of another program can have characters that turn the direction of all text after them. No election can have
-/// them in its name.
-pub(super) fn respond(page: Markup) -> Html<String> {
-    let turns_text = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    Html(page.into_string().replace(turns_text, "\u{fffd}"))
+/// Renders `page`, and replaces Unicode's bidirectional overrides, embeddings and isolates. A record that another
+/// program wrote may contain these characters, which would change the direction of the text after them. The names of
+/// elections can't contain these characters, and so are never altered.
+pub(super) fn html_response(page: Markup) -> Html<String> {
+    let is_bidi_control = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    Html(page.into_string().replace(is_bidi_control, "\u{fffd}"))
 }
-
-pub(super) type PageStateExtractor = State<Arc<PageState>>;

@@ -1,4 +1,6 @@
-//! One shard: its owner, and the age of its checkpoint.
+//! The page of one shard: its state, its owner, and the size and age of its checkpoint.
+
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -7,25 +9,29 @@ use dynamo_elector::Error;
 use dynamo_elector::shards::ShardAdmin;
 use maud::{Markup, html};
 
-use super::layout::{clock, message, page as layout};
-use super::page_state::{ErrorPage, PageStateExtractor, respond};
-use super::shard_actions::{link, offers, requests};
+use super::layout::{format_message, page_frame, time_of_day};
+use super::page_state::{ErrorPage, PageState, html_response};
+use super::shard_actions::{action_list, link, request_notices};
 use crate::http::request::QueryParams;
 use crate::view::job::since;
 
-pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let (name, admin, group) = pages.group(&query).await?;
-    let wanted = query.get("shard").unwrap_or_default();
-    // A name that the group does not have may still have a checkpoint, or get one before it is added.
-    let shard = group.shards.iter().find(|shard| shard.name == wanted);
-    if wanted.is_empty() || shard.is_none() && group.count.is_some() {
+    let shard_name = query.get("shard").unwrap_or_default();
+    let shard = group.shards.iter().find(|shard| shard.name == shard_name);
+
+    // In a group of named shards, an unknown name gets a page too: a removed shard may still have a checkpoint, and a
+    // future shard may get its checkpoint before it is added.
+    let has_numbered_shards = group.count.is_some();
+    if shard_name.is_empty() || (shard.is_none() && has_numbered_shards) {
         return Err(ErrorPage::new(StatusCode::NOT_FOUND, "the group has no such shard"));
     }
-    let title = format!("Shard {wanted} of {name}");
-    let checkpoint = checkpoint(&admin, wanted).await;
+
+    let title = format!("Shard {shard_name} of {name}");
+    let checkpoint = checkpoint_facts(&admin, shard_name).await;
     let content = html! {
         h1 { (title) }
-        (requests(&pages, name))
+        (request_notices(&pages, name))
         p { a href=(link(name, None)) { "All shards of " (name) } }
         dl.facts #facts {
             div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }
@@ -33,19 +39,22 @@ pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -
             div { dt { "Owner" } dd { @if let Some(owner) = owner { (owner.title()) } @else { "none" } } }
             @if let Ok(checkpoint) = &checkpoint { (checkpoint) }
         }
-        @if let Err(error) = &checkpoint { p.problem { "The checkpoint can't be read: " (message(&error.to_string())) } }
-        (offers(&pages, &group, Some(wanted)))
+        @if let Err(error) = &checkpoint {
+            p.problem { "The checkpoint can't be read: " (format_message(&error.to_string())) }
+        }
+        (action_list(&pages, &group, Some(shard_name)))
     };
-    Ok(respond(layout(&title, Some("events"), &pages.view.title, &content)))
+    Ok(html_response(page_frame(&title, Some("events"), &pages.view.title, &content)))
 }
 
-/// Without its value, since the pages can be read without the API token.
-async fn checkpoint(admin: &ShardAdmin, shard: &str) -> Result<Markup, Error> {
+/// Shows the size and age of a shard's checkpoint. The value is not shown, because pages are readable without the
+/// API token.
+async fn checkpoint_facts(admin: &ShardAdmin, shard: &str) -> Result<Markup, Error> {
     let (value, saved_at) = tokio::try_join!(admin.checkpoint(shard), admin.checkpoint_saved_at(shard))?;
     Ok(html! {
         div { dt { "Checkpoint" } dd { @if let Some(value) = value { (value.len()) " bytes" } @else { "none" } } }
         @if let Some(age) = saved_at.map(since) {
-            div { dt { "Saved" } dd { (clock(age)) } }
+            div { dt { "Saved" } dd { (time_of_day(age)) } }
         }
     })
 }

@@ -1,4 +1,7 @@
-//! What operators can do with a shard or a whole group: a page that asks first, and the request that does it.
+//! The actions that an operator can take on a shard or a whole group: their list, the confirmation form, and the form's
+//! handler.
+
+use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
@@ -10,8 +13,8 @@ use maud::{Markup, html};
 
 use super::election_actions;
 use super::forms;
-use super::layout::{encoded, page as layout};
-use super::page_state::{ErrorPage, PageState, PageStateExtractor, respond};
+use super::layout::{page_frame, url_encode};
+use super::page_state::{ErrorPage, PageState, html_response};
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
 use crate::view::groups::{Group, Shard};
@@ -27,152 +30,203 @@ enum ShardAction {
     SetCount,
 }
 
-/// An action, its word in the address, its title and its effect.
-type ShardActionForm = (ShardAction, &'static str, &'static str, &'static str);
+/// An action, and the texts of its confirmation form.
+struct ShardActionForm {
+    action: ShardAction,
+    /// Identifies the action in the parameter `do` of URLs and forms.
+    id: &'static str,
+    title: &'static str,
+    /// Tells the operator what the action will do.
+    effect: &'static str,
+}
 
-const FOR_A_SHARD: &[ShardActionForm] = &[
-    (ShardAction::Pause, "pause", "Pause the shard", "Its work stops. Then you can change its checkpoint."),
-    (ShardAction::Resume, "resume", "Resume the shard", "Its work goes on from its checkpoint."),
-    (
-        ShardAction::SetCheckpoint,
-        "set-checkpoint",
-        "Set the checkpoint",
-        "The next owner starts from the value that you give.",
-    ),
-    (ShardAction::DeleteCheckpoint, "delete-checkpoint", "Delete the checkpoint", "The next owner starts without one."),
+const SHARD_FORMS: &[ShardActionForm] = &[
+    ShardActionForm {
+        action: ShardAction::Pause,
+        id: "pause",
+        title: "Pause the shard",
+        effect: "Its work stops. Then you can change its checkpoint.",
+    },
+    ShardActionForm {
+        action: ShardAction::Resume,
+        id: "resume",
+        title: "Resume the shard",
+        effect: "Its work goes on from its checkpoint.",
+    },
+    ShardActionForm {
+        action: ShardAction::SetCheckpoint,
+        id: "set-checkpoint",
+        title: "Set the checkpoint",
+        effect: "The next owner starts from the value that you give.",
+    },
+    ShardActionForm {
+        action: ShardAction::DeleteCheckpoint,
+        id: "delete-checkpoint",
+        title: "Delete the checkpoint",
+        effect: "The next owner starts without one.",
+    },
 ];
 
-const FOR_A_GROUP: &[ShardActionForm] = &[
-    (ShardAction::Pause, "pause", "Pause all shards", "All work of the group stops."),
-    (ShardAction::Resume, "resume", "Resume all shards", "Each paused shard goes on from its checkpoint."),
-    (
-        ShardAction::SetCount,
-        "count",
-        "Change the count",
-        "Most keys then belong to another shard. Checkpoints stay, and members with the old count end.",
-    ),
+const GROUP_FORMS: &[ShardActionForm] = &[
+    ShardActionForm {
+        action: ShardAction::Pause,
+        id: "pause",
+        title: "Pause all shards",
+        effect: "All work of the group stops.",
+    },
+    ShardActionForm {
+        action: ShardAction::Resume,
+        id: "resume",
+        title: "Resume all shards",
+        effect: "Each paused shard goes on from its checkpoint.",
+    },
+    ShardActionForm {
+        action: ShardAction::SetCount,
+        id: "count",
+        title: "Change the count",
+        effect: "Most keys then belong to another shard. Checkpoints stay, and members with the old count end.",
+    },
 ];
 
-/// The page of a shard, or else that of its group.
+/// The URL of the page of `shard`, or of the group's page if `shard` is `None`.
 pub(super) fn link(group: &str, shard: Option<&str>) -> String {
-    format!("{}?{}", if shard.is_some() { "shard" } else { "shards" }, parameters(group, shard))
+    let path = if shard.is_some() { "shard" } else { "shards" };
+    format!("{path}?{}", query_string(group, shard))
 }
 
-fn parameters(group: &str, shard: Option<&str>) -> String {
-    format!("name={}{}", encoded(group), shard.map(|shard| format!("&shard={}", encoded(shard))).unwrap_or_default())
+fn query_string(group: &str, shard: Option<&str>) -> String {
+    match shard {
+        Some(shard) => format!("name={}&shard={}", url_encode(group), url_encode(shard)),
+        None => format!("name={}", url_encode(group)),
+    }
 }
 
-fn offers_for(shard: Option<&str>) -> impl Iterator<Item = ShardActionForm> {
-    if shard.is_some() { FOR_A_SHARD } else { FOR_A_GROUP }.iter().copied()
+fn forms_for(shard: Option<&str>) -> &'static [ShardActionForm] {
+    if shard.is_some() { SHARD_FORMS } else { GROUP_FORMS }
 }
 
-fn asked(query: &QueryParams) -> Result<(ShardActionForm, Option<&str>), ErrorPage> {
-    let shard = query.get("shard");
-    let offer = offers_for(shard).find(|(_, word, ..)| query.get("do") == Some(*word));
-    Ok((offer.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))?, shard))
+fn requested_form(query: &QueryParams) -> Result<&'static ShardActionForm, ErrorPage> {
+    let form = forms_for(query.get("shard")).iter().find(|form| query.get("do") == Some(form.id));
+    form.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))
 }
 
-/// That shard, or else all of them.
-fn chosen<'a>(group: &'a Group, shard: Option<&'a str>) -> impl Iterator<Item = &'a Shard> {
-    group.shards.iter().filter(move |it| shard.is_none_or(|shard| it.name == shard))
+/// The shard called `name`, or all shards of the group if `name` is `None`.
+fn selected_shards<'a>(group: &'a Group, name: Option<&'a str>) -> impl Iterator<Item = &'a Shard> {
+    group.shards.iter().filter(move |shard| name.is_none_or(|name| shard.name == name))
 }
 
-/// Only a hint for the page. The library refuses what is not safe.
-fn fits(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
-    let has_stopped = || chosen(group, shard).all(|shard| shard.state == "paused" && shard.slot.is_none());
+/// Whether the page offers `action`. This is not a safety check: the library itself rejects unsafe changes.
+fn is_offered(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
+    let has_stopped = || selected_shards(group, shard).all(|shard| shard.state == "paused" && shard.slot.is_none());
     match action {
-        ShardAction::Pause => chosen(group, shard).any(|shard| !["paused", "removing"].contains(&shard.state)),
-        ShardAction::Resume => chosen(group, shard).any(|shard| shard.state == "paused"),
+        ShardAction::Pause => selected_shards(group, shard).any(|shard| !["paused", "removing"].contains(&shard.state)),
+        ShardAction::Resume => selected_shards(group, shard).any(|shard| shard.state == "paused"),
         ShardAction::SetCheckpoint | ShardAction::DeleteCheckpoint => has_stopped(),
         ShardAction::SetCount => group.count.is_some() && has_stopped(),
     }
 }
 
-/// What has become of the latest requests for a group and its shards.
-pub(super) fn requests(pages: &PageState, group: &str) -> Markup {
-    election_actions::requests(
+/// Shows the operators' latest requests for a group and its shards, each with its result.
+pub(super) fn request_notices(pages: &PageState, group: &str) -> Markup {
+    election_actions::request_notices(
         &pages.view.requests.recent(group, |subject| matches!(subject, RequestSubject::Group { .. })),
     )
 }
 
-/// The part of the page of a shard or a group that leads to the forms.
-pub(super) fn offers(pages: &PageState, group: &Group, shard: Option<&str>) -> Markup {
+/// The section "Operate" of a shard's or a group's page, with a link to the form of each action that is available now.
+pub(super) fn action_list(pages: &PageState, group: &Group, shard: Option<&str>) -> Markup {
     html! {
         h2 { "Operate" }
-        @if pages.access.has_token() {
+        @if pages.authorizer.has_token() {
             ul.actions #actions {
-                @for (_, word, title, effect) in offers_for(shard).filter(|(action, ..)| fits(*action, group, shard)) {
+                @for form in forms_for(shard).iter().filter(|form| is_offered(form.action, group, shard)) {
                     li {
-                        a.button href={ "operate-shards?do=" (word) "&" (parameters(&group.name, shard)) } { (title) "…" }
-                        span { (effect) }
+                        @let parameters = query_string(&group.name, shard);
+                        a.button href={ "operate-shards?do=" (form.id) "&" (parameters) } { (form.title) "…" }
+                        span { (form.effect) }
                     }
                 }
             }
         } @else {
-            p { "Start this program with " code { "--api-token-file" } " to pause shards and change checkpoints from here." }
+            p {
+                "Start this program with " code { "--api-token-file" }
+                " to pause shards and change checkpoints from here."
+            }
         }
     }
 }
 
-pub(super) async fn form(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
-    let (((action, word, button, effect), shard), (name, ..)) = (asked(&query)?, pages.group(&query).await?);
-    let title = format!("{button}: {}{name}", shard.map(|shard| format!("{shard} of ")).unwrap_or_default());
+/// The page that asks the operator to confirm an action, and to enter the API token.
+pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+    let form = requested_form(&query)?;
+    let shard = query.get("shard");
+    let (name, ..) = pages.group(&query).await?;
+
+    let title = match shard {
+        Some(shard) => format!("{}: {shard} of {name}", form.title),
+        None => format!("{}: {name}", form.title),
+    };
     let content = html! {
         h1 { (title) }
-        p { (effect) }
+        p { (form.effect) }
         form.confirm method="post" action="operate-shards" {
-            input type="hidden" name="do" value=(word);
+            input type="hidden" name="do" value=(form.id);
             input type="hidden" name="name" value=(name);
             @if let Some(shard) = shard { input type="hidden" name="shard" value=(shard); }
-            @if action == ShardAction::SetCheckpoint {
+            @if form.action == ShardAction::SetCheckpoint {
                 label for="value" { "Value, as text" }
-                // With `maxlength`, a browser would cut a pasted value without a word.
-                input #value type="text" name="value" autocomplete="off" pattern=".{1,256}" required aria-describedby="limit";
-                p #limit .muted { "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB." }
-            } @else if action == ShardAction::SetCount {
-                (forms::text("count", "Number of shards", "off", true))
+                // The limit is a `pattern`, because with `maxlength` a browser would silently truncate a pasted value.
+                input #value type="text" name="value" autocomplete="off" pattern=".{1,256}" required
+                    aria-describedby="limit";
+                p #limit .muted {
+                    "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB."
+                }
+            } @else if form.action == ShardAction::SetCount {
+                (forms::text_field("count", "Number of shards", "off", true))
             }
             input type="text" name="by" autocomplete="username" hidden;
-            (forms::token())
-            button { (button) }
+            (forms::api_token_field())
+            button { (form.title) }
             a.button href=(link(name, shard)) { "Cancel" }
         }
     };
-    Ok(respond(layout(&title, None, &pages.view.title, &content)))
+    Ok(html_response(page_frame(&title, None, &pages.view.title, &content)))
 }
 
 pub(super) async fn submit(
-    State(pages): PageStateExtractor,
+    State(pages): State<Arc<PageState>>,
     Extension(peer): Extension<Peer>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Redirect, ErrorPage> {
-    let form = forms::read(peer, &headers, body).await?;
-    let ((action, _, button, _), shard) = asked(&form)?;
-    pages.access.check_token(form.get("token")).await?;
-    let (name, admin, group) = pages.group(&form).await?;
+    let fields = forms::read_submitted(peer, &headers, body).await?;
+    let form = requested_form(&fields)?;
+    let shard = fields.get("shard");
+    pages.authorizer.check_token(fields.get("token")).await?;
+    let (name, admin, group) = pages.group(&fields).await?;
 
-    let request = change(action, &group, &form)?.store(&admin, name).await.map_err(|error| match error.kind() {
+    let change = requested_change(form.action, &group, &fields)?;
+    let request = change.store(&admin, name).await.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
         ErrorKind::Held => ErrorPage::new(StatusCode::CONFLICT, &error.to_string()),
         _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
     })?;
 
     let title = match shard {
-        Some(shard) => format!("{button} (shard {shard}), requested"),
-        None => format!("{button}, requested"),
+        Some(shard) => format!("{} (shard {shard}), requested", form.title),
+        None => format!("{}, requested", form.title),
     };
     let subject = RequestSubject::Group { title };
-    pages.view.requests.follow(name, subject, |wait| request.outcome(wait)).map_err(election_actions::not_followed)?;
+    let tracked = pages.view.requests.follow(name, subject, |wait| request.outcome(wait));
+    tracked.map_err(election_actions::too_many_requests)?;
     Ok(Redirect::to(&link(name, shard)))
 }
 
-/// The change that a form asks for.
-fn change(action: ShardAction, group: &Group, form: &QueryParams) -> Result<GroupChange, ErrorPage> {
-    let lacks =
+fn requested_change(action: ShardAction, group: &Group, fields: &QueryParams) -> Result<GroupChange, ErrorPage> {
+    let missing_field =
         |what: &str| ErrorPage::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
-    let field = |name: &str| form.get(name).map(str::to_owned).ok_or_else(|| lacks(name));
-    let shards = match form.get("shard") {
+    let field = |name: &str| fields.get(name).map(str::to_owned).ok_or_else(|| missing_field(name));
+    let shards = match fields.get("shard") {
         Some(shard) => vec![shard.to_owned()],
         None => group.shards.iter().filter(|shard| shard.state != "removing").map(|shard| shard.name.clone()).collect(),
     };
@@ -183,8 +237,8 @@ fn change(action: ShardAction, group: &Group, form: &QueryParams) -> Result<Grou
         ShardAction::SetCheckpoint => GroupChange::SetCheckpoint { shard: field("shard")?, value: field("value")? },
         ShardAction::DeleteCheckpoint => GroupChange::DeleteCheckpoint { shard: field("shard")? },
         ShardAction::SetCount => {
-            let count = form.get("count").and_then(|count| count.trim().parse().ok());
-            GroupChange::SetCount(count.ok_or_else(|| lacks("whole number of shards"))?)
+            let count = fields.get("count").and_then(|count| count.trim().parse().ok());
+            GroupChange::SetCount(count.ok_or_else(|| missing_field("whole number of shards"))?)
         }
     })
 }

@@ -1,22 +1,23 @@
-//! Groups of shards: their shares in the overview, and the map of one group.
+//! The list of shard groups on the start page, and the page of one group with its shard map and its members.
+
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Html;
 use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
-use super::layout::{StatusIcon, advertised, message, page as layout, percent, problem_box, sign};
-use super::page_state::{ErrorPage, PageStateExtractor, no_such_group, respond};
-use super::shard_actions::{link, offers, requests};
+use super::layout::{StatusIcon, advertised_address, format_message, page_frame, percent, problem_box, status_icon};
+use super::page_state::{ErrorPage, PageState, html_response, no_such_group};
+use super::shard_actions::{action_list, link, request_notices};
 use crate::http::request::QueryParams;
-use crate::view::groups::{Group, GroupReadResult, Member, problem};
+use crate::view::groups::{Group, GroupReadResult, Member, Shard, problem};
 
-/// Up to this many shards, each has a tile with its name. Larger maps are drawn as rows.
+/// In a group of up to this many shards, each shard gets a tile with its name. Larger groups are drawn as SVG rows.
 const MAX_TILES: usize = 256;
-/// Shards in one such row.
-const ROW: usize = 100;
-/// A sign for each unusual state, so that no one has to tell colours apart.
-const SIGNS: [(&str, &str); 5] =
+const SHARDS_PER_ROW: usize = 100;
+/// A symbol for each unusual state of a shard, so that colour-blind users can tell the states apart.
+const STATE_SYMBOLS: [(&str, &str); 5] =
     [("unowned", "○"), ("failing", "▲"), ("moving", "→"), ("paused", "‖"), ("removing", "×")];
 
 pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &str) -> Markup {
@@ -27,9 +28,9 @@ pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &str) -> Ma
             ul #groups {
                 @for (name, reading) in found {
                     li {
-                        (mark(reading))
+                        (group_icon(reading))
                         a href=(link(name, None)) { (name) }
-                        @if let Ok(group) = reading { " " span.muted { (group.summary()) } (shares(group)) }
+                        @if let Ok(group) = reading { " " span.muted { (group.summary()) } (share_bar(group)) }
                     }
                 }
             }
@@ -37,29 +38,30 @@ pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &str) -> Ma
     }
 }
 
-fn mark(reading: &GroupReadResult) -> Markup {
-    sign(match reading {
+fn group_icon(reading: &GroupReadResult) -> Markup {
+    status_icon(match reading {
         _ if problem(reading).is_some() => StatusIcon::Problem,
         Ok(group) if group.names("paused").is_some() => StatusIcon::Paused,
         _ => StatusIcon::Healthy,
     })
 }
 
-pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
     let reading = pages.view.groups.read(name).await.ok_or_else(no_such_group)?;
+
     let content = html! {
         h1 { (name) }
-        (requests(&pages, name))
+        (request_notices(&pages, name))
         @match &reading {
-            Err(error) => p.problem { "The group can't be read: " (message(error)) },
+            Err(error) => p.problem { "The group can't be read: " (format_message(error)) },
             Ok(group) => {
                 p #summary { (group.summary()) }
                 @for problem in &group.problems { (problem_box(problem)) }
                 @if let Some(names) = group.names("paused") { p.paused { "Paused by an operator: " (names) } }
                 section #map {
                     h2 { "Shards by owner" }
-                    @if group.shards.len() <= MAX_TILES { (tiles(group)) } @else { (rows(group)) }
+                    @if group.shards.len() <= MAX_TILES { (shard_tiles(group)) } @else { (shard_rows(group)) }
                     form.search #find action="shard" {
                         input type="hidden" name="name" value=(name);
                         label for="shard" { "Shard" }
@@ -67,31 +69,42 @@ pub(super) async fn page(State(pages): PageStateExtractor, query: QueryParams) -
                         button { "Open" }
                     }
                 }
-                @if !group.members.is_empty() { section #members { h2 { "Members" } (members(group)) } }
-                section #operate { (offers(&pages, group, None)) }
+                @if !group.members.is_empty() { section #members { h2 { "Members" } (member_table(group)) } }
+                section #operate { (action_list(&pages, group, None)) }
             }
         }
     };
-    Ok(respond(layout(&format!("{name} · Shards"), Some("events"), &pages.view.title, &content)))
+    Ok(html_response(page_frame(&format!("{name} · Shards"), Some("events"), &pages.view.title, &content)))
 }
 
-/// A member keeps its colour when others come and go.
-fn colour(slot: Option<u32>) -> String {
+/// The CSS class that colours a member. The colour depends only on the member's slot, so it stays the same when other
+/// members join or leave.
+fn member_class(slot: Option<u32>) -> String {
     slot.map(|slot| owner_class(slot as usize % COLOURS)).unwrap_or_default()
 }
 
-fn describe(group: &Group, slot: Option<u32>, state: &str) -> String {
-    group.member(slot).map_or_else(|| state.to_owned(), |member| format!("{state}, {}", member.title()))
+fn describe_shard(group: &Group, slot: Option<u32>, state: &str) -> String {
+    match group.member(slot) {
+        Some(owner) => format!("{state}, {}", owner.title()),
+        None => state.to_owned(),
+    }
 }
 
-fn shares(group: &Group) -> Markup {
-    let part = |shards: usize| percent(shards as f64 / group.shards.len().max(1) as f64);
-    let alive = group.members.iter().filter(|member| member.state != "lost");
-    let bars = alive.scan(0, |next, member| Some((std::mem::replace(next, *next + member.shards), member)));
+/// Draws a bar with a segment for each live member, whose width is the member's share of the group's shards.
+fn share_bar(group: &Group) -> Markup {
+    let share = |shards: usize| percent(shards as f64 / group.shards.len().max(1) as f64);
+
+    let mut segments = Vec::new();
+    let mut start = 0;
+    for member in group.members.iter().filter(|member| member.state != "lost") {
+        segments.push((start, member));
+        start += member.shards;
+    }
+
     html! {
         svg.shares aria-hidden="true" {
-            @for (start, member) in bars {
-                rect.(colour(Some(member.slot))) x=(part(start)) width=(part(member.shards)) height="100%" {
+            @for (start, member) in segments {
+                rect.(member_class(Some(member.slot))) x=(share(start)) width=(share(member.shards)) height="100%" {
                     title { (member.title()) ": " (member.shards) }
                 }
             }
@@ -99,51 +112,67 @@ fn shares(group: &Group) -> Markup {
     }
 }
 
-fn tiles(group: &Group) -> Markup {
+fn shard_tiles(group: &Group) -> Markup {
     html! {
         ul.tiles {
             @for shard in &group.shards {
-                @let text = describe(group, shard.slot, shard.state);
+                @let text = describe_shard(group, shard.slot, shard.state);
                 li.(shard.state) title=(text) {
                     a href=(link(&group.name, Some(&shard.name))) {
-                        @for (_, symbol) in SIGNS.iter().filter(|(state, _)| *state == shard.state) { (symbol) " " }
+                        @for (state, symbol) in STATE_SYMBOLS {
+                            @if state == shard.state { (symbol) " " }
+                        }
                         (shard.name) span.hidden { ": " (text) }
                     }
-                    svg aria-hidden="true" { rect.(colour(shard.slot)) width="100%" height="100%" {} }
+                    svg aria-hidden="true" { rect.(member_class(shard.slot)) width="100%" height="100%" {} }
                 }
             }
         }
-        p.legend.muted { "A shard has one owner at a time." @for (state, sign) in SIGNS { span { (sign) " " (state) } } }
+        p.legend.muted {
+            "A shard has one owner at a time."
+            @for (state, symbol) in STATE_SYMBOLS { span { (symbol) " " (state) } }
+        }
     }
 }
 
-/// Neighbours with the same owner and state are one rectangle.
-fn rows(group: &Group) -> Markup {
-    let height = group.shards.len().div_ceil(ROW);
+/// Draws the shard map of a large group. Adjacent shards with the same owner and state share one rectangle.
+fn shard_rows(group: &Group) -> Markup {
+    let height = group.shards.len().div_ceil(SHARDS_PER_ROW);
     html! {
         svg.rows role="img" aria-label="The owner of each shard. The table below has the shares"
-            viewBox={ "0 0 " (ROW) " " (height) } preserveAspectRatio="none" height=((height * 24).min(400)) {
-            @for (y, row) in group.shards.chunks(ROW).enumerate() {
-                @let runs = row.chunk_by(|one, other| (one.slot, one.state) == (other.slot, other.state));
-                @for (x, run) in runs.scan(0, |next, run| Some((std::mem::replace(next, *next + run.len()), run))) {
+            viewBox={ "0 0 " (SHARDS_PER_ROW) " " (height) } preserveAspectRatio="none"
+            height=((height * 24).min(400)) {
+            @for (y, row) in group.shards.chunks(SHARDS_PER_ROW).enumerate() {
+                @for (x, run) in runs_of_equal_shards(row) {
                     @let first = &run[0];
-                    rect.(colour(first.slot)).(first.state) x=(x) y=(y) width=(run.len()) height="1" {
+                    rect.(member_class(first.slot)).(first.state) x=(x) y=(y) width=(run.len()) height="1" {
                         title {
                             (first.name) @if let [_, .., last] = run { " to " (last.name) }
-                            ": " (describe(group, first.slot, first.state))
+                            ": " (describe_shard(group, first.slot, first.state))
                         }
                     }
                 }
             }
         }
         p.muted {
-            "Each row has " (ROW) " shards in the colours of their owners. "
+            "Each row has " (SHARDS_PER_ROW) " shards in the colours of their owners. "
             "Red: failing or unowned. Faint: moving. Blank: paused."
         }
     }
 }
 
-fn members(group: &Group) -> Markup {
+/// Splits `row` into runs of adjacent shards with the same owner and state. Returns each run with its offset in `row`.
+fn runs_of_equal_shards(row: &[Shard]) -> Vec<(usize, &[Shard])> {
+    let mut runs = Vec::new();
+    let mut offset = 0;
+    for run in row.chunk_by(|left, right| left.slot == right.slot && left.state == right.state) {
+        runs.push((offset, run));
+        offset += run.len();
+    }
+    runs
+}
+
+fn member_table(group: &Group) -> Markup {
     let cells =
         |member: &Member| [member.state.into(), member.share(), member.weight.to_string(), member.failing.to_string()];
     let titles = ["State", "Shards", "Weight", "Failing shards"];
@@ -158,11 +187,15 @@ fn members(group: &Group) -> Markup {
                 @for member in &group.members {
                     tr role="row" id={ "slot-" (member.slot) } {
                         th role="rowheader" scope="row" {
-                            svg.chip aria-hidden="true" { rect.(colour(Some(member.slot))) width="100%" height="100%" {} }
+                            svg.chip aria-hidden="true" {
+                                rect.(member_class(Some(member.slot))) width="100%" height="100%" {}
+                            }
                             (member.title())
-                            @if let Some(text) = &member.advertised { span.address { (advertised(text)) } }
+                            @if let Some(text) = &member.advertised { span.address { (advertised_address(text)) } }
                         }
-                        @for (title, text) in titles.iter().zip(cells(member)) { td role="cell" data-title=(title) { (text) } }
+                        @for (title, text) in titles.iter().zip(cells(member)) {
+                            td role="cell" data-title=(title) { (text) }
+                        }
                     }
                 }
             }
