@@ -18,7 +18,7 @@ use crate::lease::{
 use crate::lock::LockClient;
 use crate::protocol::{EndReason, Instruction, Moment, ObserveOutcome, ReleaseOutcome};
 use crate::status::{LeaderInfo, Role, Status, StopReason, StoreError, Transition};
-use crate::store::StoredItem;
+use crate::store::{LockRecord, StoredItem};
 use crate::telemetry::{Event, Name, Telemetry, Warnings};
 
 /// How many transitions of one election are kept for the slowest reader, and how many of several elections together.
@@ -476,6 +476,7 @@ impl StatusPublisher {
         let held_until = held_until.filter(|until| *until > self.clock.now());
         if let StoredItem::Record(record) = found {
             self.pause_observed(record.pause());
+            self.warn_of_force_release(record);
             // The last heartbeat of this process is news to its next read too, although it came before the failures.
             let is_by_another = record.owner() != &*self.owner || record.pause().is_some();
             if outcome == ObserveOutcome::Changed && is_by_another {
@@ -503,6 +504,23 @@ impl StatusPublisher {
             false
         });
         self.leader_observed(leader);
+    }
+
+    /// A leader that can't reach the table never learns of a forced release, so only its followers can log why two
+    /// terms overlap. The status forgets the leader after this read, so the warning comes once.
+    fn warn_of_force_release(&self, record: &LockRecord) {
+        if !record.is_force_released() {
+            return;
+        }
+
+        let has_followed_term = {
+            let status = self.latest();
+            let followed_token = status.leader.as_ref().and_then(|leader| leader.fencing_token);
+            status.role == Role::Follower && followed_token == record.fencing_token()
+        };
+        if has_followed_term {
+            self.record(|name| Event::ForceReleased { name, leader: shortened(record.owner()) });
+        }
     }
 
     /// An operator has paused or resumed the whole election.

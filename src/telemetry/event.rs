@@ -94,6 +94,11 @@ pub(crate) enum Event {
         name: Name,
         age: Duration,
     },
+    /// The term of the leader that this process followed was released by force, so that leader may still be working.
+    ForceReleased {
+        name: Name,
+        leader: String,
+    },
     /// Nothing has failed, but the configuration or the work is probably not as intended.
     Advice {
         name: Name,
@@ -189,6 +194,7 @@ impl Event {
             | Self::Stopped { name }
             | Self::Paused { name, .. }
             | Self::Watchdog { name, .. }
+            | Self::ForceReleased { name, .. }
             | Self::Advice { name, .. }
             | Self::CallbackFailed { name, .. }
             | Self::Elected { name, .. }

@@ -230,6 +230,7 @@ impl Meter {
             Event::Flush { .. }
             | Event::Registered { .. }
             | Event::Gone { .. }
+            | Event::ForceReleased { .. }
             | Event::Advice { .. }
             | Event::Paused { .. }
             | Event::Aborting { .. }

@@ -69,6 +69,9 @@ impl Tracer {
             Event::CallbackFailed { name, callback, why } => {
                 self.in_term(name, || tracing::warn!(%name, callback, %why, "a callback failed"));
             }
+            Event::ForceReleased { name, leader } => {
+                tracing::warn!(%name, leader = leader.as_str(), "the leader's term was released by force");
+            }
             Event::Advice { name, why } => {
                 self.in_term(name, || tracing::warn!(%name, %why, "this is probably not intended"));
             }

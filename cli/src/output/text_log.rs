@@ -80,6 +80,11 @@ impl EventFields {
             "leadership lost" => {
                 format!("the lead is lost after {}: {}", self.take_duration("term_seconds"), self.loss_reason(why))
             }
+            "the leader's term was released by force" => format!(
+                "the term of {} was released by force, as by `unlock`; if that process is alive, its work overlaps with \
+                 the next term until it notices",
+                self.take_text("leader")
+            ),
             "lock lost" => {
                 format!("the lock is lost after {}: {}", self.take_duration("held_seconds"), self.loss_reason(why))
             }

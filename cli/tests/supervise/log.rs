@@ -107,3 +107,24 @@ fn log_of_a_loss_has_its_cause_and_the_end_of_the_command() {
     let is_end = |line: &String| line.contains("the command has stopped") || line.contains("the guard killed");
     wait_until("the end of the command", || place.lines("output").iter().any(is_end));
 }
+
+#[test]
+fn follower_logs_a_release_by_force_and_no_other() {
+    for is_forced in [true, false] {
+        let place = Place::new();
+        // With this lease, the leader does not notice the release before the follower does.
+        let leader = place.logged(place.command("--lease 2m run e --owner web-1 -- sleep 600"));
+        place.wait_for_line("output", "leading, token 1");
+        let _follower = place.logged(place.command("run e --owner web-2 -- sleep 600"));
+        place.wait_for_line("output", "waiting: web-1");
+
+        if is_forced {
+            place.run("unlock e --yes").ok();
+        } else {
+            leader.signal(Signal::TERM);
+        }
+        place.wait_for_line("output", "leading, token 2");
+        let log = place.lines("output").join("\n");
+        assert_eq!(log.matches("the term of web-1 was released by force").count(), usize::from(is_forced), "{log}");
+    }
+}

@@ -171,6 +171,13 @@ impl LockRecord {
         self.ended_at.as_deref()
     }
 
+    /// Whether another process has released a candidate's term, as `unlock` does. Such a release leaves neither a time
+    /// nor a reason, and stops no work.
+    pub(crate) fn is_force_released(&self) -> bool {
+        let has_end = self.ended_at.is_some() || self.is_crashed || self.is_withdrawn;
+        self.released && !has_end && self.fencing_token().is_some() && self.candidate_name().is_some()
+    }
+
     /// The text format of the lease in this record.
     pub fn lease_format(&self) -> LeaseFormat {
         self.lease_format
