@@ -1,8 +1,8 @@
 //! Incidents with real processes. Each drill runs the commands that `docs/runbook.md` prints for its incident, and many wait
 //! for the alert first. They need Prometheus, `curl`, `ps`, `gdb` and the AWS CLI: `.ci/run` runs them.
 //!
-//! They mostly wait, so give each a thread: `cargo test --test drills -- --test-threads 32`. Together they need about one
-//! core, without which replicas lose their leases. With `--nocapture` they print what the operator sees.
+//! They mostly wait, so run many at a time: `cargo test --test drills -- --test-threads 16`. With more, replicas lose
+//! their leases on a slow machine. With `--nocapture` the drills print what the operator sees.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
