@@ -36,7 +36,7 @@ fn json_log_has_no_plain_line() {
     // The processes beside the command follow the format too.
     wait_until("the command", || descendants(run.pid()).len() == 2);
     run.signal(Signal::KILL);
-    place.wait_for_line("output", "killed process");
+    place.wait_for_line("output", "killed process had stopped its command by 2");
     for line in lines.into_iter().chain(place.lines("output")) {
         let line: Value = serde_json::from_str(&line).expect(&line);
         assert!(["timestamp", "level", "message"].iter().all(|field| line[field].is_string()), "{line}");

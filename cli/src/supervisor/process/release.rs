@@ -259,8 +259,12 @@ impl HelperProcess for ReleaseProcess {
     const NAME: &'static str = "__release";
 
     fn run(self) -> ExitCode {
+        // The guard starts this process only when the command is dead.
+        let stopped_by = jiff::Timestamp::now();
         match self.send() {
-            Ok(ReleaseOutcome::Released) => inform("the lease of a killed process is released"),
+            Ok(ReleaseOutcome::Released) => inform(format_args!(
+                "the guard of a killed process had stopped its command by {stopped_by:.3}, and has released its lease"
+            )),
             Ok(_) => {}
             Err(error) => {
                 report(format_args!("the lease of a killed process runs out, since it can't be released: {error:#}"));
