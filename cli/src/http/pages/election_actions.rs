@@ -17,7 +17,6 @@ use maud::{Markup, html};
 
 use super::forms::{self, text_field};
 use super::layout::{page_frame, time_ago, url_encode};
-use super::overview::link;
 use super::page_state::{ErrorPage, PageState, html_response};
 use crate::http::listener::Peer;
 use crate::http::process_actions::{self, ProcessAction};
@@ -112,6 +111,11 @@ impl ElectionAction {
             _ => (self.title, self.effect),
         }
     }
+}
+
+/// The address of the election's page.
+pub(super) fn link(election: &ElectionSnapshot) -> String {
+    format!("election?name={}", url_encode(&election.name))
 }
 
 fn find_action(id: Option<&str>) -> Result<&'static ElectionAction, ErrorPage> {

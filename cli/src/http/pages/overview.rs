@@ -12,7 +12,7 @@ use super::layout::{
     status_icon, url_encode,
 };
 use super::page_state::{PageState, html_response};
-use super::{jobs, shard_actions};
+use super::{election_actions, jobs, shard_actions};
 use crate::http::request::QueryParams;
 use crate::view::groups::GroupReadResult;
 use crate::view::{self, ElectionSnapshot};
@@ -109,7 +109,7 @@ fn problem_alerts<'a>(
         if election.state.is_trouble()
             && let Some(text) = problem_text(election)
         {
-            alerts.push(AlertListItem { link: link(election), name: &election.name, text });
+            alerts.push(AlertListItem { link: election_actions::link(election), name: &election.name, text });
         }
     }
     alerts
@@ -132,7 +132,7 @@ fn pause_alerts<'a>(
     let mut alerts = Vec::new();
     for election in elections {
         if let Some(text) = election.pause_text() {
-            alerts.push(AlertListItem { link: link(election), name: &election.name, text });
+            alerts.push(AlertListItem { link: election_actions::link(election), name: &election.name, text });
         }
     }
 
@@ -163,10 +163,6 @@ fn alert_list(class: &str, icon: StatusIcon, alerts: &[AlertListItem<'_>]) -> Ma
             }
         }
     }
-}
-
-pub(super) fn link(election: &ElectionSnapshot) -> String {
-    format!("election?name={}", url_encode(&election.name))
 }
 
 /// The value of the attribute `data-leader` if no leader is known. When that attribute changes, the page's script tells
@@ -213,7 +209,7 @@ fn row(pages: &PageState, election: &ElectionSnapshot) -> Markup {
         tr role="row" id={ "row-" (url_encode(&election.name)) } data-name=(election.name)
             data-leader=(election.leader_title().unwrap_or_else(|| leader_placeholder(election))) {
             th role="rowheader" scope="row" {
-                (election_icon(election)) a href=(link(election)) { (election.name) }
+                (election_icon(election)) a href=(election_actions::link(election)) { (election.name) }
                 @if let Some(jobs) = jobs::summary(pages, election) { span.address { (jobs) } }
             }
             @match &election.leader {
