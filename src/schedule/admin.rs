@@ -26,7 +26,7 @@ const LIST_REMOVED_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
 const POLL_BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 
 /// Operates the jobs of a schedule from any process. The leader notices a change within its
-/// [control poll](super::ScheduleBuilder::control_poll).
+/// [control poll](super::ScheduleBuilder::control_poll), the period at which it reads operators' requests.
 ///
 /// If DynamoDB throttles a change, or it conflicts with other writes, the change is retried for up to 15 s.
 #[derive(Debug, Clone)]
@@ -71,8 +71,9 @@ impl ScheduleAdmin {
         Self { locks: locks.clone(), key: key.clone(), clock }
     }
 
-    /// Reads the names and the digest of the latest leader's jobs, from one record. The summary is empty until the
-    /// schedule has had a leader.
+    /// Reads the names of the latest leader's jobs and their [digest](super::JobSet::digest), the label that the
+    /// application gave this version of the jobs. The call reads one record. The summary is empty until the schedule
+    /// has had a leader.
     ///
     /// # Errors
     ///
@@ -150,7 +151,8 @@ impl ScheduleAdmin {
     /// Waits until the [pause](Self::pause) of a job is in effect: either the leader has confirmed it, or there is no
     /// leader that could have missed it. After that no run starts, unless it is triggered.
     ///
-    /// The wait takes up to the leader's control poll, or a lease if the leader is dead. A leader that can't reach the
+    /// The wait takes up to one [control poll](super::ScheduleBuilder::control_poll), the period at which the leader
+    /// reads operators' requests, or up to one lease duration if the leader is dead. A leader that can't reach the
     /// record of the job never confirms, so give the wait a timeout.
     ///
     /// # Errors
@@ -227,7 +229,8 @@ impl ScheduleAdmin {
         let abort = |control: &mut Control| control.abort(job, open_runs.clone(), self.now());
         let removed_triggers = self.update_control(job, AllowedJobs::CurrentOrRemoved, abort).await?;
 
-        // The control record may still have listed triggers whose runs had already started.
+        // The control record may still have listed triggers whose runs had already started. Those triggers do not count
+        // as withdrawn.
         let withdrawn = removed_triggers.into_iter().filter(|id| *id > last_served);
         Ok(Cancellation {
             runs: open_runs.into_iter().map(|run| run_id(job, run)).collect(),
@@ -286,7 +289,7 @@ impl ScheduleAdmin {
     /// Reads the control record and the job record, after a pause that grows with `earlier_polls`.
     ///
     /// The control record is read first. The leader removes a request from it only after the job record shows the
-    /// request as served, so in this order no request is missing from both.
+    /// triggered run or the backfill, so in this order no request is missing from both.
     async fn poll_records(&self, job: &str, earlier_polls: u32) -> Result<(Control, Option<JobState>), Error> {
         self.key.check_room_for(&self.key.job(job))?;
         if earlier_polls > 0 {
@@ -326,7 +329,8 @@ impl ScheduleAdmin {
             return Err(invalid("ends in the future: those occurrences run anyway"));
         }
 
-        // Count the occurrences by the timetable in the job's record, which the request then names.
+        // Count the occurrences by the timetable in the job's record, and store that timetable in the request, so that
+        // the backfill runs the counted occurrences even if the job's timetable changes.
         let state = self.locks.tries(OPERATOR_PATIENCE).send(|| self.read_state(job)).await?;
         let state = state.ok_or_else(|| invalid("can't begin: the job has not run yet"))?;
         if let Err(error @ (TimetableError::Zone(_) | TimetableError::NoZones(_))) =

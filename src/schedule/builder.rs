@@ -152,7 +152,7 @@ impl Schedule {
     /// Atomically replaces all jobs of this process, whether it leads or not. Other replicas keep their own jobs.
     ///
     /// Jobs are matched by name. Runs in progress continue, even those of removed jobs. An occurrence that both
-    /// versions of a job have is not lost. Later attempts and runs call the new work.
+    /// versions of a job have is not lost. Later attempts and runs call the job's new `work` function.
     ///
     /// ```
     /// # use dynamo_elector::schedule::{Job, JobSet, Schedule};
@@ -170,7 +170,7 @@ impl Schedule {
     }
 
     /// Adds one job, or replaces the job with the same name, as [`replace_jobs`](Self::replace_jobs) would. Clears the
-    /// [digest](super::JobSet::digest).
+    /// [digest](super::JobSet::digest), the label of the jobs' version, because it no longer describes the jobs.
     ///
     /// # Errors
     ///
@@ -184,8 +184,9 @@ impl Schedule {
         self.scheduler.registry.set(&job, &JobHandler::new(work))
     }
 
-    /// Removes one job, as [`replace_jobs`](Self::replace_jobs) would, and clears the digest. Returns `false` if there
-    /// is no such job. The job's record stays, so no occurrence is repeated if the job is added again.
+    /// Removes one job, as [`replace_jobs`](Self::replace_jobs) would, and clears the [digest](super::JobSet::digest),
+    /// the label of the jobs' version. Returns `false` if there is no such job. The job's record stays, so no
+    /// occurrence is repeated if the job is added again.
     pub fn remove_job(&self, name: &str) -> bool {
         self.scheduler.registry.remove(name)
     }
@@ -201,8 +202,8 @@ impl ScheduleBuilder {
     ///
     /// A run has failed if it returns an error, panics, or exceeds its [timeout](Job::timeout).
     ///
-    /// The job's record keeps its last five runs, and 160 characters of each error with its sources. The log has 2,000
-    /// characters.
+    /// The job's record keeps its last five runs, and 160 characters of each error with its sources. The log gets up to
+    /// 2,000 characters of each error.
     pub fn job<F, Fut>(mut self, job: Job, work: F) -> Self
     where
         F: Fn(Run) -> Fut + Send + Sync + 'static,
@@ -212,7 +213,9 @@ impl ScheduleBuilder {
         self
     }
 
-    /// Adds all jobs of the set. The set's digest becomes the schedule's digest.
+    /// Adds all jobs of the set. The schedule also takes the set's [digest](super::JobSet::digest), an optional label
+    /// for this version of the jobs, with which replicas can notice that their jobs differ from the leader's. It
+    /// replaces the digest of any set that was added earlier.
     pub fn jobs(mut self, jobs: JobSet) -> Self {
         self.jobs.append(jobs);
         self
@@ -222,16 +225,16 @@ impl ScheduleBuilder {
     ///
     /// It is also the longest time until jobs adjust to a change of the wall clock.
     ///
-    /// While a job with a short `catch_up` is paused, the leader polls as often as every 2.5 s, so that the job does
-    /// not miss its first occurrence after it is resumed.
+    /// While a job is paused whose [`catch_up`](Job::catch_up) policy allows little lateness, the leader polls as often
+    /// as every 2.5 s, so that the job does not miss its first occurrence after it is resumed.
     pub fn control_poll(mut self, period: Duration) -> Self {
         self.control_poll = period;
         self
     }
 
     /// Declares that your own code stops its runs this long after the end of a term, earlier than the
-    /// [drain timeout](crate::ElectorBuilder::drain_timeout) would. While one run drains, the leader starts only runs
-    /// that are expected to finish within this limit.
+    /// [drain timeout](crate::ElectorBuilder::drain_timeout) would. While a leader whose term has ended waits for a
+    /// long run, it keeps starting other jobs, but only runs that are expected to finish within this limit.
     pub fn drain_limit(mut self, limit: Duration) -> Self {
         self.drain_limit = limit;
         self
@@ -274,7 +277,7 @@ impl ScheduleBuilder {
     /// [`ErrorKind::InvalidInput`] for a job with an invalid name, expression, time zone or interval, for a job without
     /// [`Delivery`](super::Delivery), and for two jobs with the same name. Also if a size limit is exceeded: 2,048
     /// bytes for the key `ELECTION#job#JOB` or `ELECTION#schedule`, 380,000 bytes for all job names together (counting
-    /// 3 extra bytes per name), or 128 bytes for the digest.
+    /// 3 extra bytes per name), or 128 bytes for the [digest](super::JobSet::digest) that labels the jobs' version.
     pub fn build(self) -> Result<Schedule, Error> {
         let Self { elector, jobs, control_poll, drain_limit, on_failure, clock } = self;
         if control_poll < MIN_CONTROL_POLL {

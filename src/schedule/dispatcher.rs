@@ -15,12 +15,14 @@ use super::term_context::TermContext;
 
 pub(super) struct JobDispatcher<'a> {
     term: &'a TermContext,
-    /// The unfinished runs of retired jobs. They are reported once it is certain that no other job takes them over.
+    /// For each removed job whose driver has finished, the runs that still needed another attempt. They are reported as
+    /// failures once it is certain that the job was not renamed, in which case the new name would take them over.
     unfinished_runs: BTreeMap<String, Vec<FailureReport>>,
-    /// The removed jobs that new jobs may have to wait for, each with its [`RunDependencies::own_runs`].
+    /// The removed jobs that a new job may have to wait for, because it may be one of them under a new name. Each has
+    /// its [`RunDependencies::own_runs`], a channel that closes when its runs have ended.
     removed_jobs: RemovedJobs<watch::Sender<()>>,
-    /// The channel to each driver, by job name. A removed job keeps its entry until its driver has retired, because a
-    /// second driver for the same name would start the first driver's runs again (S2).
+    /// The channel to each driver, by job name. A removed job keeps its entry until its driver has recorded all results
+    /// and finished, because a second driver for the same name would start the first driver's runs again (S2).
     drivers: BTreeMap<String, watch::Sender<JobAssignment>>,
 }
 
@@ -91,14 +93,16 @@ impl<'a> JobDispatcher<'a> {
             let assignment = assignment_for(&name, Some(Arc::clone(&definition)), None);
             let (sender, receiver) = watch::channel(assignment);
             new_jobs.push((definition, receiver));
-            // If the job has retired earlier, its new driver continues the unfinished runs.
+            // If the job was removed earlier in this term, its new driver continues the runs that still need an
+            // attempt, so they must not be reported as failures.
             self.unfinished_runs.remove(&name);
             self.drivers.insert(name, sender);
         }
         new_jobs
     }
 
-    /// Updates `removed_jobs`, given that the leader now has `jobs`.
+    /// Updates `removed_jobs`, the removed jobs whose runs a new job may have to wait for, given that the leader now
+    /// has `jobs`.
     fn track_removed_jobs(&mut self, jobs: &BTreeMap<String, Arc<JobDefinition>>, control: &Control) {
         for (_, driver) in self.drivers.iter().filter(|(name, _)| !jobs.contains_key(*name)) {
             let assignment = driver.borrow();
@@ -118,7 +122,7 @@ impl<'a> JobDispatcher<'a> {
     /// Gives each renamed job the driver of its former name. That driver owns the runs in progress, so the job's
     /// overlap policy keeps applying to them (S4).
     ///
-    /// Returns, for each renamed job, the former names whose records its driver must move.
+    /// Returns, for each renamed job, the former names whose records its driver must move to the new name.
     fn transfer_renamed_drivers(
         &mut self,
         jobs: &BTreeMap<String, Arc<JobDefinition>>,
@@ -126,7 +130,7 @@ impl<'a> JobDispatcher<'a> {
     ) -> BTreeMap<String, Vec<(String, RenameSource)>> {
         let mut moves = BTreeMap::new();
         for (name, former_names) in control.replaced.iter().filter(|(name, _)| jobs.contains_key(*name)) {
-            // A former name that is in use again belongs to its new job.
+            // If another job now has a former name, the driver and the record under that name stay with that job.
             let mut former_names: Vec<&String> =
                 former_names.iter().filter(|former| !control.jobs.contains(*former)).collect();
 
@@ -138,7 +142,7 @@ impl<'a> JobDispatcher<'a> {
                 }
             }
 
-            // A record that another driver still writes must not move.
+            // A record that another driver still writes must not be moved to the new name.
             former_names.retain(|former| !self.drivers.contains_key(*former));
             let with_sources = former_names.into_iter().map(|former| (former.clone(), control.rename_source(former)));
             moves.insert(name.clone(), with_sources.collect());
@@ -146,8 +150,8 @@ impl<'a> JobDispatcher<'a> {
         moves
     }
 
-    /// Calls `on_failure` for the unfinished runs of retired jobs, as soon as the control record shows that these jobs
-    /// were removed and not renamed.
+    /// Calls `on_failure` for the runs that still needed an attempt when their job's driver finished, as soon as the
+    /// control record shows that these jobs were removed and not renamed.
     fn report_unfinished_runs(&mut self, control: &Control) {
         for (name, failures) in self.unfinished_runs.extract_if(.., |name, _| !control.jobs.contains(name)) {
             let was_renamed = control.replaced.values().any(|former_names| former_names.contains(&name));
@@ -161,8 +165,8 @@ impl<'a> JobDispatcher<'a> {
     }
 }
 
-/// The dependencies for a job's next assignment. The job keeps those of its `last` assignment, unless it was renamed or
-/// added again.
+/// Decides which runs of removed jobs a job must wait for, and through which channel other jobs can wait for its runs.
+/// The job keeps these dependencies from its `last` assignment, unless it was renamed or added again.
 fn dependencies_for(
     name: &str,
     definition: Option<&JobDefinition>,

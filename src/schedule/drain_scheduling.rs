@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::elector::{Elector, LeadershipView};
 
-/// Drain scheduling starts this long after the end of the term. Runs that obey their cancellation token have stopped by
-/// then, so a quick handoff starts no further runs.
+/// A draining leader begins to start short jobs again this long after the end of its term. Runs that obey their
+/// cancellation token have stopped by then, so a quick handoff starts no further runs.
 const START_DELAY: Duration = Duration::from_secs(1);
 /// Runs that started during the drain are told to stop this long before the drain timeout drops them.
 const STOP_MARGIN: Duration = Duration::from_secs(5);
@@ -32,14 +32,14 @@ pub(super) struct DrainScheduling {
     term_ended_at: OnceLock<Instant>,
     /// The leadership for runs that start during the drain. Its cancellation token is `ended`.
     pub(super) leadership: LeadershipView,
-    /// Each run that started before the drain holds a receiver, and drain scheduling ends when all are dropped. Later
-    /// runs hold no receiver, or they could prolong the drain for each other.
+    /// Each run that started before the drain holds a receiver, and the draining leader stops starting new runs when
+    /// all receivers are dropped. Later runs hold no receiver, or they could prolong the drain for each other.
     pub(super) runs_before_drain: watch::Sender<()>,
     /// Every run holds a receiver. The drain waits until all receivers are dropped.
     pub(super) all_runs: watch::Sender<()>,
-    /// Fires when drain scheduling starts.
+    /// Fires when the draining leader may begin to start short runs again.
     pub(super) started: CancellationToken,
-    /// Fires when drain scheduling has ended, or will never start.
+    /// Fires when the draining leader may start no more runs, or when it is certain that it will start none.
     pub(super) ended: CancellationToken,
 }
 
@@ -58,7 +58,8 @@ impl DrainScheduling {
         }
     }
 
-    /// The time in which a new run would have to finish. `None` unless drain scheduling is active.
+    /// The time in which a new run would have to finish. `None` unless the leader is draining and may currently start
+    /// short runs.
     pub(super) fn time_left(&self) -> Option<Duration> {
         let is_active = self.started.is_cancelled() && !self.ended.is_cancelled();
         if is_active { self.time_until_margin() } else { None }
@@ -77,7 +78,8 @@ impl DrainScheduling {
         until_timeout.min(until_limit).checked_sub(STOP_MARGIN)
     }
 
-    /// Waits for the end of the term, and then fires `started` and `ended` at their times.
+    /// Waits for the end of the term, then fires `started` if runs may start during the drain, and fires `ended` when
+    /// no more may start.
     pub(super) async fn run(&self, term: &LeadershipView) {
         let _end_on_return = self.ended.clone().drop_guard();
         term.cancelled().await;
@@ -110,7 +112,8 @@ impl DrainScheduling {
     }
 
     /// Waits until the election is paused, or with `false` until it is not. This polls the election's record, because
-    /// heartbeats reveal only an operator's first request to step down.
+    /// the leader's heartbeats reveal only an operator's first request to step down, and so could miss a pause that
+    /// follows it.
     async fn wait_for_election_pause(&self, is_paused: bool) {
         let locks = self.elector.locks();
         loop {

@@ -91,12 +91,14 @@ const MAX_STORED_HOST: usize = 64;
 pub(super) struct JobAssignment {
     /// The job's name. After a rename the same driver continues under the new name, because it owns the running tasks.
     pub(super) name: String,
-    /// The job's former names, whose records the driver must move to `name`.
+    /// The job's former names, whose records the driver must move to `name`, so that the renamed job keeps its history
+    /// and its unfinished runs.
     pub(super) former_names: Vec<(String, RenameSource)>,
     /// `None` if the job was removed.
     pub(super) definition: Option<Arc<JobDefinition>>,
     pub(super) control: JobControl,
-    /// The dispatcher creates new dependencies when the job is renamed, or is added again after a removal.
+    /// Which runs of removed jobs this job waits for, and how other jobs wait for its runs. The dispatcher creates a
+    /// new value when the job is renamed, or is added again after a removal.
     pub(super) dependencies: Arc<RunDependencies>,
 }
 
@@ -128,7 +130,8 @@ pub(super) struct RetiredJob {
 pub(super) struct JobDriver<'a> {
     term: &'a TermContext,
     record: JobRecord,
-    /// The former names whose records have not moved yet. The driver moves these records before any other step.
+    /// After a rename, the former names under which the job's record may still be stored. The driver moves these
+    /// records to the current name before any other step.
     pending_moves: Vec<(String, RenameSource)>,
     assignment: watch::Receiver<JobAssignment>,
     /// The job's latest definition, which is kept after a removal.
@@ -140,14 +143,15 @@ pub(super) struct JobDriver<'a> {
     has_retired: bool,
     /// The value last passed to [`JobTerm::set_draining`].
     is_draining: bool,
-    /// Whether the record's times were in the future at the last check.
+    /// Whether, at the last check, the record showed future occurrences as already started or skipped, which happens
+    /// after a leader with a fast clock. The job does not run until those times have passed.
     is_record_ahead: bool,
     /// The number of consecutive failed requests, which sets the backoff.
     failed_requests: u32,
     /// One task per attempt in progress. Dropping the set aborts them all.
     tasks: JoinSet<Outcome>,
     runs_by_task: HashMap<Id, (Occurrence, Arc<RunSignals>)>,
-    /// The runs that have succeeded, and whose background work is still in progress.
+    /// The runs that have succeeded, but have left work running in the background ([`Run::linger`]) that has not ended.
     background_runs: Vec<(Occurrence, Arc<RunSignals>)>,
 }
 
@@ -269,7 +273,7 @@ impl<'a> JobDriver<'a> {
                 }
             }
             JobStep::Wait(until) => self.wait(until).await,
-            // The term has ended, but drain scheduling may still start this job.
+            // The term has ended, but this job may still start while the leader waits for longer runs of other jobs.
             JobStep::Done if !self.is_leading() && !self.term.drain.ended.is_cancelled() => self.wait(None).await,
             JobStep::Done if !self.is_leading() => return false,
             // The elector has announced the end of the term, and will fire the cancellation token soon.
@@ -318,7 +322,8 @@ impl<'a> JobDriver<'a> {
         self.definition = definition;
     }
 
-    /// Shows new jobs whether this job may still run, and makes this job wait for the runs of removed jobs.
+    /// Keeps a job from overlapping with an earlier version of itself under another name. Signals through `own_runs`
+    /// whether this job may still run, and makes this job wait for the runs of the removed jobs that it may replace.
     fn apply_dependencies(&mut self, dependencies: &RunDependencies, now: Timestamp) {
         self.own_runs_guard =
             if self.record.job_term.has_stopped() { None } else { Some(dependencies.own_runs.subscribe()) };
@@ -335,8 +340,9 @@ impl<'a> JobDriver<'a> {
         self.record.job_term.wait_for_removed_jobs(until, now);
     }
 
-    /// Updates telemetry when the record's times begin or cease to be in the future. Telemetry normally follows reads
-    /// and writes, but a job whose record is ahead of the clock makes no requests.
+    /// Updates telemetry when the record begins or ceases to be ahead of the clock, that is, to show future occurrences
+    /// as started or skipped. Telemetry normally follows reads and writes, but a job whose record is ahead of the clock
+    /// makes no requests.
     fn check_record_ahead(&mut self) {
         let Some(state) = self.record.failure_tracker.last_record() else { return };
 
@@ -380,7 +386,8 @@ impl<'a> JobDriver<'a> {
     }
 
     /// Handles a job record with a larger fencing token than this leader's. Usually another process has taken over, and
-    /// the elector soon ends this term. If the term outlasts a control poll, the record is reported as unusable.
+    /// the elector soon ends this term. If the term still lasts after one period of `control_poll`, the record is
+    /// reported as unusable.
     ///
     /// Returns whether the driver should continue.
     async fn on_larger_fencing_token(&mut self) -> bool {

@@ -115,9 +115,9 @@ impl Job {
 
     /// Reads the cron expression in an IANA time zone, such as `Europe/Berlin`.
     ///
-    /// When clocks go forward, a time that does not exist runs right after the gap. When they go back, a time that
-    /// exists twice runs once, the first time. Expressions with `*` or a step in their hours, minutes or seconds run by
-    /// elapsed time instead. An interval has no time zone.
+    /// When clocks go forward, a time that does not exist runs right after the skipped period. When they go back, a
+    /// time that exists twice runs once, the first time. Expressions with `*` or a step in their hours, minutes or
+    /// seconds run by elapsed time instead. An interval has no time zone.
     pub fn time_zone(mut self, name: impl Into<String>) -> Self {
         match &mut self.times {
             TimetableSpec::Cron { time_zone, .. } => *time_zone = Some(name.into()),
@@ -199,7 +199,7 @@ impl Job {
     }
 
     /// Renames a job. If this job is added in the same change that removes `former`, it takes over that job's runs in
-    /// progress, backlog, history and pause. Later attempts and runs have ids with the new name.
+    /// progress, overdue occurrences, history and pause. Later attempts and runs have ids with the new name.
     pub fn replaces(mut self, former: impl Into<String>) -> Self {
         self.replaces = Some(former.into());
         self
@@ -209,10 +209,10 @@ impl Job {
     /// stem, `-`, and eight hexadecimal digits of a hash.
     ///
     /// The leader guesses that such a job [replaces](Self::replaces) the job that has a name of that form and the same
-    /// schedule. If there are several, it picks the one with the same stem. It logs which state the new job inherits.
-    /// Triggers and backfills are not inherited, and an inherited pause is
-    /// [marked](super::PauseStatus::inherited_from). Jobs that the stem can't tell apart inherit only the occurrences
-    /// that none of the removed ones has started.
+    /// schedule. If several removed jobs match, the leader picks the one with the same stem. It logs which state the
+    /// new job inherits. Triggers and backfills are not inherited, and an inherited pause is
+    /// [marked](super::PauseStatus::inherited_from). If the stems don't show which new job replaces which removed job,
+    /// the new jobs inherit only the due occurrences that none of the removed jobs has started.
     ///
     /// If such a job is removed without a replacement, its runs in progress delay new jobs for up to ten minutes,
     /// because any new job may be the same work. If the job is added again, it starts like a new job, and does not

@@ -74,7 +74,7 @@ impl JobRecord {
         self.version = version;
 
         if let Some(state) = &state {
-            // A later leader reports its own writes.
+            // Skip telemetry for a record with a larger fencing token, because the later leader reports its own writes.
             if state.token <= self.fencing_token {
                 self.update_telemetry(state);
             }

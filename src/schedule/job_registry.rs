@@ -74,7 +74,8 @@ impl JobSet {
         self.jobs.iter().map(|(job, _)| job)
     }
 
-    /// Adds all jobs of `other`, whose digest replaces this set's digest.
+    /// Adds all jobs of `other`, and replaces this set's digest (the label of the jobs' version) with that of `other`,
+    /// even if `other` has none.
     pub(super) fn append(&mut self, other: Self) {
         self.jobs.extend(other.jobs);
         self.digest = other.digest;

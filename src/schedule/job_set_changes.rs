@@ -24,8 +24,8 @@ const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 /// Prepares `control` and the job records for a leader that has `jobs`. The caller then stores `control`.
 ///
-/// Guessed renames and unfinished runs are reported before `control` is stored. If they were reported afterwards, a
-/// lost response to that write would lose the reports.
+/// The renames that the leader has guessed, and the unfinished runs of removed jobs, are reported before `control` is
+/// stored. If they were reported afterwards, a lost response to that write would lose the reports.
 pub(super) async fn apply(
     term: &TermContext,
     telemetry: &JobTelemetry,
@@ -34,7 +34,8 @@ pub(super) async fn apply(
 ) -> Result<(), Error> {
     let identities: Vec<JobIdentity<'_>> = jobs.values().map(|definition| definition.job.identity()).collect();
 
-    // The pause of a job with a derived name keeps the job's timetable, so that operators can notice a later edit.
+    // A crontab edit can give a name that is derived from a command to another line. The pause of such a job therefore
+    // stores the job's timetable, so that operators can notice when the name stands for another timetable.
     for name in control.pauses_needing_timetable(&identities) {
         let state = find_state(term, &name, control).await?;
         if let Some(pause) = control.paused.get_mut(&name) {
@@ -51,7 +52,7 @@ pub(super) async fn apply(
         removed_timetables.push((name.clone(), timetable));
     }
 
-    // An added job that replaces a removed job is a rename. The job's driver moves the record later.
+    // An added job that replaces a removed job is a rename. The job's driver later moves the record to the new name.
     for rename in find_renames(&added, &removed_timetables) {
         let state = removed.remove(&rename.old).flatten();
         if rename.source == RenameSource::Guessed
@@ -63,7 +64,8 @@ pub(super) async fn apply(
         added.retain(|job| job.name != rename.new);
     }
 
-    // The remaining added and removed jobs that share a timetable count as a group that was edited together.
+    // The remaining added and removed jobs that share a timetable count as crontab lines that were edited together.
+    // They can't be paired, so the new jobs only inherit the occurrences that no old job has started.
     removed_timetables.retain(|(name, _)| removed.contains_key(name));
     added.retain(|job| restored.contains_key(job.name));
     let groups = EditedGroup::find(&added, &removed_timetables);
@@ -71,7 +73,8 @@ pub(super) async fn apply(
         start_group(term, telemetry, control, group).await?;
         restored.retain(|name, _| !group.new.contains(name));
     }
-    // A refresh that removes no job must not erase groups that the dispatcher has not taken yet.
+    // The dispatcher needs the groups to decide which removed jobs' runs the new jobs wait for. A call that removes no
+    // job must not erase the groups of an earlier call, which the dispatcher may not have read yet.
     if !removed.is_empty() {
         *term.edited_groups.lock() = groups;
     }
@@ -79,8 +82,8 @@ pub(super) async fn apply(
     let resets = stream::iter(restored).map(|(name, restored_at)| reset_record(term, name, restored_at));
     resets.buffered(MAX_CONCURRENT_REQUESTS).try_collect::<()>().await?;
 
-    // Report the unfinished runs of removed jobs. A job that is already tracked was reported earlier, or has a driver
-    // whose retirement will cause the report.
+    // Report the unfinished runs of removed jobs. A job that is already in `tracked_jobs` was reported earlier, or has
+    // a driver, and is then reported when that driver finishes.
     for (name, state) in removed {
         let was_untracked = term.tracked_jobs.lock().insert(name.clone());
         if was_untracked && let Some(state) = &state {
@@ -106,7 +109,8 @@ async fn read_removed_jobs(
     reads.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
 }
 
-/// Writes the records of the group's new jobs, and reports the old jobs' occurrences that no new job will run.
+/// Replaces crontab lines that share a timetable and were edited together: writes the records of the new jobs, and
+/// reports the old jobs' occurrences that no new job will run.
 async fn start_group(
     term: &TermContext,
     telemetry: &JobTelemetry,
@@ -129,7 +133,7 @@ async fn start_group(
 }
 
 /// Reads the record of a removed job, and rewrites it under a new version so that any write still in flight fails. Such
-/// a write could otherwise start an occurrence that the group's new jobs run too (S2).
+/// a write could otherwise start an occurrence that the jobs replacing this job run too (S2).
 async fn read_final_state(
     term: &TermContext,
     job: String,
@@ -144,7 +148,8 @@ async fn read_final_state(
     Ok(None)
 }
 
-/// Writes the record of one new job of a group. An unusable record is left as it is, and the job's driver reports it.
+/// Writes the record of one of several new crontab lines that together replace old lines with the same timetable. An
+/// unusable record is left as it is, and the job's driver reports it.
 async fn write_initial_record(term: &TermContext, name: String, start: &GroupStart) -> Result<(), Error> {
     // Most new jobs have no record, so the first write assumes that. If there is a record, the conflict returns it.
     let mut existing: Option<Versioned<JobState>> = None;
@@ -198,7 +203,8 @@ async fn find_record(
     Ok(None)
 }
 
-/// Describes, for the log, what the new job inherits from the old job through a guessed rename.
+/// Describes, for the log, what the new job inherits from the old job when the leader guesses that they are the same
+/// job under two names.
 fn describe_inheritance(rename: &JobRename, state: &JobState, control: &Control) -> String {
     let running = state.open.iter().filter(|run| run.is_in_progress()).count();
     let waiting = state.open.len() - running;

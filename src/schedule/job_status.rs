@@ -16,7 +16,8 @@ use crate::error::Error;
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct ScheduleSummary {
-    /// The [digest](super::JobSet::digest) of the latest leader's jobs, if they have one.
+    /// The [digest](super::JobSet::digest) of the latest leader's jobs: the label that the application gave this
+    /// version of the jobs, if any.
     pub digest: Option<String>,
     /// The names of the latest leader's jobs, sorted.
     pub jobs: Vec<String>,
@@ -58,8 +59,8 @@ pub struct JobStatus {
     pub missed_by_reason: Vec<MissedStatus>,
     /// Whether an occurrence was missed as late or overlapping, and no run has succeeded since.
     pub is_behind: bool,
-    /// Until this time the job waits for a draining leader, and is not overdue. That leader extends the time while it
-    /// drains.
+    /// Until this time the job is not overdue, because it can't start while a leader whose term has ended waits for its
+    /// last runs (drains). That leader extends the time while it drains.
     pub waits_for_drain: Option<SystemTime>,
     /// Set if the job's record is from the future, because the clock of a leader was ahead. The occurrences until this
     /// time count as done, and do not run.
@@ -118,11 +119,12 @@ pub struct PauseStatus {
     /// Whether a leader has seen the pause. Until then, the leader may still start runs.
     pub is_confirmed: bool,
     /// The name of the job that the operator paused, if this job has inherited the pause because a leader
-    /// [guessed](super::Job::derived_name) a rename. Pause this job to confirm the guess, or resume it.
+    /// [guessed](super::Job::derived_name) that this job is the paused job under a new name. Pause this job to confirm
+    /// the guess, or resume it.
     pub inherited_from: Option<String>,
-    /// Whether the job had a [derived name](super::Job::derived_name) when it was paused, and has since been removed or
-    /// given another schedule. The pause may then miss the intended work, or stop other work. Pause the job again, or
-    /// resume it.
+    /// Whether the job had a [name derived from its work](super::Job::derived_name) when it was paused, and has since
+    /// been removed or given another schedule. The pause may then miss the intended work, or stop other work. Pause the
+    /// job again, or resume it.
     pub is_outdated: bool,
 }
 
@@ -141,7 +143,7 @@ pub struct RunStatus {
     /// Whether the run is still open, or how it has ended.
     pub state: RunState,
     /// Why the run has [failed](RunState::Failed), in up to 160 characters. It may also say that an operator cancelled
-    /// the run, or that its background work was stopped.
+    /// the run, or that [work that it left in the background](super::Run::linger) was stopped.
     pub reason: Option<String>,
     /// The fencing token of the run's leader, while the run is [running](RunState::Running). If a later term has begun,
     /// the run was interrupted.
@@ -205,7 +207,8 @@ impl JobStatus {
         let is_removed = !control.jobs.contains(name);
         let requested = control.for_job(name);
 
-        // The status includes the requests that the leader has not served yet.
+        // The status includes operators' triggers, backfills and cancellations of backfills that the leader has not
+        // applied to the job's record yet.
         let are_backfills_cancelled = requested.cancelled > state.served;
         let mut backfills = if are_backfills_cancelled { Vec::new() } else { state.backfills.clone() };
         let mut triggers_left = 0;

@@ -94,13 +94,15 @@ impl JobTelemetry {
         self.send_for(job.into(), JobEvent::Guessed { former: former.to_owned(), effects });
     }
 
-    /// Reports that the group's new jobs replace its old jobs, and run the occurrences later than `after`.
+    /// Reports that several crontab lines with one timetable were edited together: the new jobs in `group` replace its
+    /// old jobs, and run the occurrences later than `after`.
     pub(super) fn group_edited(&self, group: &EditedGroup, after: Timestamp) {
         let effects = format!("they get the occurrences after {after:.0}, but no history, pause or retry");
         self.send(JobEvent::Grouped { jobs: group.new.join(","), former: group.old.join(","), effects });
     }
 
-    /// Reports that the job waits for the runs of removed jobs, with the deadline `until`.
+    /// Reports that the job waits for the runs of removed jobs, which may be earlier versions of it. The wait ends at
+    /// `until` at the latest.
     pub(super) fn waiting_for_removed_jobs(&self, until: Timestamp) {
         self.send(JobEvent::StandsBy { until: format!("{until:.0}") });
     }
@@ -119,7 +121,8 @@ impl JobTelemetry {
     /// Updates the gauges from a record that was just read or written, and reports how it differs from the record
     /// `before`, which is `None` at the driver's first read.
     ///
-    /// `ahead_until` is set if the record's times are in the future. The job does not run until then.
+    /// `ahead_until` is set if a leader with a fast clock has marked future occurrences as started or skipped. The job
+    /// does not run until then.
     pub(super) fn record_seen(
         &self,
         before: Option<&JobState>,

@@ -47,7 +47,8 @@ async fn retry_until_recorded(mut record: JobRecord, control: JobControl, stop: 
         let is_last_try = stop.is_cancelled();
         let Err(error) = record_results(&mut record, &control).await else { break };
 
-        // A failed keeper is treated like a crash of the process, after which nothing would be reported either.
+        // A failure of the keeper, the client's background thread that renews leases, is treated like a crash of the
+        // process, after which nothing would be reported either.
         if error.kind() == ErrorKind::KeeperFailed {
             return;
         }

@@ -45,7 +45,8 @@ pub(super) struct RunSignals {
     has_own_failure: AtomicBool,
 }
 
-/// A guard for background work, which makes the drain of a term wait as for a run in progress. See [`Run::linger`].
+/// A guard for work that continues after its run has returned. While the guard lives, a leader whose term ends
+/// gracefully waits for that work as for a run in progress. See [`Run::linger`].
 #[derive(Debug)]
 #[must_use = "the drain waits only until this is dropped"]
 pub struct Lingering {
@@ -87,7 +88,8 @@ impl RunSignals {
         self.drains.iter().map(watch::Sender::subscribe).collect()
     }
 
-    /// Whether the run has background work that is in progress or was interrupted.
+    /// Whether the run has registered background work with [`Run::linger`] that is still in progress or was
+    /// interrupted.
     pub(super) fn has_background_work(&self) -> bool {
         !self.background.is_closed() || self.background_error.lock().is_some()
     }

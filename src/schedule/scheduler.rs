@@ -123,7 +123,8 @@ impl Scheduler {
     async fn step_down_if_unfit(&self, term: &TermContext) -> Infallible {
         loop {
             term.maybe_unfit.notified().await;
-            // Stepping down interrupts runs, so the error must first last for a lease, like an outage that ends a term.
+            // Stepping down interrupts runs, so the error must first last for one lease duration, like an outage that
+            // ends a term.
             tokio::time::sleep(self.control.locks.timing().lease()).await;
 
             if let Err(error) = self.check_access().await
@@ -156,7 +157,7 @@ impl Scheduler {
             never = self.poll_control(term, registered, &control_sender) => match never {},
         }
 
-        // A removed job has no driver, but its background work may still be in progress.
+        // A removed job has no driver, but work that its runs left in the background may still be in progress.
         term.drain.all_runs.closed().await;
     }
 
@@ -213,14 +214,16 @@ impl Scheduler {
         }
     }
 
-    /// Reads the control record, and replaces it if the jobs have changed or requests were served.
+    /// Reads the control record, and replaces it if the jobs have changed, or if it still lists operators' requests
+    /// that the drivers have since entered in the job records.
     async fn update_control(
         &self,
         term: &TermContext,
         registered: &mut watch::Receiver<RegisteredJobs>,
     ) -> Result<Control, Error> {
         let locks = &self.control.locks;
-        // Write conflicts are retried only for one poll, because the next refresh tries again anyway.
+        // Write conflicts are retried only for one poll interval of the lock client, because the next refresh tries
+        // again anyway.
         let mut tries = locks.tries(locks.timing().poll());
         loop {
             let (version, before) = match self.control.read(Consistency::Strong).await? {
@@ -232,8 +235,9 @@ impl Scheduler {
             let clock_error = self.clock.correct(locks.context().store.host().time());
             self.telemetry.clock_corrected(clock_error);
 
-            // Remove what the drivers have finished. A driver reports served requests only after it has moved the
-            // records of the job's former names, so those names can be removed too.
+            // Remove the operators' requests that the drivers have entered in the job records. A renamed job appears in
+            // `served_requests` only after its driver has moved the record to the new name, so the job's former names
+            // can be removed too.
             let mut control = before.clone();
             let served = term.served_requests.lock().clone();
             control.replaced.retain(|job, _| !served.contains_key(job));

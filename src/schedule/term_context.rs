@@ -32,17 +32,19 @@ pub(super) struct TermContext {
     /// The jobs whose unfinished runs this term will report if they are removed, or has already reported. The set
     /// prevents a second report.
     pub(super) tracked_jobs: Mutex<BTreeSet<String>>,
-    /// The groups that the latest change of the jobs has edited. The dispatcher takes each group out when it starts the
-    /// group's new jobs.
+    /// The crontab lines that the latest change of the jobs has replaced and that could not be paired as renames,
+    /// grouped by timetable. The dispatcher takes each group out when it starts the group's new jobs, to decide which
+    /// runs of removed jobs they must wait for.
     pub(super) edited_groups: Mutex<Vec<EditedGroup>>,
-    /// For each job, the requests that its driver has served and that the control record may still list.
+    /// For each job, the operators' requests that its driver has entered in the job's record, and that the control
+    /// record may still list.
     pub(super) served_requests: Mutex<BTreeMap<String, ServedRequests>>,
     /// Notified after an error that other replicas may not have, such as a missing permission or a newer record format.
     pub(super) maybe_unfit: Notify,
 }
 
-/// The latest requests of operators that a job's record shows as served. The scheduler removes these requests, and all
-/// earlier ones, from the control record.
+/// The latest requests of operators that the leader has applied to a job's record. The scheduler removes these
+/// requests, and all earlier ones, from the control record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ServedRequests {
     /// The id of the latest trigger or backfill.

@@ -13,8 +13,8 @@ use super::occurrence::Occurrence;
 
 /// How many removed jobs the control record remembers.
 const MAX_REMOVED: usize = 100;
-/// How many change ids the control record remembers. A retried write is only recognised as a duplicate if fewer changes
-/// than this were made since its first attempt.
+/// How many random ids of operators' changes the control record keeps. A retried write is only recognised as a
+/// duplicate if fewer changes than this were made since its first attempt.
 const MAX_CHANGES: usize = 16;
 
 /// The contents of a schedule's control record.
@@ -27,8 +27,8 @@ pub(crate) struct Control {
     pub(crate) digest: Option<String>,
     /// The paused jobs. A job stays paused even if the leader does not have that job, as can happen during a rollout.
     pub(crate) paused: BTreeMap<String, Pause>,
-    /// For each job, the id of the latest request to resume it. A leader can tell from this id that the job was paused,
-    /// even if no leader was running during the pause.
+    /// For each job, the id of the latest request to resume it. If this id is later than the one in the job's record, a
+    /// leader knows that the job was paused in between, even if no leader was running during the pause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) resumed: BTreeMap<String, Timestamp>,
     /// For each job, the finished pauses that no leader has applied to the job's record yet. Each entry holds the start
@@ -44,7 +44,8 @@ pub(crate) struct Control {
     /// For each renamed job, the former names under which its record may still be stored, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replaced: BTreeMap<String, Vec<String>>,
-    /// The former names in `replaced` for which the leader has only guessed the rename.
+    /// The former names in `replaced` whose rename no job has declared. The leader has guessed it, because a job with
+    /// the same timetable was added when the former name was removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) guessed: BTreeSet<String>,
     /// Random ids of the latest changes by operators. If the response to a write is lost, the writer looks for its id
@@ -54,11 +55,13 @@ pub(crate) struct Control {
     /// The names of removed jobs with the time of their removal, latest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<(String, Timestamp)>,
-    /// When removed jobs were restored. Only older releases add entries. This release still reads them, because the
-    /// older leader may not have reset the records of those jobs yet.
+    /// For each job that was removed and later added again, the time when it was added again. Only older releases add
+    /// entries. This release still reads them, because the older leader may not yet have reset those jobs' records,
+    /// which keeps the jobs from catching up on their absence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) returned: BTreeMap<String, Timestamp>,
-    /// The triggers and backfills that the leader may not have served yet, oldest first.
+    /// The triggers and backfills that operators have requested, oldest first. The leader removes a request some time
+    /// after it has *served* it, that is, entered the triggered run or the backfill in the job's record.
     pub(crate) requests: Vec<Request>,
     /// The id of the latest request. It is stored so that ids increase even if the clocks of operators disagree.
     #[serde(rename = "lastRequest")]
@@ -74,11 +77,12 @@ pub(crate) struct Abort {
 }
 
 impl Abort {
-    /// Whether `run` must stop. `served` is the id of the latest request that the run's job has served.
+    /// Whether `run` must stop. `served` is the id of the latest trigger or backfill that the leader has entered in the
+    /// record of the run's job.
     pub(crate) fn applies_to(&self, run: Occurrence, served: Timestamp) -> bool {
         match run {
-            // All earlier triggers are stopped, even if they are not listed, because a leader may have started one
-            // before it saw that the abort had withdrawn it.
+            // The runs of all triggers from before the abort are stopped, even if `runs` does not list them, because a
+            // leader may have started such a run before it saw that the abort had withdrawn the trigger.
             Occurrence::Triggered(id) => id < self.id,
             // A backfill that was requested after the abort may include the same occurrence, and must not be stopped.
             Occurrence::Backfilled(_) => served < self.id && self.runs.contains(&run),
@@ -93,11 +97,12 @@ pub(crate) struct Pause {
     pub(crate) by: String,
     pub(crate) reason: String,
     pub(crate) since: Timestamp,
-    /// The name of the job that the operator paused, if the pause was passed on through a guessed rename.
+    /// The name of the job that the operator paused, if another job has inherited the pause because the leader guessed
+    /// that it is the paused job under a new name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited: Option<String>,
-    /// The timetable that the job had when it was paused. It is only set for jobs with derived names: see
-    /// [`Control::pauses_needing_timetable`].
+    /// The timetable that the job had when it was paused. It is only set for a job whose name is derived from its
+    /// command, because a crontab edit can give that name to another line. See [`Control::pauses_needing_timetable`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timetable: Option<String>,
 }
@@ -179,8 +184,9 @@ impl Control {
         self.aborted.retain(|job, _| self.jobs.contains(job) || self.removed.iter().any(|(name, _)| name == job));
     }
 
-    /// Returns the jobs that may have been removed and restored, each with the time of its return. If such a job has a
-    /// record, the caller must [reset it](super::reset_restored_job).
+    /// Returns the jobs that may have been removed earlier and are now listed again, each with the time when it was
+    /// added again. If such a job has a record, the caller must [reset it](super::reset_restored_job), so that the job
+    /// does not catch up on its absence.
     pub(crate) fn take_restored_jobs(
         &mut self,
         added: &[JobIdentity<'_>],
@@ -196,7 +202,8 @@ impl Control {
         }
 
         for job in added.iter().filter(|job| job.is_derived) {
-            // A job whose rename is still pending was never absent, because its record was in use under the new name.
+            // If the name is still listed as another job's former name, a rename is being undone. The job was never
+            // absent, because it continued under the other name, so it needs no reset.
             let has_pending_rename = self.replaced.values().flatten().any(|former| former == job.name);
             if !has_pending_rename {
                 restored.insert(job.name.to_owned(), now);
@@ -205,14 +212,16 @@ impl Control {
         restored
     }
 
-    /// Returns the paused jobs with derived names whose [`Pause::timetable`] the leader has yet to fill in.
+    /// Returns the paused jobs whose [`Pause::timetable`] the leader has yet to fill in. Only jobs with a derived name,
+    /// which is generated from the job's command, need that field.
     ///
     /// An edit of the crontab can move a derived name to another line. Operators can notice that by comparing the
     /// timetable in the pause with the job's current timetable.
     pub(crate) fn pauses_needing_timetable(&self, jobs: &[JobIdentity<'_>]) -> Vec<String> {
         let is_derived = |name: &str| match jobs.iter().find(|job| job.name == name) {
             Some(job) => job.is_derived,
-            // The job is being removed and its definition is gone, so judge by the form of its name.
+            // The job is being removed and its definition is gone, so assume that its name was generated from its
+            // command if the name ends with a hash and the schedule has jobs with such names.
             None => stem(name).is_some() && jobs.iter().any(|job| job.is_derived),
         };
         let names = self.paused.iter().filter(|(_, pause)| pause.timetable.is_none()).map(|(name, _)| name);
@@ -224,14 +233,16 @@ impl Control {
         self.replaced.get(job).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether the rename of the job that was called `former` was declared or guessed.
+    /// Whether the rename of the job that was called `former` was declared in the job's definition, or guessed by the
+    /// leader from a matching timetable.
     pub(crate) fn rename_source(&self, former: &str) -> RenameSource {
         if self.guessed.contains(former) { RenameSource::Guessed } else { RenameSource::Declared }
     }
 
     /// Moves a job's pauses and requests to its new name. Call this before [`set_jobs`](Self::set_jobs).
     ///
-    /// If the rename is only guessed, triggers and backfills are dropped, because they could run the wrong job (S9).
+    /// If the leader has only guessed the rename, the new job may be unrelated to the old job. Triggers and backfills
+    /// are then dropped, because they could run the wrong job (S9).
     pub(crate) fn rename(&mut self, JobRename { old, new, source }: &JobRename) {
         self.guessed.remove(old);
         if *source == RenameSource::Guessed {
@@ -320,7 +331,8 @@ impl Control {
         }
     }
 
-    /// Removes the requests that have been served. `served` maps each job to the id of its latest served request.
+    /// Removes the triggers and backfills that the leader has already entered in the jobs' records. `served` maps each
+    /// job to the id of the latest such request.
     pub(crate) fn remove_served(&mut self, served: &BTreeMap<String, Timestamp>) {
         self.requests.retain(|request| served.get(&request.job).is_none_or(|last| request.id > *last));
     }

@@ -1,9 +1,10 @@
 //! Handles unnamed crontab lines that share a timetable and were edited together, for example by a deploy that changes
 //! a path in all of them.
 //!
-//! The leader can't tell which new line was which old line, so no record is moved. It can still tell what is due: an
-//! occurrence that none of the old lines has started is due for each new line. An occurrence that only some old lines
-//! have started is reported as missed for the remaining lines, because running it could repeat a run (S2).
+//! The leader can't tell which new line was which old line, so no new line takes over the record of an old line. The
+//! leader can still tell what is due: an occurrence that none of the old lines has started is due for each new line. An
+//! occurrence that only some old lines have started is reported as missed for the remaining lines, because running it
+//! could repeat a run (S2).
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use super::job_state::{JobState, MissReason};
 use super::planner::MAX_MISSED;
 use super::timetable::Timetable;
 
-/// The crontab lines with one timetable that an edit has removed and added, and that could not be paired as renames.
+/// The crontab lines with one timetable that an edit has removed and added, and for which the leader can't tell which
+/// added line is the new version of which removed line.
 #[derive(Debug, Clone)]
 pub(crate) struct EditedGroup {
     pub(crate) timetable: String,
@@ -25,7 +27,8 @@ pub(crate) struct EditedGroup {
 }
 
 impl EditedGroup {
-    /// Groups the added and removed jobs with derived names by timetable. `removed` holds the name of each removed job
+    /// Groups the added and removed jobs by timetable. Only jobs whose names are derived from their commands count,
+    /// because an edit of such a job looks like a removal and an addition. `removed` holds the name of each removed job
     /// and the timetable in its record.
     pub(crate) fn find(added: &[JobIdentity<'_>], removed: &[(String, String)]) -> Vec<Self> {
         let mut groups = BTreeMap::new();
@@ -62,8 +65,9 @@ impl EditedGroup {
         let has_gaps = old.values().any(|state| !state.gaps.is_empty());
 
         let mut after = old.values().map(|state| state.decided).max().unwrap_or(now);
-        // A line that is really new, or that was paused, must not catch up (S5, S9). The leader can't tell which line
-        // that is, so no line of the group catches up.
+        // A line must not run occurrences from before it existed, from a pause, or from a period that its record has
+        // already dropped (`gaps`) (S5, S9). The leader can't tell which new line that applies to, so no line of the
+        // group catches up on past occurrences.
         if self.has_grown() || has_pause || has_gaps {
             after = after.max(now);
         }
@@ -92,7 +96,8 @@ fn report_missed_until(state: &JobState, until: Timestamp) -> Option<FailureRepo
     FailureReport::between(state, &counted).pop()
 }
 
-/// The starting point that the new lines of an edited group inherit from its old lines.
+/// Where the new crontab lines of an [`EditedGroup`] (lines with one timetable that were edited together) take up the
+/// work of the old lines that they replace.
 #[derive(Debug)]
 pub(crate) struct GroupStart {
     timetable: String,
@@ -109,7 +114,7 @@ impl GroupStart {
     /// taken over. `existing` is the record that is left from an earlier use of the line's name.
     ///
     /// The leader stores this record before it lists the line in the control record, so that after a crash the next
-    /// leader finds the same group.
+    /// leader finds the same removed and added lines, and can repeat this step.
     pub(crate) fn initial_record(&self, existing: Option<&JobState>, token: u64, now: Timestamp) -> Option<JobState> {
         let mut state = match existing {
             Some(existing) if existing.token > token => return None,
@@ -122,7 +127,8 @@ impl GroupStart {
         };
         state.drain = self.drain;
 
-        // Any of the new lines may be the line that has missed a run, so each counts as behind until it succeeds.
+        // Any of the new lines may be the line that has missed a run, so each records a miss. Its status then shows it
+        // as behind until one of its runs succeeds.
         if let Some(last) = self.missed.iter().map(|(_, report)| report.occurrence.time()).max()
             && state.last_missed(MissReason::Late) < Some(last)
         {

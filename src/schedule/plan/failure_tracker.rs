@@ -31,7 +31,7 @@ pub(crate) enum FailureCause {
     Failed,
     /// The run was interrupted. The timestamp is the end time that the record shows for the run.
     Interrupted(Timestamp),
-    /// The run has succeeded, but its background work was stopped.
+    /// The run has succeeded, but work that it left running in the background was stopped before it finished.
     Background,
     /// The run needs another attempt, but will not get one because its job was removed.
     Removed { has_failed: bool },
@@ -109,7 +109,8 @@ impl FailureReport {
     /// Whether `later`, a record that a later leader has written, proves that this leader's write of the failure was
     /// not applied.
     fn is_disproved_by(&self, later: &JobState) -> bool {
-        // The history of a renamed job has moved to another record, so the old record proves nothing.
+        // The job was renamed, and `later` is only the tombstone under its old name. A tombstone has no history of
+        // runs, so it proves nothing.
         if later.has_moved {
             return false;
         }
@@ -138,7 +139,8 @@ pub(crate) struct FailureTracker {
     has_unconfirmed_write: bool,
     /// The failures that the unconfirmed writes would record.
     unconfirmed: Vec<FailureReport>,
-    /// The failures that were reported before the record showed them. They must not be reported again.
+    /// The failures that were reported at the end of the term, before the record showed them. They must not be reported
+    /// again.
     reported_early: Vec<FailureReport>,
 }
 
@@ -198,7 +200,8 @@ impl FailureTracker {
         }
     }
 
-    /// Returns the unfinished work of a removed job, after the job has [retired](JobStep::Retire).
+    /// Returns the unfinished work of a removed job, after the job has [retired](JobStep::Retire): none of its work is
+    /// in progress, and all results are recorded.
     pub(crate) fn on_retirement(&self) -> Vec<FailureReport> {
         self.last_record.as_ref().map(FailureReport::of_removed).unwrap_or_default()
     }

@@ -1,9 +1,9 @@
 //! Detects renamed jobs, and moves their records. For example, an unnamed crontab line gets a new name whenever its
 //! command is edited, because its name is derived from the command.
 //!
-//! The record moves to the new name, so that the job keeps its open runs, its backlog and its history. A move takes two
-//! writes: a copy under the new name, and then a tombstone under the old name. No run starts under the new name before
-//! the tombstone is stored, so a leader that finds no tombstone can safely repeat the copy.
+//! The record moves to the new name, so that the job keeps its unfinished runs, its overdue occurrences and its
+//! history. A move takes two writes: a copy under the new name, and then a tombstone under the old name. No run starts
+//! under the new name before the tombstone is stored, so a leader that finds no tombstone can safely repeat the copy.
 //!
 //! An edited line does not declare its former name, so the leader guesses it among the removed jobs with the same
 //! timetable, and logs the guess. After a wrong guess, an unrelated job inherits the following from the removed job:
@@ -47,7 +47,8 @@ pub(crate) struct JobRename {
     pub(crate) source: RenameSource,
 }
 
-/// Returns the part of a derived name before its hash, or `None` if the name does not end with a hash.
+/// Returns the stem of a name that is derived from a command: `backup` for `backup-1a2b3c4d`. Returns `None` if the
+/// name does not end with a hash.
 pub(super) fn stem(name: &str) -> Option<&str> {
     let (stem, hash) = name.rsplit_once('-')?;
     let is_hash = hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -57,8 +58,9 @@ pub(super) fn stem(name: &str) -> Option<&str> {
 /// Pairs the jobs that one change has added with the jobs that it has removed. `removed` holds the name of each removed
 /// job and the timetable in its record.
 ///
-/// The most reliable rule is tried first, and a rule only pairs two jobs if neither has another match. The stem only
-/// chooses among jobs with the same timetable, because many unrelated commands begin with a word such as `cd` or `php`.
+/// The most reliable rule is tried first, and a rule only pairs two jobs if neither has another match. The stem, which
+/// is the part of a name before its hash, only chooses among jobs with the same timetable, because many unrelated
+/// commands begin with a word such as `cd` or `php`.
 pub(crate) fn find_renames(added: &[JobIdentity<'_>], removed: &[(String, String)]) -> Vec<JobRename> {
     type MatchRule = fn(&JobIdentity<'_>, &(String, String)) -> bool;
     let rules: [(MatchRule, RenameSource); 3] = [
@@ -94,7 +96,7 @@ fn has_same_timetable_and_stem(new: &JobIdentity<'_>, old @ (old_name, _): &(Str
     has_same_timetable(new, old) && stem(old_name) == stem(new.name)
 }
 
-/// Whether both jobs have derived names and the same timetable.
+/// Whether both jobs have the same timetable, and names that are derived from their commands (ending with a hash).
 fn has_same_timetable(new: &JobIdentity<'_>, (old_name, old_timetable): &(String, String)) -> bool {
     new.is_derived && stem(old_name).is_some() && new.timetable == old_timetable
 }
@@ -153,8 +155,9 @@ fn copy_record(old: &JobState, new: Option<&JobState>, token: u64, source: Renam
     copy
 }
 
-/// Drops the backfills, and forbids retries of runs that are not occurrences of the timetable. After a guessed rename
-/// the new job may be unrelated to the old job, so it may only run for its own scheduled times (S9).
+/// Drops the backfills, and forbids retries of runs that are not occurrences of the timetable. This is for a rename
+/// that the leader has only guessed: the new job may be unrelated to the old job, so it may only run for its own
+/// scheduled times (S9).
 fn restrict_to_timetable(state: &mut JobState) {
     let timetable = state.timetable.parse::<Timetable>().ok();
     let is_in_timetable =
@@ -169,14 +172,16 @@ fn restrict_to_timetable(state: &mut JobState) {
     state.backfills.clear();
 }
 
-/// Returns the new record for a job with a derived name that was removed, and is restored at the time `at`. Returns
-/// `None` if the leader with the fencing token `token` should leave the record as it is.
+/// Returns the new record for a job that was removed and is added again at the time `at`, and whose name is derived
+/// from its command, like that of an unnamed crontab line. Returns `None` if the leader with the fencing token `token`
+/// should leave the record as it is.
 ///
 /// The job does not catch up on its absence (S9): cron would not catch up on a line that was commented out, and an
 /// edited version of the line may have done the work. The leader stores this record before it lists the job in the
 /// control record, so that a crash can't skip the reset.
 pub(crate) fn reset_restored_job(state: &JobState, token: u64, at: Timestamp) -> Option<JobState> {
-    // A tombstone needs no reset here: either the record moves back and replaces it, or the planner resets it.
+    // The tombstone that a rename has left (`has_moved`) needs no reset here: either the rename is undone and the job's
+    // record replaces the tombstone, or the planner resets the tombstone.
     if state.has_moved || state.token > token || state.decided >= at {
         return None;
     }

@@ -11,12 +11,14 @@ use super::occurrence::Occurrence;
 use super::policy::{ON_TIME_TOLERANCE, Retries};
 use super::timetable::{Gap, Timetable};
 
-/// How many finished runs a record keeps. With more runs, each write would use more than one capacity unit.
+/// How many finished runs a record keeps. With more runs, each write would use more than one DynamoDB write capacity
+/// unit (1 KB).
 const MAX_PAST_RUNS: usize = 5;
 /// How many characters of an error message [`LastFailure`] keeps. The limit is low because the last failure stays in
 /// the record even after the job has recovered.
 const MAX_LAST_FAILURE_CHARS: usize = 60;
-/// The maximum number of runs whose background work a record tracks. The limit keeps the record small.
+/// How many successful runs a record tracks while work that they left running in the background continues. The limit
+/// keeps the record small.
 const MAX_BACKGROUND: usize = 100;
 /// The failure message for a run that has succeeded, but whose background work was stopped before it finished.
 pub(crate) const BACKGROUND_STOPPED: &str = "its background work was stopped";
@@ -43,7 +45,8 @@ pub(crate) struct OpenRun {
     /// the next leader can repeat the run without a backoff.
     #[serde(rename = "draining", default, skip_serializing_if = "is_default")]
     pub(crate) is_draining: bool,
-    /// Whether retries are forbidden, because the run came from a guessed rename and may belong to another job (S9).
+    /// Whether retries are forbidden, because the run was inherited from a removed job that the leader only guessed to
+    /// be this job under an earlier name. A retry might run the wrong job (S9).
     #[serde(rename = "last", default, skip_serializing_if = "is_default")]
     pub(crate) is_last_attempt: bool,
 }
@@ -59,8 +62,8 @@ impl OpenRun {
     }
 }
 
-/// Work that a successful run has left in the background. The fields are the run's occurrence, its number of attempts,
-/// and the fencing token of its leader.
+/// Work that continues after its run has returned successfully, such as a process that the run has spawned. The fields
+/// are the run's occurrence, its number of attempts, and the fencing token of its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Background(pub(crate) Occurrence, pub(crate) u32, pub(crate) u64);
 
@@ -105,7 +108,8 @@ impl RunOutcome {
     }
 }
 
-/// A finished run. It is stored as an array without field names, so that the record fits in one capacity unit.
+/// A finished run. It is stored as an array without field names, so that the record fits in one DynamoDB write capacity
+/// unit (1 KB).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "PastRunFields", from = "PastRunFields")]
 pub(crate) struct PastRun {
@@ -250,15 +254,18 @@ pub(crate) struct JobState {
     /// The id of the latest resume request that a leader has applied to this record.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) resumed: Timestamp,
-    /// The id of the latest trigger or backfill request that a leader has served.
+    /// The id of the latest trigger or backfill request that a leader has *served*: it has recorded the start of the
+    /// triggered run, or added the backfill to `backfills`. Requests are served in the order of their ids.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) served: Timestamp,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) backfills: Vec<Backfill>,
-    /// Periods after `decided` whose occurrences have already been dropped and counted as missed.
+    /// Periods after `decided` whose occurrences have already been dropped and counted as missed, because of a pause or
+    /// a new timetable. `decided` can't advance past them while an earlier occurrence may still run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) gaps: Vec<Gap>,
-    /// A period in which occurrences had to wait only because of a backfill, or because of the run of a removed job.
+    /// A period in which occurrences had to wait only because of a backfill, or because a removed job that may be an
+    /// earlier version of this job was still running. That wait does not count as lateness.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) held: Option<(Timestamp, Timestamp)>,
     /// The error message of the latest failed attempt. It is cleared when a run succeeds.
@@ -285,10 +292,12 @@ pub(crate) struct JobState {
     pub(crate) aborted: Vec<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) background: Vec<Background>,
-    /// The sequence numbers of the runs in `past` whose background work was stopped.
+    /// The sequence numbers of the runs in `past` that returned successfully, but left work running in the background
+    /// that was then stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) stopped: Vec<u64>,
-    /// A period in which a leader was draining, so that no other process could start the job.
+    /// A period in which a leader was draining, so that no other process could start the job. Waiting during this
+    /// period does not make an occurrence late.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) drain: Option<(Timestamp, Timestamp)>,
     /// Whether this record is a tombstone, because the job was renamed and its state has moved to the new name.
@@ -296,7 +305,7 @@ pub(crate) struct JobState {
     pub(crate) has_moved: bool,
 }
 
-/// Default values are left out of the stored record, so that it fits in one capacity unit.
+/// Default values are left out of the stored record, so that it fits in one DynamoDB write capacity unit (1 KB).
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -377,7 +386,8 @@ impl JobState {
         self.open.iter().filter_map(OpenRun::retry_at).filter(|at| *at > now).min()
     }
 
-    /// Returns the end of the [`held`](Self::held) period, if the occurrence at `at` became due within that period.
+    /// If the occurrence at `at` became due while a backfill or the run of a removed job kept this job from starting,
+    /// returns the end of that period. See [`held`](Self::held).
     pub(super) fn held_until(&self, at: Timestamp) -> Option<Timestamp> {
         let (from, until) = self.held?;
         if (from..=until).contains(&at) { Some(until) } else { None }
@@ -390,8 +400,9 @@ impl JobState {
         if is_first_attempt && self.held_until(at).is_some() { Some(run.at.duration_since(at)) } else { None }
     }
 
-    /// Updates [`held`](Self::held) at the end of an attempt, to the period in which the job would have been idle
-    /// without a backfill. That is the whole of a backfilled run, or the last part of a run that a backfill delayed.
+    /// At the end of an attempt, sets [`held`](Self::held) to the period in which the job was only busy because of a
+    /// backfill, so that occurrences from that period are not skipped as late or overlapping. The period is the whole
+    /// of a backfilled run, or the last part of a run that a backfill delayed.
     pub(super) fn update_held(&mut self, occurrence: Occurrence, now: Timestamp) {
         let Some(run) = self.open_run(occurrence) else { return };
         let from = match occurrence {
@@ -538,7 +549,8 @@ impl JobState {
         self.background.iter().any(|work| work.occurrence() == occurrence)
     }
 
-    /// Ends a successful run that has left work in the background.
+    /// Ends a successful run that has left work running in the background, and tracks that work in the record so that
+    /// the run can still count as interrupted if the work is stopped.
     pub(super) fn end_with_background(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
         let work = self.open_run(occurrence).and_then(|run| Some(Background(occurrence, run.attempt, run.token?)));
         if self.background.len() < MAX_BACKGROUND && !self.has_background(occurrence) {
@@ -552,7 +564,7 @@ impl JobState {
         self.failures = failures;
     }
 
-    /// Records that the background work of a run has finished successfully.
+    /// Records that the work that a successful run left running in the background has finished successfully too.
     pub(super) fn finish_background(&mut self, occurrence: Occurrence) {
         self.background.retain(|work| work.occurrence() != occurrence);
         if self.past.last().is_some_and(|latest| latest.outcome == RunOutcome::Succeeded) {
@@ -561,8 +573,8 @@ impl JobState {
         }
     }
 
-    /// Records that the background work of a run was stopped. The run's outcome changes from succeeded to interrupted,
-    /// but the run is not repeated.
+    /// Records that the work that a successful run left running in the background was stopped before it finished. The
+    /// run's outcome changes from succeeded to interrupted, but the run is not repeated.
     pub(super) fn stop_background(&mut self, occurrence: Occurrence, error: &str, now: Timestamp) {
         self.background.retain(|work| work.occurrence() != occurrence);
 

@@ -61,7 +61,8 @@ enum LocalRun {
     Aborted,
     /// The run was told to stop because the term is ending.
     Draining,
-    /// The run has ended, but the record does not show that yet. The next step fills in the end time.
+    /// The run has ended, but the record does not show that yet. The end time is `None` until the next call of
+    /// [`JobTerm::next`], which supplies the current time.
     Ended(RunOutcome, Option<Timestamp>),
     /// The run has stopped because the term is ending. It stays open in the record, so that the next leader repeats it.
     Interrupted,
@@ -82,7 +83,8 @@ pub(crate) struct JobTerm {
     /// The latest known state of the record. `None` if the record must be read, as after a write without a response.
     record: Option<JobState>,
     runs: BTreeMap<Occurrence, LocalRun>,
-    /// The background work of this process. An entry stays until the record shows that the work has ended.
+    /// The work that successful runs of this process have left running in the background. An entry stays until the
+    /// record shows that the work has ended.
     background: BTreeMap<Occurrence, LocalBackgroundWork>,
     /// The human-readable name of this process.
     host: Option<String>,
@@ -98,11 +100,14 @@ pub(crate) struct JobTerm {
     /// Whether the record has been read in this term. If not, this term has not written it either.
     has_read: bool,
     is_removed: bool,
-    /// When the job became able to run in this term. It is kept until the record shows it as the end of the backlog.
+    /// When the job became able to run in this term. Occurrences that were due by then are the *backlog*, which waits
+    /// for its turn instead of being skipped as overlapping. The time is kept until the record stores it in `backlog`.
     backlog_until: Option<Timestamp>,
-    /// The start and the deadline of the current wait for the runs of removed jobs.
+    /// The start and the deadline of the current wait for the runs of removed jobs. This job waits for them because it
+    /// may be one of those jobs under a new name, and must not overlap with itself.
     removed_jobs_wait: Option<(Timestamp, Timestamp)>,
-    /// The start and the end of a finished wait for removed jobs. It is kept until the record shows it in `held`.
+    /// The start and the end of a `removed_jobs_wait` that is over. The period is kept until the record stores it in
+    /// `held`, so that the wait does not count as lateness.
     finished_wait: Option<(Timestamp, Timestamp)>,
 }
 
@@ -127,8 +132,9 @@ impl JobTerm {
         }
     }
 
-    /// Sets the time at which the job was added to the term. Occurrences up to that time are backlog, even if this
-    /// leader has already had the job earlier in the term.
+    /// Sets the time at which the job was added to the term. Occurrences that were due by then had no chance to start,
+    /// so they are not skipped as overlapping. That holds even if this leader has already had the job earlier in the
+    /// term.
     pub(crate) fn added_at(self, now: Timestamp) -> Self {
         Self { backlog_until: Some(now), ..self }
     }
@@ -161,8 +167,8 @@ impl JobTerm {
         }
     }
 
-    /// Updates the job's settings, without affecting runs in progress. A removed job is added again, and rereads its
-    /// record.
+    /// Updates the job's settings, without affecting runs in progress. If the job was marked as removed, this call
+    /// undoes the removal, and the next step reads the record again.
     pub(crate) fn set_definition(&mut self, timetable: Timetable, policy: Policy, timeout: Option<Duration>) {
         self.planner.timetable = timetable;
         self.planner.policy = policy;
@@ -200,7 +206,7 @@ impl JobTerm {
     /// example, the job may now have another delivery policy (S2), or allow fewer concurrent runs (S4).
     fn is_outdated(&self, run: &OpenRun) -> bool {
         if run.is_last_attempt || self.removed_jobs_wait.is_some() {
-            // The start was recorded for the job that this job has replaced.
+            // The start was recorded before a rename or a removal, for a job that may not be the same work as this job.
             return true;
         }
 
@@ -272,7 +278,7 @@ impl JobTerm {
             return JobStep::Start(run.clone());
         }
 
-        // Record the results of runs and of background work, one per write.
+        // Record the results of runs, and of work that they left running in the background, one per write.
         if let Some((occurrence, outcome, at)) = earliest_ended_run(&mut self.runs, now) {
             return self.record_end(state, control, occurrence, outcome, at);
         }
@@ -343,7 +349,7 @@ impl JobTerm {
         let catch_up_deadline = next.open_run(occurrence).and_then(|run| self.planner.catch_up_deadline(run));
         if catch_up_deadline.is_some_and(|deadline| at <= deadline) {
             // Occurrences that became due during this run only had to wait because the run started late, so they join
-            // the backlog instead of being skipped.
+            // the backlog: they wait for their turn instead of being skipped as overlapping.
             next.backlog = next.backlog.max(at);
         }
 
@@ -363,7 +369,8 @@ impl JobTerm {
         self.write(next)
     }
 
-    /// Returns a state that records the end of one run's background work, or `None` if all such ends are recorded.
+    /// Returns a state that records the end of the work that one run left running in the background, or `None` if all
+    /// such ends are recorded.
     fn with_background_end(&self, state: &JobState, now: Timestamp) -> Option<JobState> {
         let mut ended = self.background.iter().filter(|(_, work)| **work != LocalBackgroundWork::InProgress);
         let (occurrence, work) = ended.find(|(occurrence, _)| state.has_background(**occurrence))?;
@@ -427,7 +434,8 @@ impl JobTerm {
         let mut state = state.unwrap_or_else(|| JobState::new(String::new(), now));
         self.has_read = true;
 
-        // Apply the times that the record does not show yet. They are stored with the next write.
+        // Tell the planner until when this job could not start, if the record does not show that yet, so that waiting
+        // occurrences are not skipped because of that wait. The next write stores these times.
         self.backlog_until = self.backlog_until.filter(|until| state.backlog < *until && *until <= now);
         if self.backlog_until.is_none() {
             self.finished_wait = None;
@@ -435,7 +443,8 @@ impl JobTerm {
         state.held = self.finished_wait.or(state.held);
         state.backlog = self.backlog_until.unwrap_or(state.backlog);
         if state.token != self.planner.token {
-            // The leader has changed, so no run could start until now.
+            // The leader has changed, so no run could start until now. Occurrences that are already due therefore queue
+            // as backlog, and are not skipped as overlapping.
             state.backlog = now;
         }
 
@@ -492,7 +501,8 @@ impl JobTerm {
         }
     }
 
-    /// Takes the result of a run's background work. `error` is set if the work could not finish.
+    /// Takes the result of the work that a successful run has left running in the background. `error` is set if the
+    /// work could not finish.
     pub(crate) fn on_background_end(&mut self, occurrence: Occurrence, error: Option<String>) {
         let may_be_recorded = self.record.as_ref().is_none_or(|state| state.has_background(occurrence));
         if !may_be_recorded && !self.runs.contains_key(&occurrence) {

@@ -31,7 +31,8 @@
 //! - S7: A run that fails by itself is recorded as failed, even while the term is ending.
 //! - S8: A run that an operator has cancelled is told to stop, and gets no further attempt.
 //! - S9: A job runs only for the times of its own timetable, and for requests that operators have made for this very
-//!   job. A job with a derived name does not catch up on times when the leader had neither it nor a job it replaces.
+//!   job. A job whose name is derived from its command does not catch up on times when the leader had neither that job
+//!   nor a job that it replaces.
 //! - S10: Users are told of each occurrence that does not succeed, within the limits that the manual lists.
 
 mod backfill;

@@ -35,7 +35,8 @@ pub(crate) enum JobPlan {
 }
 
 impl JobPlan {
-    /// Creates a plan that writes `next`, without the gaps that no longer affect any undecided occurrence.
+    /// Creates a plan that writes `next`, without the `gaps` (periods whose occurrences are dropped) that end at or
+    /// before `decided`. All occurrences up to that time are already started or skipped, so those gaps have no effect.
     fn write(mut next: JobState) -> Self {
         next.gaps.retain(|gap| gap.until > next.decided);
         Self::Write(Box::new(next))
@@ -104,8 +105,9 @@ impl Planner {
 
     /// Plans for a leader that has been draining since `since`, and starts no more runs of this job.
     ///
-    /// No other process can lead during the drain, so this leader still confirms pauses. It also records the period of
-    /// the drain, so that the next leader does not count that wait as lateness (S6).
+    /// No other process can lead during the drain, so this leader still writes operators' pauses to the job's record,
+    /// which confirms them. It also records the period of the drain, so that the next leader does not count that wait
+    /// as lateness (S6).
     pub(super) fn plan_during_drain(
         &self,
         state: &JobState,
@@ -137,7 +139,8 @@ impl Planner {
     }
 
     /// Returns the next state if the record lags behind the job's settings, but never starts a run. This keeps the
-    /// record up to date while the job waits for the runs of removed jobs.
+    /// record up to date while the job may not start, because a removed job that may be its earlier version is still
+    /// running.
     pub(super) fn sync_record(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobState> {
         match self.without_gaps(state).apply_settings(state, control, now)? {
             JobPlan::Write(next) => Some(*next),
@@ -145,7 +148,8 @@ impl Planner {
         }
     }
 
-    /// Returns a planner whose timetable leaves out the occurrences in the record's gaps.
+    /// Returns a planner whose timetable leaves out the occurrences that a pause or a change of the timetable has
+    /// already dropped. The record lists those periods in `gaps`.
     fn without_gaps(&self, state: &JobState) -> Cow<'_, Self> {
         if state.gaps.is_empty() {
             return Cow::Borrowed(self);
@@ -174,13 +178,15 @@ impl Planner {
     /// Applies the first change to the job's timetable, pause or backfills that the record does not show yet.
     fn apply_settings(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
         if state.has_moved {
-            // The record is a tombstone, and its name is in use again. The occurrences since the rename belonged to the
-            // renamed job, which may have run them, so they are skipped (S2).
+            // The record is the tombstone that a rename has left under the old name, and a job has that name again. The
+            // occurrences since the rename belonged to the renamed job, which may have run them, so they are skipped
+            // (S2).
             let next = JobState { has_moved: false, decided: state.decided.max(now), ..state.clone() };
             return Some(JobPlan::write(next));
         }
 
-        // Cancel backfills before serving any later request, so that only the earlier backfills are cleared.
+        // Apply an operator's cancellation of backfills before accepting any later request, so that only the backfills
+        // from before the cancellation are cleared.
         if control.cancelled > state.served && !state.backfills.is_empty() {
             let mut next = state.clone();
             next.backfills.clear();
@@ -251,7 +257,8 @@ impl Planner {
     /// Drops the occurrences of the oldest finished pause that the record does not show yet. This also covers a pause
     /// during which there was no leader (S5, S6).
     fn resume(&self, state: &JobState, control: &JobControl, now: Timestamp) -> JobPlan {
-        // Older releases do not store the start of a pause. Such a pause is taken to cover all undecided occurrences.
+        // Older releases do not store the start of a pause. Such a pause is taken to cover all occurrences before its
+        // end that have been neither started nor skipped.
         let pause = control.pauses.iter().copied().find(|(_, id)| *id > state.resumed);
         let (since, resume_id) = pause.unwrap_or((state.decided, control.resumed));
 
@@ -270,15 +277,17 @@ impl Planner {
             next.resumed = resume_id;
         }
         if !next.gaps.is_empty() {
-            // Occurrences from before the pause are still waiting. Extend the backlog, so that their runs do not cause
-            // the occurrences since the pause to be skipped as overlapping.
+            // Occurrences from before the pause are still waiting. Add the occurrences since the pause to the backlog,
+            // which is exempt from the overlap policy, so that the runs of the earlier occurrences do not cause them to
+            // be skipped.
             next.backlog = now;
         }
         JobPlan::write(next)
     }
 
-    /// Drops the occurrences in `gap`. The gap is only stored if an occurrence before its end may still run. Otherwise
-    /// it is enough to advance `decided`.
+    /// Drops the occurrences in the period `gap`, so that they never run. The period is only stored if an occurrence
+    /// before its end may still run. Otherwise it is enough to advance `decided`, the time up to which all occurrences
+    /// are started or skipped.
     fn add_gap(&self, state: &mut JobState, gap: Gap) {
         let until = gap.until;
 
@@ -293,7 +302,8 @@ impl Planner {
         state.gaps.retain(|gap| gap.until > state.decided);
     }
 
-    /// Ends a run that came from a guessed rename and would need another attempt, which it must not get (S9).
+    /// Ends a run that would need another attempt, but was inherited from a removed job that the leader only guessed to
+    /// be this job under an earlier name. Another attempt might run the wrong job (S9).
     fn abandon_inherited_run(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
         let run = state.open.iter().find(|run| run.is_last_attempt && run.token != Some(self.token))?;
 
@@ -302,7 +312,8 @@ impl Planner {
         Some(JobPlan::write(next))
     }
 
-    /// Records an earlier leader's background work as stopped, because such work does not outlive its leader's term.
+    /// If a run of an earlier leader has left work running in the background, records that work as stopped, because
+    /// such work does not outlive its leader's term.
     fn stop_orphaned_background(&self, state: &JobState, now: Timestamp) -> Option<JobPlan> {
         let work = state.background.iter().find(|work| work.token() != self.token)?;
 
@@ -336,7 +347,7 @@ impl Planner {
         self.policy.delivery == Delivery::AtLeastOnce
     }
 
-    /// Starts the run for the oldest unserved trigger, even if the job is paused.
+    /// Starts the run for the oldest trigger by an operator that has no run yet, even if the job is paused.
     fn start_triggered(&self, state: &JobState, control: &JobControl, now: Timestamp) -> Option<JobPlan> {
         let id = control.requests.iter().map(|request| request.id).find(|id| *id > state.served)?;
         // A run that waits for a retry does not block the trigger, because in a pause that retry could wait forever.
@@ -352,13 +363,14 @@ impl Planner {
 
     /// Starts the next run that is due. Retries go first, then scheduled occurrences, and then backfills.
     fn start_due(&self, state: &JobState, now: Timestamp) -> JobPlan {
-        // While there is a backlog, later occurrences are ignored, so that they do not displace the backlog.
+        // The backlog is the occurrences that became due while no run could start, such as during a failover. While any
+        // of them is waiting, later occurrences are ignored, so that they do not displace it.
         let is_limited_to_backlog = self.policy.overlap != Overlap::Queue && self.has_backlog(state);
         let until = if is_limited_to_backlog { now.min(state.backlog) } else { now };
         let due = self.timetable.latest(state.decided, until, self.max_catch_up_runs());
 
         // A retry goes before the due occurrences, with two exceptions: the retry of a backfilled run yields to them,
-        // and under `Overlap::Cancel` they replace the run.
+        // and under `Overlap::Cancel` a due occurrence cancels the run that waits for the retry.
         let yields =
             |run: &OpenRun| run.occurrence.is_backfilled() && !due.is_empty() && self.has_slot_for_occurrence(state);
         let retry = state.open.iter().find(|run| run.retry_at().is_some_and(|at| at <= now) && !yields(run));
@@ -393,8 +405,9 @@ impl Planner {
             return JobPlan::Wait(Some(wake_at));
         }
 
-        // The backlog is exempt from the overlap policy. Occurrences also wait for a backfilled run, because otherwise
-        // a long backfill would cause all regular occurrences in that time to be skipped.
+        // The backlog (occurrences that became due while no run could start) waits, and is exempt from the overlap
+        // policy. Occurrences also wait for a backfilled run, because otherwise a long backfill would cause all regular
+        // occurrences in that time to be skipped.
         let is_backfilling = state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled());
         if self.has_backlog(state) || is_backfilling {
             return JobPlan::Wait(state.next_retry(now));
@@ -416,8 +429,8 @@ impl Planner {
     /// to be skipped. The run gets as much time as it would have had if it had started on time.
     ///
     /// For example, a job that runs every 5 s catches up on 10:00:00 at 10:00:34. If that run ends by 10:00:39, the
-    /// occurrence of 10:00:35 joins the backlog. A job with longer runs would never catch up, so its overlap policy
-    /// applies.
+    /// occurrence of 10:00:35 waits for its turn instead of being skipped. A job with longer runs would never catch up,
+    /// so its overlap policy applies.
     pub(super) fn catch_up_deadline(&self, run: &OpenRun) -> Option<Timestamp> {
         let Occurrence::Scheduled(due) = run.occurrence else { return None };
         let is_retry = run.attempt > 1 && !run.was_interrupted;
@@ -498,14 +511,15 @@ impl Planner {
 
     /// Records the start of an attempt in `state`. Every kind of run starts through this function.
     fn start_run(&self, state: &mut JobState, occurrence: Occurrence, now: Timestamp) {
-        // Occurrences that are already due were not delayed by the new run, so they join the backlog and do not count
-        // as overlapping with that run.
+        // Occurrences that are already due were not delayed by the new run, so they join the backlog: they queue behind
+        // that run, and do not count as overlapping with it.
         if !self.has_backlog(state) {
             state.backlog = now;
         }
         state.start(occurrence, self.token, self.repeats_interrupted_runs(), now);
 
-        // Forget the drain period once no undecided occurrence is early enough to have waited for it.
+        // The record keeps the period of a leader's drain so that the wait does not count as lateness. Forget the
+        // period once every occurrence that was due by its end has been started or skipped.
         if let Some((_, until)) = state.drain
             && self.timetable.next_after(state.decided).is_none_or(|next| next > until)
         {

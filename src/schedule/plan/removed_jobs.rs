@@ -16,13 +16,15 @@ use super::job_rename::JobIdentity;
 /// return, a run that takes longer can overlap with the first run of the edited job.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
-/// The recently removed jobs whose runs no renamed job has taken over.
+/// The recently removed jobs whose runs new jobs may have to wait for. A job that is known to be renamed is not among
+/// them, because the job with the new name takes over its runs.
 ///
 /// `R` is a handle with which the caller can check whether a removed job still has runs.
 #[derive(Debug)]
 pub(crate) struct RemovedJobs<R> {
     jobs: Vec<RemovedJob<R>>,
-    /// The edited group of each crontab line that is about to be added, by the line's name.
+    /// For each crontab line that is about to be added, by name: the removed and added lines with the same timetable,
+    /// if an edit has changed several such lines and the leader can't pair them.
     groups: BTreeMap<String, Arc<EditedGroup>>,
 }
 
@@ -30,9 +32,12 @@ pub(crate) struct RemovedJobs<R> {
 struct RemovedJob<R> {
     name: String,
     timetable: String,
-    /// The only new name under which this job can come back. If `None`, it can come back under any name.
+    /// The only name under which a new job can be this removed job: the former name that this job had declared, as in a
+    /// rollback. `None` if this job's name is derived from its command, so that an edit can give it any name.
     returns_as: Option<String>,
-    /// Whether a line of an edited group continues this job. Lines with other timetables then need not wait for it.
+    /// Whether this job's crontab line is taken to be among the new lines with the same timetable, because the edit has
+    /// added at least as many such lines as it removed (see [`EditedGroup`]). New lines with other timetables are then
+    /// assumed to be other jobs, and need not wait for its runs.
     is_in_group: bool,
     /// The names of the new jobs that wait for this job's runs.
     waiters: BTreeSet<String>,
@@ -57,7 +62,8 @@ impl<R: Clone> RemovedJobs<R> {
     pub(crate) fn add(&mut self, job: JobIdentity<'_>, runs: R, now: Timestamp) {
         self.jobs.retain(|removed| removed.wait_until > now);
         for removed in self.jobs.iter_mut().filter(|removed| removed.waiters.contains(job.name)) {
-            // `job` may have been the group's line that continued `removed`, and may return with another timetable.
+            // `job` may have been the edited version of `removed`, and may now be added again with another timetable.
+            // So new jobs with any timetable must wait for `removed` again.
             removed.is_in_group = false;
         }
 
@@ -83,7 +89,8 @@ impl<R: Clone> RemovedJobs<R> {
         self.jobs.retain(|removed| !is_back(&removed.name));
     }
 
-    /// Sets the edited groups whose new lines are about to be added.
+    /// Notes which crontab lines are about to be added in place of removed lines with the same timetable. Each
+    /// [`EditedGroup`] holds the old and the new lines of one timetable.
     pub(crate) fn set_groups(&mut self, groups: Vec<EditedGroup>) {
         self.groups.clear();
         for group in groups.into_iter().map(Arc::new) {
@@ -108,7 +115,8 @@ impl<R: Clone> RemovedJobs<R> {
         for removed in &mut self.jobs {
             let may_be_same_job = match &removed.returns_as {
                 Some(name) => name == job.name,
-                // The origin of a renamed job is known, so it only inherits the waits of its former names.
+                // `job` is a renamed job, so the leader knows which job it was. It only waits for its former names and
+                // for the jobs that they waited for, which `inherits_wait` covers.
                 None if !former_names.is_empty() => false,
                 None if removed.timetable == job.timetable => true,
                 None => !removed.is_in_group && !is_from_group,

@@ -7,7 +7,7 @@ use super::job_state::{Background, JobState, MissReason, OpenRun, PastRun};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StateDiff {
     pub(crate) ended: Vec<PastRun>,
-    /// Runs that had succeeded, but whose background work has now been stopped.
+    /// Runs that had succeeded and left work running in the background, which has now been stopped before it finished.
     pub(crate) stopped: Vec<Background>,
     /// Runs that have ended an attempt and now wait for a retry.
     pub(crate) retried: Vec<OpenRun>,
@@ -17,7 +17,8 @@ pub(crate) struct StateDiff {
 
 impl StateDiff {
     pub(crate) fn between(before: &JobState, after: &JobState) -> Self {
-        // The key leaves out the outcome, which changes if the run's background work is stopped later.
+        // The key leaves out the outcome, which changes from succeeded to interrupted if work that the run left in the
+        // background is stopped later. Such a run must not count as a new run.
         let key = |run: &PastRun| (run.occurrence, run.attempts, run.started, run.ended);
         let is_new = |run: &&PastRun| before.past.iter().all(|old| key(old) != key(run));
         let ended = after.past.iter().filter(is_new).cloned().collect();

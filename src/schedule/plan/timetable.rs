@@ -22,7 +22,8 @@ pub(crate) struct Timetable {
     rule: Recurrence,
     /// The form in which records store this timetable.
     text: String,
-    /// The periods whose occurrences are left out, each with the parsed form of its [`Gap::except`].
+    /// The periods whose occurrences this timetable omits, because a pause or a change of the timetable has dropped
+    /// them. Each comes with its parsed [`Gap::except`], the timetable whose occurrences are kept nonetheless.
     gaps: Vec<(Gap, Option<Timetable>)>,
 }
 
@@ -131,7 +132,8 @@ impl Timetable {
         &self.text
     }
 
-    /// Returns a copy of this timetable that leaves out the occurrences in `gaps`. Any earlier gaps are replaced.
+    /// Returns a copy of this timetable that omits the occurrences in `gaps`, the periods dropped by a pause or a
+    /// change of the timetable. These periods replace any that `self` omits.
     pub(crate) fn without_gaps(&self, gaps: &[Gap]) -> Self {
         let gaps = gaps.iter().map(|gap| (gap.clone(), gap.except.as_ref().and_then(|text| text.parse().ok())));
         Self { gaps: gaps.collect(), ..self.clone() }
@@ -142,7 +144,8 @@ impl Timetable {
         loop {
             let at = self.next_by_rule(time)?;
 
-            // A gap that contains `at` drops all occurrences up to its next exception, or else up to its end.
+            // If `at` lies in a dropped period (a gap), skip ahead to the next occurrence that the gap's `except`
+            // timetable keeps, or else to the end of the gap.
             let containing = self.gaps.iter().filter(|(gap, _)| gap.after < at && at <= gap.until);
             let dropped_until = containing.map(|(gap, except)| {
                 let kept = except.as_ref().and_then(|except| except.next_by_rule(just_before(at)));
@@ -155,7 +158,7 @@ impl Timetable {
         }
     }
 
-    /// The first occurrence after `time`, ignoring gaps.
+    /// The first occurrence after `time`, even if it lies in a period whose occurrences are dropped (`gaps`).
     fn next_by_rule(&self, time: Timestamp) -> Option<Timestamp> {
         match &self.rule {
             Recurrence::Cron(expression, zone) if expression.determine_job_type() == JobType::FixedTime => {
