@@ -76,6 +76,19 @@ fn retired_crontab_needs_no_attention_until_it_runs_again() {
 }
 
 #[test]
+fn jobs_of_a_paused_crontab_advise_to_resume_and_not_to_retire() {
+    let table = Place::new();
+    table.write("crontab", "#: name=bill\n@every 1s exit 3\n");
+    let _cron = table.cron(&[]);
+    wait_until("the failure", || table.run("jobs e list --json").json()["jobs"][0]["condition"] == "failing");
+    table.run("pause e --yes --by alice").ok();
+
+    let advice = table.run("jobs e list").ends_with(1).stderr;
+    assert!(advice.contains("paused by alice, so no job starts until you run `resume e`"), "{advice}");
+    assert!(!advice.contains("retire"), "{advice}");
+}
+
+#[test]
 fn advice_for_an_unused_group_clears_the_warning() {
     for shards in [&["--shards", "3"][..], &["--shard-names", "eu", "us east"]] {
         let table = Place::new();

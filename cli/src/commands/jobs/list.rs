@@ -8,11 +8,11 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::exit;
-use crate::output::{Output, millis};
+use crate::output::{Output, millis, shell_quote};
 use crate::view::failed_terms::restart_or_retire;
 use crate::view::job::{JobView, since, until};
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
-use crate::view::record::read_is_retired;
+use crate::view::record::{author, read_is_retired};
 
 /// If the leader's lease is longer than this, the command does not wait for a heartbeat.
 const MAX_WATCHED_LEASE: Duration = Duration::from_secs(20);
@@ -108,6 +108,12 @@ async fn read_leader(locks: &LockClient, name: &str, needs_heartbeat: bool) -> (
     }
 }
 
+/// The operator who has paused the whole election. `None` if it is not paused, or if the read fails.
+async fn read_paused_by(locks: &LockClient, name: &str) -> Option<String> {
+    let record = locks.get(name).await.ok()??;
+    Some(author(record.pause()?).to_owned())
+}
+
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
     let read_start = Instant::now();
     let jobs = admin.jobs().await?;
@@ -134,7 +140,10 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
     } else {
         let header = ["JOB", "SCHEDULE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
         output.table(header, views.map(row).collect())?;
-        if is_any_in_trouble && has_no_leader {
+        if has_no_leader && let Some(operator) = read_paused_by(locks, name).await {
+            let resume = format!("resume {}", shell_quote(name));
+            output.note(&format!("{name} is paused by {operator}, so no job starts until you run `{resume}`."));
+        } else if has_no_leader && is_any_in_trouble {
             output.note(&format!("{name} has no leader: see `status`. {}", restart_or_retire(name)));
         }
     }

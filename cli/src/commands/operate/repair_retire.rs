@@ -104,8 +104,8 @@ impl OperatorContext<'_> {
             "Its data, its additional attributes and any pause are deleted, and so are the keys of --once: their commands \
              would run again. Its fencing token stays."
         } else {
-            "Its address, its additional attributes and any pause are deleted. Its fencing token stays, and so does what \
-             a lock of this name keeps."
+            "Its address, its additional attributes and any pause are deleted, so a running candidate will lead again. \
+             Its fencing token stays, as do the data and the --once keys of a lock with the same name."
         };
         if !self.confirm(options, &before, warning, "Empty it?")? {
             return Ok(exit::UNCHANGED);
