@@ -127,9 +127,12 @@ impl Term {
     /// `None` if the term is not known to have ended.
     pub(crate) fn end(&self) -> Option<TermEnd> {
         self.ended_ago?;
+        // `retire` erases the start of the last term, and also the reason that would show who has released it.
+        let is_erased = self.fencing_token.is_some() && self.acquired_at.is_none();
         Some(match (self.end_reason, self.release) {
             (Some(reason), _) => TermEnd::Reason(reason),
             (None, Some(ReleaseOutcome::Expired)) => TermEnd::Silence,
+            (None, Some(ReleaseOutcome::Released)) if is_erased => TermEnd::Released,
             (None, Some(ReleaseOutcome::Released)) => TermEnd::ReleasedByAnother,
             (None, _) if self.is_seen_released => TermEnd::Released,
             (None, _) => TermEnd::Unseen,

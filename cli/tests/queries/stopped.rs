@@ -40,6 +40,9 @@ fn stopped_service_has_no_leader_and_finished_work_needs_none() {
     viewer.page_with("election?name=billing", "<code>retire billing</code>", &[]);
     aws.table.run("retire billing --yes").ok();
     assert!(!viewer.page_with("", "none (retired)", &[]).contains("attention"));
+
+    let history = aws.table.run("history billing").ok().stdout;
+    assert!(history.contains("released") && !history.contains("by another"), "{history}");
 }
 
 #[test]
