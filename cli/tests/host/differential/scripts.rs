@@ -51,6 +51,8 @@ const SIGNALS: &str = r"s/^Sig(Blk|Ign).*(.{7})$/\1 \2/p";
 const WAITS_FOR_KEYS: &str =
     "sleep 0.3; echo > ready; until test -e typed; do sleep 0.1; done; sleep 0.5; echo survived";
 const SLEEPS: &str = "echo started; sleep 0.3; exec sh -c 'echo > ready; exec sleep 20'";
+/// `timeout` signals its whole process group when it gets SIGALRM.
+const STOPS_GROUP: &str = "timeout 60 WRAP bash job & until test -e ready; do sleep 0.1; done; kill -ALRM $!; wait $!";
 const CANCELS_QUERY: &str = "import pathlib, time
 time.sleep(0.3)
 try:
@@ -103,6 +105,12 @@ pub(super) const SAME: &[Script] = &[
     job("trap 'kill $!; echo reloaded' HUP; sleep 20 & sleep 0.3; echo > ready; wait; wait", "reloaded")
         .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill -HUP $!; wait $!")
         .only(IN_SCRIPT),
+    job("exec 2> /dev/null; trap 'echo tidy > tidy.out' EXIT; sh -c 'echo > ready; exec sleep 20'", "tidy")
+        .called(STOPS_GROUP)
+        .only(&[ScriptWithoutTerminal]),
+    job("trap 'echo tidy > tidy.out; exit 1' TERM; sh -c 'echo > ready; exec sleep 20' & wait", "tidy")
+        .called(STOPS_GROUP)
+        .only(&[ScriptWithoutTerminal]),
     // The terminal.
     job("stty -a; test -t 1", "rows 24").only(AT_TERMINAL),
     job("stty -echo; echo > ready; read -r word < /dev/tty; echo got $word", "got secret").typing("secret\n"),
@@ -154,6 +162,13 @@ pub(super) const DIFFERENT: &[Difference] = &[
         script: job("trap 'exit 0' TERM; echo > ready; while :; do sleep 0.1; done", "next 0")
             .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill $!; wait $!"),
         lock_shows: "next 143",
+    },
+    Difference {
+        listed_as: "SIGTERM reaches only the first process",
+        script: job("trap 'echo tidy; exit 1' TERM; sh -c 'echo > ready; exec sleep 20'", "tidy")
+            .called(STOPS_GROUP)
+            .only(&[ScriptWithoutTerminal]),
+        lock_shows: "was killed",
     },
     Difference {
         listed_as: "The command inherits slightly different settings.",
