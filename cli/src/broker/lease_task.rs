@@ -152,7 +152,8 @@ impl Broker {
 /// event loop is blocked. The lock is then renewed on its behalf, which can only delay the release (R16).
 async fn client_hangs(request: &LeaseRequest) {
     loop {
-        // A healthy client renews more often than this. A briefly stopped process gets two more checks within the TTL.
+        // A healthy client renews before this sleep ends. A process that is stopped at one check is checked again
+        // before its TTL runs out, so a brief stop does not cost the lock.
         tokio::time::sleep(request.ttl / 4).await;
         let Some(process) = process_to_watch(request) else { return std::future::pending().await };
         if is_running(process).await {
