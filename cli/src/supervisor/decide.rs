@@ -17,7 +17,9 @@ pub(crate) use execution::{
 };
 pub(crate) use handoff_timer::HandoffTimer;
 pub(crate) use health_state::HealthState;
-pub(crate) use kill_rounds::{KillRounds, ProcessSource, SurvivorState};
+pub(crate) use kill_rounds::SurvivorState;
+#[cfg(target_os = "linux")]
+pub(crate) use kill_rounds::{KillRounds, ProcessSource};
 pub(crate) use prespawn::{PrespawnPlanner, PrespawnStep};
 pub(crate) use restart_policy::{AfterTerm, OnSuccess, Restart, RestartLimit, RestartPolicy, TermEnd, exit_of_lock};
 pub(crate) use stop_requests::{CtrlCTarget, SignalSender, StopRequests};
