@@ -175,12 +175,7 @@ impl Meter {
         let labels = |name| labels(&route, election_labels, name);
         let client = client(&route);
         match event {
-            Event::Requests { op, count, units } => {
-                catalog::REQUESTS.counter(client, Some(op.as_str())).increment(*count);
-                // Counters are whole numbers, but an eventually consistent read costs half a unit. `rate()` works for a
-                // gauge that only rises, too.
-                catalog::CAPACITY_UNITS.gauge(client, Some(op.as_str())).increment(*units);
-            }
+            Event::Requests { op, count, units } => count_requests(client, op.as_str(), *count, *units),
             Event::Lock { what, .. } => self.count_lock(what),
             Event::Job { name, job, what } => count_job(MetricLabels { job: Some(job), ..labels(name) }, what),
             Event::Shards { name, what } => count_shards(MetricLabels { name: Some(name), ..client }, what),
@@ -264,6 +259,13 @@ impl Meter {
             LockEvent::Failed { renewal: false, .. } | LockEvent::Recovered => {}
         }
     }
+}
+
+fn count_requests(client: MetricLabels<'_>, operation: &'static str, count: u64, units: f64) {
+    catalog::REQUESTS.counter(client, Some(operation)).increment(count);
+    // Counters are whole numbers, but an eventually consistent read costs half a unit. `rate()` works for a gauge that
+    // only rises, too.
+    catalog::CAPACITY_UNITS.gauge(client, Some(operation)).increment(units);
 }
 
 fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
