@@ -24,21 +24,30 @@ fn at_terminals(verb: &str, job: &str, check: impl Fn(&Place, &mut Bash)) {
     }
 }
 
+fn assert_ctrl_c_stops_calling_script(verb: &str, job: &str) {
+    at_terminals(verb, job, |place, shell| {
+        shell.type_keys(CTRL_C);
+        shell.finish();
+        assert_eq!(place.lines("log"), ["ready"]);
+    });
+}
+
 #[test]
 fn calling_script_stops_after_the_release() {
     for (verb, job) in [
         ("lock k", WORK),
         ("lock k < /dev/null", WORK),
-        ("lock k", &format!("exec timeout 100 sh -c '{WORK}'")),
         ("run k --on-success exit", WORK),
         ("lock k --stop-timeout 1h", &format!("({WORK}) &")),
     ] {
-        at_terminals(verb, job, |place, shell| {
-            shell.type_keys(CTRL_C);
-            shell.finish();
-            assert_eq!(place.lines("log"), ["ready"]);
-        });
+        assert_ctrl_c_stops_calling_script(verb, job);
     }
+}
+
+/// `timeout` moves to a process group of its own, which the terminal does not signal.
+#[test]
+fn calling_script_stops_with_a_command_under_timeout() {
+    assert_ctrl_c_stops_calling_script("lock k", &format!("exec timeout 100 sh -c '{WORK}'"));
 }
 
 #[test]
