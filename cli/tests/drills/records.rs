@@ -66,13 +66,13 @@ fn fencing_token_that_has_gone_back() {
     site.works("journal");
     let operator = Operator::at("leaderelectiontokenregressed", &site, "web-1").knowing("HIGHEST", "100");
     operator.run(&site, "update-item").ok();
-    operator.run(&site, "hand-off").ok();
+    operator.run(&site, "resign").ok();
     works_above(&site, 99);
 
     let site = Site::unmonitored().with("run billing --fence-record -- sh worker");
     site.works("journal");
     operator.confirms(&site, "repair").ok();
-    run(&site, &format!("{} --fence-record", operator.command("hand-off"))).ok();
+    run(&site, &format!("{} --fence-record", operator.command("resign"))).ok();
     works_above(&site, 99);
     operator.has_run_all("leaderelectiontokenregressed");
 }
