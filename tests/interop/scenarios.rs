@@ -62,7 +62,10 @@ impl World {
     }
 
     fn peer_with_heartbeat(&self, heartbeat: Duration) -> Peer {
-        Peer::start(&self.kind, &self.settings("theirs", PEER_LEASE, heartbeat), &[])
+        let mut peer = Peer::start(&self.kind, &self.settings("theirs", PEER_LEASE, heartbeat), &[]);
+        // A JVM's first request can take seconds, which must not count towards the times that the scenarios check.
+        assert_eq!(peer.ask("get unused"), "absent");
+        peer
     }
 
     fn text(&self) -> LeaseFormat {
