@@ -122,7 +122,7 @@ fn term_history(terms: &[Term]) -> Markup {
             "The next term begins only after the lease was released or has expired."
             @if has_silent_leader {
                 " A leader that can't write is told to stop its work before its lease expires. "
-                "The lease of a crashed leader is released early only after its work has ended."
+                "If a leader is killed, its lease can end early, but only after its work has stopped."
             }
             @if terms.iter().any(was_released_by_force) {
                 " After a release by another process, such as " code { "unlock" }
