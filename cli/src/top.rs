@@ -8,6 +8,7 @@ mod shard_groups;
 #[cfg(test)]
 mod tests;
 
+use std::task::Poll;
 use std::time::Duration;
 
 use ratatui::crossterm::event::{self, Event};
@@ -31,12 +32,17 @@ impl Drop for RestoreTerminalOnDrop {
 
 /// Runs the terminal UI until the user quits or a termination signal arrives.
 pub(crate) async fn show(table: TableView<'_>) -> anyhow::Result<u8> {
+    // The first poll installs the signal handlers. Without them, a signal would leave the terminal in raw mode.
+    let mut stop = Box::pin(dynamo_elector::termination());
+    if let Poll::Ready(stopped) = futures::poll!(&mut stop) {
+        return Ok(stopped.map(|()| 0)?);
+    }
+
     let mut screen = ElectionsScreen::new(table.view());
     let mut changes = table.view().changes();
     let _restore = RestoreTerminalOnDrop;
     let mut terminal = ratatui::try_init()?;
     let mut events = read_terminal_events();
-    let mut stop = Box::pin(dynamo_elector::termination());
     let mut follow = Box::pin(table.follow());
 
     loop {
