@@ -80,7 +80,7 @@ fn retired_crontab_needs_no_attention_until_it_runs_again() {
 
 #[test]
 fn jobs_of_a_paused_crontab_advise_to_resume_and_not_to_retire() {
-    let table = Place::new();
+    let table = Place::with_table();
     table.write("crontab", "#: name=bill\n@every 1s exit 3\n");
     let _cron = table.cron(&[]);
     wait_until("the failure", || table.run("jobs e list --json").json()["jobs"][0]["condition"] == "failing");

@@ -332,7 +332,7 @@ fn users_files_of_digits_are_kept() {
 fn end_of_one_command_spares_the_other() {
     let place = Place::new();
     let check = ["--check", "echo >> checks; test -e once || { touch once; kill -9 $PPID; }; sleep 100"];
-    let times = ["--check-every", "50ms", "--check-timeout", "200ms", "--check-failures", "1000"];
+    let times = ["--check-every", "50ms", "--check-timeout", "2s", "--check-failures", "1000"];
     let _leader = place.supervise(&[&check[..], &times].concat(), WORKER);
     wait_until("three checks", || place.lines("checks").len() > 2);
     place.write("journal", "");
