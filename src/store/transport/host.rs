@@ -1,6 +1,6 @@
 //! What requests and responses show about the store's host: its name and its time.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,11 +27,19 @@ pub(crate) struct HostInfo {
     origin: AtomicI64,
     /// From when requests are timed again.
     next_timing: AtomicI64,
+    /// `false` while the host's responses have no time, as those of the embedded engine. Then no request is timed.
+    reports_time: AtomicBool,
 }
 
 impl HostInfo {
     pub(crate) fn new(clock: Clock) -> Host {
-        Arc::new(Self { name: OnceLock::new(), clock, origin: AtomicI64::new(UNKNOWN), next_timing: AtomicI64::new(0) })
+        Arc::new(Self {
+            name: OnceLock::new(),
+            clock,
+            origin: AtomicI64::new(UNKNOWN),
+            next_timing: AtomicI64::new(0),
+            reports_time: AtomicBool::new(true),
+        })
     }
 
     /// Known once a request was sent. Error messages name it.
@@ -49,15 +57,22 @@ impl HostInfo {
 
     /// The time of a request that is sent now, if it is to be timed.
     pub(super) fn start_timing(&self) -> Option<i64> {
+        if !self.reports_time.load(Ordering::Relaxed) {
+            return None;
+        }
+
         let now = self.clock.millis();
         if now >= self.next_timing.load(Ordering::Relaxed) { Some(now) } else { None }
     }
 
+    /// Records whether the latest response had a `Date` header.
+    pub(super) fn set_reports_time(&self, reports_time: bool) {
+        self.reports_time.store(reports_time, Ordering::Relaxed);
+    }
+
     /// A timed request has just got a response, with this `Date` header.
-    pub(super) fn answered(&self, sent: i64, date: Option<&str>) {
-        if let Some(date) = date
-            && let Ok(date) = DateTime::from_str(date, Format::HttpDate)
-        {
+    pub(super) fn answered(&self, sent: i64, date: &str) {
+        if let Ok(date) = DateTime::from_str(date, Format::HttpDate) {
             let time = TableTime::after_response(self.time(), sent, date.secs(), self.clock.reading());
             self.origin.store(time.origin, Ordering::Relaxed);
         }

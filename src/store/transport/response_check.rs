@@ -106,12 +106,14 @@ impl Intercept for ResponseCheck {
         state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         let response = context.response_mut();
-        if let Some(Sent(sent)) = state.interceptor_state().load::<Sent>() {
-            let date = response.headers().get("date");
-            // A proxy's error without a time must not keep the next request from being timed.
-            if date.is_some() || response.status().is_success() {
+        if let Some(date) = response.headers().get("date") {
+            self.host.set_reports_time(true);
+            if let Some(Sent(sent)) = state.interceptor_state().load::<Sent>() {
                 self.host.answered(*sent, date);
             }
+        } else if response.status().is_success() {
+            // Only a success counts, because a proxy's error must not keep the next request from being timed.
+            self.host.set_reports_time(false);
         }
         let limit = match response.body().content_length() {
             Some(length) if length <= MAX_ANSWER as u64 => return Ok(()),
