@@ -18,6 +18,7 @@ mod portable_guard;
 mod privileges;
 mod recipes;
 mod release;
+mod reused_ids;
 mod shards;
 mod suspended;
 mod terminal;

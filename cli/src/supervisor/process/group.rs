@@ -38,6 +38,20 @@ impl ProcessGroup {
         }
     }
 
+    /// Signals the group only if an unreaped child of this process is a member, which keeps the kernel from reusing the
+    /// group's id. The caller must reach the members in another way too.
+    #[cfg(target_os = "linux")]
+    pub(super) fn signal_if_child_is_member(&self, signal: Signal) {
+        use rustix::process::{WaitId, WaitIdOptions, waitid};
+
+        let Some(id) = self.id else { return };
+        let only_look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let has_child = waitid(WaitId::Pgid(Some(id)), only_look).is_ok();
+        if has_child {
+            self.signal(signal);
+        }
+    }
+
     /// Forgets the id if the group is empty, which only ESRCH proves. Darwin answers EPERM for a group of zombies, but
     /// also for another user's living processes. Its init reaps zombies promptly, so a later probe tells the two apart.
     pub(super) fn forget_if_empty(&mut self) {

@@ -232,9 +232,11 @@ impl GuardedProcesses {
     ) -> anyhow::Result<()> {
         let mut remaining = RemainingProcesses::Living;
         while remaining != RemainingProcesses::Nothing {
+            // The portable guard gets no SIGCHLD for the processes that the command has left.
+            let must_probe_group = self.command.is_none() && GuardKind::chosen() == GuardKind::Portable;
             let timeout = if remaining == RemainingProcesses::Unknown {
                 Some(Duration::ZERO)
-            } else if self.command.is_none() {
+            } else if must_probe_group {
                 Some(PROBE_INTERVAL)
             } else {
                 None
@@ -290,7 +292,8 @@ impl GuardedProcesses {
     /// All guards of a lease have the same deadline, and killing a process takes far more CPU time than stopping it. If
     /// each guard killed immediately, the commands of the last guards would run until most other commands were dead.
     fn freeze(&self) {
-        self.group.signal(Signal::STOP);
+        #[cfg(target_os = "linux")]
+        self.group.signal_if_child_is_member(Signal::STOP);
         self.signal_all(Signal::STOP);
         std::thread::sleep(FREEZE_TIME);
     }
@@ -329,7 +332,7 @@ impl GuardedProcesses {
             #[cfg(target_os = "linux")]
             GuardKind::Subreaper => {
                 // Kill the group first, because finding all descendants takes long on a busy machine.
-                group.signal(Signal::KILL);
+                group.signal_if_child_is_member(Signal::KILL);
                 kill_descendants(reaped);
             }
             GuardKind::Portable => {

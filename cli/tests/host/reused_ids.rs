@@ -1,0 +1,99 @@
+//! No signal reaches a process that has reused the id of a supervisor, a guard, a command or the command's group.
+//!
+//! Each test has a PID namespace of its own, in which it chooses the id of the next process.
+
+use std::process::Command;
+
+use dynamo_elector_rig::cli::Place;
+
+const BOTH_GUARDS: [&[&str]; 2] = [&[], &["--portable-guard"]];
+
+/// Exits after a line on the pipe `end`. Its child leaves the process group after a line on the pipe `leave`.
+const COMMAND: &str = "(read line < leave; exec setsid sleep 1000) & echo $PPID $$ > ids; read line < end";
+
+/// Starts `lock`, and defines the functions of a scenario.
+const SETUP: &str = r#"
+mkfifo end leave
+"$@" &
+supervisor=$!
+until test -s ids; do sleep 0.01; done
+read guard command < ids
+
+wait_until_gone() {
+    while test -e /proc/$1; do sleep 0.01; done
+}
+# Starts an unrelated process that has this id and leads a group, as soon as the id is free.
+reuse() {
+    while :; do
+        echo $(($1 - 1)) > /proc/sys/kernel/ns_last_pid
+        setsid sleep 1000 &
+        test $! = $1 && break
+        kill -KILL $!
+        sleep 0.01
+    done
+    until kill -0 -- -$1; do sleep 0.01; done
+    unrelated+=($1)
+}
+"#;
+
+/// An unrelated process dies of SIGUSR1, unless another signal has killed it before.
+const REPORT: &str = r#"
+for id in "${unrelated[@]}"; do kill -USR1 $id; wait $id; kill -l $? >> signals; done
+"#;
+
+/// Returns the names of the signals that have killed the unrelated processes.
+fn signals_after(scenario: &str, options: &[&str]) -> Vec<String> {
+    let place = Place::new();
+    let mut lock = place.command("lock k --stop-timeout 1h --settle 1h");
+    lock.args(options).args(["--", "sh", "-c", COMMAND]);
+
+    let mut namespace = Command::new("unshare");
+    namespace.args(["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
+    namespace.args(["bash", "-c", &format!("{SETUP}{scenario}{REPORT}"), "bash"]);
+    namespace.arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
+    let mut namespace = place.logged(namespace);
+
+    assert_eq!(namespace.code(), 0, "{:?}", place.lines("output"));
+    place.lines("signals")
+}
+
+#[test]
+fn supervisor_spares_the_ids_of_a_killed_guard_and_its_command() {
+    let scenario = "
+        kill -KILL $guard
+        reuse $guard
+        reuse $command
+        while kill $supervisor; do sleep 0.5; done";
+    for options in BOTH_GUARDS {
+        assert_eq!(signals_after(scenario, options), ["USR1", "USR1"], "{options:?}");
+    }
+}
+
+#[test]
+fn guard_spares_the_id_of_a_killed_supervisor() {
+    let scenario = "
+        kill -STOP $guard
+        kill -KILL $supervisor
+        reuse $supervisor
+        kill -CONT $guard
+        wait_until_gone $guard";
+    for options in BOTH_GUARDS {
+        assert_eq!(signals_after(scenario, options), ["USR1"], "{options:?}");
+    }
+}
+
+/// The portable guard has no such guarantee, because it learns of an empty group only by probing.
+#[test]
+fn guard_spares_the_id_of_a_group_that_became_empty_while_the_guard_was_suspended() {
+    let scenario = "
+        echo > end
+        wait_until_gone $command
+        kill -STOP $guard
+        echo > leave
+        reuse $command
+        kill -KILL $supervisor
+        wait $supervisor
+        kill -CONT $guard
+        wait_until_gone $guard";
+    assert_eq!(signals_after(scenario, &[]), ["USR1"]);
+}
