@@ -115,7 +115,7 @@ pub(super) fn is_lock(record: &LockRecord) -> bool {
 }
 
 /// Whether `retire` has emptied the record, and no process has claimed it since.
-pub(super) fn is_retired(record: &LockRecord) -> bool {
+pub(crate) fn is_retired(record: &LockRecord) -> bool {
     record.is_released() && record.acquired_at().is_none() && record.heartbeat().is_none()
 }
 

@@ -38,7 +38,9 @@ fn stopped_service_has_no_leader_and_finished_work_needs_none() {
     assert!(folded.contains("none (finished)"), "{folded}");
 
     viewer.page_with("election?name=billing", "<code>retire billing</code>", &[]);
+    aws.table.run("doctor billing").ends_with(1);
     aws.table.run("retire billing --yes").ok();
+    assert!(aws.table.run("doctor billing").ok().stdout.contains("billing is retired"));
     assert!(!viewer.page_with("", "none (retired)", &[]).contains("attention"));
 
     let history = aws.table.run("history billing").ok().stdout;

@@ -13,7 +13,7 @@ use crate::input::{MAX_SLOTS, slot_keys};
 use crate::output::{format_duration, shell_quote};
 use crate::view::job::JobView;
 use crate::view::liveness::{Liveness, RecordRead, WATCH_TIME_LIMIT, WatchPolicy};
-use crate::view::record::{Leader, RecordState, RecordView, read_is_retired, title_of, unlock_command};
+use crate::view::record::{Leader, RecordState, RecordView, is_retired, read_is_retired, title_of, unlock_command};
 use crate::view::{failed_terms, groups};
 
 const LATENCY_READS: usize = 20;
@@ -98,6 +98,9 @@ pub(super) async fn check_record(
         }
         Ok((_, Liveness::Free, Some(record))) if is_lock(record) && record.pause().is_none() => {
             return findings.ok("record", format!("the lock {name} is free"));
+        }
+        Ok((_, Liveness::Free, Some(record))) if is_retired(record) && record.pause().is_none() => {
+            return findings.ok("record", format!("{name} is retired, so no leader is expected"));
         }
         Ok((_, Liveness::Silent, Some(record))) if record.pause().is_none() => {
             let holder = title_of(record);
