@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dynamo_elector::LockClient;
 use dynamo_elector::schedule::{RunStatus, ScheduleAdmin};
+use dynamo_elector::{LockClient, LockRecord};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::output::{Output, millis, shell_quote};
 use crate::view::failed_terms::restart_or_retire;
 use crate::view::job::{JobView, since, until};
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
-use crate::view::record::{author, read_is_retired};
+use crate::view::record::{author, is_retired};
 
 /// If the leader's lease is longer than this, the command does not wait for a heartbeat.
 const MAX_WATCHED_LEASE: Duration = Duration::from_secs(20);
@@ -85,33 +85,40 @@ pub(super) struct RunJson<'a> {
     reason: Option<&'a str>,
 }
 
-/// Returns whether a process leads the election, or `None` if that is unknown, and the fencing token of its term.
-///
+/// What the election's record says about the leader of the jobs. The default is for a record that can't be read.
+#[derive(Default)]
+struct ElectionStatus {
+    /// `None` if it is unknown whether a process leads.
+    has_leader: Option<bool>,
+    /// The fencing token of the term that may be running.
+    term: Option<u64>,
+    is_retired: bool,
+    /// The operator who has paused the whole election.
+    paused_by: Option<String>,
+}
+
 /// A crashed leader still appears in the record. With `needs_heartbeat`, the leader therefore counts as alive only when
 /// it sends a new heartbeat.
-async fn read_leader(locks: &LockClient, name: &str, needs_heartbeat: bool) -> (Option<bool>, Option<u64>) {
+async fn read_election(locks: &LockClient, name: &str, needs_heartbeat: bool) -> ElectionStatus {
     let key = name.into();
-    let Ok(mut read) = RecordRead::fetch(locks, &key, None).await else { return (None, None) };
+    let Ok(mut read) = RecordRead::fetch(locks, &key, None).await else { return ElectionStatus::default() };
 
     let has_long_lease = read.record.as_ref().is_some_and(|record| record.lease() > MAX_WATCHED_LEASE);
     if !has_long_lease {
         let policy = WatchPolicy { needs_heartbeat, ..WatchPolicy::IN_DOUBT };
-        let Ok(last_read) = read.watch_further(locks, &key, policy).await else { return (None, None) };
+        let Ok(last_read) = read.watch_further(locks, &key, policy).await else { return ElectionStatus::default() };
         read = last_read;
     }
 
-    let fencing_token = read.record.as_ref().and_then(|record| record.fencing_token());
-    match read.liveness() {
+    let record = read.record.as_deref();
+    let fencing_token = record.and_then(LockRecord::fencing_token);
+    let (has_leader, term) = match read.liveness() {
         Liveness::Alive => (Some(true), fencing_token),
         Liveness::Free | Liveness::Silent => (Some(false), None),
         Liveness::Unknown => (None, fencing_token),
-    }
-}
-
-/// The operator who has paused the whole election. `None` if it is not paused, or if the read fails.
-async fn read_paused_by(locks: &LockClient, name: &str) -> Option<String> {
-    let record = locks.get(name).await.ok()??;
-    Some(author(record.pause()?).to_owned())
+    };
+    let paused_by = record.and_then(LockRecord::pause).map(|pause| author(pause).to_owned());
+    ElectionStatus { has_leader, term, is_retired: record.is_some_and(is_retired), paused_by }
 }
 
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
@@ -127,9 +134,8 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
 
     // An overdue job suggests that the leader has crashed, so require a new heartbeat in that case.
     let is_any_overdue = views.clone().any(|job| job.overdue().is_some());
-    let (has_leader, term) = read_leader(locks, name, is_any_overdue).await;
+    let ElectionStatus { has_leader, term, is_retired, paused_by } = read_election(locks, name, is_any_overdue).await;
     let has_no_leader = has_leader == Some(false);
-    let is_retired = has_no_leader && read_is_retired(locks, name).await;
     let views = views.map(|job| JobView { has_no_leader, is_retired, term, ..job });
     let is_any_in_trouble = views.clone().any(|job| job.health().is_trouble());
 
@@ -140,7 +146,7 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
     } else {
         let header = ["JOB", "SCHEDULE", "NEXT", "LAST RUN", "LAST SUCCESS", "RUNS", "MISSED", "DETAILS"];
         output.table(header, views.map(row).collect())?;
-        if has_no_leader && let Some(operator) = read_paused_by(locks, name).await {
+        if has_no_leader && let Some(operator) = paused_by {
             let resume = format!("resume {}", shell_quote(name));
             output.note(&format!("{name} is paused by {operator}, so no job starts until you run `{resume}`."));
         } else if has_no_leader && is_any_in_trouble {
