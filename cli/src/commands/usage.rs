@@ -166,7 +166,7 @@ fn known_mistake_tip(verb: &str, error: &Error) -> Option<&'static str> {
     }
 }
 
-/// If the unknown option exists only on other verbs, returns a tip that lists those verbs.
+/// If the unknown option stands before its verb, or exists only on other verbs, returns a tip that says so.
 fn wrong_verb_tip(error: &Error, verb: &str) -> Option<String> {
     if error.kind() != ErrorKind::UnknownArgument {
         return None;
@@ -179,10 +179,12 @@ fn wrong_verb_tip(error: &Error, verb: &str) -> Option<String> {
         |verb: &&Command| verb.get_arguments().any(|option| option.get_long() == Some(long) && !option.is_hide_set());
     let verbs: Vec<_> = program.get_subcommands().filter(has_option).map(Command::get_name).collect();
 
-    // An option that stands before its verb, or after a subcommand of its verb, is only misplaced. clap explains that.
-    let is_misplaced = verb.is_empty() || verbs.contains(&verb);
-    if verbs.is_empty() || is_misplaced {
+    // An option that stands after a subcommand of its verb is only misplaced. clap explains that.
+    if verbs.is_empty() || verbs.contains(&verb) {
         return None;
+    }
+    if verb.is_empty() {
+        return Some(format!("write `{word}` after the name of the command"));
     }
     Some(format!("only these commands have `{word}`: {}", verbs.join(", ")))
 }

@@ -3,7 +3,7 @@
 /// Checks that this system supports the chosen guard. With subreaper guards, makes the supervisor a subreaper too.
 #[cfg(target_os = "linux")]
 pub(crate) fn check_system() -> anyhow::Result<()> {
-    use anyhow::{Context, ensure};
+    use anyhow::{anyhow, ensure};
     use rustix::process::{getpid, set_child_subreaper};
 
     use super::guard_kind::GuardKind;
@@ -16,16 +16,16 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let refused_call = |call: &str| {
-        format!(
-            "the kernel or a sandbox refuses {call}, which the guard process needs; permit that call, or add \
+    let refused_call = |call: &str, error: std::io::Error| {
+        anyhow!(
+            "the kernel or a sandbox refuses {call}, which the guard process needs: {error}. Permit that call, or add \
              --portable-guard, which stops only the command's process group"
         )
     };
     // If the guard is killed, its orphans become children of the supervisor, which then kills them.
-    set_child_subreaper(Some(getpid())).with_context(|| refused_call("prctl"))?;
+    set_child_subreaper(Some(getpid())).map_err(|error| refused_call("prctl", error.into()))?;
     super::kill_deadline::KillDeadline::new(std::time::Duration::ZERO)
-        .with_context(|| refused_call("timerfd_create"))?;
+        .map_err(|error| refused_call("timerfd_create", error))?;
     Ok(())
 }
 
