@@ -31,6 +31,8 @@ struct CreateTableReport<'a> {
     table: &'a str,
     /// `false` if the table existed already.
     is_created: bool,
+    /// The result as text, which names the table's Region, endpoint or file.
+    message: &'a str,
 }
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, command: TableCommand) -> anyhow::Result<u8> {
@@ -57,12 +59,15 @@ async fn create(store: &StoreOptions, output: Output, options: &CreateOptions) -
     table.ensure(&settings).await?;
 
     let name = store.describe_table();
-    if output.json {
-        output.document(&CreateTableReport { table: &store.table, is_created })?;
-    } else if is_created {
-        output.line(&format!("{name} is created and active"))?;
+    let message = if is_created {
+        format!("{name} is created and active")
     } else {
-        output.line(&format!("{name} was there already, and is not changed"))?;
+        format!("{name} was there already, and is not changed")
+    };
+    if output.json {
+        output.document(&CreateTableReport { table: &store.table, is_created, message: &message })?;
+    } else {
+        output.line(&message)?;
     }
     Ok(0)
 }

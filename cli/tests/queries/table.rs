@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 #[test]
 fn table_is_created_once() {
     let table = Place::without_table();
-    let created = json!({ "schema": 1, "table": "locks", "is_created": true });
+    let message = "locks in the file locks.db is created and active";
+    let created = json!({ "schema": 1, "table": "locks", "is_created": true, "message": message });
     assert_eq!(table.run("table create --deletion-protection --json").ok().json(), created);
     assert!(table.run("table create").ok().stdout.contains("was there already"));
     table.run("--partition-key id table create").ends_with(2);
