@@ -267,7 +267,8 @@ class Sidecar {
       [status, body] = await exchange(this.peer(), head, timeoutMs, signal, tether);
     } catch (cause) {
       if (this.failure && target.endsWith("/renew")) throw new Lost(this.failure.message, { cause });
-      throw new Unavailable(`no answer from ${this.label}: ${cause}`, { cause });
+      const why = String(cause).split(" \0")[0]; // without the name of an abstract socket, which begins with NUL
+      throw new Unavailable(`no answer from ${this.label}: ${why}`, { cause });
     }
     if (status < 300) return body;
     if (status === 409) throw Object.assign(new (body.may_be_dead ? MayBeDead : Busy)(body.error), { holder: body.holder });

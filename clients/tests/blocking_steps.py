@@ -80,6 +80,7 @@ def no_step_follows_a_real_loss(form):
         assert start_rival(fleet).wait() == 0
         batch.wait(120)
         assert sorted(said(fleet)) == ["lost", "rival", "step"], said(fleet)
+        assert "\0" not in (fleet.replica("a") / "log").read_text()
 
 
 def batch_that_an_outage_stops_is_not_complete(form, kind):
