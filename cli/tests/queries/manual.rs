@@ -113,10 +113,11 @@ fn tip_is_right_or_absent() {
         ("stauts e", Some("exists: 'status'")),
         ("histo e", Some("exists: 'history'")),
         ("status e --verfy", Some("exists: '--verify'")),
+        ("--verify status e", Some("after the name of the command")),
+        ("--portable-guard lock k -- true", Some("after the name of the command")),
         ("remove e", None),
         ("unpause e", None),
         ("start e", None),
-        ("--verify status e", None),
         ("status e -x", None),
     ] {
         let stderr = run(line).ends_with(2).stderr;

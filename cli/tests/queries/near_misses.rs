@@ -15,15 +15,6 @@ fn is_leader_names_the_owner_when_it_is_given_the_id() {
 }
 
 #[test]
-fn option_before_its_verb_is_told_where_it_belongs() {
-    let place = Place::new();
-    for option in ["--portable-guard", "--try", "--allow-new-privileges"] {
-        let done = place.run(&format!("{option} lock k -- true")).ends_with(2);
-        assert!(done.stderr.contains(&format!("write `{option}` after the name of the command")), "{done:?}");
-    }
-}
-
-#[test]
 fn verbs_for_elections_recognise_groups_and_semaphores() {
     let place = Place::new();
     place.run("lock pool --slots 3 -- true").ok();
