@@ -1,7 +1,7 @@
 //! Processes that stand still for longer than a lease.
 
 use std::os::unix::process::CommandExt;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use dynamo_elector_rig::cli::{Place, Running, descendants, guard_of, outlive, wait_until};
@@ -74,4 +74,28 @@ fn job_that_was_killed_at_its_deadline_is_reported() {
     std::thread::sleep(Duration::from_millis(200));
     job.signal(Signal::CONT);
     assert_eq!((job.code(), place.lines("started").len()), (123, 1));
+}
+
+/// The thread that renews the lease gets no processor time, while the main thread sees the guard kill the command.
+#[test]
+#[ignore = "needs root"]
+fn loss_that_the_keeper_thread_notices_late_is_logged_as_a_loss() {
+    let place = Place::new();
+    let run = place.logged(place.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
+    place.wait_for_line("began", "");
+
+    // The keeper thread is the only one that has the same name as the main thread.
+    let threads = std::fs::read_dir(format!("/proc/{}/task", run.pid())).unwrap();
+    let mut threads = threads.map(|thread| thread.unwrap().file_name().into_string().unwrap());
+    let has_name = |id: &str| std::fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"dynamo-elector\n");
+    let keeper = threads.find(|id| *id != run.pid().to_string() && has_name(id)).unwrap();
+
+    let mut strace = Command::new("strace");
+    strace.args(["-q", "-o", "/dev/null", "-p", &keeper, "-e", "inject=all:delay_enter=600s"]);
+    let strace = Running::start(strace);
+    wait_until("the end of the command", || descendants(run.pid()).is_empty());
+    std::thread::sleep(Duration::from_millis(200));
+    strace.signal(Signal::TERM);
+
+    place.wait_for_line("output", "the lead is lost");
 }
