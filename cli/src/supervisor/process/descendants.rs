@@ -8,7 +8,9 @@ use std::time::Instant;
 
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, wait, waitid, waitpid};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, WaitOptions, WaitStatus, getpid, wait, waitid, waitpid,
+};
 
 use super::send_signal::{SignalError, SignalTarget, send_to_all};
 use super::unkillable::UnkillableAlarm;
@@ -58,11 +60,16 @@ pub(super) fn kill_descendants_except(is_spared: impl Fn(i32) -> bool, is_overdu
         }
         empty_rounds = if found.is_empty() { empty_rounds + 1 } else { 0 };
 
-        let any_child = waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
-        let has_no_children = matches!(any_child, Err(Errno::CHILD));
+        let has_no_children = matches!(peek_children(WaitId::All), Err(Errno::CHILD));
         // One empty round is no proof, because a round can miss a process that is forked while `/proc` is read.
         empty_rounds > 5 || has_no_children
     });
+}
+
+/// Looks at the matching children, without waiting for them or reaping them. Returns the status of one that has exited,
+/// `None` if all still run, and ECHILD if no child matches.
+pub(super) fn peek_children(children: WaitId<'_>) -> Result<Option<WaitIdStatus>, Errno> {
+    waitid(children, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT)
 }
 
 /// Kills descendants in rounds until `is_done`, which gets the processes that the round has found. `is_spared` is

@@ -42,11 +42,10 @@ impl ProcessGroup {
     /// group's id. The caller must reach the members in another way too.
     #[cfg(target_os = "linux")]
     pub(super) fn signal_if_child_is_member(&self, signal: Signal) {
-        use rustix::process::{WaitId, WaitIdOptions, waitid};
+        use rustix::process::WaitId;
 
         let Some(id) = self.id else { return };
-        let only_look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        let has_child = waitid(WaitId::Pgid(Some(id)), only_look).is_ok();
+        let has_child = super::descendants::peek_children(WaitId::Pgid(Some(id))).is_ok();
         if has_child {
             self.signal(signal);
         }

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
+use rustix::process::{Pid, WaitId, WaitOptions, waitpid};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::descendants::{children, is_in_own_group};
+use super::descendants::{children, is_in_own_group, peek_children};
 use super::guard_handle::guard_pids;
 
 /// The pause between two rounds of reaping, which limits the CPU time that a flood of orphans can cost.
@@ -57,5 +57,5 @@ fn reap(spared_before: &BTreeMap<i32, u32>) -> BTreeMap<i32, u32> {
 
 /// Whether a matching child has exited. This does not reap the child.
 fn has_exited(child: WaitId<'_>) -> bool {
-    matches!(waitid(child, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT), Ok(Some(_)))
+    matches!(peek_children(child), Ok(Some(_)))
 }
