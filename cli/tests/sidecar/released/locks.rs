@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use super::stored_table;
 
-const RELEASES: [&str; 3] = ["c69a586", "98569609", "c46856da"];
+const RELEASES: [&str; 4] = ["c69a586", "98569609", "c46856da", "09ba20ff"];
 
 #[test]
 fn stored_keys_of_once_hold() {
