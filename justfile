@@ -1,4 +1,4 @@
-# Runs the quick checks and changes nothing. `.ci/run` runs everything, `.ci/run GROUP` a part of it.
+# Runs the quick checks and changes nothing. `.ci/run` runs every kind of check, `.ci/run NAME` a group or a step.
 verify:
     #!/usr/bin/env bash
     set -euo pipefail
@@ -7,6 +7,11 @@ verify:
     cargo fmt --check
     cargo clippy --workspace --lib --bins --examples --benches --test '*' --all-features -- -D warnings
     cargo test
+
+# NAMES choose groups or steps of `.ci/run`.
+# Runs all checks of the gate with more seeds, hours and trials. CI runs it weekly and for a release.
+deep *NAMES:
+    .ci/run --deep {{NAMES}}
 
 # Formats the code and applies what clippy suggests.
 fix:
@@ -77,7 +82,7 @@ msrv:
 # Compares the public API with the last release by cargo-semver-checks. It also knows which additions break programs.
 semver:
     rustup run "$(.ci/toolchain)" "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector \
-      --all-features --baseline-rev c46856da --release-type minor
+      --all-features --baseline-rev 09ba20ff --release-type minor
 
 # Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.
 release-check $VERSION:

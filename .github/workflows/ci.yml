@@ -5,8 +5,11 @@ on:
   push:
     branches: [main]
   pull_request:
-  workflow_call: # by release.yml
+  workflow_call: # by release.yml and weekly.yml
     inputs:
+      deep:
+        type: boolean
+        default: false
       linux-only:
         type: boolean
         default: false
@@ -21,6 +24,7 @@ concurrency:
 env:
   # `.ci/run` builds and installs its tools below this folder, outside of the clone.
   XDG_CACHE_HOME: /home/runner/.cache
+  GATE: ${{ inputs.deep && 'just deep' || '.ci/run' }}
 
 jobs:
   run:
@@ -42,9 +46,11 @@ jobs:
           fetch-depth: 0 # `.ci/released-program` builds an earlier commit
           persist-credentials: false
       - uses: ./.github/actions/toolchain
+      - if: inputs.deep
+        uses: ./.github/actions/just
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
         with:
-          key: ${{ matrix.group }}
+          key: ${{ matrix.group }}-${{ inputs.deep && 'deep' || 'brief' }}
           # Relative to the clone: XDG_CACHE_HOME/dynamo-elector/target.
           workspaces: . -> ../../../.cache/dynamo-elector/target
           cache-directories: ${{ env.XDG_CACHE_HOME }}/dynamo-elector/tools
@@ -54,7 +60,7 @@ jobs:
       - name: Allow user namespaces
         if: matrix.group == 'integration' || matrix.group == 'real-time'
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run ${{ matrix.group }}
+      - run: $GATE ${{ matrix.group }}
 
   templates:
     name: templates on systemd, Docker and Kubernetes
@@ -65,9 +71,11 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchain
+      - if: inputs.deep
+        uses: ./.github/actions/just
       - name: Install micromamba
         run: '"$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba'
-      - run: sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$RUNNER_TEMP/mamba/bin" .ci/run platforms
+      - run: sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$RUNNER_TEMP/mamba/bin" $GATE platforms
 
   msrv:
     name: minimum supported Rust version

@@ -39,6 +39,7 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
     with:
+      deep: true
       linux-only: true
 
   program:
@@ -161,7 +162,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchain
-      - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
           node-version: 24 # trusted publishing needs npm 11.5.1
           package-manager-cache: false
