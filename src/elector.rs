@@ -25,6 +25,7 @@ mod observer;
 mod service;
 mod signals;
 mod status_publisher;
+mod status_receiver;
 mod status_watch;
 mod term;
 mod transitions;

@@ -3,23 +3,78 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::control::stopped_error;
+use super::status_receiver::status_receiver;
 use super::{Elector, LeadershipView, StatusWatch, Transitions};
 use crate::error::Error;
-use crate::status::{LeaderInfo, Role, StopReason};
+use crate::status::{LeaderInfo, Role, Status, StopReason};
 use crate::store::{Key, PastTerm};
 
 impl Elector {
     /// Watches the status of the election: read the latest value, or wait for a change.
     ///
     /// At the deadline the keeper updates the status and fires the cancellation token, even without a network. Holding
-    /// on to an earlier status does not delay that. [`Status::is_leader`](crate::Status::is_leader) also reads the
-    /// clock at each call.
+    /// on to an earlier status does not delay that. [`Status::is_leader`] also reads the clock at each call.
     ///
-    /// [`Status::last_end`](crate::Status::last_end) is set before the cancellation token of a leadership wakes a task.
+    /// [`Status::last_end`] is set before the cancellation token of a leadership wakes a task.
     /// The exception is when your code drops the leadership: then the cancellation token fires first.
+    ///
+    /// For a `tokio::sync::watch::Receiver`, use [`status_receiver`](Self::status_receiver).
     pub fn status(&self) -> StatusWatch {
         self.inner.publisher.status()
+    }
+
+    /// The status in a [`tokio::sync::watch`] channel, for code that is written against that type. Other code should use
+    /// [`status`](Self::status), which needs no thread and is never behind.
+    ///
+    /// The channel begins with the current status, which counts as seen, and gets each change a moment after `status`
+    /// shows it. Fast changes are seen as one. The channel closes after the last status: when the elector has stopped, or
+    /// no longer exists. A receiver does not keep the elector alive.
+    ///
+    /// Each call makes a new channel, with a thread that fills it. So call this once, and clone the receiver. The thread
+    /// ends when the channel closes, or when the last of its receivers is dropped. The call needs no tokio runtime.
+    ///
+    /// # Guarantee
+    ///
+    /// [`Status::is_leader`] reads the clock at each call. So it is `false` after the deadline, even if the process was
+    /// paused or the value is old. Use it instead of comparing [`Status::role`].
+    ///
+    /// A borrow delays neither the keeper, nor the elector, nor the channels of other calls. It does delay its own
+    /// channel, as with every tokio watch channel: the next status waits for the borrow, and further borrows of this
+    /// receiver and its clones may block behind that status. So clone the status to keep it across an await.
+    ///
+    /// # Limits
+    ///
+    /// - A heartbeat is no change, so [`Status::last_contact`] and a follower's [`Status::leader_expires_in`] count from
+    ///   the last change. Read those from `status`.
+    /// - The release of the lease does not wait for work that only watches this channel. Work that must stop before
+    ///   another leader starts needs a [`Leadership`](crate::Leadership) or a [view](Self::leadership).
+    ///
+    /// # Panics
+    ///
+    /// If the operating system can't start a thread.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use dynamo_elector::{Elector, Embedded, LockClient, Status};
+    /// # let locks = LockClient::embedded(&Embedded::in_memory()?, "locks").build().await?;
+    /// let elector = Elector::builder(&locks, "nightly-billing").start()?.into_elector();
+    /// let mut receiver: tokio::sync::watch::Receiver<Status> = elector.status_receiver();
+    /// receiver.wait_for(Status::is_leader).await?;
+    ///
+    /// elector.shutdown().await;
+    /// while receiver.changed().await.is_ok() {
+    ///     println!("leads: {}", receiver.borrow_and_update().is_leader());
+    /// }
+    /// # assert!(!receiver.borrow().is_leader());
+    /// # Ok(()) }
+    /// ```
+    pub fn status_receiver(&self) -> watch::Receiver<Status> {
+        status_receiver(self.status())
     }
 
     /// Every transition from now on, in order. Ends after [`Transition::Stopped`](crate::Transition::Stopped).

@@ -13,6 +13,7 @@ mod history;
 mod partial_handles;
 mod run_until;
 mod scripted_elections;
+mod status_receiver;
 mod work_deadlines;
 mod work_failures;
 mod work_outcomes;
