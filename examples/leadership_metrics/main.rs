@@ -1,4 +1,5 @@
-//! Copy this when only the leader may serve some routes of a web service. `service.rs` is that service, on axum.
+//! Copy `service.rs` for an axum service that reports who leads, and has routes that only the leader may serve. The
+//! other files are a drill that checks it.
 //!
 //! - `/jobs` is served by the leader. Other replicas redirect to the address that the leader advertises. While there is
 //!   no leader, they respond with 503 and `Retry-After`. The extractor `LeaderOnly`, of the feature `axum`, does this
@@ -13,6 +14,7 @@
 
 mod drill;
 mod options;
+mod replica;
 mod service;
 
 use clap::Parser;
@@ -22,7 +24,7 @@ use options::Options;
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     match &options.serve {
-        Some(address) => service::run(&options, address).await,
+        Some(address) => replica::run(&options, address).await,
         None => drill::run().await,
     }
 }

@@ -17,7 +17,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::options::{ELECTION, Options};
+use super::options::Options;
+use super::scheduler::ELECTION;
 
 /// How long each leader runs the schedule before the next fault. Not a whole number of seconds, so that faults hit
 /// between two ticks.
@@ -222,7 +223,7 @@ impl Drill<'_> {
                 self.leader = Some(line.replica);
                 self.print("32", &format!("replica {} leads, fencing token {token}", line.replica));
             }
-            ["tick", tick, token] => {
+            ["ran", "tick", tick, "with", "token", token] => {
                 self.ticks.push((tick.parse()?, token.parse()?));
                 self.print("2", &format!("replica {} ran tick {tick} with token {token}", line.replica));
             }

@@ -1,9 +1,7 @@
-//! Copy this when exactly one replica may run a schedule. `replica.rs` is such a process. Its `Schedule` runs a job each
-//! second on the leader. Every write carries the fencing token, so a leader that was frozen during a write can do no
-//! harm.
+//! Copy `scheduler.rs` when exactly one replica may run a schedule. The other files are a drill that checks it.
 //!
-//! `drill.rs` starts replicas as real processes and injects faults. No tick runs twice, and none is left out without a
-//! report.
+//! The drill starts replicas as real processes, and kills, stops and freezes their leaders. No tick runs twice, and none
+//! is left out without a report.
 //!
 //! `cargo run --example singleton_scheduler` uses the embedded engine on a file. `-- --endpoint http://127.0.0.1:8000`
 //! uses a server that speaks DynamoDB's protocol, and `-- --aws` uses DynamoDB with your usual settings.
@@ -11,6 +9,7 @@
 mod drill;
 mod options;
 mod replica;
+mod scheduler;
 
 use std::process::ExitCode;
 

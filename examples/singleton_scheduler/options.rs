@@ -7,8 +7,6 @@ use anyhow::Context;
 use clap::Parser;
 use dynamo_elector::{Embedded, LockClient, LockClientBuilder, Timing};
 
-pub(crate) const ELECTION: &str = "scheduler";
-
 /// Starts replicas that share one election, and kills, stops and freezes leaders. Then checks that every tick of the
 /// schedule ran at most once and never by a deposed leader, and that the schedule reports each tick it left out.
 #[derive(Debug, Clone, Parser)]
