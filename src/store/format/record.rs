@@ -109,7 +109,7 @@ impl LockRecord {
     /// When the holder last wrote the record. `None` if the holder is a third-party client, or uses an older version of
     /// this crate.
     ///
-    /// The times in a record come from the writer's wall clock. If that clock is more than 5 s off, the writer corrects
+    /// The times in a record come from the writer's wall clock. If that clock is more than 2 s off, the writer corrects
     /// them with DynamoDB's time.
     ///
     /// The result is only a hint, because the writer's clock or yours may be wrong. A holder that has not written for
