@@ -1,51 +1,93 @@
 //! Leader election and distributed locks for long-running services, on DynamoDB.
 //!
-//! The replicas of a service compete for a lease on one DynamoDB item, the *record*, and the winner leads for one
-//! *term*. When the leader crashes, another replica takes over. A leader in a network partition stops before another
-//! can start, so there is no split brain. A background thread, the *keeper*, renews the lease with heartbeats.
+//! An [`Elector`] campaigns in a loop for a lease on one DynamoDB item, the *record*. The winner leads for one *term*,
+//! and gets a [`Leadership`] with a `CancellationToken` and a fencing token. A background thread, the *keeper*, renews
+//! the lease with heartbeats. If they fail, the cancellation token fires before another replica can lead, so there is no
+//! split brain.
+//!
+//! **Nothing has run on AWS yet.** The tests use the real AWS SDK against an embedded engine and emulators.
 //!
 //! # Example
 //!
 //! <!-- Tests only compile this program, because it runs until it gets a signal. -->
 //!
 //! ```rust,no_run
-//! use std::time::Duration;
-//! use dynamo_elector::{BoxError, Elector, Embedded, LockClient};
+//! use dynamo_elector::{BoxError, Elector, Embedded, LockClient, WorkResult};
+//! use futures::StreamExt;
+//! use tokio::time::{Duration, sleep};
+//! use tokio_util::sync::CancellationToken;
+//!
+//! async fn bill(token: CancellationToken, fencing_token: u64) -> WorkResult {
+//!     while !token.is_cancelled() {
+//!         println!("billing with fencing token {fencing_token}");
+//!         token.run_until_cancelled(sleep(Duration::from_secs(2))).await;
+//!     }
+//!     Ok(())
+//! }
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), BoxError> {
 //!     let locks = LockClient::embedded(&Embedded::open("locks.db")?, "locks").build().await?;
 //!     let elector = Elector::builder(&locks, "nightly-billing").build()?;
-//!     elector.run_until_signal(async |leadership| loop {
-//!         println!("working with fencing token {}", leadership.fencing_token());
-//!         leadership.guard(tokio::time::sleep(Duration::from_secs(1))).await?; // fails when the term ends
-//!     }).await?;
-//!     Ok(())
+//!     let log = elector.transitions().for_each(async |transition| println!("{transition:?}"));
+//!     let lead = elector.run_until_signal(async |leadership| bill(leadership.token(), leadership.fencing_token()).await);
+//!     let (result, ()) = tokio::join!(lead, log);
+//!     Ok(result?)
 //! }
 //! ```
 //!
-//! This needs the feature `embedded`, which runs a DynamoDB engine in the process, and the crate `tokio`.
-//! Start it in two terminals: one process works, and the other takes over when you stop the first. On AWS, build `locks`
-//! with [`LockClient::builder`].
+//! This needs the feature `embedded`, which runs a DynamoDB engine in the process, and the crates `futures`, `tokio`
+//! and `tokio-util`. Start it in two terminals: one process works, and the other takes over when you stop the first. On
+//! AWS, build `locks` with [`LockClient::builder`].
 //!
-//! # Where to start
+//! # Lead
 //!
-//! The [`guide`] shows how to lead and how to take a lock, with programs to copy.
+//! The [`guide`] has code to copy for each of these situations.
+//!
+//! | to lead | use | note |
+//! | --- | --- | --- |
+//! | in `main` | [`Elector::run_until_signal`] | The work may borrow your variables. |
+//! | in a task, or an `#[async_trait]` method | [`Elector::run_in_background`] | The work owns its state. `run_until` may not compile there. |
+//! | in your own loop, or to exit at a loss | [`Elector::campaign`] | Run the work under [`Leadership::guard`]. This also compiles in a task. |
+//! | with callbacks | [`ElectorBuilder::on_elected`], or a [`Service`] | The term continues when the callback returns. |
+//!
+//! Except with `run_until_signal` and `run_until`, await [`Elector::shutdown`] before the process exits, so that the
+//! lease is released.
+//!
+//! Keep the `Leadership` until your work ends: outside of callbacks, dropping it resigns, even if its
+//! [token](Leadership::token) lives on. Return `Ok` once the token has fired, because an error of your own counts as a
+//! failure.
+//!
+//! # Follow the election
+//!
+//! | to get | use |
+//! | --- | --- |
+//! | the current [`Status`] | [`Elector::status`] |
+//! | a `tokio::sync::watch::Receiver` of the status | [`Elector::status_receiver`] |
+//! | a stream of every [`Transition`] between leader and follower | [`Elector::transitions`] |
+//! | metrics | any recorder of the crate `metrics`, as in the [`guide`] |
+//! | probes | [`Elector::health`] |
+//! | the leader, without campaigning | [`Observer`] |
+//! | who led before, and why each term ended | [`LockClient::past_terms`] |
+//!
+//! # When the cancellation token fires
+//!
+//! By default, the leader retries missed heartbeats, and the token fires when they have used up most of the lease. So
+//! the leader survives a short outage, but its work has little time to stop. With
+//! [`ElectorBuilder::cancel_on_first_miss`], the token fires at the first missed heartbeat: choose that if stopping
+//! takes seconds, and a needless change of leader is cheap. The token also fires at a shutdown or a handoff. [`Timing`]
+//! sets the length of the lease.
+//!
+//! # Other tasks
 //!
 //! | to | use |
 //! | --- | --- |
-//! | run work on one replica at a time | [`Elector::run_until_signal`], [`Leadership`] |
 //! | take a lock for one job | [`LockClient::acquire`], then [`Acquire::run`] |
 //! | run cron jobs that survive a failover | [`schedule::Schedule`] |
 //! | spread thousands of shards over a fleet, with one owner each | [`shards::Shards`] |
-//! | lead in another way, for example with callbacks | the table at [`Elector`] |
 //! | serve requests that only the leader may serve | [`Elector::leadership`], the module `web` |
 //! | run many elections | [`ElectorSet`] |
-//! | know who leads, without campaigning | [`Observer`] |
-//! | know who led before, and why each term ended | [`LockClient::past_terms`] |
 //! | refuse the late writes of a deposed leader | [`Fence`] |
-//! | choose the length of leases | [`Timing`] |
-//! | follow the state of an election | [`Status`], [`Transition`], [`Health`] |
 //! | handle errors | [`ErrorKind`] |
 //! | test your own work | the module `testing` |
 //!
@@ -57,8 +99,7 @@
 //! - A resource that has seen a newer fencing token refuses the late writes of a deposed leader.
 //!
 //! These guarantees assume that clocks run within 1 % of true time without stopping, and that only this protocol writes
-//! the record. `docs/guarantees.md` in [the manual](#the-manual) has the theorem and all assumptions. Nothing has run
-//! on AWS yet.
+//! the record. `docs/guarantees.md` in [the manual](#the-manual) has the theorem and all assumptions.
 //!
 //! # The manual
 //!
@@ -85,13 +126,12 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 // The guide links to files, which rustdoc does not have. The first definition of a link wins.
-/// [`Elector`]: crate::Elector
+/// [`Service`]: crate::Service
 /// [`Elector::run_until`]: crate::Elector::run_until
 /// [`Elector::leadership`]: crate::Elector::leadership
 /// [`LeaderOnly`]: crate::web::LeaderOnly
 /// [`Observer`]: crate::Observer
 /// [`Acquire::run`]: crate::Acquire::run
-/// [`ElectorSet`]: crate::ElectorSet
 /// [`ScriptedElection`]: crate::testing::ScriptedElection
 /// [`Fence`]: crate::Fence
 /// [how it works]: crate#the-manual
@@ -100,7 +140,7 @@
 /// [guarantees]: crate::Leadership#guarantee
 /// [set up AWS]: crate#the-manual
 /// [deploy a Rust service]: crate#the-manual
-/// [local development]: crate#the-manual
+/// [web example]: crate::web::LeaderOnly#examples
 /// [observability]: crate#the-manual
 /// [capacity]: crate#the-manual
 ///

@@ -123,18 +123,23 @@ fn front_pages_open_with_the_same_program() {
     };
     let reference = include_str!("../../src/lib.rs").replace("\n//! ", "\n").replace("\n//!", "\n");
     let readme = first_program(include_str!("../../README.md"));
-    assert_eq!(first_program(include_str!("../../docs/guide.md")), readme, "docs/guide.md");
     assert_eq!(first_program(&reference), readme, "src/lib.rs");
 }
 
-/// With the other ways to lead, an early return from `main` ends the process before the lease is released.
+/// Without `run_until`, an early return ends the process before the lease is released. So a program that starts a service
+/// goes straight on to wait for its end.
 #[test]
 fn programs_of_the_guide_release_on_every_path() {
     let guide = include_str!("../../docs/guide.md");
     let programs: Vec<&str> = guide.split("```").filter(|block| block.contains("Elector::builder(")).collect();
     assert!(programs.len() >= 2, "{programs:?}");
     for program in programs {
-        assert!(program.contains(".run_until") && !program.contains(".start()"), "{program}");
+        if program.contains(".start()") {
+            let (_, after_start) = program.split_once(".shutdown_on_signal()?;\n").expect(program);
+            assert!(after_start.trim_start().starts_with("service.join().await"), "{program}");
+        } else {
+            assert!(program.contains(".run_until"), "{program}");
+        }
     }
 }
 

@@ -1,10 +1,10 @@
-//! Uses of the guide's recipes that their doctests don't cover. Each test checks that the guide has the form that it uses.
+//! Uses of the guide's recipes that their doctests don't cover. A test that copies from the guide checks its copy.
 
 use dynamo_elector::testing::ScriptedElection;
-use dynamo_elector::{Elector, Error, ErrorKind};
+use dynamo_elector::{Elector, EndReason, Error, ErrorKind, WorkResult};
 
 use crate::fixture::candidate;
-use crate::support::{kind, sleep};
+use crate::support::{kind, sleep, within};
 
 const GUIDE: &str = include_str!("../../../docs/guide.md");
 
@@ -26,7 +26,6 @@ async fn poll_while_leading(elector: &Elector, mut polls: u64) -> Result<(), Err
 
 #[tokio::test(start_paused = true)]
 async fn work_with_its_own_state_can_be_spawned() {
-    assert!(GUIDE.contains("run_until_signal(async move |leadership| loop {"));
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
 
@@ -42,4 +41,74 @@ async fn panic_in_the_work_fails_a_scripted_test() {
 
     let result = elector.run_until(election.elect(), async |_| panic!("injected")).await;
     assert_eq!(kind(result), ErrorKind::WorkFailed);
+}
+
+async fn lead_until_lost(elector: &Elector) -> WorkResult {
+    loop {
+        let leadership = match elector.campaign().await {
+            Ok(leadership) => leadership,
+            Err(error) if error.kind() == ErrorKind::ShutDown => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        let work = std::future::pending::<WorkResult>(); // your work, which may borrow
+        if let Ok(result) = leadership.guard(work).await {
+            return result; // the work has ended by itself
+        }
+        leadership.cancelled().await; // then the reason is known, even after a pause
+        if leadership.end_reason().is_some_and(EndReason::is_forced) {
+            return Err("leadership was lost".into());
+        }
+    } // dropping the `Leadership` releases the lease in the background
+}
+
+#[test]
+fn campaign_loop_is_that_of_the_guide() {
+    let function = |text: &'static str| {
+        let (_, rest) = text.split_once("async fn lead_until_lost").unwrap();
+        rest.split_once("\n}\n").unwrap().0
+    };
+    assert_eq!(function(include_str!("guide_recipes.rs")), function(GUIDE));
+}
+
+/// Starts the guide's loop of campaigns, and returns when it leads.
+async fn leading_loop(election: &ScriptedElection) -> (Elector, tokio::task::JoinHandle<WorkResult>) {
+    let elector = election.elector().build().unwrap();
+    let candidate = elector.clone();
+    let task = tokio::spawn(async move { lead_until_lost(&candidate).await });
+    election.elect().await.unwrap();
+    (elector, task)
+}
+
+#[tokio::test(start_paused = true)]
+async fn campaign_loop_fails_after_a_takeover() {
+    let election = ScriptedElection::new("e").await.unwrap();
+    let (_elector, task) = leading_loop(&election).await;
+
+    election.depose().await.unwrap();
+    let error = within(1_000, task).await.unwrap().unwrap_err();
+    assert_eq!(error.to_string(), "leadership was lost");
+}
+
+#[tokio::test(start_paused = true)]
+async fn campaign_loop_fails_during_an_outage() {
+    let election = ScriptedElection::new("e").await.unwrap();
+    let (elector, task) = leading_loop(&election).await;
+
+    election.hang();
+    let error = within(9_000, task).await.unwrap().unwrap_err();
+    assert_eq!(error.to_string(), "leadership was lost");
+    within(15_000, elector.shutdown()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn campaign_loop_continues_after_a_handoff_and_succeeds_at_a_shutdown() {
+    let election = ScriptedElection::new("e").await.unwrap();
+    let (elector, task) = leading_loop(&election).await;
+
+    elector.hand_off().await.unwrap();
+    election.elect().await.unwrap();
+    assert!(!task.is_finished());
+
+    elector.shutdown().await;
+    within(1_000, task).await.unwrap().unwrap();
 }
