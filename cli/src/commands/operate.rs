@@ -36,7 +36,7 @@ pub(crate) enum OperatorCommand {
     Unlock(UnlockOptions),
     /// Repairs a damaged record, and releases it.
     Repair(RepairOptions),
-    /// Empties the record of a lock that is no longer used, and keeps its fencing token.
+    /// Empties the record of an unused election or lock, and keeps its fencing token.
     Retire(RecordChangeOptions),
 }
 
