@@ -191,6 +191,26 @@ class Tether {
   connection;
 }
 
+/** The sidecar has had its time for a response. */
+class TimedOut extends Error {}
+
+/**
+ * Waits for the timeout of a request, and returns false if the signal has ended that. One timer would not do, because
+ * after a blocked event loop it would fire before the request is even sent.
+ * @param {number} timeoutMs @param {AbortSignal} signal
+ */
+async function waitForSidecar(timeoutMs, signal) {
+  const elapsed = stopwatch();
+  // The event loop does its I/O between two timers, so it sends the request between these two.
+  if (!(await pause(1, signal))) return false;
+  if (!(await pause(1, signal))) return false;
+
+  const readingMs = Math.min(timeoutMs / 2, 200);
+  const answeringMs = Math.max(timeoutMs - readingMs - elapsed(), Math.min(timeoutMs / 2, 500));
+  if (!(await pause(answeringMs, signal))) return false;
+  return pause(readingMs, signal);
+}
+
 /**
  * One request, on a connection of its own.
  * @param {net.NetConnectOpts} peer @param {string} head @param {number} timeoutMs
@@ -201,11 +221,9 @@ class Tether {
 async function exchange(peer, head, timeoutMs, signal, tether) {
   const connection = net.connect({ ...peer, allowHalfOpen: tether !== undefined });
   const finished = new AbortController();
+  let text = "";
   const giveUpIn = async (/** @type {number} */ ms) => {
-    // Two timers, so that an event loop that was blocked beyond the first still has time to read the response.
-    const lastPartMs = Math.min(ms / 2, 200);
-    const isOverdue = (await pause(ms - lastPartMs, finished.signal)) && (await pause(lastPartMs, finished.signal));
-    if (isOverdue) connection.destroy(new Error("timed out"));
+    if (await waitForSidecar(ms, finished.signal)) connection.destroy(new TimedOut("timed out"));
   };
   const hangUp = () => {
     connection.end();
@@ -215,9 +233,10 @@ async function exchange(peer, head, timeoutMs, signal, tether) {
   try {
     /** @type {string} */
     const response = await new Promise((resolve, reject) => {
-      let text = "";
       connection.setEncoding("utf8").on("data", (chunk) => (text += chunk));
-      connection.on("end", () => resolve(text)).on("error", reject);
+      connection.on("end", () => resolve(text));
+      // A busy event loop may have read the response, but not yet the end of the stream.
+      connection.on("error", (error) => (error instanceof TimedOut && text ? resolve(text) : reject(error)));
       connection.write(head);
       signal?.addEventListener("abort", hangUp);
     });
@@ -710,6 +729,9 @@ const isAbort = (error, signal) =>
 
 const AFTER_BLOCKING = "After synchronous code, await sleep(0) of the lease, which renews it";
 
+/** When the work under any lease of this thread last called `ensure` or `sleep`, or ended. */
+let anyWorkAliveAt = 0;
+
 /** A lock or a term. It is renewed while the event loop runs, until it is released or lost. */
 export class Lease {
   #send;
@@ -796,7 +818,7 @@ export class Lease {
   /** Throws `Lost` unless more than this time is left. Call it before each step that has an effect. */
   ensure(ms = 0) {
     const left = this.remainingMs();
-    this.#aliveAt = steadyNow();
+    this.#aliveAt = anyWorkAliveAt = steadyNow();
     if (!left) throw new Lost(this.#lost.signal.reason.message);
     const advice = this.#isRenewalOverdue() ? `. ${AFTER_BLOCKING}` : "";
     if (!(left > ms)) throw new Lost(`${this.name} is certain for only ${Math.floor(left)} ms, not for ${ms} ms${advice}`);
@@ -804,9 +826,10 @@ export class Lease {
 
   /** Waits. Returns false as soon as the work should end. @param {number} ms */
   async sleep(ms) {
+    anyWorkAliveAt = steadyNow();
     this.#aliveAt = steadyNow() + (Number(ms) || 0);
     await pause(ms, this.#stopping.signal);
-    if (this.#isRenewalOverdue()) await this.#renew(LAST_CALL_MS);
+    await this.#renewIfOverdue();
     await this.#confirm();
     if (this.remainingMs() > 0 && !this.#stopping.signal.aborted) return true;
     this.#mayHaveSeenStop = true;
@@ -841,9 +864,11 @@ export class Lease {
     this.#keep().catch((error) => this.#end(String(error)));
     let failed = false;
     try {
+      await this.#renewIfOverdue();
       await this.#confirm();
       this.ensure();
-      const result = await (async () => work(this))().catch((error) => {
+      const working = (async () => work(this))().finally(() => (anyWorkAliveAt = steadyNow()));
+      const result = await working.catch((error) => {
         // Work under `lead` may end by passing a signal on. That is a return, and the check below reports a loss.
         if (!stopped || !isAbort(error, this.#stopping.signal)) throw error;
         return /** @type {T} */ (undefined);
@@ -902,6 +927,19 @@ export class Lease {
     return !this.#lost.signal.aborted && !this.#trouble && this.#left() < this.#overdueMs;
   }
 
+  /**
+   * A promise ages while other blocks take their steps, so then this asks again. It does not if the sidecar is slow, or
+   * if other code blocks the event loop, because either may go on for ever.
+   */
+  async #renewIfOverdue() {
+    while (this.#isRenewalOverdue()) {
+      const askedAt = steadyNow();
+      await this.#renew(LAST_CALL_MS);
+      const hasWaitedForOtherBlocks = steadyNow() - askedAt > LAST_CALL_MS && anyWorkAliveAt > askedAt;
+      if (!hasWaitedForOtherBlocks || this.#stopping.signal.aborted) return;
+    }
+  }
+
   /** Returns why the promise is too short, or "" if it is not. @param {number} timeoutMs */
   async #askForPromise(timeoutMs) {
     const sinceAsked = stopwatch();
@@ -927,9 +965,10 @@ export class Lease {
       this.#trouble = await this.#askForPromise(timeoutMs);
       if (!this.#trouble) return; // If little of this promise is left, this process was late in reading it.
     } catch (error) {
-      const { message } = /** @type {Error} */ (error);
+      const { message, cause } = /** @type {Error} */ (error);
       if (error instanceof Lost) return this.#end(this.#trouble || message);
-      const hasStoodStill = sinceAsked() > timeoutMs + 500;
+      // The sidecar closes a connection on which a blocked process has sent nothing.
+      const hasStoodStill = !(cause instanceof TimedOut) && sinceAsked() > timeoutMs + 500;
       if (hasStoodStill || this.#left !== promiseBefore) return; // A later attempt decides.
       // The first trouble is the cause. The last attempts may only lack the time for an answer.
       this.#trouble ||= message;

@@ -529,13 +529,20 @@ class _Request:
     """One HTTP request. Each has its own connection, so nothing is shared with other threads or a forked child."""
 
     def __init__(
-        self, sidecar: _SharedSidecar | _ChildSidecar, line: str, timeout: float, is_acquire: bool = False
+        self,
+        sidecar: _SharedSidecar | _ChildSidecar,
+        line: str,
+        timeout: float,
+        is_acquire: bool = False,
+        is_urgent: bool = False,
     ) -> None:
         self.sidecar = sidecar
         self.line = line
         self.timeout = timeout
         #: To cancel such a request, close only the sending half of its connection: a grant may be in flight.
         self.is_acquire = is_acquire
+        #: Whether work waits to be told of a failure, so that the timeout must be punctual even on a busy event loop.
+        self.is_urgent = is_urgent
         #: A promise counts from this time, which is before the sidecar can have made it.
         self.created_at = _now()
 
@@ -653,6 +660,9 @@ class _Holding:
     The two subclasses are the keepers for threads and for asyncio.
     """
 
+    #: When the work under any lease of this process last called `ensure` or `sleep`, or ended.
+    _any_work_alive_at = 0.0
+
     def __init__(self, elector: _BaseElector, options: _Options) -> None:
         self.name = options.name
         self.process = _Process()
@@ -719,11 +729,12 @@ class _Holding:
         return left
 
     def ensure(self, duration: float | timedelta) -> None:
-        self.alive_at = _now()
+        self.alive_at = _Holding._any_work_alive_at = _now()
         if self.remaining():
             seconds = _seconds("the time to ensure", duration)
-            if self._is_renewal_overdue() or self.left() <= seconds:
+            if self.left() > seconds and self._is_renewal_overdue():
                 self._renew_now()
+            self._renew_until_left(seconds)
             if (left := self.remaining()) and left <= seconds:
                 raise Lost(f"{self.name} is certain for only {left:.1f} s")
         if self.end_cause:
@@ -733,6 +744,7 @@ class _Holding:
     def begin_sleep(self, duration: float | timedelta) -> float:
         """Returns the seconds. The watchdog does not count them."""
         seconds = _seconds("the time to sleep", duration)
+        _Holding._any_work_alive_at = _now()
         self.alive_at = _now() + seconds
         if self.left() and self._is_renewal_overdue():
             self._renew_now()
@@ -771,6 +783,7 @@ class _Holding:
     def let_go(self, has_work_failed: bool = False) -> None:
         """The work has stopped or will never begin, so the lease may be released."""
         if not self._is_let_go:
+            _Holding._any_work_alive_at = _now()
             self._has_lasted = self.left() > 0
             self._has_work_failed = has_work_failed
             self._is_let_go = True
@@ -856,6 +869,15 @@ class _Holding:
         """Work that blocks in many short steps leaves the keeper no time to run."""
         return not self._trouble and _now() - self._promised_at > 2 * self.renewal_pause()
 
+    def _renew_until_left(self, seconds: float) -> None:
+        """A promise ages while the work on other threads or greenlets takes its steps, so then this asks again."""
+        while self.left() <= seconds and not self.end_cause:
+            asked_at = _now()
+            self._renew_now()
+            has_waited_for_other_work = _now() - asked_at > _CONFIRM_TIMEOUT and _Holding._any_work_alive_at > asked_at
+            if self._trouble or not has_waited_for_other_work:
+                return
+
     def _renew_now(self) -> None:
         """Also blocks an event loop, which keeps the work from taking a step before the answer."""
         self.on_renewal(_send(self.renewal_request(longest=_CONFIRM_TIMEOUT), self))
@@ -875,7 +897,7 @@ class _Holding:
             timeout = left - self._margin  # If this attempt fails, the work still has its margin to finish.
         else:
             timeout = left if left and self._trouble else _CONFIRM_TIMEOUT
-        return _Request(self._sidecar, f"POST {self._path}/renew", min(timeout, longest))
+        return _Request(self._sidecar, f"POST {self._path}/renew", min(timeout, longest), is_urgent=bool(self.grant))
 
     def on_renewal(self, response: _Response) -> None:
         request, body, error = response
@@ -1494,10 +1516,13 @@ def _cancellations(task: asyncio.Task[Any]) -> int:
 async def _send_async(request: _Request, holding: _TaskKeeper) -> _Response:
     exchange = _spawn(_exchange(request, holding))
     try:
-        # Two timers, so that an event loop that was blocked beyond the first still has time to read the response.
+        # Several timers, because an event loop that was blocked beyond the first needs some turns to read the response.
         last_part = min(request.timeout / 2, 0.2)
+        timers = 1 if request.is_urgent else 10
         await _wait(exchange, request.timeout - last_part)
-        await _wait(exchange, last_part)
+        for _ in range(timers):
+            if not exchange.done():
+                await _wait(exchange, last_part / timers)
         if not exchange.done():
             raise TimeoutError
         return _parse(request, exchange.result(), holding.name)
@@ -1507,17 +1532,29 @@ async def _send_async(request: _Request, holding: _TaskKeeper) -> _Response:
         exchange.cancel()
 
 
-async def _connect_async(request: _Request) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def _connect_and_write(request: _Request, process: _Process) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     import asyncio
 
+    head = request.encode()
     address = request.sidecar.address() or ""
     if not isinstance(address, str):
-        return await asyncio.open_connection(*address)
+        reader, writer = await asyncio.open_connection(*address)
+        try:
+            process.check_not_forked()
+            writer.write(head)
+            return reader, writer
+        except BaseException:
+            writer.close()
+            raise
+
     # uvloop's `open_unix_connection` can't connect to an abstract socket, which the auto-started sidecar uses on Linux.
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.setblocking(False)
         await asyncio.get_running_loop().sock_connect(connection, address)
+        process.check_not_forked()
+        # Opening the streams takes turns of the event loop. If those are long, the sidecar closes a silent connection.
+        await asyncio.get_running_loop().sock_sendall(connection, head)
         return await asyncio.open_unix_connection(sock=connection)
     except BaseException:
         connection.close()
@@ -1525,16 +1562,13 @@ async def _connect_async(request: _Request) -> tuple[asyncio.StreamReader, async
 
 
 async def _exchange(request: _Request, holding: _TaskKeeper) -> bytes:
-    head = request.encode()
-    reader, writer = await _connect_async(request)
+    reader, writer = await _connect_and_write(request, holding.process)
 
     def cancel_request(_: object) -> None:
         with contextlib.suppress(OSError, RuntimeError):  # The sidecar has already answered and closed.
             writer.write_eof()
 
     try:
-        holding.process.check_not_forked()
-        writer.write(head)
         if request.is_acquire:
             holding.unwanted.add_done_callback(cancel_request)
         data = await reader.read()
