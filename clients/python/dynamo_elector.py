@@ -558,6 +558,9 @@ class _Response(NamedTuple):
     body: dict[str, Any]
     error: ElectorError | None
 
+    def has_timed_out(self) -> bool:
+        return self.error is not None and isinstance(self.error.__cause__, (TimeoutError, socket.timeout))
+
 
 def _parse(request: _Request, data: bytes, name: str) -> _Response:
     """Raises ValueError unless `data` is a complete response."""
@@ -651,6 +654,21 @@ _ACQUIRE_GRACE = 15.0
 _REQUEST_TIMEOUT = 5.0
 #: How long a process that was blocked or suspended waits to hear whether it still has its lease.
 _CONFIRM_TIMEOUT = 1.0
+#: A renewal that blocks its caller for longer than this is slow.
+_SLOW_RENEWAL = 0.1
+#: For how long a sidecar that was silent or slow for one lease is taken to be so for the others.
+_DELAY_MEMORY = 2.0
+
+# All leases share these two, because an event loop would otherwise wait for one sidecar once per lease.
+
+#: By the address of a sidecar, when a renewal last timed out. Any other outcome of a renewal removes the entry.
+_silent_at: dict[object, float] = {}
+#: By the address of a sidecar, when a renewal last was slow.
+_slow_at: dict[object, float] = {}
+
+
+def _is_recent(moment: float | None) -> bool:
+    return moment is not None and _now() - moment < _DELAY_MEMORY
 
 
 class _Holding:
@@ -732,8 +750,8 @@ class _Holding:
         self.alive_at = _Holding._any_work_alive_at = _now()
         if self.remaining():
             seconds = _seconds("the time to ensure", duration)
-            if self.left() > seconds and self._is_renewal_overdue():
-                self._renew_now()
+            if self.left() > seconds:
+                self._renew_if_overdue()
             self._renew_until_left(seconds)
             if (left := self.remaining()) and left <= seconds:
                 raise Lost(f"{self.name} is certain for only {left:.1f} s")
@@ -746,8 +764,8 @@ class _Holding:
         seconds = _seconds("the time to sleep", duration)
         _Holding._any_work_alive_at = _now()
         self.alive_at = _now() + seconds
-        if self.left() and self._is_renewal_overdue():
-            self._renew_now()
+        if self.left():
+            self._renew_if_overdue()
         return seconds
 
     def is_event_set(self, is_due: Callable[[], object]) -> bool:
@@ -865,9 +883,20 @@ class _Holding:
     def renewal_pause(self) -> float:
         return min(self.left() / 4 + 0.005, 2)
 
-    def _is_renewal_overdue(self) -> bool:
+    def _renew_if_overdue(self) -> None:
         """Work that blocks in many short steps leaves the keeper no time to run."""
-        return not self._trouble and _now() - self._promised_at > 2 * self.renewal_pause()
+        assert self._sidecar
+        is_overdue = _now() - self._promised_at > 2 * self.renewal_pause()
+        if not is_overdue or self._trouble:
+            return
+
+        # The next step does not need this renewal, so it does not wait for a sidecar that has just kept others waiting.
+        address = self._sidecar.address()
+        if address in _silent_at:
+            return
+        if _is_recent(_slow_at.get(address)) and self.left() > _DELAY_MEMORY:
+            return
+        self._renew_now()
 
     def _renew_until_left(self, seconds: float) -> None:
         """A promise ages while the work on other threads or greenlets takes its steps, so then this asks again."""
@@ -880,7 +909,15 @@ class _Holding:
 
     def _renew_now(self) -> None:
         """Also blocks an event loop, which keeps the work from taking a step before the answer."""
-        self.on_renewal(_send(self.renewal_request(longest=_CONFIRM_TIMEOUT), self))
+        request = self.renewal_request(longest=_CONFIRM_TIMEOUT)
+        address = request.sidecar.address()
+        if _is_recent(_silent_at.get(address)):
+            self._trouble = self._trouble or f"no answer from {request.sidecar.label}: timed out"
+            return
+
+        self.on_renewal(_send(request, self))
+        if request.age() > _SLOW_RENEWAL:
+            _slow_at[address] = _now()
 
     def check_watchdog(self) -> None:
         watchdog = self._options.watchdog
@@ -901,6 +938,9 @@ class _Holding:
 
     def on_renewal(self, response: _Response) -> None:
         request, body, error = response
+        if not response.has_timed_out():
+            _silent_at.pop(request.sidecar.address(), None)
+
         if isinstance(error, Lost):
             cause = str(error) if self.left() else "it was not renewed in time: this process was suspended or blocked"
             self.lose(self._trouble or cause)
@@ -915,6 +955,9 @@ class _Holding:
         was_blocked = request.age() > request.timeout + 0.5
         if was_blocked or request.created_at < self._promised_at:
             return  # A later attempt decides.
+        if response.has_timed_out() and request.timeout >= _CONFIRM_TIMEOUT:
+            _silent_at[request.sidecar.address()] = _now()
+
         is_nearly_over = self.left() <= self._margin
         if error:
             # The first failure is the cause. Later attempts may only lack the time for an answer.

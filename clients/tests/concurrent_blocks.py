@@ -13,7 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from fleet import wait_for
-from python_scripts import PRELUDE, new_fleet, report, said
+from python_scripts import PRELUDE, new_fleet, report, said, start_holder
 
 ASYNCIO = """
 elector = AsyncElector()
@@ -96,6 +96,39 @@ list(ThreadPoolExecutor({blocks}).map(take, [f'k{{number}}' for number in range(
         assert "\0" not in (fleet.replica("a") / "log").read_text()
 
 
+def silent_sidecar_is_waited_for_once(locks):
+    """Counts the requests that block the event loop, each for a second. Only those use `socket.sendall`."""
+    script = f"""
+import signal, socket
+elector, held, requests = AsyncElector(), [], []
+async def block(name):
+    async with elector.lock(name) as lock:
+        held.append(lock)
+        while True: await asyncio.sleep(0.1); lock.ensure(1.0)
+async def main():
+    blocks = asyncio.gather(*(block(f'k{{number}}') for number in range({locks})), return_exceptions=True)
+    while len(held) < {locks}: await asyncio.sleep(0.1)
+    say('held')
+    while not os.path.exists('frozen'): await asyncio.sleep(0.01)
+    sendall = socket.socket.sendall
+    socket.socket.sendall = lambda *arguments: (requests.append(1), sendall(*arguments))
+    say(*{{type(error).__name__ for error in await blocks}}); say(len(requests))
+asyncio.run(main())
+"""
+    with new_fleet() as fleet:
+        holder = start_holder(fleet, script)
+        (sidecar,) = fleet.own_sidecars(of=holder.pid)
+        os.kill(sidecar, signal.SIGSTOP)
+        try:
+            (fleet.replica("a") / "frozen").touch()
+            wait_for("the end of all blocks", lambda: len(said(fleet)) == 3, 120)
+        finally:
+            os.kill(sidecar, signal.SIGKILL)
+        _, errors, requests = said(fleet)
+        assert errors == "Lost", errors
+        assert int(requests) <= 1, requests
+
+
 def cases(is_all):
     sizes = itertools.product([50, 30, 8, 2, 1], [2, 1, 0.5, 0.2, 0.1]) if is_all else [(30, 0.2), (8, 1)]
     for (blocks, seconds), client in itertools.product(sizes, PROGRAMS):
@@ -103,6 +136,7 @@ def cases(is_all):
     sizes = [(50, 0.1), (8, 2)] if is_all else [(8, 0.5)]
     for (blocks, seconds), client, fault in itertools.product(sizes, PROGRAMS, [signal.SIGKILL, signal.SIGSTOP]):
         yield no_step_follows_a_real_loss, client, blocks, seconds, fault
+    yield silent_sidecar_is_waited_for_once, 20
 
 
 def main(is_all):
