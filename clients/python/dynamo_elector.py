@@ -165,15 +165,24 @@ def _options(
     )
 
 
+def _check_takes_term(work: Callable[..., object]) -> None:
+    try:
+        signature = inspect.signature(work, follow_wrapped=False)
+    except Exception:
+        # Some built-in functions have no signature. From Python 3.14 on, this also evaluates the annotations, which
+        # may use names that exist only for type checkers.
+        return
+
+    try:
+        signature.bind("term")
+    except TypeError as error:
+        raise TypeError(f"the work of lead must take the term as its argument: {error}") from None
+
+
 def _lead_options(
     name: str, work: Callable[..., object], ttl: float | timedelta | None, watchdog: float | timedelta | None
 ) -> _Options:
-    try:
-        inspect.signature(work, follow_wrapped=False).bind("term")
-    except ValueError:
-        pass  # Some built-in functions have no signature.
-    except TypeError as error:
-        raise TypeError(f"the work of lead must take the term as its argument: {error}") from None
+    _check_takes_term(work)
     # A leader repeats a refused request itself, so that it can report each refusal.
     return _options("terms", name, 30, ttl, None, watchdog)._replace(retries=False)
 
