@@ -68,7 +68,8 @@ export class Lost extends ElectorError {
  */
 /**
  * @typedef {object} Leader
- * @property {() => Promise<void>} stop Tells the work to stop, ends the campaign, and waits for the release.
+ * @property {() => Promise<void>} stop Tells the work to stop, ends the campaign, and waits for the release. The work
+ *   itself may call it, but must not await it, because it waits for the work.
  * @property {() => Promise<void>} wait Resolves when the leader has stopped. Rejects as soon as `error` is a plain
  *   `ElectorError`, which means a wrong setting. The campaign continues after that, until `stop`.
  * @property {boolean} isLeader Whether this process holds a term now.
@@ -879,7 +880,7 @@ export class Lease {
       if (wasCutShort) throw new Lost(`the work under ${this.name} was told to stop, and may be incomplete: ${this.#stopCause}`);
       return result;
     } catch (error) {
-      failed = !(error instanceof Lost) && !this.#stopping.signal.aborted;
+      failed = !(error instanceof Lost) && !isAbort(error, this.#stopping.signal);
       throw error;
     } finally {
       stopped?.removeEventListener("abort", stop);

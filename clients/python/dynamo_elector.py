@@ -123,6 +123,13 @@ def _time_limit(option: str, value: float | timedelta | None) -> float:
     return math.inf if value is None or value is True else _seconds(option, value)
 
 
+def _watchdog(value: float | timedelta | None) -> float:
+    seconds = math.inf if value is None else _seconds("watchdog", value)
+    if seconds <= 0:
+        raise ValueError("watchdog must be more than 0: leave it out for no watchdog")
+    return seconds
+
+
 def _lease_name(name: object) -> str:
     """Accepts numbers, UUIDs and the like, but nothing for which two processes could produce different text."""
     problem = f"the name must be one string, not {type(name).__name__}"
@@ -161,7 +168,7 @@ def _options(
         wait=_time_limit("wait", wait),
         ttl=None if ttl is None or ttl is _DEFAULT_TTL else _seconds("ttl", ttl),
         slots=slots,
-        watchdog=math.inf if watchdog is None else _seconds("watchdog", watchdog),
+        watchdog=_watchdog(watchdog),
     )
 
 
@@ -1932,13 +1939,20 @@ class AsyncLeader(_BaseLeader):
             await _wait(self._task, _LEADER_POLL)
 
     async def stop(self, timeout: float | timedelta | None = 10) -> None:
-        """Tells the work to end, cancels it after `timeout`, and waits for the release of its term."""
+        """Tells the work to end, cancels it after `timeout`, and waits for the release of its term.
+
+        If the work itself calls it, it returns immediately.
+        """
+        import asyncio
+
         seconds = _time_limit("timeout", timeout)
         _resolve(self._stopping)
         if term := self._term:
             term.stop()
             if not term.grant:
                 term.abandon()
+            if term.work is asyncio.current_task():
+                return
             try:
                 await _wait(self._task, seconds)
             finally:
