@@ -5,8 +5,10 @@ PACKAGES is the folder that packaging/build has filled. recipes.py has the web s
 """
 
 import contextlib
+import itertools
 import json
 import os
+import re
 import signal
 import sqlite3
 import subprocess
@@ -15,7 +17,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fleet import Fleet, is_listening, wait_for
+from fleet import ROOT, Fleet, is_listening, wait_for
 from manual import SOURCES, line_with, shell
 
 
@@ -80,6 +82,21 @@ class Service:
 def plain_leader(fleet):
     write(fleet, "leader.py", SOURCES["leader.py"])
     Service(fleet, "python leader.py").survive_kill_and_deploy()
+
+
+def process_pools(fleet):
+    """Under spawn and forkserver, each worker of a pool imports the program."""
+    use_pool = """
+    with __import__("multiprocessing").get_context(os.environ["START"]).Pool(1) as pool:
+        print("pool", pool.apply(abs, [-7]), flush=True)
+    os._exit(0)
+"""
+    for file, start in itertools.product(["leader.py", "scheduler.py"], ["spawn", "forkserver"]):
+        head = "def bill(term: Lease) -> None:"
+        (fleet.replica("a") / file).write_text(SOURCES[file].replace(head, head + use_pool))
+        output = f"{file}.{start}"
+        assert fleet.start("a", "env", f"START={start}", "python", file, output=output).wait(60) == 0
+        assert (fleet.replica("a") / output).read_text() == "pool 7\n"
 
 
 def django(fleet):
@@ -154,8 +171,8 @@ leader.wait()
 """.lstrip()
 
 
-def fenced(fleet, module, store, stored_state):
-    write(fleet, f"{module}.py", SOURCES[f"{module}.py"])
+def fenced(fleet, module, source, store, stored_state):
+    write(fleet, f"{module}.py", source)
     write(fleet, "writer.py", FENCED_WRITER.format(module=module, store=store))
     service = Service(fleet, "python writer.py")
     service.survive_kill_and_deploy()
@@ -180,14 +197,28 @@ def no_write_in_flight(fleet):
         yield
 
 
+FENCED_ROW = """
+from dynamo_elector import Lost
+
+def save(database, lease, job, state):
+    with database:
+        cursor = database.execute({statement!r}, dict(id=job, state=state, number=lease.fencing_token))
+        if cursor.rowcount != 1:
+            raise Lost("refused")
+"""
+
+
 def sql(fleet):
+    """The page on Python links to the statement in the Rust guide."""
+    (statement,) = re.findall(r"UPDATE jobs SET [^`]+", (ROOT / "docs/guide.md").read_text())
     with contextlib.closing(sqlite3.connect(fleet.path / "jobs.db")) as database:
         database.executescript("""
             CREATE TABLE jobs (id TEXT PRIMARY KEY, state TEXT);
             INSERT INTO jobs VALUES ('job', 'older than its fence');
             ALTER TABLE jobs ADD COLUMN fence BIGINT""")
         store = "sqlite3.connect('../jobs.db', timeout=60)"
-        fenced(fleet, "fenced_row", store, lambda: database.execute("SELECT state FROM jobs").fetchone()[0])
+        source = FENCED_ROW.format(statement=statement)
+        fenced(fleet, "fenced_row", source, store, lambda: database.execute("SELECT state FROM jobs").fetchone()[0])
 
 
 def boto3(fleet):
@@ -205,17 +236,18 @@ def boto3(fleet):
             " AttributeDefinitions=[dict(AttributeName='id', AttributeType='S')])"
         )
         read = "Table('jobs').get_item(Key=dict(id='job'), ConsistentRead=True)['Item']['state']"
-        fenced(fleet, "fenced_item", f"{resource}.Table('jobs')", lambda: ask(read))
+        fenced(fleet, "fenced_item", SOURCES["fenced_item.py"], f"{resource}.Table('jobs')", lambda: ask(read))
 
 
 def run(installed, recipe):
     with new_fleet(installed) as fleet:
         recipe(fleet)
-    print(f"{recipe.__name__}: one leader at a time, through kill -9 and a deploy")
+    print(f"{recipe.__name__}: ok")
 
 
 def main(names):
-    recipes = [it for it in [celery, boto3, django, sql, plain_leader] if it.__name__ in (names or [it.__name__])]
+    recipes = [celery, boto3, django, sql, plain_leader, process_pools]
+    recipes = [it for it in recipes if it.__name__ in (names or [it.__name__])]
     assert recipes, "there is no such recipe"
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(2) as threads:
         shell(f"{sys.executable} -m {line_with('pip install')} --target .", folder)
