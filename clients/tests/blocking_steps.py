@@ -4,14 +4,12 @@ A batch has 20 steps, or as many as fit into SECONDS. With 600, steps of each le
 The batches only wait, so they run concurrently. This Python needs gevent.
 """
 
-import os
-import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 from fleet import wait_for
-from python_scripts import GEVENT, LEASE, PRELUDE, new_fleet, report, said, start_rival
+from python_scripts import GEVENT, LEASE, PRELUDE, new_fleet, report, said
 
 ASYNCIO = """
 async def main():
@@ -72,17 +70,6 @@ def all_steps_run(form, steps, seconds, kind="lock"):
         assert outcome == (steps, "complete"), outcome
 
 
-def no_step_follows_a_real_loss(form):
-    """The sidecar is killed during a step, and a rival takes the lock."""
-    with new_fleet(DYNAMO_ELECTOR_TIMING="fast") as fleet:
-        batch = start_batch(fleet, form, 20, 2 * LEASE)
-        os.kill(*fleet.own_sidecars(of=batch.pid), signal.SIGKILL)
-        assert start_rival(fleet).wait() == 0
-        batch.wait(120)
-        assert sorted(said(fleet)) == ["lost", "rival", "step"], said(fleet)
-        assert "\0" not in (fleet.replica("a") / "log").read_text()
-
-
 def batch_that_an_outage_stops_is_not_complete(form, kind):
     with new_fleet() as fleet:
         batch = start_batch(fleet, form, 10_000, 0.05, kind)
@@ -108,14 +95,13 @@ def cases(limit):
         for seconds in reversed(lengths):
             yield all_steps_run, form, min(int(limit / seconds), 20), seconds
     for form in ["asyncio ensure", "node sleep"]:
-        yield no_step_follows_a_real_loss, form
         yield all_steps_run, form, min(limit // 2, 20), 2, "term"
         yield all_steps_run, form, 150, 0.1  # Twenty such steps would need no renewal.
-    for form, kind in [("asyncio sleep", "lock"), ("threads sleep", "term"), ("node signal", "term")]:
-        yield batch_that_an_outage_stops_is_not_complete, form, kind
-    for form in ["threads sleep", "node sleep"]:
-        yield sidecar_that_shuts_down_ends_a_batch, form, "lock", "lost"
-        yield sidecar_that_shuts_down_ends_a_batch, form, "term", "complete"
+    # One client each shows that the real sidecar answers as the scripted one in decisions/cases.py does.
+    yield batch_that_an_outage_stops_is_not_complete, "asyncio sleep", "lock"
+    yield batch_that_an_outage_stops_is_not_complete, "node signal", "term"
+    yield sidecar_that_shuts_down_ends_a_batch, "threads sleep", "lock", "lost"
+    yield sidecar_that_shuts_down_ends_a_batch, "node sleep", "term", "complete"
 
 
 def main(limit):

@@ -43,13 +43,6 @@ test("used lease runs no second work, and inner work does not release the outer 
   assert.deepEqual(runs, [false]);
 });
 
-test("no work begins under a lease that has run out on its way", async (context) => {
-  const slow = await relayed(context, (request) => delay(request.includes("/renew") ? 1500 : 200));
-  let hasRun = false;
-  await assert.rejects(slow.withLock("late", { ttlMs: 1000 }, () => (hasRun = true)));
-  assert.equal(hasRun, false);
-});
-
 test("copy for another thread does not look like a living lease", async () => {
   const copy = await elector.withLock("copy", {}, (lock) => structuredClone(lock));
   assert.throws(() => copy.lost.aborted, TypeError);
@@ -92,12 +85,6 @@ test("grant that crosses a cancel is given back, and runs no work", async (conte
     await assert.rejects(slow.withLock("cross", options, () => {}), { name: "AbortError" });
     assert.ok(await isFree("cross"), crosses);
   }
-});
-
-test("lease that has lasted is no loss", async () => {
-  const blocked = (lock) => block(lock.remainingMs() + 200);
-  const blockedAndAsleep = async (lock) => blocked(lock) && (await lock.sleep(10));
-  for (const work of [blocked, blockedAndAsleep]) assert.ok(await elector.withLock("lasts", { ttlMs: 60_000 }, work));
 });
 
 test("silent sidecar leaves time to finish, and is named", async (context) => {

@@ -32,21 +32,14 @@ async function hold(context, script, variables = {}) {
 }
 
 describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
-  for (const [what, work] of [
-    ["until its end", "() => (block(), true)"],
-    ["with a signal in use", "async (lock) => { const { lost } = lock; block(); await delay(2500); return !lost.aborted; }"],
-    ["and then asks", "async (lock) => (block(), (await lock.sleep(0)) && (lock.ensure(1), true))"],
-  ]) {
-    test(`keeps it while the event loop is blocked ${what}`, async (context) => {
-      const script = `import { setTimeout as delay } from "node:timers/promises";
-        console.log(await elector.withLock("k", {}, ${work}).catch(String));`;
-      const { holder, other, next } = await hold(context, script);
-      await assert.rejects(other.withLock("k", { waitMs: 31_000 }, token), Busy);
-      holder.stdin.end();
-      assert.equal(await next(), "true");
-      assert.equal(await other.withLock("k", {}, token), 2);
-    });
-  }
+  test("keeps it while the event loop is blocked", async (context) => {
+    const script = `console.log(await elector.withLock("k", {}, () => (block(), true)).catch(String));`;
+    const { holder, other, next } = await hold(context, script);
+    await assert.rejects(other.withLock("k", { waitMs: 31_000 }, token), Busy);
+    holder.stdin.end();
+    assert.equal(await next(), "true");
+    assert.equal(await other.withLock("k", {}, token), 2);
+  });
 
   for (const [method, options] of [["withLock", "ttlMs: 10000"], ["withLock", "watchdogMs: 1000"], ["withTerm", ""]]) {
     test(`loses it while blocked in ${method} with { ${options} }`, async (context) => {

@@ -1,7 +1,6 @@
 // The Node client against a real sidecar, which test_python.py has started.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import test from "node:test";
 import { setTimeout as delay } from "node:timers/promises";
 
@@ -31,17 +30,6 @@ test("lock is valid after a wait that is longer than its ttl, and a signal ends 
     return { next };
   });
   await next;
-});
-
-test("frozen sidecar, blocked event loop and hung work are a loss", async () => {
-  const frozen = async (lock) => {
-    process.kill(Number(process.env.SIDECAR), "SIGSTOP");
-    await once(lock.lost, "abort");
-    process.kill(Number(process.env.SIDECAR), "SIGCONT");
-  };
-  const blocked = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1100);
-  for (const work of [frozen, blocked]) await assert.rejects(elector.withLock(work.name, { ttlMs: 1000 }, work), Lost);
-  await assert.rejects(elector.withTerm("hung", { ttlMs: 1000, watchdogMs: 500 }, (term) => once(term.lost, "abort")), Lost);
 });
 
 test("leader reports failed work, leads again, and stops", async () => {

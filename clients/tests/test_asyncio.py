@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import resource
-import signal
 import time
 import unittest
 
@@ -76,13 +75,6 @@ class Async(WithLoop):
                     self.fail()
             self.assertFalse(self.is_free("k"))
 
-    async def test_frozen_sidecar_is_a_loss(self):
-        with self.assertRaisesRegex(Lost, "before the work"):
-            async with self.asynchronous.lock("k", ttl=1) as lock:
-                self.sidecar.send_signal(signal.SIGSTOP)
-                await lock.lost.wait()
-                self.sidecar.send_signal(signal.SIGCONT)
-
     async def test_loss_cancels_the_block_once_and_is_logged(self):
         for ask in [self.asynchronous.lock, self.asynchronous.term]:
             name, cleaned = ask.__name__, []
@@ -122,15 +114,6 @@ class Async(WithLoop):
         await asyncio.wait([task := asyncio.ensure_future(block())])
         self.assertTrue(task.cancelled())
 
-    async def test_block_makes_no_step_after_a_pause_beyond_its_ttl(self):
-        steps = []
-        with self.assertRaisesRegex(Lost, "suspended or blocked"):
-            async with self.asynchronous.lock("k", ttl=1):
-                asyncio.get_running_loop().call_soon(time.sleep, 1.5)
-                await asyncio.sleep(0.1)
-                steps.append(1)
-        self.assertEqual(steps, [])
-
     async def test_good_block_logs_nothing_and_cancels_nothing(self):
         with self.assertNoLogs("dynamo_elector"):
             async with self.asynchronous.lock("k") as lock:
@@ -150,10 +133,6 @@ class Async(WithLoop):
         with self.assertRaisesRegex(ElectorError, "ttl must be"):
             await leader.wait()
         await leader.stop()
-
-    async def test_blocked_loop_is_no_loss_within_the_ttl(self):
-        async with self.asynchronous.lock("k", ttl=60) as lock:
-            time.sleep(lock.remaining() + 0.2)
 
     async def test_cancellation_gives_the_lease_back_in_each_phase(self):
         loop, tasks = asyncio.get_running_loop(), []

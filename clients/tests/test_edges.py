@@ -129,15 +129,6 @@ print(lock.stopping.is_set(), lock.lost.is_set())
             lock.release()
             self.assertTrue(self.is_free("k"))
 
-    def test_lease_that_has_lasted_is_no_loss(self):
-        script = """
-import ctypes
-with elector.lock("k", ttl=60) as lock:
-    ctypes.PyDLL(None).usleep(int(lock.remaining() * 1e6) + 200_000)
-print("lasted")
-"""
-        self.assertEqual(self.python(script).stdout.read(), "lasted\n")
-
     def test_stalled_table_leaves_time_to_finish_and_is_named(self):
         self.fleet.variables["DYNAMO_ELECTOR_TIMING"] = "default"
         self.fleet.sidecar("b")

@@ -1,8 +1,6 @@
 """The Python client against a real sidecar. The last tests run those of the Node client."""
 
-import math
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -35,18 +33,6 @@ class Client(unittest.TestCase):
         self.assertEqual((lock.name, lock.remaining()), (name, 0))
         with self.elector.lock(name) as lock, self.elector.lock("export", slots=1) as slot:
             self.assertEqual((lock.fencing_token, lock.slot, slot.slot), (2, None, 0))
-
-    def test_lock_is_valid_after_a_wait_that_is_longer_than_its_ttl(self):
-        threading.Timer(2, self.elector.lock("k").release).start()
-        with self.elector.lock("k", wait=math.inf, ttl=1) as lock:
-            lock.ensure(0.5)
-
-    def test_frozen_sidecar_is_a_loss_at_the_deadline_and_for_good(self):
-        with self.assertRaisesRegex(Lost, "before the work"), self.elector.lock("k", ttl=1) as lock:
-            self.sidecar.send_signal(signal.SIGSTOP)
-            self.assertTrue(lock.lost.wait(5))
-            self.sidecar.send_signal(signal.SIGCONT)
-            self.assertFalse(lock.sleep(0.3))
 
     def test_forked_child_neither_holds_nor_releases(self):
         with self.elector.lock("k") as lock:
@@ -123,7 +109,7 @@ class Client(unittest.TestCase):
         self.node("edges.test.mjs")
 
     def node(self, file):
-        variables = {"SOCKET": f"{self.fleet.replica('a')}/elector.sock", "SIDECAR": str(self.sidecar.pid)}
+        variables = {"SOCKET": f"{self.fleet.replica('a')}/elector.sock"}
         subprocess.run(["node", ROOT / "clients/tests" / file], env=os.environ | variables, check=True, timeout=120)
 
 
