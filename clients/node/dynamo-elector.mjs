@@ -6,8 +6,20 @@
 //       await charge(7, lock.fencingToken);
 //     });
 //
-// This is one file, so that it can be copied into a project. Its parts: errors, argument checks, the connection to a
-// sidecar, the elector, a lease.
+// The client never talks to DynamoDB. It asks a *sidecar*, the binary `dynamo-elector`, for a *lease*: a lock, or a
+// term as the leader of an election. The grant and each renewal carry a *promise*, the time for which nobody else can
+// get the lease.
+//
+// This is one file so that you can copy it into a project. Its sections are:
+//
+// 1. Errors and types
+// 2. Arguments
+// 3. Clocks
+// 4. Requests
+// 5. Sidecars: where to send requests, and how to start one
+// 6. `Elector`
+// 7. Leaders
+// 8. `Lease`
 //
 // Licensed under Apache-2.0 or MIT, at your option.
 
@@ -19,7 +31,9 @@ import path from "node:path";
 import { scheduler } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
 
-// The names are written out because a minifier renames classes.
+// --- 1. Errors and types
+
+// The names of the errors are written out because a minifier renames classes.
 
 /** A request was refused. Unless this is one of the errors below, a setting is wrong, and retrying does not help. */
 export class ElectorError extends Error {
@@ -51,12 +65,61 @@ export class Lost extends ElectorError {
   }
 }
 
+/** The sidecar has not finished watching a silent holder. The client asks again, so callers never see this. */
+class HolderMayBeDead extends Busy {}
+
+/** The sidecar has had its time for a response. Callers see this only as the cause of another error. */
+class TimedOut extends Error {}
+
+/** @param {unknown} error */
+function isWorthRetrying(error) {
+  return error instanceof Busy || error instanceof Unavailable;
+}
+
+/**
+ * Whether retrying is useless until somebody corrects a setting.
+ * @param {unknown} error
+ */
+function isWrongSetting(error) {
+  return error instanceof Error && !isWorthRetrying(error);
+}
+
+/**
+ * Whether an API has thrown the error because the signal was aborted.
+ * @param {any} error
+ * @param {AbortSignal} signal
+ */
+function isAbort(error, signal) {
+  if (!signal.aborted) return false;
+  return error === signal.reason || error?.name === "AbortError" || error?.code === "ERR_CANCELED";
+}
+
+/**
+ * Logs what no caller might otherwise learn.
+ * @param {string} text
+ */
+function warn(text) {
+  console.warn(`dynamo-elector: ${text}`);
+}
+
+/** @type {Set<string>} */
+const warningsGiven = new Set();
+
+/**
+ * For a mistake in code that may run per request.
+ * @param {string} text
+ */
+function warnOnce(text) {
+  if (!warningsGiven.has(text)) warn(text);
+  warningsGiven.add(text);
+}
+
 /**
  * @typedef {object} Options
  * @property {number} [waitMs] How long to wait: 0 by default, and `Infinity` for no limit.
  * @property {number} [ttlMs] How soon the lease is free if this process stops renewing: 10,000 by default. Without
  *   this and `watchdogMs`, an auto-started sidecar keeps a lock while the event loop is blocked.
- * @property {number} [watchdogMs] Gives the lease up when your code has called neither `ensure` nor `sleep` for so long.
+ * @property {number} [watchdogMs] Gives the lease up if your code calls neither `ensure` nor `sleep` for so long.
  * @property {AbortSignal} [signal] Ends the wait.
  */
 /**
@@ -73,84 +136,120 @@ export class Lost extends ElectorError {
  * @property {() => Promise<void>} wait Resolves when the leader has stopped. Rejects as soon as `error` is a plain
  *   `ElectorError`, which means a wrong setting. The campaign continues after that, until `stop`.
  * @property {boolean} isLeader Whether this process holds a term now.
- * @property {Error | null} error Why the latest attempt to campaign has failed. Errors of the work go only to `onError`.
+ * @property {Error | null} error Why the latest attempt to campaign failed. Errors of the work go only to `onError`.
  */
-/** @typedef {{ id: string, name: string, slot: number | null, fencing_token: number | null, valid_for_ms: number }} Granted */
+/**
+ * @typedef {object} Granted The sidecar's response to a successful request for a lease.
+ * @property {string} id
+ * @property {string} name
+ * @property {number | null} slot
+ * @property {number | null} fencing_token
+ * @property {number} valid_for_ms
+ */
 /** @typedef {(method: string, path: string, timeoutMs: number, signal?: AbortSignal) => Promise<any>} Send */
 
-// The sidecar's time passes even while a test fakes the global clocks and timers, so the client uses none of those.
-const steadyNow = () => process.uptime() * 1000;
-/** @type {() => number} */
-const wallNow = runInNewContext("Date.now");
-const delay = scheduler.wait.bind(scheduler);
+// --- 2. Arguments
+
+const DEFAULT_TTL_MS = 10_000;
 
 /**
- * Returns a function that tells the time since now. A lease runs on while the machine is suspended, which only the wall
- * clock counts here. But the wall clock can be set back, so the clock that has advanced more decides.
+ * Names the type of a wrong argument.
+ * @param {unknown} value
  */
-function stopwatch() {
-  const [steady, wall] = [steadyNow(), wallNow()];
-  return () => Math.max(steadyNow() - steady, wallNow() - wall);
+function typeOf(value) {
+  if (value === null) return "null";
+  if (typeof value === "object") return value.constructor?.name;
+  return typeof value;
 }
-
-/** Waits, and returns false if the signal has ended that. */
-const pause = (/** @type {number} */ ms, /** @type {AbortSignal | undefined} */ signal) =>
-  delay(Math.min(ms, 2 ** 31 - 1), { signal }).then(() => true, () => false);
-
-/** Names the type of a wrong argument. @param {unknown} value */
-const typeOf = (value) => (value === null ? "null" : typeof value === "object" ? value.constructor?.name : typeof value);
 
 /**
  * Returns the options that have a value. A misspelt option would silently get its default, so it is refused.
  * @template {object} T
- * @param {string} method @param {T} options @param {string[]} known
+ * @param {string} method
+ * @param {T} options
+ * @param {string[]} known
  * @returns {T}
  */
 function checkOptions(method, options, known) {
   if (typeof options !== "object" || options === null) {
     throw new TypeError(`the options of ${method} must be an object, not ${typeOf(options)}: pass at least {}`);
   }
-  const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown !== undefined) throw new TypeError(`${method} has no option ${unknown}, only ${known.join(", ")}`);
-  /** @type {[string, unknown][]} */
-  const values = known.map((name) => [name, Reflect.get(options, name)]);
-  const given = values.filter(([, value]) => value !== undefined && value !== null);
-  for (const [name, value] of given) {
-    // A time from an environment variable is a string.
-    const isNumber = ["number", "string"].includes(typeof value) && !Number.isNaN(Number(value));
-    if (name.endsWith("Ms") && !isNumber) {
-      throw new TypeError(`${name} must be a number of milliseconds, not ${Number.isNaN(value) ? value : typeOf(value)}`);
-    }
+  for (const name of Object.keys(options)) {
+    if (!known.includes(name)) throw new TypeError(`${method} has no option ${name}, only ${known.join(", ")}`);
   }
-  return /** @type {T} */ (Object.fromEntries(given));
+
+  /** @type {Record<string, unknown>} */
+  const given = {};
+  for (const name of known) {
+    const value = Reflect.get(options, name);
+    if (value === undefined || value === null) continue;
+    if (name.endsWith("Ms")) checkTime(name, value);
+    given[name] = value;
+  }
+  return /** @type {T} */ (given);
 }
 
-/** Numbers and ids such as an ObjectId are names too, because they have a text of their own. @param {unknown} name */
-function checkName(name) {
-  const single = Array.isArray(name) && name.length === 1 ? name[0] : name; // as redlock takes it
-  const isObject = typeof single === "object" && single !== null;
-  const isList = isObject && Symbol.iterator in single && (Array.isArray(single) || !hasText(single));
-  if (isList || !(isObject ? hasText(single) : ["string", "number", "bigint"].includes(typeof single))) {
-    const advice = isList ? ". For several locks, nest one block per name, always in the same order" : "";
-    throw new TypeError(`the name must be one string, not ${typeOf(single)}${advice}`);
-  }
+/**
+ * A string is accepted too, because a time may come from an environment variable.
+ * @param {string} option
+ * @param {unknown} value
+ */
+function checkTime(option, value) {
+  const hasRightType = typeof value === "number" || typeof value === "string";
+  if (hasRightType && !Number.isNaN(Number(value))) return;
+
+  const found = Number.isNaN(value) ? "NaN" : typeOf(value);
+  throw new TypeError(`${option} must be a number of milliseconds, not ${found}`);
+}
+
+/**
+ * Numbers and ids such as an ObjectId are names too, because they have a text of their own.
+ * @param {unknown} argument
+ */
+function checkName(argument) {
+  const isListOfOne = Array.isArray(argument) && argument.length === 1; // as redlock takes a name
+  const name = isListOfOne ? argument[0] : argument;
+  if (["string", "number", "bigint"].includes(typeof name)) return;
+
+  const isObject = typeof name === "object" && name !== null;
+  if (isObject && !Array.isArray(name) && hasOwnText(name)) return;
+
+  const isList = isObject && Symbol.iterator in name;
+  const advice = isList ? ". For several locks, nest one block per name, always in the same order" : "";
+  throw new TypeError(`the name must be one string, not ${typeOf(name)}${advice}`);
 }
 
 /** @param {object} value */
-const hasText = (value) => typeof value.toString === "function" && !String(value).startsWith("[object ");
+function hasOwnText(value) {
+  return typeof value.toString === "function" && !String(value).startsWith("[object ");
+}
+
+/** @param {unknown} work */
+function checkWork(work) {
+  if (typeof work !== "function") throw new TypeError(`the work must be a function, not ${typeOf(work)}`);
+  if (Object.prototype.toString.call(work).endsWith("GeneratorFunction]")) {
+    throw new TypeError("the work must not be a generator, because its body would run after the release");
+  }
+}
 
 /**
  * Refuses wrong arguments before anything is held, and returns the options that have a value.
  * @template {Options & { slots?: number, onError?: unknown }} T
- * @param {"withLock" | "withTerm" | "lead"} method @param {unknown} name @param {T} options @param {unknown} work
+ * @param {"withLock" | "withTerm" | "lead"} method
+ * @param {unknown} name
+ * @param {T} options
+ * @param {unknown} work
  */
 function checkCall(method, name, options, work) {
   checkName(name);
+
   // One object of options may serve all methods, so an option of another method is refused only where it would mislead.
   const given = checkOptions(method, options, ["waitMs", "ttlMs", "watchdogMs", "signal", "slots", "onError"]);
   const { slots = 1, watchdogMs = Infinity, signal, onError } = given;
   if (method !== "withLock" && Number(slots) !== 1) {
-    throw new TypeError(`${method} has no option slots, because an election has one leader: use withLock for a semaphore`);
+    throw new TypeError(
+      `${method} has no option slots, because an election has one leader: use withLock for a semaphore`,
+    );
   }
   if (watchdogMs <= 0) throw new TypeError("watchdogMs must be more than 0: leave it out for no watchdog");
   if (signal !== undefined && typeof signal.throwIfAborted !== "function") {
@@ -159,113 +258,190 @@ function checkCall(method, name, options, work) {
   if (onError !== undefined && typeof onError !== "function") {
     throw new TypeError(`onError must be a function, not ${typeOf(onError)}`);
   }
-  if (typeof work !== "function") throw new TypeError(`the work must be a function, not ${typeOf(work)}`);
-  if (Object.prototype.toString.call(work).endsWith("GeneratorFunction]")) {
-    throw new TypeError("the work must not be a generator, because its body would run after the release");
-  }
+
+  checkWork(work);
+
   if (method === "lead" && "waitMs" in given) warnOnce("lead ignores waitMs: it campaigns until stop() or its signal");
   if (method !== "lead" && onError) warnOnce(`${method} ignores onError: its promise rejects with the error`);
   return given;
 }
 
-/** How long to wait for an answer that is overdue: after a cancellation, or after this process has stood still. */
-const LAST_CALL_MS = 1000;
+// --- 3. Clocks
 
-/** Logs what no caller might otherwise learn. @param {string} text */
-const warn = (text) => console.warn(`dynamo-elector: ${text}`);
+// The sidecar's time passes even while a test fakes the global clocks and timers, so the client uses none of those.
+const steadyNow = () => process.uptime() * 1000;
+/** @type {() => number} */
+const wallNow = runInNewContext("Date.now");
+const delay = scheduler.wait.bind(scheduler);
 
-/** @type {Set<string>} */
-const warned = new Set();
+/** Node fires a longer timer immediately. */
+const LONGEST_TIMER_MS = 2 ** 31 - 1;
 
-/** For a mistake in code that may run per request. @param {string} text */
-function warnOnce(text) {
-  if (!warned.has(text)) warn(text);
-  warned.add(text);
+/**
+ * Returns a function that tells the time since now. A lease runs on while the machine is suspended, which only the wall
+ * clock counts here. But the wall clock can be set back, so the clock that has advanced more decides.
+ */
+function stopwatch() {
+  const steadyStart = steadyNow();
+  const wallStart = wallNow();
+  return () => Math.max(steadyNow() - steadyStart, wallNow() - wallStart);
 }
 
 /**
- * While the connection that has brought a lock stays open and this process is not suspended, the auto-started sidecar
- * renews that lock itself. So a blocked event loop admits no second holder.
+ * Waits, but ends early and without an error if the signal is aborted.
+ * @param {number} ms
+ * @param {AbortSignal} [signal]
  */
-class Tether {
+async function pause(ms, signal) {
+  const timer = delay(Math.min(ms, LONGEST_TIMER_MS), { signal });
+  await timer.catch(() => {});
+}
+
+// --- 4. Requests
+
+/** The sidecar accepts no longer wait, so the client repeats its request. */
+const LONGEST_WAIT_MS = 3_600_000;
+/** The sidecar answers at most 13 s after the end of the wait. */
+const ACQUIRE_GRACE_MS = 15_000;
+/** For a release, and for the renewal that follows a long wait. */
+const REQUEST_TIMEOUT_MS = 5000;
+/** For a response that is overdue: after a cancellation, or after this process was blocked or suspended. */
+const CONFIRM_TIMEOUT_MS = 1000;
+
+/**
+ * The connection on which a lock was granted. While it stays open and this process is not suspended, the auto-started
+ * sidecar renews that lock itself. So a blocked event loop admits no second holder.
+ */
+class KeptConnection {
   /** @type {net.Socket | undefined} */
-  connection;
+  socket;
 }
 
-/** The sidecar has had its time for a response. */
-class TimedOut extends Error {}
-
 /**
- * Waits for the timeout of a request, and returns false if the signal has ended that. One timer would not do, because
- * after a blocked event loop it would fire before the request is even sent.
- * @param {number} timeoutMs @param {AbortSignal} signal
+ * Waits for the timeout of a request, and rejects if the signal is aborted. One timer would not do, because after a
+ * blocked event loop it would fire before the request is even sent.
+ * @param {number} timeoutMs
+ * @param {AbortSignal} signal
  */
-async function waitForSidecar(timeoutMs, signal) {
+async function waitForTimeout(timeoutMs, signal) {
   const elapsed = stopwatch();
-  // The event loop does its I/O between two timers, so it sends the request between these two.
-  if (!(await pause(1, signal))) return false;
-  if (!(await pause(1, signal))) return false;
 
+  // The event loop does its I/O between two timers, so it sends the request between these two.
+  await delay(1, { signal });
+  await delay(1, { signal });
+
+  // The sidecar gets time to answer, however late the request was sent. The response is read between these two timers.
   const readingMs = Math.min(timeoutMs / 2, 200);
-  const answeringMs = Math.max(timeoutMs - readingMs - elapsed(), Math.min(timeoutMs / 2, 500));
-  if (!(await pause(answeringMs, signal))) return false;
-  return pause(readingMs, signal);
+  const leastAnsweringMs = Math.min(timeoutMs / 2, 500);
+  const answeringMs = Math.max(timeoutMs - readingMs - elapsed(), leastAnsweringMs);
+  await delay(answeringMs, { signal });
+  await delay(readingMs, { signal });
 }
 
 /**
- * One request, on a connection of its own.
- * @param {net.NetConnectOpts} peer @param {string} head @param {number} timeoutMs
- * @param {AbortSignal} [signal] Closes only the sending half, because a grant may be on its way.
- * @param {Tether} [tether] Gets the connection, still open, if the response is a grant.
- * @returns {Promise<[number, any]>} The status and the body.
+ * Resolves to all that the sidecar sends on the socket.
+ * @param {net.Socket} socket
+ * @returns {Promise<string>}
  */
-async function exchange(peer, head, timeoutMs, signal, tether) {
-  const connection = net.connect({ ...peer, allowHalfOpen: tether !== undefined });
-  const finished = new AbortController();
-  let text = "";
-  const giveUpIn = async (/** @type {number} */ ms) => {
-    if (await waitForSidecar(ms, finished.signal)) connection.destroy(new TimedOut("timed out"));
-  };
-  const hangUp = () => {
-    connection.end();
-    void giveUpIn(LAST_CALL_MS);
-  };
-  void giveUpIn(timeoutMs);
-  try {
-    /** @type {string} */
-    const response = await new Promise((resolve, reject) => {
-      connection.setEncoding("utf8").on("data", (chunk) => (text += chunk));
-      connection.on("end", () => resolve(text));
-      // A busy event loop may have read the response, but not yet the end of the stream.
-      connection.on("error", (error) => (error instanceof TimedOut && text ? resolve(text) : reject(error)));
-      connection.write(head);
-      signal?.addEventListener("abort", hangUp);
+function readResponse(socket) {
+  return new Promise((resolve, reject) => {
+    let text = "";
+    socket.setEncoding("utf8");
+    socket.on("data", (chunk) => {
+      text += chunk;
     });
+    socket.on("end", () => resolve(text));
+    socket.on("error", (error) => {
+      // A busy event loop may have read the response, but not yet the end of the stream.
+      if (error instanceof TimedOut && text) {
+        resolve(text);
+      } else {
+        reject(error);
+      }
+    });
+  });
+}
+
+/**
+ * Sends one request, on a connection of its own.
+ * @param {net.NetConnectOpts} address
+ * @param {string} request
+ * @param {number} timeoutMs
+ * @param {AbortSignal} [signal] Closes only the sending half, because a grant may be on its way.
+ * @param {KeptConnection} [kept] Gets the connection, still open, if the response is a grant.
+ * @returns {Promise<{ status: number, body: any }>}
+ */
+async function exchange(address, request, timeoutMs, signal, kept) {
+  const socket = net.connect({ ...address, allowHalfOpen: kept !== undefined });
+  const finished = new AbortController();
+
+  /** @param {number} ms */
+  async function giveUpAfter(ms) {
+    try {
+      await waitForTimeout(ms, finished.signal);
+    } catch {
+      return; // The request has finished.
+    }
+    socket.destroy(new TimedOut("timed out"));
+  }
+
+  function cancel() {
+    socket.end();
+    void giveUpAfter(CONFIRM_TIMEOUT_MS);
+  }
+
+  void giveUpAfter(timeoutMs);
+  try {
+    const reading = readResponse(socket);
+    socket.write(request);
+    signal?.addEventListener("abort", cancel);
+    const response = await reading;
     if (!response) throw new Error("it has closed the connection");
-    const status = Number(response.slice(9, 12));
-    if (tether && status === 201) tether.connection = connection.unref();
-    return [status, status === 204 ? {} : JSON.parse(response.slice(response.indexOf("\r\n\r\n")))];
+
+    const status = Number(response.slice(9, 12)); // "HTTP/1.0 200 OK"
+    if (kept && status === 201) {
+      socket.unref();
+      kept.socket = socket;
+    }
+    const content = response.slice(response.indexOf("\r\n\r\n"));
+    const body = status === 204 ? {} : JSON.parse(content);
+    return { status, body };
   } finally {
     finished.abort(null);
-    signal?.removeEventListener("abort", hangUp);
-    if (tether?.connection !== connection) connection.destroy();
+    signal?.removeEventListener("abort", cancel);
+    if (kept?.socket !== socket) socket.destroy();
   }
 }
 
-/** A refusal that is not final: the holder is silent, and the sidecar has not yet watched it for a whole lease. */
-class MayBeDead extends Busy {}
+/**
+ * The error that a refusal of the sidecar stands for.
+ * @param {number} status
+ * @param {any} body
+ */
+function errorOfRefusal(status, body) {
+  if (status === 409) {
+    const busy = body.may_be_dead ? new HolderMayBeDead(body.error) : new Busy(body.error);
+    busy.holder = body.holder;
+    return busy;
+  }
+  if (status === 410) return new Lost(body.error);
+  if (status === 429 || status === 503) return new Unavailable(body.error);
+  return new ElectorError(body.error);
+}
+
+// --- 5. Sidecars
 
 /** Where requests go. */
 class Sidecar {
   label = "the auto-started sidecar";
-  /** @type {ElectorError | undefined} Why it serves no more. */
+  /** @type {ElectorError | undefined} Why the sidecar has stopped serving. */
   failure;
-  /** The leases and waits that need it. */
+  /** How many leases and waits need the sidecar. */
   users = 0;
 
   /** @returns {net.NetConnectOpts} */
-  peer() {
-    throw new Error("a subclass knows it");
+  address() {
+    throw new Error("each subclass defines its address");
   }
 
   headers() {
@@ -273,92 +449,116 @@ class Sidecar {
   }
 
   /** @param {AbortSignal} [_signal] Ends the wait. */
-  async ready(_signal) {}
+  async waitUntilStarted(_signal) {}
 
   /**
-   * @param {string} method @param {string} target @param {number} timeoutMs
-   * @param {AbortSignal} [signal] @param {Tether} [tether]
+   * Returns the body of the response, and throws a refusal.
+   * @param {string} method
+   * @param {string} target
+   * @param {number} timeoutMs
+   * @param {AbortSignal} [signal]
+   * @param {KeptConnection} [kept]
    */
-  send = async (method, target, timeoutMs, signal, tether) => {
-    /** @type {[number, any]} */
-    let [status, body] = [0, {}];
+  async send(method, target, timeoutMs, signal, kept) {
+    let response;
     try {
-      const head = `${method} ${target} HTTP/1.0\r\nHost: localhost\r\n${this.headers()}\r\n`;
-      [status, body] = await exchange(this.peer(), head, timeoutMs, signal, tether);
+      const request = `${method} ${target} HTTP/1.0\r\nHost: localhost\r\n${this.headers()}\r\n`;
+      response = await exchange(this.address(), request, timeoutMs, signal, kept);
     } catch (cause) {
       if (this.failure && target.endsWith("/renew")) throw new Lost(this.failure.message, { cause });
       const why = String(cause).split(" \0")[0]; // without the name of an abstract socket, which begins with NUL
       throw new Unavailable(`no answer from ${this.label}: ${why}`, { cause });
     }
-    if (status < 300) return body;
-    if (status === 409) throw Object.assign(new (body.may_be_dead ? MayBeDead : Busy)(body.error), { holder: body.holder });
-    throw new (status === 410 ? Lost : status === 429 || status === 503 ? Unavailable : ElectorError)(body.error);
-  };
+
+    if (response.status < 300) return response.body;
+    throw errorOfRefusal(response.status, response.body);
+  }
 }
 
-/** Once a file was found, `chdir` does not change which one is meant. @param {string} file */
-function pinned(file, longest = Infinity) {
+/** The longest path that fits into the address of a Unix socket, in bytes. */
+const LONGEST_SOCKET_PATH = 103;
+
+/**
+ * Makes the path of an existing file absolute, so that a later `chdir` does not change its meaning.
+ * @param {string} file
+ */
+function makeAbsolute(file, longest = Infinity) {
   if (typeof file !== "string" || path.isAbsolute(file) || !existsSync(file)) return file;
   const absolute = `${process.cwd()}/${file}`;
   return Buffer.byteLength(absolute) <= longest ? absolute : file;
 }
 
 /** A sidecar that somebody else has started. */
-class Shared extends Sidecar {
-  #socketPath;
-  #host;
-  #port;
+class SharedSidecar extends Sidecar {
+  /** @type {{ path: string } | { host: string, port: number }} */
+  #address;
   #tokenFile;
 
-  /** @param {string} address @param {string} [tokenFile] */
+  /**
+   * @param {string} address
+   * @param {string} [tokenFile]
+   */
   constructor(address, tokenFile) {
     super();
-    const [, socketPath] = /^unix:(.+)$/s.exec(address) ?? [];
-    const [, host, port] = /^(?:http:\/\/)?\[?([^/]+?)\]?:(\d+)\/?$/.exec(address) ?? [];
-    if (!socketPath && !port) throw new TypeError(`the address ${address} is neither unix:PATH nor HOST:PORT`);
     this.label = `the sidecar at ${address}`;
-    this.#socketPath = socketPath;
-    this.#host = host;
-    this.#port = Number(port);
-    this.#tokenFile = tokenFile && pinned(tokenFile);
-    this.peer();
+
+    const unix = /^unix:(?<file>.+)$/s.exec(address)?.groups;
+    const tcp = /^(?:http:\/\/)?\[?(?<host>[^/]+?)\]?:(?<port>\d+)\/?$/.exec(address)?.groups;
+    if (unix) {
+      this.#address = { path: makeAbsolute(unix.file, LONGEST_SOCKET_PATH) };
+    } else if (tcp) {
+      this.#address = { host: tcp.host, port: Number(tcp.port) };
+    } else {
+      throw new TypeError(`the address ${address} is neither unix:PATH nor HOST:PORT`);
+    }
+
+    if (tokenFile) this.#tokenFile = makeAbsolute(tokenFile);
   }
 
-  peer() {
-    this.#socketPath &&= pinned(this.#socketPath, 103); // what fits into the address of a socket
-    return this.#socketPath ? { path: this.#socketPath } : { host: this.#host, port: this.#port };
+  address() {
+    if ("path" in this.#address) {
+      // The socket may not have existed before.
+      this.#address.path = makeAbsolute(this.#address.path, LONGEST_SOCKET_PATH);
+    }
+    return this.#address;
   }
 
   headers() {
-    this.#tokenFile &&= pinned(this.#tokenFile);
-    return this.#tokenFile ? `Authorization: Bearer ${readFileSync(this.#tokenFile, "utf8").trim()}\r\n` : "";
+    if (!this.#tokenFile) return "";
+    this.#tokenFile = makeAbsolute(this.#tokenFile);
+    const token = readFileSync(this.#tokenFile, "utf8").trim();
+    return `Authorization: Bearer ${token}\r\n`;
   }
 }
 
 /** The package that npm installs next to the client, with the binary for this machine. */
-const binaryPackage = () => `dynamo-elector-${process.platform}-${process.arch}`;
+function binaryPackage() {
+  return `dynamo-elector-${process.platform}-${process.arch}`;
+}
 
 /** The binary of that package, or else the name to look up on PATH. */
 function findBinary() {
-  // A bundler may drop `import.meta.url`, or freeze it at the path of the build machine. Then `__filename` is the bundle.
-  for (const from of [import.meta.url, typeof __filename === "string" ? __filename : ""]) {
+  // A bundler may drop `import.meta.url`, or freeze it at the build machine's path. Then `__filename` is the bundle.
+  const bundle = typeof __filename === "string" ? __filename : "";
+  for (const from of [import.meta.url, bundle]) {
     try {
       return modules.createRequire(from).resolve(`${binaryPackage()}/dynamo-elector`);
     } catch {
-      // If PATH has none either, `missingBinary` explains it.
+      // If PATH has none either, `describeMissingBinary` explains it.
     }
   }
   return "dynamo-elector";
 }
 
 /** What is missing, and how to get it on this platform. */
-function missingBinary() {
+function describeMissingBinary() {
   const shared = "or pass the address of a shared sidecar to new Elector()";
   if (process.platform === "win32") return `the dynamo-elector binary does not run on Windows. Use WSL, ${shared}`;
+
   const missing = `the package ${binaryPackage()} was not found, and no dynamo-elector binary is on PATH.`;
-  if (process.platform !== "linux" || !["x64", "arm64"].includes(process.arch)) {
-    return `${missing} Run \`cargo install --locked --path cli\` in a clone of the project, ${shared}`;
-  }
+  const hasPackage = process.platform === "linux" && ["x64", "arm64"].includes(process.arch);
+  if (!hasPackage) return `${missing} Run \`cargo install --locked --path cli\` in a clone of the project, ${shared}`;
+
   return (
     `${missing} It is an optional dependency: run \`npm install --include=optional\`. If you bundle, copy ` +
     `node_modules/${binaryPackage()} into a node_modules folder next to the bundle. ` +
@@ -366,182 +566,285 @@ function missingBinary() {
   );
 }
 
-/** @param {string} binary @param {NodeJS.ErrnoException} cause */
-function spawnError(binary, cause) {
-  const isRefused = cause.code === "ENOENT" || cause.code === "EACCES";
-  // The other causes pass by themselves: the machine is out of processes or file descriptors.
-  if (!isRefused) return new Unavailable(`can't start the sidecar: ${cause.message}`, { cause });
+/**
+ * @param {string} binary
+ * @param {NodeJS.ErrnoException} cause
+ */
+function errorOfSpawn(binary, cause) {
+  if (cause.code !== "ENOENT" && cause.code !== "EACCES") {
+    // The binary is not at fault: the machine may be out of processes or file descriptors.
+    return new Unavailable(`can't start the sidecar: ${cause.message}`, { cause });
+  }
+
+  const remedy = "Run `chmod +x` on it, and deploy it in a way that keeps file modes";
   const why = path.isAbsolute(binary)
-    ? `${binary} can't be executed (${cause.code}). Run \`chmod +x\` on it, and deploy it in a way that keeps file modes`
-    : missingBinary();
+    ? `${binary} can't be executed (${cause.code}). ${remedy}`
+    : describeMissingBinary();
   return new ElectorError(`can't start the sidecar: ${why}`, { cause });
 }
 
-/** How long the auto-started sidecar may take to start. It gives up on credentials after a minute. */
-const START_MS = 90_000;
-/** So many sidecars stay without a user when another one starts. A test suite may use a new file for each test. */
-const IDLE_CHILDREN = 3;
+/**
+ * Calls `onLine` for each line from the pipe, without keeping the event loop alive.
+ * @param {net.Socket} pipe
+ * @param {(line: string) => void} onLine
+ */
+function readLines(pipe, onLine) {
+  let unfinishedLine = "";
+  pipe.unref();
+  pipe.setEncoding("utf8");
+  pipe.on("error", () => {}); // The end of the process follows, and is reported.
+  pipe.on("data", (chunk) => {
+    const lines = (unfinishedLine + chunk).split("\n");
+    unfinishedLine = lines.pop() ?? "";
+    for (const line of lines) onLine(line);
+  });
+}
 
-/** A sidecar of this process. It does not keep the event loop alive. */
-class Child extends Sidecar {
-  /** @type {Map<string, Child>} By their variables. Electors with the same settings and credentials share one. */
-  static #all = new Map();
-  #process;
-  #socket = "";
-  #lastError = "";
-
-  /** @param {Record<string, string>} variables */
-  static for(variables) {
-    const key = JSON.stringify(Object.entries(variables).sort());
-    const running = Child.#all.get(key);
-    if (running && !running.failure) return running;
-    const idle = [...Child.#all].filter(([other, child]) => other !== key && !child.users);
-    for (const [other, child] of idle.slice(0, -IDLE_CHILDREN)) {
-      Child.#all.delete(other);
-      child.failure ??= new Unavailable(`${child.label} was idle, and has ended`);
-      child.#process.stdin?.destroy();
-    }
-    const child = new Child(variables);
-    Child.#all.set(key, child);
-    return child;
+/**
+ * One line of the sidecar's output: an entry of its log, or the announcement of its socket.
+ * @param {string} line
+ * @returns {{ level: string, text: string, socket?: string }}
+ */
+function parseOutput(line) {
+  let fields;
+  try {
+    fields = { ...JSON.parse(line) };
+  } catch {
+    fields = {};
   }
+  delete fields.timestamp;
+  delete fields.target;
+
+  const { level = "ERROR", message = line, socket, ...details } = fields;
+  const pairs = Object.entries(details).map(([name, value]) => `${name}=${value}`);
+  return { level, text: [message, ...pairs].join(" "), socket };
+}
+
+/** How long the auto-started sidecar may take to start. It gives up on credentials after a minute. */
+const STARTUP_TIMEOUT_MS = 90_000;
+
+/** The auto-started sidecar. It does not keep the event loop alive. */
+class ChildSidecar extends Sidecar {
+  #process;
+  /** Empty while the sidecar is starting. */
+  #socket = "";
+  #startupErrors = "";
 
   /** @param {Record<string, string>} variables */
   constructor(variables) {
     super();
-    const words = ["serve", "--for-clients", "*", "--for-process", String(process.pid), "--log-format", "json"];
-    const env = { ...environment((name) => !isSetting(name)), ...variables };
     const binary = findBinary();
-    // In a session of its own, it gets no signal that is meant for the application's process group.
-    const child = (this.#process = spawn(binary, words, { env, detached: true }));
-    child.on("error", (cause) => (this.failure ??= spawnError(binary, cause)));
-    child.on("close", (code, signal) => {
-      const isRefusal = !this.#socket && !signal;
-      const why = (isRefusal && this.#lastError) || signal || `exit status ${code}`;
-      this.failure ??= new (isRefusal ? ElectorError : Unavailable)(`${this.label} has ended: ${why}`);
+    const words = ["serve", "--for-clients", "*", "--for-process", String(process.pid), "--log-format", "json"];
+    const env = { ...readEnvironment((name) => !selectsTable(name)), ...variables };
+    // In a session of its own, the sidecar gets no signal that is meant for the application's process group.
+    this.#process = spawn(binary, words, { env, detached: true });
+    this.#process.unref();
+
+    this.#process.on("error", (cause) => {
+      this.failure ??= errorOfSpawn(binary, cause);
     });
-    child.unref();
-    for (const pipe of [child.stdin, child.stdout, child.stderr]) {
-      let rest = "";
-      // Without file descriptors there are no pipes. An error of a pipe is followed by the end of the process.
-      /** @type {net.Socket | undefined} */ (pipe)?.unref().setEncoding("utf8").on("error", () => {}).on("data", (chunk) => {
-        const lines = (rest + chunk).split("\n");
-        rest = lines.pop() ?? "";
-        lines.forEach((line) => this.#read(line));
-      });
+    this.#process.on("close", (code, signal) => {
+      this.failure ??= this.#errorOfExit(code, signal);
+    });
+
+    for (const pipe of [this.#process.stdin, this.#process.stdout, this.#process.stderr]) {
+      // There are no pipes if this process is out of file descriptors.
+      if (pipe) readLines(/** @type {net.Socket} */ (pipe), (line) => this.#onLine(line));
     }
   }
 
-  peer() {
+  address() {
     if (this.failure) throw this.failure;
     return { path: this.#socket };
   }
 
   /** @param {AbortSignal} [signal] */
-  async ready(signal) {
+  async waitUntilStarted(signal) {
     // It polls, because a listener for each of many waiters would cause a warning.
-    for (const waited = stopwatch(); !this.#socket && !this.failure && !signal?.aborted; ) {
-      if (waited() > START_MS) throw new Unavailable(`${this.label} has not started in ${START_MS / 1000} s`);
+    const waited = stopwatch();
+    while (!this.#socket && !this.failure && !signal?.aborted) {
+      if (waited() > STARTUP_TIMEOUT_MS) {
+        throw new Unavailable(`${this.label} has not started in ${STARTUP_TIMEOUT_MS / 1000} s`);
+      }
       await delay(Math.max(waited() / 20, 1));
     }
     if (this.failure) throw this.failure;
   }
 
+  /** Closes the sidecar's standard input, so that it exits. */
+  dismiss() {
+    this.failure ??= new Unavailable(`${this.label} was idle, and has ended`);
+    this.#process.stdin?.destroy();
+  }
+
   /** @param {string} line */
-  #read(line) {
-    let fields = { level: "ERROR", message: line, socket: "", timestamp: "", target: "" };
-    try {
-      fields = { ...fields, ...JSON.parse(line) };
-    } catch {
-      // The line is the message.
-    }
-    const { level, message, socket, timestamp: _timestamp, target: _target, ...details } = fields;
-    const text = [message, ...Object.entries(details).map(([name, value]) => `${name}=${value}`)].join(" ");
-    if (socket && !this.#socket) {
+  #onLine(line) {
+    const { level, text, socket } = parseOutput(line);
+    const isStarting = !this.#socket;
+    if (isStarting && socket) {
       this.#socket = socket;
-    } else if (level === "ERROR" && !this.#socket) {
-      this.#lastError = `${this.#lastError} ${text}`.trim(); // The first call throws it.
+    } else if (isStarting && level === "ERROR") {
+      this.#startupErrors = `${this.#startupErrors} ${text}`.trim(); // The first request throws them.
     } else if (level !== "INFO") {
       warn(`sidecar: ${text}`);
     }
   }
-}
 
-/** Whether a variable says which table is meant. @param {string} name */
-const isSetting = (name) => /^(DYNAMO_ELECTOR_|AWS_ENDPOINT_URL|AWS_(REGION|DEFAULT_REGION|PROFILE)$)/.test(name);
-
-/** Whether a variable configures the AWS SDK in another way, such as its keys. @param {string} name */
-const isCredential = (name) => name.startsWith("AWS_") && !isSetting(name);
-
-/** @param {(name: string) => boolean} isWanted */
-const environment = (isWanted) =>
-  /** @type {Record<string, string>} */ (Object.fromEntries(Object.entries(process.env).filter(([name]) => isWanted(name))));
-
-/** @param {string} [embedded] */
-function readSettings(embedded) {
-  const variables = environment(isSetting);
-  for (const name of embedded ? ["JSON", "REGION", "PROFILE", "ENDPOINT_URL"] : ["JSON"]) {
-    delete variables[`DYNAMO_ELECTOR_${name}`];
+  /**
+   * @param {number | null} code
+   * @param {string | null} signal
+   */
+  #errorOfExit(code, signal) {
+    const ending = signal ?? `exit status ${code}`;
+    if (this.#socket || signal) return new Unavailable(`${this.label} has ended: ${ending}`);
+    return new ElectorError(`${this.label} has ended: ${this.#startupErrors || ending}`);
   }
-  const file = embedded ?? variables.DYNAMO_ELECTOR_EMBEDDED;
-  return file ? { ...variables, DYNAMO_ELECTOR_EMBEDDED: path.resolve(file) } : variables;
 }
+
+/** How many unused sidecars stay when another one starts. A test suite may use a new embedded file for each test. */
+const IDLE_SIDECARS = 3;
+
+/** @type {Map<string, ChildSidecar>} The auto-started sidecars, by their variables. */
+const children = new Map();
+
+/**
+ * Electors with the same settings and credentials share a sidecar.
+ * @param {Record<string, string>} variables
+ */
+function findOrStartSidecar(variables) {
+  const key = JSON.stringify(Object.entries(variables).sort());
+  const running = children.get(key);
+  if (running && !running.failure) return running;
+
+  const idle = [...children].filter(([otherKey, other]) => otherKey !== key && other.users === 0);
+  for (const [otherKey, other] of idle.slice(0, -IDLE_SIDECARS)) {
+    children.delete(otherKey);
+    other.dismiss();
+  }
+
+  const started = new ChildSidecar(variables);
+  children.set(key, started);
+  return started;
+}
+
+/** @param {string} variable */
+function selectsTable(variable) {
+  const isAwsSetting = ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_PROFILE"].includes(variable);
+  return isAwsSetting || variable.startsWith("DYNAMO_ELECTOR_") || variable.startsWith("AWS_ENDPOINT_URL");
+}
+
+/**
+ * Whether a variable configures the AWS SDK in another way, such as its keys.
+ * @param {string} variable
+ */
+function isCredential(variable) {
+  return variable.startsWith("AWS_") && !selectsTable(variable);
+}
+
+/** @param {(variable: string) => boolean} isWanted */
+function readEnvironment(isWanted) {
+  const entries = Object.entries(process.env).filter(([variable]) => isWanted(variable));
+  return /** @type {Record<string, string>} */ (Object.fromEntries(entries));
+}
+
+/** Finds or starts the sidecar of an elector. */
+class AutoStart {
+  #embedded;
+  /**
+   * Read on first use and then kept, so that the replacement of a dead sidecar uses the same table.
+   * @type {Record<string, string> | undefined}
+   */
+  #settings;
+  /** @type {ChildSidecar | undefined} */
+  #child;
+
+  /** @param {string} [embedded] */
+  constructor(embedded) {
+    if (embedded !== undefined) this.#embedded = path.resolve(embedded);
+  }
+
+  sidecar() {
+    if (!this.#child || this.#child.failure) {
+      if (!this.#settings) this.#settings = this.#readSettings();
+      this.#child = findOrStartSidecar({ ...readEnvironment(isCredential), ...this.#settings });
+    }
+    return this.#child;
+  }
+
+  #readSettings() {
+    const settings = readEnvironment(selectsTable);
+    delete settings.DYNAMO_ELECTOR_JSON; // This client decides the format of the sidecar's output.
+    if (this.#embedded) {
+      delete settings.DYNAMO_ELECTOR_REGION;
+      delete settings.DYNAMO_ELECTOR_PROFILE;
+      delete settings.DYNAMO_ELECTOR_ENDPOINT_URL;
+    }
+
+    const file = this.#embedded ?? settings.DYNAMO_ELECTOR_EMBEDDED;
+    if (file) settings.DYNAMO_ELECTOR_EMBEDDED = path.resolve(file);
+    return settings;
+  }
+}
+
+// --- 6. Elector
 
 /** Takes locks and wins elections, through a sidecar. */
 export class Elector {
-  /** @type {() => Sidecar} */
-  #sidecar;
+  /** @type {AutoStart | SharedSidecar} */
+  #target;
   #settleMs;
 
   /**
    * Uses the sidecar at `unix:PATH`, or at `HOST:PORT` with the file of its API token. Without an address, it starts a
    * sidecar on first use, which reads the same environment variables as the command line.
-   * @param {string | ElectorOptions} [address] @param {ElectorOptions} [options]
+   * @param {string | ElectorOptions} [address]
+   * @param {ElectorOptions} [options]
    */
   constructor(address, options = {}) {
     if (address !== null && typeof address === "object" && !(address instanceof URL)) {
-      [address, options] = [undefined, address];
+      options = address;
+      address = undefined;
     }
     const { tokenFile, embedded, settleMs } = checkOptions("Elector", options, ["tokenFile", "embedded", "settleMs"]);
+
     if (address === undefined) {
       if (tokenFile !== undefined) throw new TypeError("tokenFile needs the address of a sidecar");
-      const file = embedded === undefined ? undefined : path.resolve(embedded);
-      /** @type {Record<string, string> | undefined} Read once, so that the successor of a dead sidecar uses the same table. */
-      let settings;
-      /** @type {Child | undefined} */
-      let child;
-      this.#sidecar = () => {
-        if (!child || child.failure) child = Child.for({ ...environment(isCredential), ...(settings ??= readSettings(file)) });
-        return child;
-      };
+      this.#target = new AutoStart(embedded);
+      this.#settleMs = settleMs ?? 0;
     } else {
       if (embedded !== undefined) throw new TypeError("embedded is for an auto-started sidecar: leave out the address");
-      const shared = new Shared(String(address), tokenFile);
-      this.#sidecar = () => shared;
+      this.#target = new SharedSidecar(String(address), tokenFile);
+      this.#settleMs = settleMs;
     }
-    this.#settleMs = address === undefined ? (settleMs ?? 0) : settleMs;
   }
 
   /**
    * Runs `work` under the lock, or under any one of `slots` locks, and releases it. Throws `Lost` if the lock has not
    * lasted until the end of the work, so that no success is reported.
    * @template T
-   * @param {string} name @param {Options & { slots?: number }} options @param {(lock: Lease) => T | Promise<T>} work
+   * @param {string} name
+   * @param {Options & { slots?: number }} options
+   * @param {(lock: Lease) => T | Promise<T>} work
    * @returns {Promise<T>}
    */
   async withLock(name, options, work) {
     const given = checkCall("withLock", name, options, work);
-    return this.#take("locks", { name, slots: given.slots }, given, work);
+    const acquisition = await this.#acquireWithRetries("locks", name, given);
+    return acquisition.run(work);
   }
 
   /**
    * Runs `work` for one term of an election. Unlike a lock, a term ends when an operator hands it off.
    * @template T
-   * @param {string} name @param {Options} options @param {(term: Lease) => T | Promise<T>} work
+   * @param {string} name
+   * @param {Options} options
+   * @param {(term: Lease) => T | Promise<T>} work
    * @returns {Promise<T>}
    */
   async withTerm(name, options, work) {
-    return this.#take("terms", { name }, checkCall("withTerm", name, options, work), work);
+    const given = checkCall("withTerm", name, options, work);
+    const acquisition = await this.#acquireWithRetries("terms", name, given);
+    return acquisition.run(work);
   }
 
   /**
@@ -554,184 +857,349 @@ export class Elector {
    */
   lead(name, options, work) {
     const given = checkCall("lead", name, options, work);
-    const { signal, onError = (error) => console.error("leading %s:", name, error) } = given;
-    /** @param {number} waitMs @param {AbortSignal} stopped */
-    const ask = (waitMs, stopped) => this.#ask("terms", { name }, { ...given, waitMs, signal: stopped });
-    return startLeader(ask, work, onError, signal);
+    const onError = given.onError ?? ((error) => console.error("leading %s:", name, error));
+    /**
+     * @param {number} waitMs
+     * @param {AbortSignal} signal
+     */
+    const acquireTerm = (waitMs, signal) => this.#acquire("terms", name, { ...given, waitMs, signal });
+    const campaign = new Campaign(acquireTerm, work, onError, given.signal);
+
+    // A plain object, so that its functions can be passed on, as in `process.once("SIGTERM", leader.stop)`.
+    return {
+      stop: () => campaign.stop(),
+      wait: () => campaign.wait(),
+      get isLeader() {
+        return campaign.isLeader();
+      },
+      get error() {
+        return campaign.error;
+      },
+    };
   }
 
   /**
-   * @template T
-   * @param {string} kind @param {{ name: string, slots?: number }} what @param {Options} options
-   * @param {(lease: Lease) => T | Promise<T>} work
+   * @param {"locks" | "terms"} kind
+   * @param {string} name
+   * @param {Options & { slots?: number }} options
    */
-  async #take(kind, what, { waitMs = 0, ...options }, work) {
+  async #acquireWithRetries(kind, name, options) {
     const waited = stopwatch();
-    for (;;) {
-      let won;
+    const leftMs = () => (options.waitMs ?? 0) - waited();
+    while (true) {
       try {
-        won = await this.#ask(kind, what, { ...options, waitMs: Math.min(Math.max(waitMs - waited(), 0), 3_600_000) });
+        const waitMs = Math.min(Math.max(leftMs(), 0), LONGEST_WAIT_MS);
+        return await this.#acquire(kind, name, { ...options, waitMs });
       } catch (error) {
         options.signal?.throwIfAborted();
-        if (!(error instanceof Busy || error instanceof Unavailable) || waited() >= waitMs - 10) throw error;
-        await pause(Math.min(100 + 400 * Math.random(), waitMs - waited()), options.signal);
-        continue;
+        if (!isWorthRetrying(error) || leftMs() <= 10) throw error;
+        const jitteredMs = 100 + 400 * Math.random();
+        await pause(Math.min(jitteredMs, leftMs()), options.signal);
       }
-      return won.lease.run(work).finally(won.done);
     }
   }
 
   /**
-   * A grant that crosses the signal is given back before this throws.
-   * @param {string} kind @param {{ name: string, slots?: number }} what @param {Options} options
+   * @param {"locks" | "terms"} kind
+   * @param {string} name
+   * @param {Options & { slots?: number }} options
    */
-  async #ask(kind, { name, slots }, { waitMs = 0, ttlMs, watchdogMs = Infinity, signal }) {
-    signal?.throwIfAborted();
-    const sidecar = this.#sidecar();
-    // A term, a `ttlMs` and a watchdog all mean that the caller wants another process to take over from a hung one.
-    const outlastsHangs = sidecar instanceof Child && kind === "locks" && ttlMs === undefined && watchdogMs === Infinity;
-    const tether = outlastsHangs ? new Tether() : undefined;
-    const query = new URLSearchParams({ name });
-    if (!tether) query.set("ttl", `${Math.round(ttlMs ?? 10_000)}ms`);
-    if (slots !== undefined) query.set("slots", String(slots));
-    if (this.#settleMs !== undefined) query.set("settle", `${Math.round(this.#settleMs)}ms`);
-    const done = () => {
-      sidecar.users--;
-      tether?.connection?.destroy();
-    };
-    sidecar.users++;
-    try {
-      await sidecar.ready(signal);
-      for (let leftMs = waitMs; ; ) {
-        signal?.throwIfAborted();
-        const sinceAsked = stopwatch();
-        query.set("wait", `${Math.round(leftMs)}ms`);
-        try {
-          const granted = await sidecar.send("POST", `/v1/${kind}?${query}`, leftMs + 15_000, signal, tether);
-          const lease = new Lease(sidecar.send, granted, sinceAsked, watchdogMs, outlastsHangs, kind === "locks");
-          return { lease: await lease.begin(signal), done };
-        } catch (error) {
-          // Only this sidecar knows how long it has watched the holder, so a short script must not give up here.
-          if (!(error instanceof MayBeDead)) throw error;
-          leftMs = Math.max(leftMs - sinceAsked(), 0);
-        }
-      }
-    } catch (error) {
-      done();
-      if (!(error instanceof Busy)) throw error;
-      throw Object.assign(new Busy(`${name} is busy: ${error.message}`), { holder: error.holder });
-    }
+  async #acquire(kind, name, options) {
+    options.signal?.throwIfAborted();
+    const sidecar = this.#target instanceof AutoStart ? this.#target.sidecar() : this.#target;
+    const acquisition = new Acquisition(sidecar, kind, name, { ...options, settleMs: this.#settleMs });
+    await acquisition.waitForGrant();
+    return acquisition;
   }
 }
 
+/** One use of a sidecar, from the request for a lease until its release. */
+class Acquisition {
+  /** @type {Lease | undefined} */
+  lease;
+  #sidecar;
+  #kind;
+  #name;
+  #options;
+  /** @type {KeptConnection | undefined} Only for a lock that outlasts a blocked event loop. */
+  #kept;
+
+  /**
+   * @param {Sidecar} sidecar
+   * @param {"locks" | "terms"} kind As in the URL.
+   * @param {string} name
+   * @param {Options & { slots?: number, settleMs?: number }} options
+   */
+  constructor(sidecar, kind, name, options) {
+    this.#sidecar = sidecar;
+    this.#kind = kind;
+    this.#name = name;
+    this.#options = { ...options, watchdogMs: options.watchdogMs ?? Infinity };
+
+    // A term, a `ttlMs` and a watchdog all mean that the caller wants another process to take over from a hung one.
+    const hasOwnLimit = options.ttlMs !== undefined || this.#options.watchdogMs !== Infinity;
+    if (sidecar instanceof ChildSidecar && kind === "locks" && !hasOwnLimit) this.#kept = new KeptConnection();
+  }
+
+  /** A grant that crosses the signal is given back before this throws. */
+  async waitForGrant() {
+    this.#sidecar.users++;
+    try {
+      await this.#sidecar.waitUntilStarted(this.#options.signal);
+      this.lease = await this.#requestUntilFinalAnswer();
+    } catch (error) {
+      this.#leaveSidecar();
+      if (!(error instanceof Busy)) throw error;
+
+      const busy = new Busy(`${this.#name} is busy: ${error.message}`);
+      busy.holder = error.holder;
+      throw busy;
+    }
+  }
+
+  /**
+   * Runs the work under the lease that `waitForGrant` has got, and releases it.
+   * @template T
+   * @param {(lease: Lease) => T | Promise<T>} work
+   * @param {AbortSignal} [leaderStopped]
+   */
+  async run(work, leaderStopped) {
+    try {
+      return await /** @type {Lease} */ (this.lease).run(work, leaderStopped);
+    } finally {
+      this.#leaveSidecar();
+    }
+  }
+
+  async #requestUntilFinalAnswer() {
+    let waitMs = this.#options.waitMs ?? 0;
+    while (true) {
+      this.#options.signal?.throwIfAborted();
+      const sinceAsked = stopwatch();
+      try {
+        return await this.#request(waitMs, sinceAsked);
+      } catch (error) {
+        // Only this sidecar knows how long it has watched the holder, so a short script must not give up here.
+        if (!(error instanceof HolderMayBeDead)) throw error;
+        waitMs = Math.max(waitMs - sinceAsked(), 0);
+      }
+    }
+  }
+
+  /**
+   * @param {number} waitMs
+   * @param {() => number} sinceAsked
+   */
+  async #request(waitMs, sinceAsked) {
+    const { signal, watchdogMs } = this.#options;
+    const target = `/v1/${this.#kind}?${this.#query(waitMs)}`;
+    const granted = await this.#sidecar.send("POST", target, waitMs + ACQUIRE_GRACE_MS, signal, this.#kept);
+
+    const send = this.#sidecar.send.bind(this.#sidecar);
+    const outlastsHangs = this.#kept !== undefined;
+    const isLock = this.#kind === "locks";
+    const lease = new Lease(send, granted, sinceAsked, watchdogMs, outlastsHangs, isLock);
+    return lease.begin(signal);
+  }
+
+  /** @param {number} waitMs */
+  #query(waitMs) {
+    const { ttlMs = DEFAULT_TTL_MS, slots, settleMs } = this.#options;
+    const query = new URLSearchParams({ name: this.#name });
+    // The sidecar renews only a lock that was requested without a ttl.
+    if (!this.#kept) query.set("ttl", `${Math.round(ttlMs)}ms`);
+    if (this.#kind === "locks" && slots !== undefined) query.set("slots", String(slots));
+    if (settleMs !== undefined) query.set("settle", `${Math.round(settleMs)}ms`);
+    query.set("wait", `${Math.round(waitMs)}ms`);
+    return query;
+  }
+
+  #leaveSidecar() {
+    this.#sidecar.users--;
+    this.#kept?.socket?.destroy();
+  }
+}
+
+// --- 7. Leaders
+
+/** How long one request for a term waits. */
+const CAMPAIGN_WAIT_MS = 30_000;
+/** Only the end of a wait shows a follower that an outage is over, so the wait after an error is short. */
+const CAMPAIGN_WAIT_AFTER_ERROR_MS = 3000;
+/** The pause after an error. */
+const RETRY_MS = 1000;
+/** While a setting is wrong, that pause doubles up to this time, because each attempt may start a sidecar. */
+const LONGEST_BACKOFF_MS = 10_000;
 /** Work that returns sooner than this, without being told to, has probably only started something. */
 const SHORT_TERM_MS = 1000;
-/** After a wrong setting, the pause between attempts doubles up to this. Each attempt may start a sidecar. */
-const LONGEST_RETRY_MS = 10_000;
 
-/** Whether retrying is useless until somebody corrects a setting. @param {unknown} error */
-const isWrongSetting = (error) => error instanceof Error && !(error instanceof Busy || error instanceof Unavailable);
-
-/**
- * Campaigns, and runs `work` for each term, until it is stopped.
- * @param {(waitMs: number, stopped: AbortSignal) => Promise<{ lease: Lease, done: () => void }>} ask Asks for one term.
- * @param {(term: Lease) => unknown} work @param {(error: unknown) => void} onError @param {AbortSignal} [signal]
- * @returns {Leader}
- */
-function startLeader(ask, work, onError, signal) {
-  const stopped = new AbortController();
-  const stop = () => stopped.abort();
+/** Campaigns and runs the work, one term after the other, until it is stopped. */
+class Campaign {
+  /** @type {Error | null} Why the latest attempt failed. Null if it won, or if another process leads. */
+  error = null;
+  #acquireTerm;
+  #work;
+  #onError;
+  #stopped = new AbortController();
+  /** Resolves after `stop`, when the last term is released. */
+  #ended;
   /** @type {Lease | undefined} */
-  let term;
-  /** @type {Error | null} */
-  let failure = null;
-  /** @type {Set<(error: unknown) => void>} They reject the pending calls of `wait`. */
-  const waiters = new Set();
-  let hasWarned = false;
+  #latestTerm;
+  #backoffMs = RETRY_MS;
+  /** @type {Set<(error: unknown) => void>} Each rejects one pending call of `wait`. */
+  #waiters = new Set();
+  #hasWarnedOfEarlyReturn = false;
 
-  /** A faulty handler must not end the campaigns. @param {unknown} error */
-  const report = (error) => void (async () => onError(error))().catch((cause) => warn(`onError has failed: ${cause}`));
+  /**
+   * @param {(waitMs: number, signal: AbortSignal) => Promise<Acquisition>} acquireTerm
+   * @param {(term: Lease) => unknown} work
+   * @param {(error: unknown) => void} onError
+   * @param {AbortSignal} [signal] Has the effect of `stop`.
+   */
+  constructor(acquireTerm, work, onError, signal) {
+    this.#acquireTerm = acquireTerm;
+    this.#work = work;
+    this.#onError = onError;
+    this.#ended = this.#runUntilStopped(signal);
+  }
 
-  /** @param {Lease} lease */
-  async function workAndCheckReturn(lease) {
+  async stop() {
+    this.#stopped.abort();
+    await this.#ended;
+  }
+
+  /** @returns {Promise<void>} */
+  wait() {
+    if (isWrongSetting(this.error) && !this.#stopped.signal.aborted) return Promise.reject(this.error);
+    return new Promise((resolve, reject) => {
+      this.#waiters.add(reject);
+      this.#ended.then(resolve, reject);
+    });
+  }
+
+  isLeader() {
+    return this.#latestTerm !== undefined && hasTimeLeft(this.#latestTerm);
+  }
+
+  /** @param {AbortSignal} [signal] */
+  async #runUntilStopped(signal) {
+    const stop = () => this.#stopped.abort();
+    signal?.addEventListener("abort", stop);
+    if (signal?.aborted) stop();
+    try {
+      while (!this.#stopped.signal.aborted) await this.#attempt();
+    } finally {
+      signal?.removeEventListener("abort", stop);
+    }
+  }
+
+  /** Asks for one term, and serves it. */
+  async #attempt() {
+    let acquisition;
+    try {
+      const waitMs = this.error ? CAMPAIGN_WAIT_AFTER_ERROR_MS : CAMPAIGN_WAIT_MS;
+      acquisition = await this.#acquireTerm(waitMs, this.#stopped.signal);
+    } catch (error) {
+      if (!this.#stopped.signal.aborted) await this.#onRefusal(/** @type {Error} */ (error));
+      return;
+    }
+
+    this.#clearError();
+    this.#latestTerm = acquisition.lease;
+    try {
+      await acquisition.run((term) => this.#serve(term), this.#stopped.signal);
+    } catch (error) {
+      void this.#report(error);
+    }
+  }
+
+  /**
+   * Resolves when the next attempt is due.
+   * @param {Error} error
+   */
+  async #onRefusal(error) {
+    if (error instanceof Busy) {
+      this.#clearError();
+      return;
+    }
+
+    const isNew = String(this.error) !== String(error);
+    this.error = error;
+    if (isNew) void this.#report(error);
+    if (!isWrongSetting(error)) {
+      await pause(RETRY_MS, this.#stopped.signal);
+      return;
+    }
+
+    for (const reject of this.#waiters) reject(error);
+    this.#waiters.clear();
+    // A wrong setting is retried too, because an operator may create the table or grant the permission.
+    await pause(this.#backoffMs, this.#stopped.signal);
+    this.#backoffMs = Math.min(2 * this.#backoffMs, LONGEST_BACKOFF_MS);
+  }
+
+  #clearError() {
+    this.error = null;
+    this.#backoffMs = RETRY_MS;
+  }
+
+  /** @param {Lease} term */
+  async #serve(term) {
     const elapsed = stopwatch();
-    await work(lease);
-    if (hasWarned || elapsed() >= SHORT_TERM_MS || lease.stopping.aborted) return;
-    hasWarned = true;
+    await this.#work.call(undefined, term);
+    if (this.#hasWarnedOfEarlyReturn || elapsed() >= SHORT_TERM_MS || term.stopping.aborted) return;
+
+    this.#hasWarnedOfEarlyReturn = true;
     warn(
-      `the work of ${lease.name} returned immediately, which ends its term, so it will be called again and again. ` +
+      `the work of ${term.name} returned immediately, which ends its term, so it will be called again and again. ` +
         "Anything that it started keeps running without a term. Wait for term.stopping, then stop what you started",
     );
   }
 
-  async function campaign() {
-    let retryMs = 1000;
-    while (!stopped.signal.aborted) {
-      try {
-        // Only the end of a wait shows a follower that an outage is over, so the wait after an error is short.
-        const won = await ask(failure ? 3000 : 30_000, stopped.signal);
-        [term, failure, retryMs] = [won.lease, null, 1000];
-        await term.run(workAndCheckReturn, stopped.signal).catch(report).finally(won.done);
-      } catch (error) {
-        if (stopped.signal.aborted) return;
-        if (error instanceof Busy) {
-          [failure, retryMs] = [null, 1000];
-          continue;
-        }
-        const isNew = String(failure) !== String(error);
-        failure = /** @type {Error} */ (error);
-        if (isNew) report(error);
-        if (isWrongSetting(error)) {
-          waiters.forEach((reject) => reject(error));
-          waiters.clear();
-          await pause(retryMs, stopped.signal);
-          retryMs = Math.min(2 * retryMs, LONGEST_RETRY_MS);
-        } else {
-          await pause(1000, stopped.signal);
-        }
-      }
+  /**
+   * A faulty handler must not end the campaigns.
+   * @param {unknown} error
+   */
+  async #report(error) {
+    try {
+      await this.#onError.call(undefined, error);
+    } catch (cause) {
+      warn(`onError has failed: ${cause}`);
     }
   }
+}
 
-  signal?.addEventListener("abort", stop);
-  if (signal?.aborted) stop();
-  const done = campaign().finally(() => signal?.removeEventListener("abort", stop));
-  return {
-    async stop() {
-      stop();
-      await done;
-    },
-    wait() {
-      if (isWrongSetting(failure) && !stopped.signal.aborted) return Promise.reject(failure);
-      return new Promise((resolve, reject) => {
-        waiters.add(reject);
-        done.then(resolve, reject);
-      });
-    },
-    get isLeader() {
-      return term !== undefined && isValid(term);
-    },
-    get error() {
-      return failure;
-    },
-  };
+// --- 8. Lease
+
+/** A promise of the sidecar. It counts from before its request was sent, so it is never too long. */
+class PromisedTime {
+  /**
+   * @param {number} validForMs
+   * @param {() => number} sinceAsked
+   */
+  constructor(validForMs, sinceAsked) {
+    this.validForMs = validForMs;
+    this.sinceAsked = sinceAsked;
+  }
+
+  /** Negative after its end. */
+  leftMs() {
+    return this.validForMs - this.sinceAsked();
+  }
 }
 
 /**
- * Reads the clock like `remainingMs`, but decides no loss: a health check must not end a lease that the sidecar has kept.
- * `Lease` defines it, because it needs private fields.
+ * Reads the clock like `remainingMs`, but declares no loss: a health check must not end a lease that the sidecar has
+ * kept. `Lease` defines this function, because it needs private fields.
  * @type {(lease: Lease) => boolean}
  */
-let isValid;
-
-/** Whether an API has thrown the error because the signal was aborted. @param {any} error @param {AbortSignal} signal */
-const isAbort = (error, signal) =>
-  signal.aborted && (error === signal.reason || error?.name === "AbortError" || error?.code === "ERR_CANCELED");
-
-const AFTER_BLOCKING = "After synchronous code, await sleep(0) of the lease, which renews it";
+let hasTimeLeft;
 
 /** When the work under any lease of this thread last called `ensure` or `sleep`, or ended. */
 let anyWorkAliveAt = 0;
+
+const ADVICE_FOR_BLOCKING = "After synchronous code, await sleep(0) of the lease, which renews it";
+const NOT_RENEWED = "it was not renewed in time: the event loop was blocked, or the process suspended";
 
 /** A lock or a term. It is renewed while the event loop runs, until it is released or lost. */
 export class Lease {
@@ -740,33 +1208,43 @@ export class Lease {
   #watchdogMs;
   #outlastsHangs;
   #isLock;
-  #left;
-  /** With less time than this left, a renewal is overdue. */
-  #overdueMs;
-  /** With less time than this left, the work is told to stop. While all is well, much more is always left. */
-  #marginMs;
-  /** Why the latest renewal has brought too little time. */
-  #trouble = "";
-  /** Why the lease was lost. */
-  #cause = "";
+
+  /**
+   * The state only moves down this list. A request to stop leaves it unchanged, because the lease stays valid.
+   * @type {"granted" | "working" | "lost" | "released"}
+   */
+  #state = "granted";
+  #stopping = new AbortController();
+  #lost = new AbortController();
   /** Why the work was told to stop, unless the application or the handoff of a term has asked for that. */
   #stopCause = "";
-  #mayHaveSeenStop = false;
-  #aliveAt = steadyNow();
-  #needsRenewal;
-  #hasRun = false;
-  /** The work has one of the signals, so they must fire without waiting for an answer. */
-  #isWatched = false;
-  #lost = new AbortController();
-  #stopping = new AbortController();
+  #lossCause = "";
+
+  /** The promise that reaches furthest. */
+  #promised;
+  /** With less time than this left, a renewal is overdue. */
+  #overdueMs = 0;
+  /** The work is told to stop when less than this is left. While renewals succeed, much more is always left. */
+  #marginMs = 0;
+  /** Why renewals are failing. Empty while they succeed. */
+  #trouble = "";
+
+  /** The work's last sign of life, for the watchdog. */
+  #workAliveAt = steadyNow();
+  /** Whether the work has read `stopping` or `lost`, which must then fire without waiting for the sidecar. */
+  #hasWorkReadSignal = false;
+  #mayWorkHaveSeenStop = false;
 
   static {
-    isValid = (lease) => !lease.#lost.signal.aborted && lease.#left() > 0;
+    hasTimeLeft = (lease) => !lease.#isOver() && !lease.#hasRunOut();
   }
 
   /**
    * Only `Elector` calls it.
-   * @param {Send} send @param {Granted} granted @param {() => number} sinceAsked @param {number} watchdogMs
+   * @param {Send} send
+   * @param {Granted} granted
+   * @param {() => number} sinceAsked
+   * @param {number} watchdogMs
    * @param {boolean} [outlastsHangs] The sidecar keeps the lease while the event loop is blocked.
    */
   constructor(send, granted, sinceAsked, watchdogMs, outlastsHangs = false, isLock = false) {
@@ -774,158 +1252,243 @@ export class Lease {
     this.slot = granted.slot;
     /**
      * Larger than that of each earlier holder. Let your database refuse writes with a smaller one. If third-party lock
-     * clients share the table, set `DYNAMO_ELECTOR_FENCE_RECORD=true`, or else their locks have none, and this is `null`.
+     * clients share the table, set `DYNAMO_ELECTOR_FENCE_RECORD=true`, or else this is `null` for their locks.
      */
     this.fencingToken = /** @type {number} */ (granted.fencing_token);
     if (granted.fencing_token === null) {
-      warnOnce("fencingToken is null for locks that are shared with third-party clients: set DYNAMO_ELECTOR_FENCE_RECORD=true");
+      warnOnce(
+        "fencingToken is null for locks that are shared with third-party clients: set DYNAMO_ELECTOR_FENCE_RECORD=true",
+      );
     }
+
     this.#send = send;
     this.#path = `/v1/leases/${granted.id}`;
     this.#watchdogMs = watchdogMs;
     this.#outlastsHangs = outlastsHangs;
     this.#isLock = isLock;
-    this.#left = () => granted.valid_for_ms - sinceAsked();
-    this.#overdueMs = (granted.valid_for_ms * 2) / 3;
-    this.#marginMs = Math.min(granted.valid_for_ms / 5, 2000);
-    // The promise counts from before the wait, so little of it may be left.
-    this.#needsRenewal = sinceAsked() > granted.valid_for_ms / 10;
+    this.#promised = new PromisedTime(granted.valid_for_ms, sinceAsked);
+    this.#adjustThresholds(granted.valid_for_ms);
   }
 
-  // These two read the clock, because a timer may be late. A copy, as for another thread, does not have them.
+  // What the work can ask. The two signals are getters, so that they read the clock even if a timer is late, and so
+  // that a copy of the lease, as for another thread, does not have them.
 
   /** Aborted when the work should end: at a handoff, when the sidecar stops, and when the lease is about to be lost. */
   get stopping() {
-    this.#mayHaveSeenStop = true;
-    this.#watch();
+    this.#hasWorkReadSignal = true;
+    this.#mayWorkHaveSeenStop = true;
+    this.#loseIfRunOut();
     return this.#stopping.signal;
   }
 
   /** Aborted when the lease is lost or released; its `reason` says which. Pass it to `fetch` and the like. */
   get lost() {
-    this.#watch();
+    this.#hasWorkReadSignal = true;
+    this.#loseIfRunOut();
     return this.#lost.signal;
   }
 
   /** For how long nobody else can hold the lease, whatever happens. 0 if it is lost. */
   remainingMs() {
-    const left = this.#left();
-    // Work that has seen a loss may have stopped halfway. So the lease stays lost, even if the sidecar has it.
-    const blocked = `it was not renewed in time: the event loop was blocked, or the process suspended. ${AFTER_BLOCKING}`;
-    if (!(left > 0)) this.#end(this.#trouble || blocked);
-    return this.#lost.signal.aborted ? 0 : left;
+    const leftMs = this.#promised.leftMs(); // Read first, so that the result is never negative.
+    this.#loseIfRunOut();
+    return this.#isOver() ? 0 : leftMs;
   }
 
   /** Throws `Lost` unless more than this time is left. Call it before each step that has an effect. */
   ensure(ms = 0) {
-    const left = this.remainingMs();
-    this.#aliveAt = anyWorkAliveAt = steadyNow();
-    if (!left) throw new Lost(this.#lost.signal.reason.message);
-    const advice = this.#isRenewalOverdue() ? `. ${AFTER_BLOCKING}` : "";
-    if (!(left > ms)) throw new Lost(`${this.name} is certain for only ${Math.floor(left)} ms, not for ${ms} ms${advice}`);
+    const leftMs = this.remainingMs();
+    this.#noteSignOfLife();
+    if (this.#isOver()) throw new Lost(this.#lost.signal.reason.message);
+    if (leftMs > ms) return;
+
+    const advice = this.#isRenewalOverdue() ? `. ${ADVICE_FOR_BLOCKING}` : "";
+    throw new Lost(`${this.name} is certain for only ${Math.floor(leftMs)} ms, not for ${ms} ms${advice}`);
   }
 
-  /** Waits. Returns false as soon as the work should end. @param {number} ms */
+  /**
+   * Waits. Returns false as soon as the work should end.
+   * @param {number} ms
+   */
   async sleep(ms) {
-    anyWorkAliveAt = steadyNow();
-    this.#aliveAt = steadyNow() + (Number(ms) || 0);
+    this.#noteSignOfLife();
+    this.#workAliveAt += Number(ms) || 0; // The watchdog does not count the sleep.
     await pause(ms, this.#stopping.signal);
+
     await this.#renewIfOverdue();
-    await this.#confirm();
-    if (this.remainingMs() > 0 && !this.#stopping.signal.aborted) return true;
-    this.#mayHaveSeenStop = true;
+    await this.#renewIfRunOut();
+    this.#loseIfRunOut();
+
+    if (!this.#isOver() && !this.#stopping.signal.aborted) return true;
+    this.#mayWorkHaveSeenStop = true;
     return false;
   }
 
-  /** Only `Elector` calls it. @param {AbortSignal} [signal] */
+  #noteSignOfLife() {
+    this.#workAliveAt = steadyNow();
+    anyWorkAliveAt = this.#workAliveAt;
+  }
+
+  // From the grant to the release
+
+  /**
+   * Only `Elector` calls it. Makes the lease ready for the work, or else releases it and throws.
+   * @param {AbortSignal} [signal]
+   */
   async begin(signal) {
     try {
-      if (this.#needsRenewal && !signal?.aborted) await this.#askForPromise(5000);
-      this.#needsRenewal = false;
+      // The promise counts from before the wait, so little of it may be left.
+      const hasWaitedLong = this.#promised.sinceAsked() > this.#promised.validForMs / 10;
+      if (this.#state === "granted" && hasWaitedLong && !signal?.aborted) await this.#askForPromise(REQUEST_TIMEOUT_MS);
       signal?.throwIfAborted();
     } catch (cause) {
-      await this.#release(false);
+      await this.#release({ hasWorkFailed: false });
       throw new Unavailable(`${this.name} was lost as it was handed out: ${cause}`, { cause });
     }
     return this;
   }
 
   /**
-   * Only `Elector` calls it.
+   * Only `Elector` calls it. Runs the work, and releases the lease.
    * @template T
-   * @param {(lease: Lease) => T | Promise<T>} work @param {AbortSignal} [stopped]
+   * @param {(lease: Lease) => T | Promise<T>} work
+   * @param {AbortSignal} [stopped] Only for the work of `lead`: aborted when the leader is stopped.
    */
   async run(work, stopped) {
     // The end of the work releases the lease, so further work would run without it.
-    if (this.#hasRun) throw new Lost(`this lease of ${this.name} was used already: ask the elector for another one`);
-    this.#hasRun = true;
+    if (this.#state !== "granted") {
+      throw new Lost(`this lease of ${this.name} was used already: ask the elector for another one`);
+    }
+    this.#state = "working";
+
     const stop = () => this.#stopping.abort();
     stopped?.addEventListener("abort", stop);
     if (stopped?.aborted) stop();
-    this.#keep().catch((error) => this.#end(String(error)));
-    let failed = false;
+    this.#keepRenewing().catch((error) => this.#lose(String(error)));
+
+    let hasWorkFailed = false;
     try {
-      await this.#renewIfOverdue();
-      await this.#confirm();
-      this.ensure();
-      const working = (async () => work(this))().finally(() => (anyWorkAliveAt = steadyNow()));
-      const result = await working.catch((error) => {
-        // Work under `lead` may end by passing a signal on. That is a return, and the check below reports a loss.
-        if (!stopped || !isAbort(error, this.#stopping.signal)) throw error;
-        return /** @type {T} */ (undefined);
-      });
-      const wasCutShort = !stopped && this.#mayHaveSeenStop && this.#stopCause !== "";
-      await this.#confirm();
-      if (!this.remainingMs()) throw new Lost(`${this.name} was lost before the work under it had ended: ${this.#cause}`);
-      if (wasCutShort) throw new Lost(`the work under ${this.name} was told to stop, and may be incomplete: ${this.#stopCause}`);
-      return result;
+      return await this.#runAndCheck(work, { isLeader: Boolean(stopped) });
     } catch (error) {
-      failed = !(error instanceof Lost) && !isAbort(error, this.#stopping.signal);
+      hasWorkFailed = !(error instanceof Lost) && !isAbort(error, this.#stopping.signal);
       throw error;
     } finally {
       stopped?.removeEventListener("abort", stop);
-      await this.#release(failed);
+      await this.#release({ hasWorkFailed });
     }
   }
 
-  #watch() {
-    this.#isWatched = true;
-    this.remainingMs();
+  /**
+   * Throws `Lost` unless the lease is valid before the work, and has lasted until its end.
+   * @template T
+   * @param {(lease: Lease) => T | Promise<T>} work
+   * @param {{ isLeader: boolean }} options A request to stop is the ordinary end of a leader's work.
+   */
+  async #runAndCheck(work, { isLeader }) {
+    await this.#renewIfOverdue();
+    await this.#renewIfRunOut();
+    this.ensure();
+
+    let result;
+    try {
+      result = await work(this);
+    } catch (error) {
+      // A leader's work may end by passing a signal on. That counts as a return, and the check below reports a loss.
+      if (!isLeader || !isAbort(error, this.#stopping.signal)) throw error;
+    } finally {
+      anyWorkAliveAt = steadyNow();
+    }
+    const wasCutShort = !isLeader && this.#mayWorkHaveSeenStop && this.#stopCause !== "";
+
+    await this.#renewIfRunOut();
+    this.#loseIfRunOut();
+    if (this.#isOver()) throw new Lost(`${this.name} was lost before the work under it had ended: ${this.#lossCause}`);
+    if (wasCutShort) {
+      throw new Lost(`the work under ${this.name} was told to stop, and may be incomplete: ${this.#stopCause}`);
+    }
+    return /** @type {T} */ (result);
+  }
+
+  // How a lease ends
+
+  #isOver() {
+    return this.#state === "lost" || this.#state === "released";
+  }
+
+  /** Also true if the sidecar's response held no number. */
+  #hasRunOut() {
+    return !(this.#promised.leftMs() > 0);
+  }
+
+  /** The loss is final even if the sidecar has kept the lease, because the work may have stopped halfway. */
+  #loseIfRunOut() {
+    if (this.#hasRunOut()) this.#lose(this.#trouble || `${NOT_RENEWED}. ${ADVICE_FOR_BLOCKING}`);
   }
 
   /** @param {string} cause */
-  #end(cause) {
-    if (this.#lost.signal.aborted) return;
-    this.#cause = cause;
+  #lose(cause) {
+    if (this.#isOver()) return;
+    this.#state = "lost";
+    this.#lossCause = cause;
+
     const loss = new Lost(`${this.name} is lost: ${cause}`);
     // Nothing can stop the work from outside, and work that checks nothing would not learn of the loss until its end.
     warn(loss.message);
-    this.#abort(loss);
+    this.#abortSignals(loss);
   }
 
-  /** @param {Lost} reason */
-  #abort(reason) {
+  /** @param {{ hasWorkFailed: boolean }} outcome */
+  async #release({ hasWorkFailed }) {
+    this.#state = "released";
+    // Whatever the work has left running must stop, so the signals fire after a release too.
+    this.#abortSignals(new Lost(`${this.name} was released`));
+
+    const query = hasWorkFailed ? "?failed=true" : "";
+    try {
+      await this.#send("DELETE", this.#path + query, REQUEST_TIMEOUT_MS);
+    } catch (error) {
+      const { message } = /** @type {Error} */ (error);
+      warn(`${this.name} is not released, so others wait until it has run out: ${message}`);
+    }
+  }
+
+  /**
+   * A signal that is aborted already keeps its first reason.
+   * @param {Lost} reason
+   */
+  #abortSignals(reason) {
     this.#lost.abort(reason);
     this.#stopping.abort(reason);
   }
 
-  /** @param {boolean} failed */
-  async #release(failed) {
-    // Whatever the work has left running must stop, so the signals fire after a release too.
-    this.#abort(new Lost(`${this.name} was released`));
-    await this.#send("DELETE", this.#path + (failed ? "?failed=true" : ""), 5000).catch((error) =>
-      warn(`${this.name} is not released, so others wait until it has run out: ${error.message}`),
-    );
+  // Renewing
+
+  /** Runs in the background until the lease is over. */
+  async #keepRenewing() {
+    while (true) {
+      const leftMs = Math.max(this.#promised.leftMs(), 0);
+      await pause(Math.min(leftMs / 4 + 5, 2000), this.#lost.signal);
+
+      // Otherwise the renewal below decides, because the sidecar may have kept the lease of a blocked process.
+      if (this.#mustSignalOnTime()) this.#loseIfRunOut();
+      if (steadyNow() - this.#workAliveAt > this.#watchdogMs) {
+        // Hung work may wake up and act, so its lease is left to expire instead of being released.
+        this.#lose(`the work has shown no life for ${this.#watchdogMs} ms`);
+      }
+      if (this.#isOver()) return;
+
+      await this.#renew();
+    }
   }
 
-  /** After this process has stood still for longer than its promise, the sidecar may have kept the lease. */
-  async #confirm() {
-    while (!this.#lost.signal.aborted && !(this.#left() > 0)) await this.#renew();
+  /** Whether the work relies on a signal to fire when the promise ends. */
+  #mustSignalOnTime() {
+    return this.#hasWorkReadSignal && !this.#outlastsHangs;
   }
 
-  /** Work that blocks in many short steps leaves `#keep` no time to run. */
+  /** Work that blocks in many short steps leaves `#keepRenewing` no time to run. */
   #isRenewalOverdue() {
-    return !this.#lost.signal.aborted && !this.#trouble && this.#left() < this.#overdueMs;
+    return !this.#isOver() && !this.#trouble && this.#promised.leftMs() < this.#overdueMs;
   }
 
   /**
@@ -935,62 +1498,96 @@ export class Lease {
   async #renewIfOverdue() {
     while (this.#isRenewalOverdue()) {
       const askedAt = steadyNow();
-      await this.#renew(LAST_CALL_MS);
-      const hasWaitedForOtherBlocks = steadyNow() - askedAt > LAST_CALL_MS && anyWorkAliveAt > askedAt;
+      await this.#renew(CONFIRM_TIMEOUT_MS);
+
+      const hasWaitedForOtherBlocks = steadyNow() - askedAt > CONFIRM_TIMEOUT_MS && anyWorkAliveAt > askedAt;
       if (!hasWaitedForOtherBlocks || this.#stopping.signal.aborted) return;
     }
   }
 
-  /** Returns why the promise is too short, or "" if it is not. @param {number} timeoutMs */
-  async #askForPromise(timeoutMs) {
-    const sinceAsked = stopwatch();
-    const answer = await this.#send("POST", `${this.#path}/renew`, timeoutMs);
-    const left = () => answer.valid_for_ms - sinceAsked();
-    if (left() > this.#left()) this.#left = left;
-    this.#marginMs = Math.max(this.#marginMs, Math.min(answer.valid_for_ms / 5, 2000));
-    this.#overdueMs = (answer.valid_for_ms * 2) / 3;
-    if (answer.stop && this.#isLock) this.#stopCause = "the sidecar is giving the lock up";
-    if (answer.stop) this.#stopping.abort();
-    if (answer.valid_for_ms > this.#marginMs) return "";
-    return answer.stop ? "its time to stop is over" : "the sidecar can't renew it in the table";
+  /** After this process was blocked or suspended for longer than its promise, the sidecar may have kept the lease. */
+  async #renewIfRunOut() {
+    while (!this.#isOver() && this.#hasRunOut()) await this.#renew();
   }
 
+  /** Makes one attempt, and acts on its failure. */
   async #renew(longestMs = Infinity) {
-    const [sinceAsked, left] = [stopwatch(), this.#left()];
-    const promiseBefore = this.#left;
-    const mustMeetDeadline = this.#trouble || (this.#isWatched && !this.#outlastsHangs);
-    const lastAttemptMs = left > 0 && mustMeetDeadline ? left : LAST_CALL_MS;
-    // The first attempt that fails must leave the work its margin to finish.
-    const timeoutMs = Math.min(left > 1.5 * this.#marginMs ? left - this.#marginMs : lastAttemptMs, longestMs);
+    const elapsed = stopwatch();
+    const promisedBefore = this.#promised;
+    const timeoutMs = Math.min(this.#renewalTimeoutMs(), longestMs);
+
     try {
-      this.#trouble = await this.#askForPromise(timeoutMs);
-      if (!this.#trouble) return; // If little of this promise is left, this process was late in reading it.
+      const response = await this.#askForPromise(timeoutMs);
+      this.#trouble = this.#troubleOf(response);
     } catch (error) {
       const { message, cause } = /** @type {Error} */ (error);
-      if (error instanceof Lost) return this.#end(this.#trouble || message);
+      if (error instanceof Lost) {
+        this.#lose(this.#trouble || message);
+        return;
+      }
+
       // The sidecar closes a connection on which a blocked process has sent nothing.
-      const hasStoodStill = !(cause instanceof TimedOut) && sinceAsked() > timeoutMs + 500;
-      if (hasStoodStill || this.#left !== promiseBefore) return; // A later attempt decides.
-      // The first trouble is the cause. The last attempts may only lack the time for an answer.
+      const wasBlocked = !(cause instanceof TimedOut) && elapsed() > timeoutMs + 500;
+      const hasOtherAttemptSucceeded = this.#promised !== promisedBefore;
+      if (wasBlocked || hasOtherAttemptSucceeded) return; // A later attempt decides.
+
+      // The first failure is the cause. Later attempts may only lack the time for an answer.
       this.#trouble ||= message;
     }
-    if (this.remainingMs() <= this.#marginMs && !this.#stopping.signal.aborted) {
-      const outage = new Unavailable(`${this.name} is about to be lost: ${this.#trouble}`);
-      warn(outage.message);
-      this.#stopCause = this.#trouble;
-      this.#stopping.abort(outage);
-    }
+
+    // Without trouble, little is left only if this process was late in reading the response.
+    if (this.#trouble) this.#stopIfNearlyOver();
   }
 
-  async #keep() {
-    while (await pause(Math.min(Math.max(this.#left(), 0) / 4 + 5, 2000), this.#lost.signal)) {
-      // If the sidecar has probably kept the lease while the event loop was blocked, the renewal below decides.
-      if (this.#isWatched && !this.#outlastsHangs && !this.remainingMs()) return;
-      // Hung work may wake up and act, so its lease is not released. It runs out.
-      if (steadyNow() - this.#aliveAt > this.#watchdogMs) {
-        return this.#end(`the work has shown no life for ${this.#watchdogMs} ms`);
-      }
-      await this.#renew();
+  #renewalTimeoutMs() {
+    const leftMs = this.#promised.leftMs();
+    // If this attempt fails, the work still has its margin to finish.
+    if (leftMs > 1.5 * this.#marginMs) return leftMs - this.#marginMs;
+    if (leftMs > 0 && (this.#trouble || this.#mustSignalOnTime())) return leftMs;
+    return CONFIRM_TIMEOUT_MS;
+  }
+
+  /**
+   * Sends a renewal, and takes over the promise and any request to stop.
+   * @param {number} timeoutMs
+   */
+  async #askForPromise(timeoutMs) {
+    const sinceAsked = stopwatch();
+    const response = await this.#send("POST", `${this.#path}/renew`, timeoutMs);
+
+    const promised = new PromisedTime(response.valid_for_ms, sinceAsked);
+    if (promised.leftMs() > this.#promised.leftMs()) this.#promised = promised;
+    this.#adjustThresholds(response.valid_for_ms);
+
+    if (response.stop) {
+      if (this.#isLock) this.#stopCause = "the sidecar is giving the lock up";
+      this.#stopping.abort();
     }
+    return response;
+  }
+
+  /** @param {number} validForMs The length of the latest promise. */
+  #adjustThresholds(validForMs) {
+    this.#overdueMs = (validForMs * 2) / 3;
+    this.#marginMs = Math.max(this.#marginMs, Math.min(validForMs / 5, 2000));
+  }
+
+  /**
+   * Why a renewal has brought too little time, or "" if it has brought enough.
+   * @param {{ valid_for_ms: number, stop?: boolean }} response
+   */
+  #troubleOf(response) {
+    if (response.valid_for_ms > this.#marginMs) return "";
+    return response.stop ? "its time to stop is over" : "the sidecar can't renew it in the table";
+  }
+
+  #stopIfNearlyOver() {
+    this.#loseIfRunOut();
+    if (this.#stopping.signal.aborted || this.#promised.leftMs() > this.#marginMs) return;
+
+    const outage = new Unavailable(`${this.name} is about to be lost: ${this.#trouble}`);
+    warn(outage.message);
+    this.#stopCause = this.#trouble;
+    this.#stopping.abort(outage);
   }
 }
