@@ -332,7 +332,7 @@ async function waitForTimeout(timeoutMs, signal) {
 
   // The sidecar gets time to answer, however late the request was sent. The response is read between these two timers.
   const readingMs = Math.min(timeoutMs / 2, 200);
-  const leastAnsweringMs = Math.min(timeoutMs / 2, 500);
+  const leastAnsweringMs = Math.min(timeoutMs, CONFIRM_TIMEOUT_MS) - readingMs;
   const answeringMs = Math.max(timeoutMs - readingMs - elapsed(), leastAnsweringMs);
   await delay(answeringMs, { signal });
   await delay(readingMs, { signal });
@@ -1512,6 +1512,7 @@ export class Lease {
 
   /** Makes one attempt, and acts on its failure. */
   async #renew(longestMs = Infinity) {
+    const askedAt = steadyNow();
     const elapsed = stopwatch();
     const promisedBefore = this.#promised;
     const timeoutMs = Math.min(this.#renewalTimeoutMs(), longestMs);
@@ -1526,10 +1527,13 @@ export class Lease {
         return;
       }
 
+      // In the next three cases, a later attempt decides.
+      if (this.#promised !== promisedBefore) return;
+      const wasBlocked = elapsed() > timeoutMs + 500;
       // The sidecar closes a connection on which a blocked process has sent nothing.
-      const wasBlocked = !(cause instanceof TimedOut) && elapsed() > timeoutMs + 500;
-      const hasOtherAttemptSucceeded = this.#promised !== promisedBefore;
-      if (wasBlocked || hasOtherAttemptSucceeded) return; // A later attempt decides.
+      if (wasBlocked && !(cause instanceof TimedOut)) return;
+      // After steps of the work, many renewals reach the sidecar together. Those steps end if the sidecar stays silent.
+      if (wasBlocked && anyWorkAliveAt > askedAt) return;
 
       // The first failure is the cause. Later attempts may only lack the time for an answer.
       this.#trouble ||= message;

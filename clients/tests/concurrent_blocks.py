@@ -22,7 +22,7 @@ async def batch(name):
         async with elector.lock(name) as lock:
             for _ in range(STEPS):
                 await asyncio.sleep(0); lock.ensure(1.0)
-                say('step', name, time.time()); time.sleep(SECONDS)
+                say(f'step {name} {time.time()}'); time.sleep(SECONDS)
         say('complete')
     except ElectorError as error: say(f'{type(error).__name__}: {error}')
 async def main(): await asyncio.gather(*(batch(f'k{number}') for number in range(BLOCKS)))
@@ -141,7 +141,7 @@ def cases(is_all):
 
 def main(is_all):
     runs = {}
-    with ThreadPoolExecutor(16) as threads:
+    with ThreadPoolExecutor(9) as threads:
         for case, *arguments in cases(is_all):
             runs[f"{case.__name__} {arguments}"] = threads.submit(case, *arguments)
             time.sleep(1)  # so that not all processes start together
