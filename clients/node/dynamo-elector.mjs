@@ -1231,8 +1231,7 @@ export class Lease {
 
   /** The work's last sign of life, for the watchdog. */
   #workAliveAt = steadyNow();
-  /** Whether the work has read `stopping` or `lost`, which must then fire without waiting for the sidecar. */
-  #hasWorkReadSignal = false;
+  #isWatchingDeadline = false;
   #mayWorkHaveSeenStop = false;
 
   static {
@@ -1275,16 +1274,14 @@ export class Lease {
 
   /** Aborted when the work should end: at a handoff, when the sidecar stops, and when the lease is about to be lost. */
   get stopping() {
-    this.#hasWorkReadSignal = true;
     this.#mayWorkHaveSeenStop = true;
-    this.#loseIfRunOut();
+    this.#onSignalRead();
     return this.#stopping.signal;
   }
 
   /** Aborted when the lease is lost or released; its `reason` says which. Pass it to `fetch` and the like. */
   get lost() {
-    this.#hasWorkReadSignal = true;
-    this.#loseIfRunOut();
+    this.#onSignalRead();
     return this.#lost.signal;
   }
 
@@ -1322,6 +1319,21 @@ export class Lease {
     if (!this.#isOver() && !this.#stopping.signal.aborted) return true;
     this.#mayWorkHaveSeenStop = true;
     return false;
+  }
+
+  #onSignalRead() {
+    this.#loseIfRunOut();
+    // For a lock that the sidecar keeps while the event loop is blocked, the next renewal decides instead.
+    if (!this.#isWatchingDeadline && !this.#outlastsHangs) void this.#watchDeadline();
+  }
+
+  /** Work that has a signal relies on it to fire when the promise ends, even while a renewal is in flight. */
+  async #watchDeadline() {
+    this.#isWatchingDeadline = true;
+    while (!this.#isOver()) {
+      await pause(Math.max(this.#promised.leftMs(), 1), this.#lost.signal);
+      this.#loseIfRunOut();
+    }
   }
 
   #noteSignOfLife() {
@@ -1469,8 +1481,6 @@ export class Lease {
       const leftMs = Math.max(this.#promised.leftMs(), 0);
       await pause(Math.min(leftMs / 4 + 5, 2000), this.#lost.signal);
 
-      // Otherwise the renewal below decides, because the sidecar may have kept the lease of a blocked process.
-      if (this.#mustSignalOnTime()) this.#loseIfRunOut();
       if (steadyNow() - this.#workAliveAt > this.#watchdogMs) {
         // Hung work may wake up and act, so its lease is left to expire instead of being released.
         this.#lose(`the work has shown no life for ${this.#watchdogMs} ms`);
@@ -1479,11 +1489,6 @@ export class Lease {
 
       await this.#renew();
     }
-  }
-
-  /** Whether the work relies on a signal to fire when the promise ends. */
-  #mustSignalOnTime() {
-    return this.#hasWorkReadSignal && !this.#outlastsHangs;
   }
 
   /** Work that blocks in many short steps leaves `#keepRenewing` no time to run. */
@@ -1547,7 +1552,7 @@ export class Lease {
     const leftMs = this.#promised.leftMs();
     // If this attempt fails, the work still has its margin to finish.
     if (leftMs > 1.5 * this.#marginMs) return leftMs - this.#marginMs;
-    if (leftMs > 0 && (this.#trouble || this.#mustSignalOnTime())) return leftMs;
+    if (leftMs > 0 && (this.#trouble || this.#isWatchingDeadline)) return leftMs;
     return CONFIRM_TIMEOUT_MS;
   }
 

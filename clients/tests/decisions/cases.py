@@ -89,6 +89,7 @@ class Case:
 CANCELS = "Only asyncio can interrupt the work."
 LEAVES_TO_KEEPER = "Python gives an unused lease back in the background, because Ctrl-C must not wait for that."
 RELEASES_FIRST = "`onError` may end the process, so Node releases first."
+NO_BUSY_LOOP = "Threads have no event loop that other code could keep busy."
 ASKS_IN_ENSURE = "Python's `ensure` can wait for the sidecar. In Node, only `sleep` can."
 
 ACQUIRING = [
@@ -191,6 +192,15 @@ LOSING = [
         renew={0: SILENCE},
         differs={"asyncio": "0 acquire, 6.4 stopping, 8 cancelled, 8 release, 8 Lost"},
         why=CANCELS,
+    ),
+    Case(
+        "loss is signalled on time although other code always blocks",
+        "await lost",
+        "0 acquire, <8.4 lost, release, Lost",
+        renew={0: SILENCE},
+        pauses={0.5 + 0.301 * number: 0.3 for number in range(100)},
+        differs={"threads": None, "asyncio": "0 acquire, <9.5 cancelled, release, Lost"},
+        why=f"{CANCELS} It may ask the sidecar first, because no work runs meanwhile. {NO_BUSY_LOOP}",
     ),
     Case(
         "work that an outage has stopped is not complete",
@@ -300,7 +310,7 @@ BLOCKING = [
         renew={0: SILENCE},
         pauses={0.5 + 0.601 * number: 0.6 for number in range(100)},
         differs={"threads": None, "asyncio": "0 acquire, <20 cancelled, release, Lost"},
-        why=f"{CANCELS} No other code blocks threads in this way.",
+        why=f"{CANCELS} {NO_BUSY_LOOP}",
     ),
     Case(
         "suspended process takes no step after its lease has expired",
