@@ -1573,8 +1573,13 @@ def _cancellations(task: asyncio.Task[Any]) -> int:
 
 
 async def _send_async(request: _Request, holding: _TaskKeeper) -> _Response:
+    import asyncio
+
     exchange = _spawn(_exchange(request, holding))
     try:
+        if not request.is_urgent:
+            await asyncio.sleep(0)  # The request is sent in this turn, and other tasks may block the loop before that.
+
         # Several timers, because an event loop that was blocked beyond the first needs some turns to read the response.
         last_part = min(request.timeout / 2, 0.2)
         timers = 1 if request.is_urgent else 10

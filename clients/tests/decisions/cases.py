@@ -477,6 +477,15 @@ CONCURRENT = [
         is_auto_started=True,
     ),
     Case(
+        "request that another block's step has held up gets its whole timeout",
+        "idle 1, idle 0, block 20",
+        "acquire, release, done",
+        blocks=2,
+        stagger=1.5,
+        is_auto_started=True,
+        acquire={0: grant(after=0.5)},
+    ),
+    Case(
         "concurrent blocks take no step after a loss",
         "idle 1, sleep 0, ensure 1, step",
         "0 acquire, told to stop, 30.5 release, 30.5 Lost",
