@@ -502,7 +502,7 @@ CONCURRENT = [
         "0 acquire, <20 step, release, done",
         is_auto_started=True,
         renew={0: promise(after=0.002)},
-        pauses={0.5 + 1.501 * number: 1.5 for number in range(40)},
+        pauses={0.5 + 3.001 * number: 3 for number in range(40)},
     ),
     Case(
         "silent sidecar holds up all overdue leases for one second",
