@@ -78,6 +78,27 @@ jobs:
         run: '"$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba'
       - run: sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$RUNNER_TEMP/mamba/bin" $GATE platforms
 
+  newest-runtimes:
+    name: the clients on the newest Python and Node.js
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Install Python and Node.js
+        run: |
+          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/newest" --override-channels --channel conda-forge python nodejs
+          echo "$RUNNER_TEMP/newest/bin" >>"$GITHUB_PATH"
+      - run: cargo build --bin dynamo-elector
+      - name: Test the clients
+        env:
+          PROGRAM: target/debug/dynamo-elector
+        run: |
+          for suite in decisions/test_decisions test_python test_asyncio test_own test_node; do
+            python3 -B "clients/tests/$suite.py"
+          done
+
   msrv:
     name: minimum supported Rust version
     runs-on: ubuntu-24.04
@@ -91,7 +112,7 @@ jobs:
 
   # This job has never run. `cargo test` includes the README's "Try it", with two processes and a handoff.
   macos:
-    name: the README on macOS
+    name: the README and the clients on macOS
     if: ${{ !inputs.linux-only }}
     runs-on: macos-15
     timeout-minutes: 60
@@ -102,6 +123,13 @@ jobs:
       - run: cargo build --bin dynamo-elector
       - run: cargo run --example singleton_scheduler
       - run: cargo test
+      # The clients' other suites read /proc.
+      - name: Test the clients
+        env:
+          PROGRAM: target/debug/dynamo-elector
+        run: |
+          python3 -B clients/tests/decisions/test_decisions.py
+          python3 -B clients/tests/test_python.py
 
   windows:
     name: check the library on Windows
