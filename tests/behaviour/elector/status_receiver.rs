@@ -1,12 +1,14 @@
 //! The status in a tokio watch channel.
 
 use std::sync::mpsc;
+use std::time::Duration;
 
-use dynamo_elector::{Elector, EndReason, Role, Status, StopReason};
+use dynamo_elector::{Elector, Embedded, EndReason, LockClient, Role, Status, StopReason, Timing};
 use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
 
 use crate::fixture::candidate;
-use crate::support::{cut, millis, sleep, within};
+use crate::support::{cut, millis, seconds, sleep, within};
 
 const STOPPED: Role = Role::Stopped(StopReason::ShutDown);
 
@@ -129,4 +131,53 @@ async fn task_ends_with_the_last_receiver() {
     drop(clone);
     sleep(1).await;
     assert_eq!(tasks(), before);
+}
+
+/// Waits until this process has `number` threads of status receivers. Only Linux shows them.
+async fn wait_for_threads(number: usize) {
+    let count = || {
+        let threads = std::fs::read_dir("/proc/self/task").unwrap();
+        let names = threads.filter_map(|thread| std::fs::read(thread.ok()?.path().join("comm")).ok());
+        names.filter(|name| name == b"elector-status\n").count()
+    };
+    let counted = async {
+        while cfg!(target_os = "linux") && count() != number {
+            sleep(10).await;
+        }
+    };
+    within(60_000, counted).await;
+}
+
+/// With the threads of production. One thread runs the elector's loop, so a send that blocked it would stop all terms.
+#[tokio::test]
+async fn borrow_for_three_leases_stalls_only_its_channel_in_real_time() {
+    let lease = seconds(1);
+    let timing = Timing::builder().lease(lease).validity(millis(700)).build().unwrap();
+    let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").timing(timing).build().await.unwrap();
+    let builder = Elector::builder(&locks, "e").handoff_notice(Duration::ZERO);
+    let elector = builder.start().unwrap().into_elector();
+
+    let mut borrowed = elector.status_receiver();
+    let end_borrow = hold_borrow(&borrowed);
+    let mut other =
+        std::thread::scope(|outside_of_runtime| outside_of_runtime.spawn(|| elector.status_receiver()).join().unwrap());
+    let unused = elector.status_receiver();
+    wait_for_threads(3).await;
+    drop(unused);
+    wait_for_threads(2).await;
+
+    let began = Instant::now();
+    let mut last_token = None;
+    while began.elapsed() < lease * 3 {
+        let new_term = other.wait_for(|status| status.fencing_token() > last_token);
+        last_token = within(60_000, new_term).await.unwrap().fencing_token();
+        within(60_000, elector.hand_off()).await;
+    }
+    within(60_000, elector.shutdown()).await;
+    within(60_000, other.wait_for(|status| status.role == STOPPED)).await.unwrap();
+
+    end_borrow();
+    within(60_000, borrowed.wait_for(|status| status.role == STOPPED)).await.unwrap();
+    assert!(within(60_000, borrowed.changed()).await.is_err());
+    wait_for_threads(0).await;
 }
