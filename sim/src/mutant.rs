@@ -44,6 +44,8 @@ pub(crate) enum Mutant {
     AbsentIsReleased,
     /// R8 broken: a late response revives a lease that is past its deadline.
     ReviveAfterDeadline,
+    /// R8 broken: a lease that is given up after its deadline ends for the user's reason.
+    ExpiredLeaseResigns,
     /// R8 broken: a renewal stores its deadline although the lease is over.
     EndOverwritten,
     /// R11 broken: the next write waits until the one before is answered.

@@ -47,6 +47,7 @@ expected! {
     "R7" "the lease of a dead process is released while its work runs": ReleasedBeforeBurial breaks "I5";
     "R3" "the release of a dead process names its owner, not versions": WillNamesOwner breaks "I1" | "I3" | "I5" | "R4";
     "R8" "a late response revives a lease that is past its deadline": ReviveAfterDeadline breaks "R8";
+    "R8" "a lease that is given up after its deadline counts as resigned": ExpiredLeaseResigns breaks "R8";
     "R9" "the clock does not count suspended time": ClockStopsInSuspend breaks "I1";
     "R9" "the lease is valid until a timer fires": ValidUntilTimerFires breaks "I1";
     "R9" "after a suspend the keeper waits for its timers": NoClockComparison breaks "R9";

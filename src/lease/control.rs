@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
+use crate::clock::Clock;
 use crate::error::Error;
 use crate::panics::catch_panic;
 use crate::protocol::{EndReason, Moment};
@@ -137,8 +138,8 @@ pub(crate) struct ControlSender {
 /// The end of the task.
 pub(crate) struct ControlReceiver(Arc<ControlChannel>);
 
-#[derive(Default)]
 struct ControlChannel {
+    clock: Clock,
     pending: Mutex<PendingRequests>,
     changed: Notify,
 }
@@ -150,14 +151,16 @@ struct PendingRequests {
     resign: [Option<EndReason>; 2],
     release: Option<ControlRequest>,
     handles_gone: bool,
+    /// When the first immediate end was requested: a resignation, a release, or the drop of the last handle.
+    given_up_at: Option<Moment>,
     task_gone: bool,
 }
 
 /// Waiters that have gone are only removed once there are this many.
 const MAX_CLOSED_WAITERS: usize = 64;
 
-pub(crate) fn control_channel() -> (ControlSender, ControlReceiver) {
-    let channel = Arc::new(ControlChannel::default());
+pub(crate) fn control_channel(clock: Clock) -> (ControlSender, ControlReceiver) {
+    let channel = Arc::new(ControlChannel { clock, pending: Mutex::default(), changed: Notify::new() });
     (ControlSender { channel: Arc::clone(&channel), is_lent: false }, ControlReceiver(channel))
 }
 
@@ -165,6 +168,13 @@ impl ControlChannel {
     /// No user code runs, and nothing is awaited, while this lock is held.
     fn pending(&self) -> MutexGuard<'_, PendingRequests> {
         self.pending.lock()
+    }
+
+    /// Call it before an immediate end is requested. The task may see that request only after a pause of the process.
+    fn note_given_up(&self) {
+        let now = self.clock.glance(self.clock.total_set_back());
+        let mut pending = self.pending();
+        pending.given_up_at = pending.given_up_at.or(now);
     }
 }
 
@@ -175,12 +185,16 @@ impl ControlSender {
     }
 
     pub(crate) fn resign(&self, reason: EndReason) {
+        if !reason.is_planned() {
+            self.channel.note_given_up();
+        }
         self.channel.pending().resign[usize::from(!reason.is_planned())].get_or_insert(reason);
         self.channel.changed.notify_one();
     }
 
     /// The receiver learns whether a lease that had expired was released.
     pub(crate) fn release(&self, data: DataChange, delete: bool) -> oneshot::Receiver<bool> {
+        self.channel.note_given_up();
         let (late, is_released) = oneshot::channel();
         let mut pending = self.channel.pending();
         if !pending.task_gone {
@@ -228,12 +242,20 @@ impl ControlSender {
 
 impl Drop for ControlSender {
     fn drop(&mut self) {
-        self.channel.pending().handles_gone |= !self.is_lent;
+        if !self.is_lent {
+            self.channel.note_given_up();
+            self.channel.pending().handles_gone = true;
+        }
         self.channel.changed.notify_one();
     }
 }
 
 impl ControlReceiver {
+    /// When the user first requested an immediate end.
+    pub(crate) fn given_up_at(&self) -> Option<Moment> {
+        self.0.pending().given_up_at
+    }
+
     /// The next request that may be taken now; `None` when no handle is left. Cancel safe.
     pub(crate) async fn next(&self, heartbeats: HeartbeatFilter) -> Option<ControlRequest> {
         loop {
@@ -286,7 +308,7 @@ mod tests {
 
     #[tokio::test]
     async fn pending_requests_are_coalesced_per_kind() {
-        let (controls, requests) = control_channel();
+        let (controls, requests) = control_channel(Clock::System);
         let (open, _waits) = oneshot::channel();
         assert!(controls.request_heartbeat(None, None, Some(open)));
         for number in 0..100_000 {
@@ -314,7 +336,7 @@ mod tests {
 
     #[tokio::test]
     async fn requested_heartbeat_waits_until_allowed() {
-        let (controls, requests) = control_channel();
+        let (controls, requests) = control_channel(Clock::System);
         controls.request_heartbeat(data(1), None, None);
         for heartbeats in [HeartbeatFilter::None, HeartbeatFilter::Requested] {
             assert!(futures::FutureExt::now_or_never(requests.next(heartbeats)).is_none());

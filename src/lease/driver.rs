@@ -248,15 +248,25 @@ impl LeaseDriver {
         }
     }
 
+    /// R9: ends the lease if the clock has gone back since the last call. Returns whether it has.
+    pub(super) fn notice_clock_set_back(&mut self) -> bool {
+        let set_back = self.context.clock.total_set_back();
+        if set_back == self.clock_set_back {
+            return false;
+        }
+
+        self.clock_set_back = set_back;
+        self.holder.clock_went_back(self.context.clock.now());
+        true
+    }
+
     /// Runs until an answer was processed, the deadline or the next heartbeat is due, or the clock jumped.
     ///
     /// Cancel safe: requests in flight stay in flight.
     pub(super) async fn advance(&mut self) {
         self.in_flight.drop_settled(&self.holder);
         let before = self.phase();
-        let set_back = self.context.clock.total_set_back();
-        if set_back != std::mem::replace(&mut self.clock_set_back, set_back) {
-            self.holder.clock_went_back(self.context.clock.now());
+        if self.notice_clock_set_back() {
             return;
         }
         let (mut granted, mut waiting) = (self.granted.take(), None);

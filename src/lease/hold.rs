@@ -52,7 +52,7 @@ pub(super) async fn hold(
     state.set_overdue_at(driver.holder().overdue_at());
     let context = Arc::clone(driver.context());
     let mut guard = EndGuard::new(&context, &request.key, &state, driver.observer());
-    let (control, requests) = control_channel();
+    let (control, requests) = control_channel(driver.clock());
     grant(&driver, request, &state, control, answer);
 
     // Renewals that sealing needed answer no requested heartbeat: no user could request one before.
@@ -67,7 +67,7 @@ pub(super) async fn hold(
         release: &mut guard.release,
     };
     if matches!(request.purpose, Purpose::Eviction) {
-        hold.leave(EndReason::Resigned);
+        hold.leave(EndReason::Resigned, None);
     }
     hold.drive(&context, &requests).await;
     let outcome = hold.driver.outcome().unwrap_or(ReleaseOutcome::Unknown);
@@ -118,10 +118,10 @@ impl Hold<'_> {
                 request = requests.next(self.accepted_heartbeats(now)), if !handles_gone && !served_user => {
                     handles_gone = request.is_none();
                     served_user = true;
-                    self.serve(request);
+                    self.serve(request, requests.given_up_at());
                 }
-                () = &mut closing, if !ending => self.leave(EndReason::ShutDown),
-                () = &mut given_up, if !ending => self.leave(EndReason::ShutDown),
+                () = &mut closing, if !ending => self.leave(EndReason::ShutDown, None),
+                () = &mut given_up, if !ending => self.leave(EndReason::ShutDown, None),
                 () = sleep_until(state.clock(), wake_at) => {}
                 _ = jumped.changed() => self.term.clock_jumped(),
                 () = state.work_ended(), if draining && !served_user => served_user = true,
@@ -156,12 +156,21 @@ impl Hold<'_> {
         }
     }
 
-    fn leave(&mut self, reason: EndReason) {
-        self.term.leave(reason, self.driver.holder(), self.state.clock().now());
+    /// `given_up_at`: when the user first requested an immediate end, if that is known.
+    fn leave(&mut self, reason: EndReason, given_up_at: Option<Moment>) {
+        let now = self.state.clock().now();
+        if self.driver.phase() == Phase::Holding && !self.request.is_election() {
+            self.state.set_given_up();
+        }
+
+        self.driver.notice_clock_set_back();
+        // Work continues until the keeper acts on a planned end, so such an end counts from now.
+        let asked_at = if reason.is_planned() { now } else { given_up_at.unwrap_or(now) };
+        self.term.leave(reason, self.driver.holder(), asked_at);
     }
 
     /// Serves a user's request. `None` means that the last handle was dropped, which releases the lock.
-    fn serve(&mut self, request: Option<ControlRequest>) {
+    fn serve(&mut self, request: Option<ControlRequest>, given_up_at: Option<Moment>) {
         self.handle_exists &= match request {
             Some(ControlRequest::Heartbeat(_)) => true,
             // A member of a group resigns through its handle. A user's lock is resigned by its key, without the handle.
@@ -169,13 +178,13 @@ impl Hold<'_> {
             Some(ControlRequest::Release { .. }) | None => false,
         };
         match request {
-            None => self.leave(EndReason::Resigned),
-            Some(ControlRequest::Resign(reason)) => self.leave(reason),
+            None => self.leave(EndReason::Resigned, given_up_at),
+            Some(ControlRequest::Resign(reason)) => self.leave(reason, given_up_at),
             Some(ControlRequest::Release { data, delete, .. }) => {
                 if self.driver.set_release(data, delete) {
                     self.state.set_release_changed();
                 }
-                self.leave(EndReason::Resigned);
+                self.leave(EndReason::Resigned, given_up_at);
             }
             Some(ControlRequest::Heartbeat(heartbeat)) => {
                 if !self.driver.change(heartbeat.data, heartbeat.lease) {

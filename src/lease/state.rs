@@ -42,6 +42,8 @@ pub(crate) struct LeaseState {
     short_of: AtomicU64,
     /// A release that a user requested with changes of the record was written with them.
     release_changed: AtomicBool,
+    /// The user of a lock has given it up before the keeper noticed a loss. The lock may have expired all the same.
+    given_up: AtomicBool,
     /// How often a shorter lease has moved the deadline forward.
     lowered: AtomicU64,
     reason: OnceLock<EndReason>,
@@ -108,6 +110,7 @@ impl LeaseState {
             ensured_until: AtomicU64::new(0),
             short_of: AtomicU64::new(0),
             release_changed: AtomicBool::new(false),
+            given_up: AtomicBool::new(false),
             lowered: AtomicU64::new(0),
             reason: OnceLock::new(),
             work_guards: AtomicUsize::new(0),
@@ -201,7 +204,8 @@ impl LeaseState {
     /// Why work must stop, for the message of an error.
     pub(crate) fn why_ending(&self) -> &'static str {
         // There is no reason yet if this process has dropped its leadership a moment ago.
-        let no_reason = if self.is_cancelled() { "given up" } else { "no heartbeat has succeeded in time" };
+        let no_reason =
+            if self.is_cancelled() && self.is_valid() { "given up" } else { "no heartbeat has succeeded in time" };
         self.reason().map_or(no_reason, EndReason::as_str)
     }
 
@@ -230,7 +234,7 @@ impl LeaseState {
     ///
     /// After a pause of the process, the timers and sockets of the work may wake it before the keeper has noticed the
     /// deadline and fired the token. The work then stands still until its caller drops it. It is not dropped here, because
-    /// its handles would give the lease up, and the keeper would take the loss for a resignation.
+    /// the lease may turn out to have been renewed in time (R8).
     ///
     /// The work is pinned by the caller, so that this future does not hold a second copy of it.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
@@ -355,6 +359,14 @@ impl LeaseState {
 
     pub(crate) fn release_changed(&self) -> bool {
         self.release_changed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_given_up(&self) {
+        self.given_up.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.given_up.load(Ordering::Acquire)
     }
 
     /// Waits until a heartbeat is missed, or the lease ends.

@@ -53,7 +53,7 @@ impl Armed {
         let Self { callback, safe_time, runtime } = self;
         runtime.spawn(async move {
             loop {
-                if state.reason().is_some_and(|reason| !EndReason::is_forced(reason)) {
+                if state.is_given_up() || state.reason().is_some_and(|reason| !EndReason::is_forced(reason)) {
                     // The user ended the lock and needs no warning.
                     return;
                 }

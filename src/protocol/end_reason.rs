@@ -8,6 +8,9 @@ use super::types::Loss;
 pub enum EndReason {
     /// No heartbeat succeeded before the deadline. Or the deadline came so near that `ensure` failed, and the holder
     /// gave up.
+    ///
+    /// It is also the reason if your code gives the lease up, or its work returns, only after the deadline. That happens
+    /// when the process was paused.
     Deadline,
     /// Another client holds the record.
     TakenOver,

@@ -145,10 +145,15 @@ impl Term {
 
     /// Ends the term voluntarily. A planned end is announced first while work goes on, so that followers are ready when
     /// the record is released. Any other end is due at once, also after an announcement.
-    pub(crate) fn leave(&mut self, reason: EndReason, holder: &mut Holder, now: Moment) {
+    ///
+    /// R8: a lease that is past its deadline at `asked_at` is lost, and can't be given up. For a planned end, `asked_at` is
+    /// the present. For any other end it is when the user has asked, which the driver may learn only after a pause.
+    pub(crate) fn leave(&mut self, reason: EndReason, holder: &mut Holder, asked_at: Moment) {
+        holder.expire(asked_at);
         if holder.phase() != Phase::Holding {
             return;
         }
+
         let most = if reason.is_planned() { self.policy.notice } else { Duration::ZERO };
         self.leaving = match self.leaving {
             Some(leaving) if reason.is_planned() => Some(leaving),
@@ -156,7 +161,7 @@ impl Term {
             // A failure is reported even then, since an operator has to see it.
             Some((_, first)) => Some((AT_ONCE, if reason == EndReason::WorkFailed { reason } else { first })),
             None => {
-                let announced = holder.announce(now, self.policy.poll, most);
+                let announced = holder.announce(asked_at, self.policy.poll, most);
                 self.heartbeat_requested |= announced.is_some();
                 Some((announced.unwrap_or(AT_ONCE), reason))
             }
@@ -222,8 +227,7 @@ impl Term {
         let act = match holder.phase() {
             Phase::Holding => self.check_holding(holder, work, now),
             Phase::Lost(loss) if !self.lost => {
-                // After a suspend, the user may give the lease up before anything has noticed that its deadline passed.
-                // That is the reason then: it must not look like a loss to a session monitor.
+                // The user has given the lease up in time, and the process was paused before this step. That reason stands.
                 if let Some((AT_ONCE, reason)) = self.leaving.take()
                     && !work.cause(reason).is_forced()
                 {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
-use dynamo_elector::{Elector, Leadership, LeadershipView, LockClient};
+use dynamo_elector::{Elector, Leadership, LockClient};
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
@@ -171,7 +171,6 @@ async fn campaign(
             let lease = InterruptibleLease::new(&view, immediate_stop(stop.clone(), options.on_success));
             let run_command = trial.watch(&supervisor, options.check.run(check.as_ref(), &supervisor, &lease));
             let outcome = terms.run(&view, run_command).await;
-            wait_until_expiry_is_noticed(&view).await;
 
             // Past the hard deadline, only the guard knows when the command stopped, so this line could mislead.
             if matches!(outcome, Ok(CommandOutcome::Stopped(_))) && !view.is_valid() && !view.hard_limit_in().is_zero()
@@ -200,18 +199,6 @@ async fn campaign(
         server.close().await;
     }
     exit_code(restart_policy.next(), stop.signal().map(|signal| options.standby_exit_code(signal)), result)
-}
-
-/// Returns at once if the lease is valid. On a busy host, the guard may kill the command before the elector has noticed
-/// that the lease has expired. If the work returned then, the elector would report finished work instead of a loss.
-async fn wait_until_expiry_is_noticed(view: &LeadershipView) {
-    // The lease turns valid again if the elector was only late in publishing a renewal (R8).
-    while !view.is_valid() {
-        let noticed = tokio::time::timeout(Duration::from_millis(10), view.cancelled()).await;
-        if noticed.is_ok() {
-            return;
-        }
-    }
 }
 
 /// Chooses the exit code of this program. `standby_code` is set if a stop signal has arrived.

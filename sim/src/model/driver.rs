@@ -323,6 +323,7 @@ impl Step<'_> {
                         EndReason::Deadline => self.note(Event::LostByDeadline),
                         // Only an operator can do that, and there is none here.
                         _ if reason.is_forced() => self.fail(Rule::Exclusion),
+                        _ if over => self.fail(Rule::HiddenExpiry),
                         _ if leasing.holder.asked().is_none() => {}
                         _ if leasing.acquisition == self.state.asked => self.note(Event::SteppedDown),
                         _ => self.fail(Rule::NobodyAsked),

@@ -17,6 +17,7 @@ pub(super) const OWN_EVIDENCE: &str = "R4: no node gives up on a record of its o
 pub(super) const DRAIN: &str = "R7: work does not drain past its bound";
 pub(super) const ORPHAN: &str = "R7: no claim can be applied after its refusal or its confirmed release";
 pub(super) const REVIVAL: &str = "R8: a lease that is over is never revived";
+pub(super) const HIDDEN_EXPIRY: &str = "R8: a lease that is given up after its deadline ends as a loss";
 
 /// `at_most_one_holder` needs the clocks, which only the model has.
 pub(super) fn all<M: Model<State = State>>(at_most_one_holder: fn(&M, &State) -> bool) -> Vec<Property<M>> {
@@ -34,6 +35,7 @@ pub(super) fn all<M: Model<State = State>>(at_most_one_holder: fn(&M, &State) ->
         Property::always(DRAIN, |_, state: &State| state.broken != Some(Rule::Drain)),
         Property::always(ORPHAN, |_, state: &State| state.broken != Some(Rule::Orphan)),
         Property::always(REVIVAL, |_, state: &State| state.broken != Some(Rule::Revival)),
+        Property::always(HIDDEN_EXPIRY, |_, state: &State| state.broken != Some(Rule::HiddenExpiry)),
         Property::sometimes("an expired lease is taken over", |_, state: &State| state.shows(Event::TakenOver)),
         Property::sometimes("a holder loses its lease by its own clock", |_, state: &State| {
             state.shows(Event::LostByDeadline)

@@ -171,7 +171,7 @@ impl Detection {
 
 /// The rules that are broken here, each with small bounds in which that shows.
 #[cfg(feature = "mutants")]
-pub(super) fn suspects() -> [(Mutant, Bounds); 21] {
+pub(super) fn suspects() -> [(Mutant, Bounds); 22] {
     let base = Bounds { nodes: 2, claims: 2, faults: Faults::default(), ..Bounds::default() };
     let with = |faults: Faults| Bounds { faults, ..base };
     let (none, long) = (Faults::default(), Bounds { start: Start::HeldLong, ..base });
@@ -192,6 +192,7 @@ pub(super) fn suspects() -> [(Mutant, Bounds); 21] {
         (Mutant::DrainWithoutBound, with(Faults { resigns: 1, ..none })),
         (Mutant::AbsentIsReleased, Bounds::withdrawals()),
         (Mutant::ReviveAfterDeadline, Bounds { validity: Validity::Usual, ..base }),
+        (Mutant::ExpiredLeaseResigns, with(Faults { resigns: 1, ..none })),
         (Mutant::ThirdPartyWithoutMargin, base),
         (Mutant::RequestsKept, with(Faults { instructions: 1, ..none })),
         (Mutant::SuccessorTakesHeldLease, with(Faults { instructions: 1, ..none })),

@@ -37,6 +37,7 @@ pub(super) enum Rule {
     Drain,
     Orphan,
     Revival,
+    HiddenExpiry,
     NobodyAsked,
     PauseIgnored,
 }

@@ -149,6 +149,7 @@ fn model_checker_detects_broken_rules() {
         ("DrainWithoutBound", "R7"),
         ("AbsentIsReleased", "R7"),
         ("ReviveAfterDeadline", "R8"),
+        ("ExpiredLeaseResigns", "R8"),
         ("RequestsKept", "I10"),
         ("SuccessorTakesHeldLease", "I1"),
         ("PausedClaimed", "I11"),

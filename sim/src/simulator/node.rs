@@ -111,6 +111,8 @@ pub(crate) struct Held {
     pub(crate) is_over: bool,
     /// Why the token was cancelled first.
     pub(crate) cancelled: Option<EndReason>,
+    /// When the user gave the lease up while the keeper did not run.
+    pub(crate) given_up_at: Option<Moment>,
     pub(crate) handed_off: bool,
     /// Work runs, or the user of a lock may still act on it.
     pub(crate) working: bool,
@@ -132,6 +134,7 @@ impl Held {
             valid_until,
             is_over: false,
             cancelled: None,
+            given_up_at: None,
             handed_off: false,
             working: true,
             work_ends: None,

@@ -8,6 +8,7 @@ mod dropped_clients;
 mod duration_changes;
 mod ensure;
 mod heartbeats;
+mod late_ends;
 mod process_pauses;
 mod release_file;
 mod retries;

@@ -70,6 +70,9 @@ impl World {
 
     fn user_acts(&mut self, index: usize, fault: Fault) {
         if self.nodes[index].paused_until > self.now {
+            if fault == Fault::Resign {
+                self.give_up_before_keeper_runs(index);
+            }
             return;
         }
         match fault {

@@ -9,6 +9,9 @@ impl World {
         loop {
             let Some(leasing) = self.nodes[index].leasing_mut() else { return };
             let Some(held) = &mut leasing.held else { return };
+            if let Some(given_up_at) = held.given_up_at {
+                held.term.leave(EndReason::Resigned, &mut leasing.holder, given_up_at);
+            }
             if held.work_ends.is_some_and(|ends| now >= ends) {
                 held.working = false;
                 if self.scenario.turn.is_some() && !held.term.is_ending() {
@@ -85,6 +88,7 @@ impl World {
         let (clock, guard) = (node.clock, node.timing.guard());
         let Some(leasing) = node.leasing_mut() else { return };
         let Some(held) = &mut leasing.held else { return };
+        let given_up_at = held.given_up_at.unwrap_or(now);
         held.cancelled.get_or_insert(reason);
         held.handed_off |=
             reason == EndReason::HandedOff || (reason == EndReason::Paused && leasing.holder.is_asked_by_pause());
@@ -105,6 +109,9 @@ impl World {
         counts.lost_by_deadline += u64::from(reason == EndReason::Deadline);
         counts.lost_otherwise += u64::from(reason.is_forced() && reason != EndReason::Deadline);
         if !reason.is_forced() {
+            if before.is_some_and(|until| given_up_at >= until) {
+                self.fail(format!("R8: node {index} reports {reason} for a lease that had expired"));
+            }
             return self.check_asked(index);
         }
         held.is_over = true;
@@ -167,6 +174,19 @@ impl World {
         self.step_term(index);
         let goes_on = self.nodes[index].leasing().is_some_and(|leasing| leasing.holder.phase() == Phase::Holding);
         self.stats.counts.announced += u64::from(goes_on);
+    }
+
+    /// The user's thread runs during a pause of the keeper, and gives the lease up: before its deadline, or after it.
+    pub(super) fn give_up_before_keeper_runs(&mut self, index: usize) {
+        let now = self.local(index);
+        let Some(leasing) = self.nodes[index].leasing_mut() else { return };
+        let Some(held) = leasing.held.as_mut().filter(|held| !held.term.is_ending()) else { return };
+
+        held.given_up_at.get_or_insert(now);
+        if held.is_lock {
+            // Releasing a lock consumes its handle.
+            held.working = false;
+        }
     }
 
     /// Changes what every further write of a held lease promises, and requests a heartbeat for it.

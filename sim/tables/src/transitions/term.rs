@@ -143,9 +143,8 @@ fn term_phases_handle_every_input() {
                 (ends.clone(), vec![], Holding),
                 (lost.clone(), vec![Cancel(TakenOver)], Lost(Loss::TakenOver)),
                 (deadline.clone(), vec![Cancel(Deadline)], Lost(Loss::Deadline)),
-                // The process was suspended until then, and nothing has noticed it yet. The user's reason stands, and
-                // the hard deadline applies.
-                (vec![(V, Leave(Resigned))], vec![Cancel(Resigned), Cancel(Deadline)], Lost(Loss::Deadline)),
+                // The process was paused until then, and nothing has noticed it yet.
+                (vec![(V, Leave(Resigned))], vec![Cancel(Deadline)], Lost(Loss::Deadline)),
             ],
         ),
         (
@@ -266,6 +265,34 @@ fn forced_ends_cancel_with_their_reason() {
         assert_eq!(acts.len(), if reason == Back { 2 } else { 1 }, "{reason}: {acts:?}");
         driven.on(V + 100, &WorkEnds);
         assert_eq!(driven.holder.phase(), phase, "{reason}");
+    }
+}
+
+/// R8: the moment at which the user gives the lease up decides the reason, however late the driver gets to run.
+#[test]
+fn lease_that_is_given_up_after_its_deadline_is_lost() {
+    let voluntary = EndReason::ALL.iter().filter(|reason| !reason.is_forced());
+    for &reason in voluntary {
+        for asked_at in [100, V - 1, V, V + 1, HARD, 100 * HARD] {
+            for delay in [0, 1, HARD] {
+                for is_announced in [false, true] {
+                    let mut driven = Driven::new(TermPolicy { notice: Duration::ZERO, ..policy() });
+                    if is_announced {
+                        driven = Driven::new(policy());
+                        driven.on(50, &Leave(EndReason::HandedOff));
+                    }
+                    driven.term.leave(reason, &mut driven.holder, at(asked_at));
+                    let first_act = driven.on(asked_at + delay, &Time).first().copied();
+
+                    let case = format!("{reason} at {asked_at}, seen {delay} ms later, announced: {is_announced}");
+                    if asked_at >= V {
+                        assert_eq!(first_act, Some(Act::Cancel(EndReason::Deadline)), "{case}");
+                    } else if !is_announced {
+                        assert_eq!(first_act, Some(Act::Cancel(reason)), "{case}");
+                    }
+                }
+            }
+        }
     }
 }
 
