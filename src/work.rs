@@ -106,8 +106,7 @@ pub(crate) async fn run(
     let mut work = Box::pin(AssertUnwindSafe(work).catch_unwind());
     let outcome = tokio::select! { biased;
         result = &mut work => match result {
-            Ok(Ok(())) => Outcome::Ended,
-            Ok(Err(error)) => after_error(error, must_stop),
+            Ok(result) => outcome_of(result, must_stop),
             Err(panic) => Outcome::Failed(Failure::panic(panic)),
         },
         // Work that is always ready uses up tokio's budget for this task, and no timer fires without a budget.
@@ -116,6 +115,14 @@ pub(crate) async fn run(
     match catch_panic_message(|| drop(work)) {
         Ok(()) => outcome,
         Err(message) => Outcome::Failed(Failure::new(format!("it panicked while it was dropped: {message}"))),
+    }
+}
+
+/// What the result of work means. `must_stop` is as in [`run`].
+pub(crate) fn outcome_of(result: WorkResult, must_stop: impl FnOnce() -> bool) -> Outcome {
+    match result {
+        Ok(()) => Outcome::Ended,
+        Err(error) => after_error(error, must_stop),
     }
 }
 

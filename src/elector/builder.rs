@@ -147,6 +147,9 @@ impl ElectorBuilder {
     }
 
     /// Stops the elector after work has returned `Ok`, **even if it was cut short**: see [`Elector::run`].
+    ///
+    /// Work that is dropped has not returned, so the elector campaigns again. After a long pause of the process, that
+    /// happens to work that awaits anything after its cancellation. To exit at every loss, use [`Elector::campaign`].
     pub fn stop_after_success(mut self, stop: bool) -> Self {
         self.settings.stop_after_success = stop;
         self

@@ -418,7 +418,7 @@ impl LeadershipView {
     #[cfg(feature = "schedule")]
     pub(crate) async fn within_hard_limit<F: Future>(&self, work: std::pin::Pin<&mut F>) -> F::Output {
         let state = self.control.state();
-        state.step_unguarded(|| state.is_within_hard_limit(), work).await
+        state.step_unguarded(|| state.is_within_hard_limit(), work, drop).await
     }
 
     /// After work [had to stop](Self::must_stop): waits until the term ends, or until a heartbeat shows that it goes on.

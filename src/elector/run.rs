@@ -55,7 +55,7 @@ impl Elector {
     ///   lease is renewed until then. After a forced end, work is dropped at
     ///   [`Timing::hard_limit`](crate::Timing::hard_limit), or immediately if the clock went back.
     /// - If the process was paused past that limit, work is polled only once more, with its cancellation token fired,
-    ///   and is then dropped. So don't rely on code that runs after the cancellation: run each step under
+    ///   and is then dropped. If it returns in that poll, its result counts as in the table. Don't rely on code that runs after the cancellation: run each step under
     ///   [`Leadership::guard`], and spawn tasks in a [`JoinSet`](tokio::task::JoinSet), whose drop aborts them. In
     ///   `select!`, write `biased;` and put the cancellation first, or that last poll may begin another step.
     /// - Failures are logged with `tracing`. Without a subscriber, work that returns `Err` prints nothing.
@@ -63,7 +63,7 @@ impl Elector {
     /// [`stop_after_success`] suits a one-off job. But any `Ok` counts as success, even if the work returned early
     /// because its term ended. In that case return the error of [`Leadership::guard`] instead, so that the elector
     /// campaigns again. `run` also returns `Ok` after a shutdown, so let the work itself record whether it has
-    /// finished.
+    /// finished. To exit when leadership is lost, use [`campaign`](Self::campaign), which does not depend on a last poll.
     ///
     /// # Errors
     ///
@@ -401,10 +401,17 @@ impl Elector {
         let state = term.state();
         // Owned by the future that `work::run` drops, so that a panic of its destructors is caught there.
         let mut work = Box::pin(work);
-        let stepped = async move { state.step_unguarded(|| state.is_within_hard_limit(), work.as_mut()).await };
-        match work::run(stepped, self.feeding_until(self.work_timeout(term)), || term.is_over()).await {
-            Outcome::TimedOut if term.left_no_time() => Outcome::Stopped,
-            outcome => outcome,
+        let mut late_result = None;
+        let keep_late_result = |result| late_result = Some(result);
+        let stepped =
+            async move { state.step_unguarded(|| state.is_within_hard_limit(), work.as_mut(), keep_late_result).await };
+        let outcome = work::run(stepped, self.feeding_until(self.work_timeout(term)), || term.is_over()).await;
+
+        match (outcome, late_result) {
+            // After a pause, the work has returned in its last poll. That counts like a return in time.
+            (Outcome::TimedOut, Some(result)) => work::outcome_of(result, || term.is_over()),
+            (Outcome::TimedOut, None) if term.left_no_time() => Outcome::Stopped,
+            (outcome, _) => outcome,
         }
     }
 

@@ -258,13 +258,17 @@ impl LeaseState {
     /// After a long pause of the process, that poll is the work's only chance to see its cancellation token fired, and to
     /// stop the tasks that it has spawned. It takes nothing from the guarantee, because a pause can also come in the middle
     /// of a poll. It happens at the drop because jobs and shards run in tasks, which are aborted without a further poll.
+    ///
+    /// If the work returns in that poll, `on_late_output` gets its output.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
     pub(crate) async fn step_unguarded<F: Future>(
         &self,
         within_hard_limit: impl Fn() -> bool,
         work: Pin<&mut F>,
+        on_late_output: impl FnMut(F::Output),
     ) -> F::Output {
-        let mut work = Unguarded { work, is_suspended: false, lease: self, within_hard_limit: &within_hard_limit };
+        let mut work =
+            Unguarded { work, is_suspended: false, lease: self, within_hard_limit: &within_hard_limit, on_late_output };
         self.step_while(&within_hard_limit, pin!(poll_fn(|context| work.poll(context)))).await
     }
 
@@ -459,15 +463,16 @@ impl LeaseState {
 }
 
 /// See [`LeaseState::step_unguarded`].
-struct Unguarded<'a, F: Future, L: Fn() -> bool> {
+struct Unguarded<'a, F: Future, L: Fn() -> bool, O: FnMut(F::Output)> {
     work: Pin<&'a mut F>,
     /// The work has begun, and has neither returned nor panicked.
     is_suspended: bool,
     lease: &'a LeaseState,
     within_hard_limit: &'a L,
+    on_late_output: O,
 }
 
-impl<F: Future, L: Fn() -> bool> Unguarded<'_, F, L> {
+impl<F: Future, L: Fn() -> bool, O: FnMut(F::Output)> Unguarded<'_, F, L, O> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<F::Output> {
         self.is_suspended = false;
         let polled = self.work.as_mut().poll(context);
@@ -476,7 +481,7 @@ impl<F: Future, L: Fn() -> bool> Unguarded<'_, F, L> {
     }
 }
 
-impl<F: Future, L: Fn() -> bool> Drop for Unguarded<'_, F, L> {
+impl<F: Future, L: Fn() -> bool, O: FnMut(F::Output)> Drop for Unguarded<'_, F, L, O> {
     fn drop(&mut self) {
         if !self.is_suspended || (self.within_hard_limit)() || std::thread::panicking() {
             return;
@@ -485,7 +490,9 @@ impl<F: Future, L: Fn() -> bool> Drop for Unguarded<'_, F, L> {
             // The keeper may be halfway through this call, so that the tokens of users have not fired yet.
             self.lease.cancel();
         }
-        drop(self.poll(&mut Context::from_waker(Waker::noop())));
+        if let Poll::Ready(output) = self.poll(&mut Context::from_waker(Waker::noop())) {
+            (self.on_late_output)(output);
+        }
     }
 }
 

@@ -161,7 +161,8 @@ async fn run_work(work: WorkFn, shard: Shard) {
         if must_stop() {
             return Ok(());
         }
-        shard.0.membership.lease.step_unguarded(|| !shard.hard_limit_in().is_zero(), pin!(work(shard.clone()))).await
+        let lease = &shard.0.membership.lease;
+        lease.step_unguarded(|| !shard.hard_limit_in().is_zero(), pin!(work(shard.clone())), drop).await
     };
 
     // No timeout is passed, because the member enforces the drain timeout by aborting this task.
