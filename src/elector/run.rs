@@ -410,7 +410,7 @@ impl Elector {
         match (outcome, late_result) {
             // After a pause, the work has returned in its last poll. That counts like a return in time.
             (Outcome::TimedOut, Some(result)) => work::outcome_of(result, || term.is_over()),
-            (Outcome::TimedOut, None) if term.left_no_time() => Outcome::Stopped,
+            (Outcome::TimedOut, None) if !self.inner.publisher.had_time_to_stop(term) => Outcome::Stopped,
             (outcome, _) => outcome,
         }
     }

@@ -13,7 +13,7 @@ use super::transitions::{Reader, TransitionBuffer};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{
-    Acquired, FailedRequest, LeaseEvent, LeaseObserver, LeaseState, TableState, Watchdog, WriteFailures,
+    Acquired, FailedRequest, LeaseEvent, LeaseObserver, LeaseState, PauseDetector, TableState, Watchdog, WriteFailures,
 };
 use crate::lock::LockClient;
 use crate::protocol::{EndReason, Instruction, Moment, ObserveOutcome, ReleaseOutcome};
@@ -36,6 +36,7 @@ pub(super) struct StatusPublisher {
     /// Of an observer, which has no part in the election, and so none in its metrics.
     is_observer: bool,
     table_state: Arc<TableState>,
+    pauses: Arc<PauseDetector>,
     /// What this process advertises when a term of it begins.
     advertised: Option<Vec<u8>>,
     /// `None` for observers.
@@ -108,6 +109,7 @@ impl StatusPublisher {
             telemetry: context.telemetry.clone(),
             is_observer,
             table_state: Arc::clone(&context.table_state),
+            pauses: Arc::clone(&context.pauses),
             advertised: None,
             candidate_name: None,
             status: Arc::new(StatusSource::new(Status::new(clock))),
@@ -233,6 +235,13 @@ impl StatusPublisher {
         state.advised.push(why);
         drop(state);
         self.record(|name| Event::Advice { name, why });
+    }
+
+    /// Whether the work of a term has had its whole time to stop. If a pause of the process has taken some of that time,
+    /// the work is not to blame, and gets no advice.
+    pub(super) fn had_time_to_stop(&self, term: &TermControl) -> bool {
+        let was_paused = term.state().cancelled_at().is_some_and(|at| self.pauses.has_paused_since(at));
+        !was_paused && !term.left_no_time()
     }
 
     /// Reports that work or a callback failed, panicked or did not return in time.
@@ -625,7 +634,7 @@ impl StatusPublisher {
     }
 
     fn released(&self, outcome: ReleaseOutcome) {
-        if outcome == ReleaseOutcome::Expired {
+        if outcome == ReleaseOutcome::Expired && self.term().is_some_and(|term| self.had_time_to_stop(&term)) {
             self.advise(
                 "something still held a Leadership, a view of it or a guard at the drain deadline, so no release was \
                  written: drop them when cancelled() fires, or use abort_on_drain_timeout(true)",

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::event::{LeaseEvent, LeaseObserver};
 use super::fencing::FencingTokens;
 use super::key_sets::KeySets;
+use super::pauses::PauseDetector;
 use super::random::Random;
 use super::record_cache::{CachedRecord, Movers, RecordCache, SeenTerm};
 use super::registry::Registry;
@@ -62,6 +63,7 @@ pub(crate) struct Context {
     pub(super) term_histories: Semaphore,
     /// When the keeper checked its clock last, without the time of suspends.
     progress: AtomicU64,
+    pub(crate) pauses: Arc<PauseDetector>,
     /// Changes when the clock jumps: deadlines may have passed while timers stood still (R9).
     pub(crate) jumped: watch::Sender<()>,
     pub(crate) closing: CancellationToken,
@@ -129,6 +131,7 @@ impl Context {
             keeper_ended: CancellationToken::new(),
             term_histories: Semaphore::new(1),
             progress: AtomicU64::new(clock.awake().nanos()),
+            pauses: Arc::new(PauseDetector::new(clock)),
             store,
             clock,
             random,

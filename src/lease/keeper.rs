@@ -216,6 +216,7 @@ async fn keep(
 fn monitor_clock(context: Arc<Context>) -> impl Future<Output = ()> + Send {
     watch_for_jumps(context.clock, move |jumped| {
         context.note_progress();
+        context.pauses.note_check(jumped);
         context.telemetry.report_requests();
         if jumped {
             context.jumped.send_modify(|()| {});
