@@ -14,6 +14,7 @@ mod health;
 mod control;
 
 // What they are made of.
+mod early_drop;
 mod elector_set;
 mod fitness;
 #[cfg(test)]

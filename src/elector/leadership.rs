@@ -44,7 +44,9 @@ use crate::protocol::{EndReason, ReleaseOutcome};
 /// - after [`Elector::campaign`](crate::Elector::campaign), the cancellation token fires and the lease is released. A
 ///   [`token`](Self::token) or a [`view`](Self::view) does not keep the term, so keep the leadership in a variable;
 /// - in the running work of [`Elector::run`](crate::Elector::run), the cancellation token fires, and the term ends when
-///   the work returns;
+///   the work returns. So if the work passes on only a view or a token, it must keep the leadership in a variable too.
+///   The elector logs a warning if the work seems to have made this mistake in two terms. It can't detect work that
+///   holds only a token, runs for over a second before the drop, and returns as soon as it sees the token fired;
 /// - before the first poll of that work, as in `|leadership| worker(leadership.token())`, the term continues;
 /// - in a [`Service`](crate::Service), the term continues.
 ///
@@ -192,13 +194,16 @@ impl Leadership {
     /// - A waker that panics does not wake its task. If it is registered on a cancellation token, other tasks that wait
     ///   on cancellation tokens of the same term may not be woken either.
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        Arc::clone(self.control.state()).cancelled_owned()
+        self.control.clone().cancelled()
     }
 
     /// A `CancellationToken` that is cancelled when [`cancelled`](Self::cancelled) completes. If you cancel it
-    /// yourself, only the work that uses it stops.
+    /// yourself, only the work that uses it stops. It does not [keep the term](Self#dropping-it).
+    ///
+    /// Work that has only this token should return `Ok` once the token has fired. An error of its own, such as
+    /// `"cancelled"`, counts as a failure even in a clean shutdown, because a failed last write must show.
     pub fn token(&self) -> CancellationToken {
-        self.control.state().user_token().child_token()
+        self.control.user_token()
     }
 
     /// Whether a heartbeat has failed, or had no response for
@@ -374,6 +379,9 @@ impl Drop for Leadership {
             Scope::Term => false,
         };
         if is_resignation {
+            if self.scope == Scope::Work && !self.control.state().must_stop() {
+                self.control.drop_signs().note_drop();
+            }
             // Here and not by the keeper, so that the token fires at once.
             self.control.state().cancel();
         }
@@ -484,7 +492,7 @@ impl LeadershipView {
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         match &self.overtime {
             Some(token) => Either::Left(token.clone().cancelled_owned()),
-            None => Either::Right(Arc::clone(self.control.state()).cancelled_owned()),
+            None => Either::Right(self.control.clone().cancelled()),
         }
     }
 
@@ -492,7 +500,7 @@ impl LeadershipView {
     pub fn token(&self) -> CancellationToken {
         match &self.overtime {
             Some(token) => token.child_token(),
-            None => self.control.state().user_token().child_token(),
+            None => self.control.user_token(),
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::campaign::CampaignGuard;
+use super::early_drop::EarlyDrops;
 use super::leadership::{Leadership, Scope};
 use super::term::TermControl;
 use super::{Demoted, Elector, Service, TermEnded};
@@ -36,6 +37,9 @@ impl Elector {
     /// When leadership ends, its cancellation token fires. The lease is released only after `work` has returned or was
     /// dropped.
     ///
+    /// The term lasts while `work` runs and keeps its [`Leadership`]. [Dropping](Leadership#dropping-it) the leadership
+    /// resigns, even if the work still has a view or the cancellation token.
+    ///
     /// | `work` … | by default the elector … | setting |
     /// | --- | --- | --- |
     /// | returns `Ok` | campaigns again | [`stop_after_success`] |
@@ -50,7 +54,9 @@ impl Elector {
     ///   another replica may do better. The longer the work has run, the shorter the backoff: after work that ran for
     ///   five poll periods, it is one poll period at most.
     /// - `NotHeld` is the error of a guard whose leadership has ended. Work that returns it, directly or as the source
-    ///   of another error, has stopped correctly and does not count as failed.
+    ///   of another error, has stopped correctly and does not count as failed. Every other error is a failure, also in a
+    ///   clean shutdown, because a failed last write must show. So work that has only the
+    ///   [cancellation token](Leadership::token) should return `Ok` once that token has fired.
     /// - After a voluntary end, work is dropped at the [drain timeout](crate::ElectorBuilder::drain_timeout), and the
     ///   lease is renewed until then. After a forced end, work is dropped at
     ///   [`Timing::hard_limit`](crate::Timing::hard_limit), or immediately if the clock went back.
@@ -81,9 +87,10 @@ impl Elector {
     ///
     /// # Spawning
     ///
-    /// `tokio::spawn(elector.run(…))` may fail to compile, with "implementation of `Send` is not general enough". The
-    /// compiler can't decide yet whether the future of an async closure is `Send`. Use
-    /// [`run_in_background`](Self::run_in_background).
+    /// In a spawned task or an `#[async_trait]` method, this call may fail to compile, with "implementation of `Send` is
+    /// not general enough". The compiler can't decide yet whether the future of an async closure is `Send` if the closure
+    /// captures `&self`, an `Arc<dyn Trait>` or a `&'static str`, and `move` does not help. There, use
+    /// [`run_in_background`](Self::run_in_background) with owned state, or a loop of [`campaign`](Self::campaign).
     ///
     /// [`stop_after_success`]: crate::ElectorBuilder::stop_after_success
     /// [`stop_after_failure`]: crate::ElectorBuilder::stop_after_failure
@@ -103,6 +110,7 @@ impl Elector {
         F: AsyncFnMut(Leadership) -> WorkResult,
     {
         let mut quick_returns = 0;
+        let mut early_drops = EarlyDrops::default();
         loop {
             let (lock, term) = match self.next_term().await {
                 Ok(won) => won,
@@ -116,14 +124,18 @@ impl Elector {
                 future.await
             };
             let outcome = self.run_work(&term, term_work).await;
+
             let is_quick = matches!(outcome, Outcome::Ended) && term.state().held_for() < QUICK_RETURN;
             quick_returns = if is_quick { quick_returns + 1 } else { 0 };
-            if quick_returns == MAX_QUICK_RETURNS {
+            if let Some(advice) = early_drops.count(term.drop_signs(), is_quick) {
+                self.inner.publisher.advise(advice);
+            } else if quick_returns == MAX_QUICK_RETURNS {
                 self.inner.publisher.advise(
                     "the work keeps returning immediately, which ends the term each time: keep it running until \
                      cancelled() fires, or use stop_after_success(true) for a one-time job",
                 );
             }
+
             let stop = self.end_term_after(guard, outcome, "run");
             // R7: the outcome of the release is known before anything new begins.
             term.state().outcome().await;
@@ -136,6 +148,9 @@ impl Elector {
 
     /// [`run`](Self::run) in a separate task, on the current tokio runtime. It stops with
     /// [`shutdown`](Self::shutdown).
+    ///
+    /// Unlike `run`, it [compiles](Self::run#spawning) in every task and `#[async_trait]` method. Give the closure owned
+    /// state, and clone that state for each term.
     ///
     /// # Errors
     ///
@@ -474,6 +489,7 @@ impl Elector {
     async fn work_timeout(&self, term: &TermControl) {
         let state = term.state();
         state.cancelled().await;
+        term.drop_signs().note_waiting();
         // The token also fires when user code drops the leadership while its work goes on: that is a resignation.
         if state.reason().is_none() {
             term.resign(EndReason::Resigned);

@@ -17,7 +17,12 @@ impl Elector {
     /// releases the lease, and returns. This is the usual way to lead.
     ///
     /// `work` is called once per term, and may borrow local variables. The term ends when `work` returns, fails or panics:
-    /// the lease is released, and the elector campaigns again. [`run`](Self::run) has the details.
+    /// the lease is released, and the elector campaigns again. It also ends if `work` [drops](Leadership#dropping-it) its
+    /// `Leadership`. Once the cancellation token has fired, return `Ok` or the error of [`Leadership::guard`], because
+    /// every other error counts as a failure. [`run`](Self::run) has the details.
+    ///
+    /// In a spawned task or an `#[async_trait]` method, this call [may not compile](Self::run#spawning). There, use
+    /// [`run_in_background`](Self::run_in_background) with owned state, or a loop of [`campaign`](Self::campaign).
     ///
     /// Once this future has been polled, the two signals no longer terminate the process by themselves. A second signal
     /// has no effect. Give the process the grace period that is documented at
@@ -57,6 +62,10 @@ impl Elector {
     /// another task has called `shutdown`.
     ///
     /// `stop` and `work` are polled by one task, so neither may block its thread.
+    ///
+    /// In a spawned task or an `#[async_trait]` method, this call may fail to compile, with "implementation of `Send` is
+    /// [not general enough](Self::run#spawning)". There, use [`run_in_background`](Self::run_in_background) with owned
+    /// state, or a loop of [`campaign`](Self::campaign).
     ///
     /// # Errors
     ///

@@ -5,7 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
+use super::early_drop::DropSigns;
 use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;
 use crate::lease::{Acquired, ControlSender, LeaseState};
@@ -34,6 +36,7 @@ struct Shared {
     has_schedule: AtomicBool,
     /// A guard or a check of this term has failed because the term was over.
     end_reported: AtomicBool,
+    drop_signs: DropSigns,
     /// The lock of a dropped leadership. Without a handle the term would end at once, and for another reason than the one
     /// that follows: the result of the work, or the handoff.
     kept: Mutex<Option<Lock>>,
@@ -52,6 +55,7 @@ impl TermControl {
                 #[cfg(feature = "schedule")]
                 has_schedule: AtomicBool::new(false),
                 end_reported: AtomicBool::new(false),
+                drop_signs: DropSigns::default(),
                 kept: Mutex::new(None),
             }),
         }
@@ -63,6 +67,22 @@ impl TermControl {
 
     pub(super) fn fence(&self) -> Fence {
         self.shared.fence.clone()
+    }
+
+    pub(super) fn drop_signs(&self) -> &DropSigns {
+        &self.shared.drop_signs
+    }
+
+    /// A cancellation token for user code.
+    pub(super) fn user_token(&self) -> CancellationToken {
+        self.drop_signs().note_token();
+        self.state().user_token().child_token()
+    }
+
+    /// Waits, for user code, until the cancellation token has fired.
+    pub(super) async fn cancelled(self) {
+        self.state().cancelled().await;
+        self.drop_signs().note_told_to_stop();
     }
 
     /// Gives the term up.
@@ -163,6 +183,7 @@ impl TermControl {
     /// The error of everything that needs the term, once it is ending.
     pub(super) fn ended(&self) -> Error {
         self.shared.end_reported.store(true, Ordering::Release);
+        self.drop_signs().note_told_to_stop();
         let reason = self.state().why_ending();
         Error::new(ErrorKind::NotHeld, format!("{TERM_ENDED} ({reason}): stop acting on it"))
     }

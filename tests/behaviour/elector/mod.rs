@@ -5,6 +5,7 @@ mod background_services;
 mod candidacy;
 mod demotions;
 mod draining;
+mod dropped_leadership;
 mod elections;
 mod end_reasons;
 mod guide_recipes;
