@@ -144,11 +144,18 @@ impl LeaseState {
 
     /// As [`lasts`](Self::lasts), for users. Remembers a failure that missing heartbeats have caused.
     pub(crate) fn check(&self, duration: Duration) -> Result<(), Shortfall> {
-        if self.lasts(duration) {
+        // A renewal may be published at any time, so the deadline is read once. The keeper moves the deadline first and
+        // `overdue_at` second. Reading them in the opposite order never makes the lease seem less certain than it is.
+        let now = self.clock.glance(self.clock_set_back);
+        let overdue_at = self.overdue_at.load(Ordering::Acquire);
+        let until = self.deadline.until();
+
+        let remaining = now.map_or(Duration::ZERO, |now| until.since(now));
+        if !self.is_cancelled() && remaining >= duration && !remaining.is_zero() {
             return Ok(());
         }
-        let (until, remaining) = (self.deadline.until(), self.remaining());
-        let certain = match self.overdue_at.load(Ordering::Acquire) {
+
+        let certain = match overdue_at {
             0 => remaining,
             overdue_at => until.since(Moment::from_nanos(overdue_at)),
         };
@@ -547,6 +554,25 @@ mod tests {
         std::thread::sleep(Duration::from_millis(10));
         assert!(!state.is_valid());
         assert!(!state.is_cancelled(), "no timer has fired");
+    }
+
+    /// Each check asks for a little more than is left, as when heartbeats are missing, while renewals arrive.
+    #[test]
+    fn renewal_during_a_check_is_no_failure_of_the_work() {
+        let state = state(60_000);
+        state.set_overdue_at(Some(Moment::from_nanos(1)));
+
+        std::thread::scope(|scope| {
+            let renewals = scope.spawn(|| {
+                for _ in 0..200_000 {
+                    state.publish(Some(state.deadline.until().after(Duration::from_secs(60))), None);
+                }
+            });
+            while !renewals.is_finished() {
+                let checked = state.check(state.remaining() + Duration::from_secs(1));
+                assert!(matches!(checked, Ok(()) | Err(Shortfall::Ending)), "{checked:?}");
+            }
+        });
     }
 
     #[test]
