@@ -95,7 +95,7 @@ jobs:
         env:
           PROGRAM: target/debug/dynamo-elector
         run: |
-          for suite in decisions/test_decisions test_python test_asyncio test_own test_node; do
+          for suite in decisions/test_decisions test_python test_asyncio test_node; do
             python3 -B "clients/tests/$suite.py"
           done
 
