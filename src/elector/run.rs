@@ -61,9 +61,10 @@ impl Elector {
     ///   lease is renewed until then. After a forced end, work is dropped at
     ///   [`Timing::hard_limit`](crate::Timing::hard_limit), or immediately if the clock went back.
     /// - If the process was paused past that limit, work is polled only once more, with its cancellation token fired,
-    ///   and is then dropped. If it returns in that poll, its result counts as in the table. Don't rely on code that runs after the cancellation: run each step under
-    ///   [`Leadership::guard`], and spawn tasks in a [`JoinSet`](tokio::task::JoinSet), whose drop aborts them. In
-    ///   `select!`, write `biased;` and put the cancellation first, or that last poll may begin another step.
+    ///   and is then dropped. If it returns in that poll, its result counts as in the table. Don't rely on code that runs
+    ///   after the cancellation: run each step under [`Leadership::guard`], and spawn tasks in a
+    ///   [`JoinSet`](tokio::task::JoinSet), whose drop aborts them. In `select!`, write `biased;` and put the cancellation
+    ///   first, or that last poll may begin another step.
     /// - Failures are logged with `tracing`. Without a subscriber, work that returns `Err` prints nothing.
     ///
     /// [`stop_after_success`] suits a one-off job. But any `Ok` counts as success, even if the work returned early
