@@ -65,7 +65,10 @@ impl EndReason {
         Self::KeeperFailed,
     ];
 
-    /// Whether the end was forced: the holder did not choose it.
+    /// Whether the end was forced: the lease was lost, and the work had no drain.
+    ///
+    /// That is so for `Deadline`, `TakenOver`, `RecordGone`, `ReleasedByAnother`, `TokenRegressed`, `ClockWentBack` and
+    /// `KeeperFailed`. All other ends are voluntary, including those after a first miss or by the watchdog.
     pub fn is_forced(self) -> bool {
         matches!(
             self,
