@@ -62,6 +62,8 @@ struct PublisherState {
     write_failures: WriteFailures,
     /// The store denies claims to this process.
     may_not_claim: bool,
+    /// The latest request has shown that an operator has paused the election.
+    is_pause_confirmed: bool,
     /// Why this process stands aside.
     unfit: Option<String>,
     warnings: Warnings,
@@ -263,6 +265,7 @@ impl StatusPublisher {
     /// The campaigns are over, so the leader is no longer known.
     pub(super) fn idle(&self) {
         self.lock_state().follows = false;
+        self.set_pause_confirmed(false);
         self.update(|status| {
             let leaves = matches!(status.role, Role::Unknown | Role::Follower);
             if leaves {
@@ -366,6 +369,7 @@ impl LeaseObserver for StatusPublisher {
             }
             LeaseEvent::Failed { error, request } => {
                 self.record_watchdog_age();
+                self.set_pause_confirmed(false);
                 // The writes of another leader show nothing about the policy of this process.
                 let is_write = matches!(request, FailedRequest::Heartbeat | FailedRequest::ClaimOrRelease);
                 self.lock_state().may_not_claim |= is_write && error.kind() == ErrorKind::AccessDenied;
@@ -483,6 +487,7 @@ impl StatusPublisher {
 
     fn observed(&self, found: &StoredItem, outcome: ObserveOutcome, held_until: Option<Moment>) {
         let held_until = held_until.filter(|until| *until > self.clock.now());
+        self.set_pause_confirmed(matches!(found, StoredItem::Record(record) if record.pause().is_some()));
         if let StoredItem::Record(record) = found {
             self.pause_observed(record.pause());
             self.warn_of_force_release(record);
@@ -543,6 +548,21 @@ impl StatusPublisher {
         }
     }
 
+    /// Feeds the gauge that keeps alerts quiet during an operator's pause. Unlike the status, the gauge forgets a pause
+    /// when this process stops reading the record, because the operator may have resumed the election since.
+    fn set_pause_confirmed(&self, is_in_record: bool) {
+        let mut state = self.lock_state();
+        let was_confirmed = state.is_pause_confirmed;
+        // The response to a read can arrive after the last campaign, and then no later read would show the resume.
+        let is_confirmed = is_in_record && state.follows;
+        state.is_pause_confirmed = is_confirmed;
+        drop(state);
+
+        if was_confirmed != is_confirmed && !self.is_observer {
+            self.record(|name| Event::OperatorPause { name, is_confirmed });
+        }
+    }
+
     fn instructed(&self, what: &'static str, instruction: Option<&Instruction>) {
         let by = instruction.map(|instruction| shortened(&instruction.by));
         let reason = instruction.and_then(|instruction| instruction.reason.as_deref().map(shortened));
@@ -588,6 +608,7 @@ impl StatusPublisher {
         self.lock_state().term = Some(TermControl::new(acquired));
         // R15: nobody claims a paused record. Another task of this client may have read that it was resumed.
         self.pause_observed(None);
+        self.set_pause_confirmed(false);
         self.record_no_leader_time();
         let leader = Arc::new(LeaderInfo {
             owner: self.owner.to_string(),

@@ -262,7 +262,7 @@ impl LockClientBuilder {
     /// Counters and histograms are then sums over all elections. `leader_election_master_status` is the number of
     /// elections that this process leads, and `leader_election_paused` the number in which it is paused.
     /// `leader_election_watchdog_age_seconds` is the age of the oldest watchdog, and there is no
-    /// `leader_election_fencing_token`. Trace events keep the name.
+    /// `leader_election_fencing_token` or `leader_election_operator_paused_ratio`. Trace events keep the name.
     pub fn election_labels(mut self, each: bool) -> Self {
         self.election_labels = if each { ElectionLabels::Each } else { ElectionLabels::Together };
         self

@@ -204,14 +204,16 @@ impl<'a> Driver<'a> {
         }
         let failing: BTreeSet<_> = self.member.failing().chain(&hung).cloned().collect();
         known.failing = failing.into_iter().collect();
+        let poison = known.entry.map_or(0, |entry| map.poison_shards_of(entry.term.slot));
 
         self.local.report(ShardEvent::Gauges(ShardGauges {
             shards: map.shards.len(),
             owned: ownership.member_index().map_or(0, |member| ownership.balance().loads[member]),
             unowned: ownership.balance().unowned,
             imbalance: ownership.balance().imbalance(),
+            paused_ratio: map.paused_ratio(),
             failing: known.failing.len(),
-            stalled: self.member.stalled() + hung.len(),
+            stalled: self.member.stalled() + hung.len() + poison,
             is_limited,
             has_crash_loop: known.map.as_ref().is_some_and(ShardMap::has_crash_loop),
             members: map.members.len(),

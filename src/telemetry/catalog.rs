@@ -106,6 +106,7 @@ catalog! {
     DRAINING: Gauge "leader_election_draining" [name] Count, "1 from a planned end of this process's term until its release, else 0";
     FENCING_TOKEN: Gauge "leader_election_fencing_token" [name] Count, "Fencing token of the latest term of this process; 0 before its first";
     PAUSED: Gauge "leader_election_paused" [name] Count, "1 while this process is paused, else 0";
+    OPERATOR_PAUSED: Gauge "leader_election_operator_paused_ratio" [name] Count, "Share of the work that an operator has paused: 1 for an election, from 0 to 1 for shards; 0 while this process cannot read the table";
     WATCHDOG_AGE: Gauge "leader_election_watchdog_age_seconds" [name] Seconds, "Time since the runtime that runs the work last made progress";
     TRANSITIONS: Counter "leader_election_transitions_total" [name; to = Roles] Count, "Changes of role, by new role";
     TERMS_ENDED: Counter "leader_election_terms_ended_total" [name; reason = Reasons] Count, "Terms that ended, by reason";
@@ -135,7 +136,7 @@ catalog! {
     SHARDS_UNOWNED: Gauge "leader_election_shards_unowned" [name] Count, "Shards of the group that have no owner and are not paused";
     SHARDS_IMBALANCE: Gauge "leader_election_shards_imbalance" [name] Count, "Shards of the group that their owners still have to give away";
     SHARDS_FAILING: Gauge "leader_election_shards_failing" [name] Count, "Shards of this process whose work has failed, and has neither succeeded nor run for a minute since";
-    SHARDS_STALLED: Gauge "leader_election_shards_stalled" [name] Count, "Shards of this process that fail soon after each start, or have exceeded the stall timeout";
+    SHARDS_STALLED: Gauge "leader_election_shards_stalled" [name] Count, "Shards of this process that fail soon after each start, keep crashing their owners, or have exceeded the stall timeout";
     SHARD_MEMBER_LIMITED: Gauge "leader_election_shard_member_limited" [name] Count, "1 while this process takes fewer shards, because work has kept failing on it";
     SHARD_CRASH_LOOP: Gauge "leader_election_shard_crash_loop" [name] Count, "1 while members of the group keep crashing";
     SHARD_MEMBERS: Gauge "leader_election_shard_members" [name] Count, "Members of the group; 0 while this process is none";
@@ -249,7 +250,7 @@ pub(super) fn register_client(route: &Route) {
 pub(super) fn register_election(labels: MetricLabels<'_>) {
     let has_series = |metric: &&Metric| match metric.name {
         // One number for several elections means nothing.
-        name if name == FENCING_TOKEN.name => labels.name.is_some(),
+        name if name == FENCING_TOKEN.name || name == OPERATOR_PAUSED.name => labels.name.is_some(),
         // Most elections have no schedule.
         name if name == JOB_CLOCK_ERROR.name => false,
         _ => metric.scope == Scope::Election && !metric.is_of_group(),

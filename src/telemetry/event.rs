@@ -89,6 +89,11 @@ pub(crate) enum Event {
         name: Name,
         paused: bool,
     },
+    /// The table has shown that an operator has paused the election, or no longer shows that.
+    OperatorPause {
+        name: Name,
+        is_confirmed: bool,
+    },
     /// The time since the runtime of the work last made progress.
     Watchdog {
         name: Name,
@@ -193,6 +198,7 @@ impl Event {
             | Self::Gone { name }
             | Self::Stopped { name }
             | Self::Paused { name, .. }
+            | Self::OperatorPause { name, .. }
             | Self::Watchdog { name, .. }
             | Self::ForceReleased { name, .. }
             | Self::Advice { name, .. }
@@ -348,6 +354,8 @@ pub(crate) struct ShardGauges {
     pub(crate) owned: usize,
     pub(crate) unowned: usize,
     pub(crate) imbalance: usize,
+    /// The share of the shards that an operator has paused.
+    pub(crate) paused_ratio: f64,
     pub(crate) failing: usize,
     pub(crate) stalled: usize,
     pub(crate) is_limited: bool,

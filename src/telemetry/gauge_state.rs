@@ -29,6 +29,8 @@ pub(super) struct ElectionState {
     /// A term has had a planned end, and its lease is not released yet.
     pub(super) draining: bool,
     pub(super) paused: bool,
+    /// An operator has paused the whole election.
+    pub(super) operator_paused: bool,
 }
 
 impl GaugeState {
@@ -46,7 +48,13 @@ impl GaugeState {
             }),
             Event::Released { name, .. } => self.change(name, |election| election.draining = false),
             Event::Paused { name, paused } => self.change(name, |election| election.paused = *paused),
-            Event::Stopped { name } => self.change(name, |election| election.paused = false),
+            Event::OperatorPause { name, is_confirmed } => {
+                self.change(name, |election| election.operator_paused = *is_confirmed);
+            }
+            Event::Stopped { name } => self.change(name, |election| {
+                election.paused = false;
+                election.operator_paused = false;
+            }),
             Event::Gone { name } => self.change(name, |election| {
                 election.candidates = election.candidates.saturating_sub(1);
             }),

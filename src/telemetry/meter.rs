@@ -122,6 +122,11 @@ impl Meter {
         update(&mut reported.leading, state.leading, || catalog::MASTER_STATUS.gauge(labels, None));
         update(&mut reported.draining, state.draining, || catalog::DRAINING.gauge(labels, None));
         update(&mut reported.paused, state.paused, || catalog::PAUSED.gauge(labels, None));
+        // In a series for several elections, the pause of one would silence the alerts of all.
+        if labels.name.is_some() {
+            let gauge = || catalog::OPERATOR_PAUSED.gauge(labels, None);
+            update(&mut reported.operator_paused, state.operator_paused, gauge);
+        }
         if current.is_none() {
             self.reported.remove(name);
             self.jobs.remove(name);
@@ -228,6 +233,7 @@ impl Meter {
             | Event::ForceReleased { .. }
             | Event::Advice { .. }
             | Event::Paused { .. }
+            | Event::OperatorPause { .. }
             | Event::Aborting { .. }
             | Event::Instructed { .. }
             | Event::TermNotRecorded { .. }
@@ -324,6 +330,7 @@ fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
             ] {
                 metric.gauge(labels, None).set(value as f64);
             }
+            catalog::OPERATOR_PAUSED.gauge(labels, None).set(gauges.paused_ratio);
         }
         ShardEvent::Started { number } => add(catalog::SHARD_STARTS, *number),
         ShardEvent::Failed { number, .. } => add(catalog::SHARD_FAILURES, *number),

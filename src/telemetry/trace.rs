@@ -92,6 +92,7 @@ impl Tracer {
             | Event::Requests { .. }
             | Event::Registered { .. }
             | Event::Gone { .. }
+            | Event::OperatorPause { .. }
             | Event::Watchdog { .. }
             | Event::Renewed { .. }
             | Event::ForcedRead { .. }

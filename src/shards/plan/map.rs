@@ -211,6 +211,20 @@ pub(crate) struct GroupMap {
 }
 
 impl GroupMap {
+    /// The share of the shards that an operator has paused. Removed shards do not count.
+    #[allow(clippy::cast_precision_loss, reason = "a group has fewer than 2^20 shards")]
+    pub(crate) fn paused_ratio(&self) -> f64 {
+        let paused = self.shards.iter().filter(|shard| shard.desired == DesiredState::Paused).count();
+        let wanted = self.shards.iter().filter(|shard| shard.is_wanted()).count();
+        if paused == 0 { 0.0 } else { paused as f64 / (paused + wanted) as f64 }
+    }
+
+    /// How many poison shards the member in `slot` owns. Paused and removed shards do not count.
+    pub(crate) fn poison_shards_of(&self, slot: Slot) -> usize {
+        let owned = self.shards.iter().filter(|shard| shard.owner == Some(slot) && shard.is_wanted());
+        owned.filter(|shard| shard.history.is_poison()).count()
+    }
+
     pub(crate) fn new(set: ShardSet) -> Self {
         let shards = match &set {
             ShardSet::Numbered(count) => *count,

@@ -204,6 +204,7 @@ async fn elections_without_labels_are_counted_together() {
     let scrape = Scrape::of(&recorder);
     assert!(!scrape.text.contains("name=\""), "{}", scrape.text);
     assert!(!scrape.types.contains_key("leader_election_fencing_token"), "{}", scrape.text);
+    assert!(!scrape.types.contains_key("leader_election_operator_paused_ratio"), "{}", scrape.text);
     assert_eq!(scrape.at("leader_election_term_duration_seconds_count{}"), 4.0);
 }
 

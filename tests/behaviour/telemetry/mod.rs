@@ -2,3 +2,4 @@
 
 pub(crate) mod documented;
 mod metrics_and_traces;
+mod standstill;
