@@ -1,22 +1,74 @@
 # Prometheus alerts for elections, locks and scheduled jobs. The runbook is docs/runbook.md: set runbook_url to where you publish it.
 # Thresholds and `for:` fit the default timing: 10 s lease, 8 s validity, failover after a crash in about 12.5 s at worst.
+# With a scrape every 30 s or less, a critical alert fires within five minutes when work stands still and nobody meant it.
 groups:
   - name: leader-election
     rules:
+      # A leader that crashes soon after its election does not count. A term is sound once it has lasted a minute, which
+      # its fencing token shows, or if it has ended without a failure.
       - alert: LeaderElectionNoLeader
-        expr: sum by (name) (leader_election_master_status) < 1 unless on (name) leader_election_draining > 0
+        expr: |-
+          (
+            # No candidate leads.
+            sum by (name) (leader_election_master_status) < 1 unless on (name) leader_election_draining > 0
+
+            # For three minutes, no term was sound and the election was not paused. No process has to report now,
+            # because in a crash loop none does for most of the time.
+            or count by (name) (last_over_time(leader_election_fencing_token[10m] offset 3m))
+            unless on (name) count_over_time(count by (name) (
+              (leader_election_master_status > 0 or leader_election_draining > 0)
+              and leader_election_fencing_token == last_over_time(leader_election_fencing_token[15m] offset 1m)
+              or increase(leader_election_terms_ended_total{reason=~"work_ended|resigned|handed_off|max_term"}[1m]) > 0
+              or leader_election_operator_paused_ratio >= 1 and leader_election_master_status
+            )[3m:15s])
+
+            # The alert keeps firing until a term is sound, so that a crash loop is one page.
+            or count by (name) (ALERTS{alertname="LeaderElectionNoLeader", alertstate="firing"})
+            and on (name) last_over_time(leader_election_fencing_token[1d])
+            unless on (name) (
+              (leader_election_master_status > 0 or leader_election_draining > 0)
+              and leader_election_fencing_token == last_over_time(leader_election_fencing_token[15m] offset 1m)
+              or increase(leader_election_terms_ended_total{reason=~"work_ended|resigned|handed_off|max_term"}[1m]) > 0
+            )
+          )
+          unless on (name) (leader_election_operator_paused_ratio >= 1 and leader_election_master_status)
         for: 1m
         labels:
           severity: critical
         annotations:
-          # The first page has the cause, if the candidates know it.
+          # The first page has the cause, if the metrics know it.
           summary: >-
-            No process has led {{ $labels.name }} for a minute.
+            {{ $labels.name }} has no lasting leader.
             {{- range printf "sum by (kind) (increase(leader_election_store_failures_total{name=%q}[2m])) > 0" $labels.name | query }}
             Requests fail: {{ .Labels.kind }}.{{ end }}
             {{- if printf "leader_election_paused{name=%q} > 0" $labels.name | query }}
             A candidate is paused, or its --check fails.{{ end }}
+            {{- $failed := printf `leader_election_terms_ended_total{name=%q, reason="work_failed"}` $labels.name }}
+            {{- if printf "max_over_time(%[1]s[6m]) > 0 unless %[1]s == %[1]s offset 6m" $failed | query }}
+            Its work fails.{{ end }}
+            {{- $reported := printf "leader_election_master_status{name=%q}" $labels.name }}
+            {{- if printf "count_over_time(absent(%[1]s)[5m:15s]) and on () last_over_time(%[1]s[1d] offset 5m)" $reported | query }}
+            Its processes restart, or are gone.{{ end }}
           runbook_url: docs/runbook.md#leaderelectionnoleader
+
+      # A process counts once it has run for a minute. The service had a standby if two processes ran together for ten
+      # minutes within the last day, which is longer than they overlap in a deploy.
+      - alert: LeaderElectionNoStandby
+        expr: |-
+          count by (name) (
+            leader_election_master_status and leader_election_master_status offset 1m unless leader_election_paused > 0
+            or leader_election_shard_members > 0 and leader_election_shard_members offset 1m > 0
+          ) == 1
+          and max_over_time(count by (name) (
+            leader_election_master_status and leader_election_master_status offset 10m
+            or leader_election_shard_members > 0 and leader_election_shard_members offset 10m > 0
+          )[1d:5m]) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.name }} has only one working replica left, and no other could take over."
+          runbook_url: docs/runbook.md#leaderelectionnostandby
 
       - alert: LeaderElectionDrainingForLong
         expr: max by (name, instance) (leader_election_draining) > 0
@@ -27,7 +79,7 @@ groups:
           summary: "{{ $labels.instance }} has been draining for an hour, and no other process can lead {{ $labels.name }}."
           runbook_url: docs/runbook.md#leaderelectiondrainingforlong
 
-      # An election that nobody reports has no series, so the alert above cannot see it. It is known by its last day.
+      # An election that nobody reports has no series. It is known by its last day.
       # The last line covers a Prometheus that scrapes no client at all. Each client has that counter, also one that only
       # takes locks or runs shards.
       - alert: LeaderElectionNotReported
@@ -115,13 +167,27 @@ groups:
           summary: "{{ $labels.callback }} of {{ $labels.name }} failed."
           runbook_url: docs/runbook.md#leaderelectioncallbackfailing
 
+      # A process that holds the lease keeps all others from working.
       - alert: LeaderElectionUnresponsive
-        expr: max by (name, instance) (leader_election_watchdog_age_seconds) > 30
+        expr: >-
+          max by (name, instance) (leader_election_watchdog_age_seconds) > 30
+          unless on (name, instance) leader_election_master_status + leader_election_draining == 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: The runtime of {{ $labels.instance }}, a candidate of {{ $labels.name }}, makes no progress.
+          runbook_url: docs/runbook.md#leaderelectionunresponsive
+
+      - alert: LeaderElectionUnresponsive
+        expr: >-
+          max by (name, instance) (leader_election_watchdog_age_seconds) > 30
+          and on (name, instance) leader_election_master_status + leader_election_draining == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The runtime of {{ $labels.instance }}, a standby of {{ $labels.name }}, makes no progress.
           runbook_url: docs/runbook.md#leaderelectionunresponsive
 
       - alert: LeaderElectionReleaseNotConfirmed
@@ -154,11 +220,12 @@ groups:
           summary: "Requests of {{ $labels.name }} fail: {{ $labels.kind }}."
           runbook_url: docs/runbook.md#leaderelectionstoreerrors
 
+      # This alert and the next may concern one replica. If no leader is left, LeaderElectionNoLeader pages with the cause.
       - alert: LeaderElectionRefused
         expr: sum by (name, kind) (increase(leader_election_store_failures_total{kind=~"access_denied|table_missing|table_not_ready|table_incompatible|invalid_input"}[5m])) > 0
         for: 2m
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "DynamoDB refuses the requests of {{ $labels.name }}: {{ $labels.kind }}."
           runbook_url: docs/runbook.md#leaderelectionrefused
@@ -167,7 +234,7 @@ groups:
         expr: sum by (name) (increase(leader_election_store_failures_total{kind="credentials"}[5m])) > 0
         for: 2m
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: A process has no valid credentials for the requests of {{ $labels.name }}.
           runbook_url: docs/runbook.md#leaderelectioncredentials
@@ -181,13 +248,18 @@ groups:
           summary: "The record of {{ $labels.name }} cannot be used: {{ $labels.kind }}."
           runbook_url: docs/runbook.md#leaderelectionrecordunusable
 
+      # The first line is about one process, and the second about an operator's pause, which outlasts the processes.
       - alert: LeaderElectionPausedForLong
-        expr: max by (name, instance) (leader_election_paused) > 0
+        expr: >-
+          max by (name, instance) (leader_election_paused) > 0
+          or max by (name) (max_over_time(leader_election_operator_paused_ratio[3m])) > 0
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has been paused for an hour in election {{ $labels.name }}."
+          summary: >-
+            {{ if $labels.instance }}{{ $labels.instance }} has been paused for an hour in election {{ $labels.name }}.
+            {{- else }}An operator paused work of {{ $labels.name }} over an hour ago, and has not resumed it.{{ end }}
           runbook_url: docs/runbook.md#leaderelectionpausedforlong
 
       - alert: LeaderElectionEventsDropped
@@ -225,11 +297,15 @@ groups:
           unless on (name) leader_election_master_status == 1
           ) > 0) > 300
           unless on (name) leader_election_draining > 0
+          unless on (name) (leader_election_operator_paused_ratio >= 1 and leader_election_master_status)
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job_name }} of {{ $labels.name }} was due {{ $value | humanizeDuration }} ago, and no process has started it."
+          summary: >-
+            {{ $labels.job_name }} of {{ $labels.name }} was due {{ $value | humanizeDuration }} ago, and no process has started it.
+            {{- if printf "absent(leader_election_master_status{name=%q} > 0)" $labels.name | query }}
+            No process leads.{{ end }}
           runbook_url: docs/runbook.md#scheduledjoblate
 
       - alert: ScheduledJobFailing
@@ -243,6 +319,20 @@ groups:
         annotations:
           summary: The last {{ $value }} runs of {{ $labels.job_name }} of {{ $labels.name }} have not succeeded.
           runbook_url: docs/runbook.md#scheduledjobfailing
+
+      # The last line spares a frequent job during a short failure of something that it needs.
+      - alert: ScheduledJobKeepsFailing
+        expr: >-
+          max by (name, job_name) (scheduled_job_consecutive_failures
+          and on (name, instance) (leader_election_master_status == 1 or leader_election_draining == 1)
+          unless on (name, job_name, instance) scheduled_job_paused == 1) >= 3
+          and on (name, job_name) scheduled_job_consecutive_failures offset 2m > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job_name }} of {{ $labels.name }} fails in one run after another."
+          runbook_url: docs/runbook.md#scheduledjobkeepsfailing
 
       - alert: ScheduledJobBehind
         expr: >-
@@ -288,33 +378,70 @@ groups:
           runbook_url: docs/runbook.md#crontabreloadfailed
 
       - alert: ShardsUnowned
-        expr: max by (name) (leader_election_shards_unowned) > 0
+        expr: |-
+          max by (name) (leader_election_shards_unowned) > 0
+
+          # Members that can't use the map don't notice that an owner is gone.
+          or round(
+            max by (name) (leader_election_shards * (1 - leader_election_operator_paused_ratio) and leader_election_shard_members > 0)
+            - sum by (name) (leader_election_shards_owned)
+          ) > 0
+          and sum by (name) (increase(leader_election_shard_map_errors_total[2m])) > 0
         for: 2m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} shards of {{ $labels.name }} have no owner."
+          summary: >-
+            {{ $value }} shards of {{ $labels.name }} have no owner.
+            {{- if printf "increase(leader_election_shard_map_errors_total{name=%q}[2m]) > 0" $labels.name | query }}
+            Requests fail.{{ end }}
           runbook_url: docs/runbook.md#shardsunowned
 
       - alert: ShardsWithoutMembers
-        expr: max by (name) (max_over_time(leader_election_shard_members[1h])) unless max by (name) (leader_election_shard_members) > 0
+        expr: |-
+          max by (name) (max_over_time(leader_election_shard_members[1h])) unless max by (name) (leader_election_shard_members) > 0
+
+          # The alert keeps firing until a member has lasted a minute, so that a crash loop is one page.
+          or count by (name) (ALERTS{alertname="ShardsWithoutMembers", alertstate="firing"})
+          and on (name) leader_election_shard_members > 0
+          unless on (name) (leader_election_shard_members > 0 and leader_election_shard_members offset 1m > 0)
         for: 2m
         labels:
           severity: critical
         annotations:
-          summary: "No process reports that it is a member of {{ $labels.name }}."
+          summary: >-
+            No process reports that it is a member of {{ $labels.name }}.
+            {{- if printf "increase(leader_election_shard_map_errors_total{name=%q}[2m]) > 0" $labels.name | query }}
+            Requests fail.{{ end }}
           runbook_url: docs/runbook.md#shardswithoutmembers
 
-      # Processes that all die within a lease of their starts report members, and never get a shard.
+      # A group is known by its last day, because in a crash loop no process reports for most of the time.
       - alert: ShardsNotRunning
-        expr: >-
-          max by (name) (max_over_time(leader_election_shards_owned[5m])) == 0
-          and max by (name) (max_over_time(leader_election_shards[5m])) > 0
-        for: 2m
+        expr: |-
+          max by (name) (max_over_time(leader_election_shards[1d])) > 0
+
+          # For a minute, one process has had a shard whose work has not failed.
+          unless on (name) (
+            count_over_time((leader_election_shards_owned > leader_election_shards_failing)[75s:15s]) >= 5
+            unless on (instance) resets(leader_election_requests_total[1m]) > 0
+          )
+
+          # All shards are paused, or have been removed.
+          unless on (name) (leader_election_operator_paused_ratio >= 1 and leader_election_shards)
+          unless on (name) (leader_election_shards == 0 and leader_election_shard_members > 0)
+        for: 4m
         labels:
           severity: critical
         annotations:
-          summary: "No process runs a shard of {{ $labels.name }}."
+          summary: >-
+            No process keeps a shard of {{ $labels.name }} running.
+            {{- if printf "increase(leader_election_shard_map_errors_total{name=%q}[2m]) > 0" $labels.name | query }}
+            Requests fail.{{ end }}
+            {{- if printf "max_over_time(leader_election_shards_failing{name=%q}[2m]) > 0" $labels.name | query }}
+            Its work fails.{{ end }}
+            {{- $reported := printf "leader_election_shards{name=%q}" $labels.name }}
+            {{- if printf "count_over_time(absent(%[1]s)[5m:15s]) and on () last_over_time(%[1]s[1d] offset 5m)" $reported | query }}
+            Its processes restart, or are gone.{{ end }}
           runbook_url: docs/runbook.md#shardsnotrunning
 
       - alert: ShardsUnbalanced
@@ -336,19 +463,25 @@ groups:
           runbook_url: docs/runbook.md#shardsfailing
 
       - alert: ShardsStalled
-        expr: sum by (name) (max_over_time(leader_election_shards_stalled[2m])) > 0
-        for: 5m
+        expr: sum by (name) (max_over_time(leader_election_shards_stalled[1m])) > 0
+        for: 4m
         labels:
           severity: critical
         annotations:
-          summary: "Shards of {{ $labels.name }} get no work done."
+          summary: >-
+            Shards of {{ $labels.name }} get no work done.
+            {{- if printf "increase(leader_election_shard_failures_total{name=%q}[2m]) > 0" $labels.name | query }}
+            Their work fails.{{ end }}
+            {{- if printf "leader_election_shard_crash_loop{name=%q} > 0" $labels.name | query }}
+            Members keep crashing.{{ end }}
           runbook_url: docs/runbook.md#shardsstalled
 
+      # This may concern one member. ShardsNotRunning pages if all members crash, and ShardsStalled for a poison shard.
       - alert: ShardMembersCrash
         expr: max by (name) (max_over_time(leader_election_shard_crash_loop[1m])) > 0
         for: 5m
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Members of {{ $labels.name }} keep crashing."
           runbook_url: docs/runbook.md#shardmemberscrash
@@ -362,11 +495,12 @@ groups:
           summary: "Work keeps failing on a member of {{ $labels.name }}."
           runbook_url: docs/runbook.md#shardmemberlimited
 
+      # Running shards continue. ShardsUnowned pages if others don't run.
       - alert: ShardMapUnusable
         expr: sum by (name) (increase(leader_election_shard_map_errors_total[2m])) > 0
         for: 5m
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Members of {{ $labels.name }} cannot read or write their map."
           runbook_url: docs/runbook.md#shardmapunusable

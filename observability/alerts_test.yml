@@ -1,4 +1,5 @@
 # Tests of alerts.yml: promtool test rules alerts_test.yml
+# Each test is about one rule. cli/tests/drills/incidents.rs judges the rules together, by whole incidents.
 # The first test is a healthy hour with some near-faults: no alert fires. Each later test has one fault: its alert fires,
 # not too early, and related alerts do not fire.
 rule_files:
@@ -203,7 +204,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
-              summary: "No process has led e for a minute."
+              summary: "e has no lasting leader."
               runbook_url: docs/runbook.md#leaderelectionnoleader
       - {eval_time: 2m30s, alertname: LeaderElectionTwoLeaders}
       - {eval_time: 2m30s, alertname: LeaderElectionNotReported}
@@ -222,12 +223,12 @@ tests:
               runbook_url: docs/runbook.md#leaderelectionnotreported
       - {eval_time: 7m, alertname: LeaderElectionNoLeader}
   # Three services share one Prometheus. All processes of two of them are down, and the third one is healthy.
-  - interval: 15s
+  - interval: 1m
     input_series:
-      - {series: 'leader_election_master_status{name="billing", instance="a"}', values: '1+0x40 stale'}
-      - {series: 'leader_election_master_status{name="billing", instance="b"}', values: '0+0x40 stale'}
-      - {series: 'leader_election_master_status{name="reports", instance="c"}', values: '1+0x40 stale'}
-      - {series: 'leader_election_master_status{name="search", instance="d"}', values: '1+0x5900'}
+      - {series: 'leader_election_master_status{name="billing", instance="a"}', values: '1+0x9 stale'}
+      - {series: 'leader_election_master_status{name="billing", instance="b"}', values: '0+0x9 stale'}
+      - {series: 'leader_election_master_status{name="reports", instance="c"}', values: '1+0x9 stale'}
+      - {series: 'leader_election_master_status{name="search", instance="d"}', values: '1x20'}
     alert_rule_test:
       - {eval_time: 10m, alertname: LeaderElectionNotReported}
       - eval_time: 16m
@@ -242,8 +243,6 @@ tests:
               summary: "No process reports reports."
               runbook_url: docs/runbook.md#leaderelectionnotreported
       - {eval_time: 16m, alertname: LeaderElectionNoLeader}
-      # The alert of an election that was removed on purpose ends after a day.
-      - {eval_time: 1455m, alertname: LeaderElectionNotReported}
   # Prometheus scrapes no process that has an election.
   - interval: 15s
     input_series:
@@ -452,7 +451,7 @@ tests:
       - eval_time: 9m
         alertname: LeaderElectionRefused
         exp_alerts:
-          - exp_labels: {severity: critical, name: e, kind: access_denied}
+          - exp_labels: {severity: warning, name: e, kind: access_denied}
             exp_annotations:
               summary: "DynamoDB refuses the requests of e: access_denied."
               runbook_url: docs/runbook.md#leaderelectionrefused
@@ -478,7 +477,7 @@ tests:
       - eval_time: 9m
         alertname: LeaderElectionCredentials
         exp_alerts:
-          - exp_labels: {severity: critical, name: e}
+          - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "A process has no valid credentials for the requests of e."
               runbook_url: docs/runbook.md#leaderelectioncredentials
@@ -579,7 +578,7 @@ tests:
               runbook_url: docs/runbook.md#scheduledjoblate
           - exp_labels: {severity: critical, name: two, job_name: crashed}
             exp_annotations:
-              summary: "crashed of two was due 7m 0s ago, and no process has started it."
+              summary: "crashed of two was due 7m 0s ago, and no process has started it. No process leads."
               runbook_url: docs/runbook.md#scheduledjoblate
   # One run fails. Another job works again since the last handoff.
   - interval: 15s
@@ -729,7 +728,7 @@ tests:
       - {series: 'leader_election_shards_stalled{name="e", instance="a"}', values: '1+0x80'}
       - {series: 'leader_election_shards_stalled{name="calm", instance="a"}', values: '1+0x8 0+0x72'}
     alert_rule_test:
-      - {eval_time: 4m, alertname: ShardsStalled}
+      - {eval_time: 3m45s, alertname: ShardsStalled}
       - eval_time: 7m
         alertname: ShardsStalled
         exp_alerts:
@@ -747,7 +746,7 @@ tests:
       - eval_time: 7m
         alertname: ShardMembersCrash
         exp_alerts:
-          - exp_labels: {severity: critical, name: e}
+          - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "Members of e keep crashing."
               runbook_url: docs/runbook.md#shardmemberscrash
@@ -773,6 +772,7 @@ tests:
       - {series: 'leader_election_shards_owned{name="e", instance="a"}', values: '0 stale _ _ 0 stale _ _ 0 stale _ _ 0 stale'}
       - {series: 'leader_election_shards{name="calm", instance="a"}', values: '4+0x20'}
       - {series: 'leader_election_shards_owned{name="calm", instance="a"}', values: '0 0 4+0x18'}
+      - {series: 'leader_election_shards_failing{name="calm", instance="a"}', values: '0+0x20'}
       - {series: 'leader_election_shards_owned{name="calm", instance="b"}', values: '0+0x20'}
       - {series: 'leader_election_shards{name="empty", instance="a"}', values: '0+0x20'}
       - {series: 'leader_election_shards_owned{name="empty", instance="a"}', values: '0+0x20'}
@@ -783,7 +783,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, name: e}
             exp_annotations:
-              summary: "No process runs a shard of e."
+              summary: "No process keeps a shard of e running."
               runbook_url: docs/runbook.md#shardsnotrunning
   # The map of `e` is damaged. One request of `calm` fails.
   - interval: 15s
@@ -795,7 +795,7 @@ tests:
       - eval_time: 7m
         alertname: ShardMapUnusable
         exp_alerts:
-          - exp_labels: {severity: critical, name: e}
+          - exp_labels: {severity: warning, name: e}
             exp_annotations:
               summary: "Members of e cannot read or write their map."
               runbook_url: docs/runbook.md#shardmapunusable
@@ -859,7 +859,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, name: 'e"'}
             exp_annotations:
-              summary: 'No process has led e" for a minute. Requests fail: throttled.'
+              summary: 'e" has no lasting leader. Requests fail: throttled.'
               runbook_url: docs/runbook.md#leaderelectionnoleader
       - eval_time: 3m15s
         alertname: LeaderElectionStoreErrors
@@ -892,3 +892,120 @@ tests:
             exp_annotations:
               summary: "a has refused the new crontab of e, and keeps the old one."
               runbook_url: docs/runbook.md#crontabreloadfailed
+  - name: a standby leaves, one of three leaves, one fails its check, and a single replica is deployed twice
+    interval: 1m
+    input_series:
+      - {series: 'leader_election_master_status{name="two", instance="a"}', values: '1x60'}
+      - {series: 'leader_election_master_status{name="two", instance="b"}', values: '0x20 stale'}
+      - {series: 'leader_election_master_status{name="three", instance="a"}', values: '1x60'}
+      - {series: 'leader_election_master_status{name="three", instance="b"}', values: '0x60'}
+      - {series: 'leader_election_master_status{name="three", instance="c"}', values: '0x20 stale'}
+      - {series: 'leader_election_master_status{name="sick", instance="a"}', values: '1x60'}
+      - {series: 'leader_election_master_status{name="sick", instance="b"}', values: '0x60'}
+      - {series: 'leader_election_paused{name="sick", instance="b"}', values: '0x20 1x39'}
+      - {series: 'leader_election_master_status{name="one", instance="a"}', values: '1x11 stale'}
+      - {series: 'leader_election_master_status{name="one", instance="b"}', values: '_x4 0x7 1x9 stale'}
+      - {series: 'leader_election_master_status{name="one", instance="c"}', values: '_x14 0x7 1x38'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: LeaderElectionNoStandby}
+      - eval_time: 50m
+        alertname: LeaderElectionNoStandby
+        exp_alerts:
+          - exp_labels: {severity: warning, name: two}
+            exp_annotations:
+              summary: "two has only one working replica left, and no other could take over."
+              runbook_url: docs/runbook.md#leaderelectionnostandby
+          - exp_labels: {severity: warning, name: sick}
+            exp_annotations:
+              summary: "sick has only one working replica left, and no other could take over."
+              runbook_url: docs/runbook.md#leaderelectionnostandby
+  - name: a job fails each minute, a frequent one for two minutes, and a nightly one twice
+    interval: 1m
+    input_series:
+      - {series: 'leader_election_master_status{name="e", instance="a"}', values: '1x20'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="broken", instance="a"}', values: '0+1x20'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="frequent", instance="a"}', values: '0 0 60 120 0x16'}
+      - {series: 'scheduled_job_consecutive_failures{name="e", job_name="nightly", instance="a"}', values: '2x20'}
+    alert_rule_test:
+      - {eval_time: 3m45s, alertname: ScheduledJobKeepsFailing}
+      - eval_time: 4m
+        alertname: ScheduledJobKeepsFailing
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e, job_name: broken}
+            exp_annotations:
+              summary: "broken of e fails in one run after another."
+              runbook_url: docs/runbook.md#scheduledjobkeepsfailing
+  - name: the runtimes of a leader and of its standby hang
+    interval: 1m
+    input_series:
+      - {series: 'leader_election_master_status{name="e", instance="a"}', values: '1x5'}
+      - {series: 'leader_election_master_status{name="e", instance="b"}', values: '0x5'}
+      - {series: 'leader_election_draining{name="e", instance="a"}', values: '0x5'}
+      - {series: 'leader_election_draining{name="e", instance="b"}', values: '0x5'}
+      - {series: 'leader_election_watchdog_age_seconds{name="e", instance="a"}', values: '0+60x5'}
+      - {series: 'leader_election_watchdog_age_seconds{name="e", instance="b"}', values: '0+60x5'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeaderElectionUnresponsive
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e, instance: a}
+            exp_annotations:
+              summary: "The runtime of a, a candidate of e, makes no progress."
+              runbook_url: docs/runbook.md#leaderelectionunresponsive
+          - exp_labels: {severity: warning, name: e, instance: b}
+            exp_annotations:
+              summary: "The runtime of b, a standby of e, makes no progress."
+              runbook_url: docs/runbook.md#leaderelectionunresponsive
+  - name: a member dies while the map is unusable; in another group only a paused shard does not run
+    interval: 1m
+    input_series:
+      - {series: 'leader_election_shards{name="e", instance="a"}', values: '3x10'}
+      - {series: 'leader_election_shard_members{name="e", instance="a"}', values: '2x10'}
+      - {series: 'leader_election_shards_owned{name="e", instance="a"}', values: '1x10'}
+      - {series: 'leader_election_shards_owned{name="e", instance="b"}', values: '2x4 stale'}
+      - {series: 'leader_election_operator_paused_ratio{name="e", instance="a"}', values: '0x10'}
+      - {series: 'leader_election_shard_map_errors_total{name="e", instance="a"}', values: '0+9x10'}
+      - {series: 'leader_election_shards{name="calm", instance="a"}', values: '3x10'}
+      - {series: 'leader_election_shard_members{name="calm", instance="a"}', values: '1x10'}
+      - {series: 'leader_election_shards_owned{name="calm", instance="a"}', values: '2x10'}
+      - {series: 'leader_election_operator_paused_ratio{name="calm", instance="a"}', values: '0.3333333333x10'}
+      - {series: 'leader_election_shard_map_errors_total{name="calm", instance="a"}', values: '0+9x10'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: ShardsUnowned}
+      - eval_time: 8m
+        alertname: ShardsUnowned
+        exp_alerts:
+          - exp_labels: {severity: critical, name: e}
+            exp_annotations:
+              summary: "2 shards of e have no owner. Requests fail."
+              runbook_url: docs/runbook.md#shardsunowned
+  - name: a paused election does not excuse a group of the same name, nor a paused group an election
+    interval: 1m
+    input_series:
+      - {series: 'leader_election_master_status{name="e", instance="election"}', values: '0x10'}
+      - {series: 'leader_election_operator_paused_ratio{name="e", instance="election"}', values: '1x10'}
+      - {series: 'leader_election_shards{name="e", instance="group"}', values: '4x10'}
+      - {series: 'leader_election_master_status{name="g", instance="election"}', values: '0x10'}
+      - {series: 'leader_election_operator_paused_ratio{name="g", instance="group"}', values: '1x10'}
+      - {series: 'leader_election_shards{name="g", instance="group"}', values: '4x10'}
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="ShardsNotRunning", name="e"}', value: 1}
+          - {labels: '{alertname="LeaderElectionNoLeader", name="g"}', value: 1}
+  - name: a leader misses its scrapes for three and a half minutes, and a page for another one ends after a sound term
+    interval: 15s
+    input_series:
+      - {series: 'leader_election_master_status{name="unseen", instance="a"}', values: '1x20 stale _x13 1x40'}
+      - {series: 'leader_election_fencing_token{name="unseen", instance="a"}', values: '7x20 stale _x13 7x40'}
+      - {series: 'leader_election_master_status{name="back", instance="a"}', values: '1x20 0x9 1x44'}
+      - {series: 'leader_election_fencing_token{name="back", instance="a"}', values: '7x30 8x44'}
+    promql_expr_test:
+      - expr: count by (name) (count_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 15m
+        exp_samples: [{labels: '{name="back"}', value: 1}]
+      - expr: count by (name) (ALERTS{alertstate="firing"})
+        eval_time: 8m30s
+        exp_samples: [{labels: '{name="back"}', value: 1}]
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 8m45s}

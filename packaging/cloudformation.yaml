@@ -55,14 +55,14 @@ Resources:
       LogGroupName: !Sub "/dynamo-elector/${TableName}"
       RetentionInDays: 30
 
-  # A leader logs the first metric each minute, and an owner of shards the second. A service that is gone logs neither.
+  # Each minute, a leader logs the first metric, an owner of shards the second, and a paused service the third.
   Working:
     Type: AWS::Logs::MetricFilter
     Condition: HasAlarms
     Properties:
       LogGroupName: !Ref LogGroup
       FilterPattern:
-        !Sub '{ $.name = "${Election}" && ($.leader_election_master_status > 0 || $.leader_election_shards_owned > 0) }'
+        !Sub '{ $.name = "${Election}" && ($.leader_election_master_status > 0 || $.leader_election_shards_owned > 0 || $.leader_election_operator_paused_ratio >= 1) }'
       MetricTransformations:
         - MetricNamespace: dynamo-elector
           MetricName: !Sub "${TableName}-${Election}-working"
@@ -74,7 +74,7 @@ Resources:
     Condition: HasAlarms
     Properties:
       AlarmName: !Sub "${TableName}-${Election}-no-leader"
-      AlarmDescription: For three minutes, no process has led, or owned a shard.
+      AlarmDescription: For three minutes, no process has led, or owned a shard, and no operator has paused the work.
       Namespace: dynamo-elector
       MetricName: !Sub "${TableName}-${Election}-working"
       Statistic: Sum
@@ -83,6 +83,66 @@ Resources:
       Threshold: 1
       EvaluationPeriods: 3
       TreatMissingData: breaching
+      AlarmActions: [!Ref AlarmTopic]
+
+  # A crash loop whose processes stay alive has a leader most of the time.
+  FailedWork:
+    Type: AWS::Logs::MetricFilter
+    Condition: HasAlarms
+    Properties:
+      LogGroupName: !Ref LogGroup
+      FilterPattern:
+        !Sub '{ $.name = "${Election}" && (($.reason = "work_failed" && $.leader_election_terms_ended_total > 0) || $.leader_election_shards_failing > 0) }'
+      MetricTransformations:
+        - MetricNamespace: dynamo-elector
+          MetricName: !Sub "${TableName}-${Election}-failed-work"
+          MetricValue: "1"
+          DefaultValue: 0
+
+  WorkFailingAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmName: !Sub "${TableName}-${Election}-work-failing"
+      AlarmDescription: In each of four minutes, the work of a leader or of a shard has failed.
+      Namespace: dynamo-elector
+      MetricName: !Sub "${TableName}-${Election}-failed-work"
+      Statistic: Sum
+      Period: 60
+      ComparisonOperator: GreaterThanThreshold
+      Threshold: 0
+      EvaluationPeriods: 4
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopic]
+
+  # A pause keeps `no-leader` quiet, so it needs an alarm for when it is forgotten.
+  Pauses:
+    Type: AWS::Logs::MetricFilter
+    Condition: HasAlarms
+    Properties:
+      LogGroupName: !Ref LogGroup
+      FilterPattern:
+        !Sub '{ $.name = "${Election}" && $.leader_election_operator_paused_ratio > 0 }'
+      MetricTransformations:
+        - MetricNamespace: dynamo-elector
+          MetricName: !Sub "${TableName}-${Election}-pauses"
+          MetricValue: "1"
+          DefaultValue: 0
+
+  PausedAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmName: !Sub "${TableName}-${Election}-paused"
+      AlarmDescription: An operator paused work about an hour ago, and has not resumed it.
+      Namespace: dynamo-elector
+      MetricName: !Sub "${TableName}-${Election}-pauses"
+      Statistic: Sum
+      Period: 300
+      ComparisonOperator: GreaterThanThreshold
+      Threshold: 0
+      EvaluationPeriods: 12
+      TreatMissingData: notBreaching
       AlarmActions: [!Ref AlarmTopic]
 
   # The JSON log of `cron` has one line with `job_failure` for each failure that --on-failure would get. With the text log,

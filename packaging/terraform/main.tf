@@ -63,12 +63,12 @@ resource "aws_cloudwatch_log_group" "tasks" {
   retention_in_days = 30
 }
 
-# A leader logs the first metric each minute, and an owner of shards the second. A service that is gone logs neither.
+# Each minute, a leader logs the first metric, an owner of shards the second, and a paused service the third.
 resource "aws_cloudwatch_log_metric_filter" "working" {
   count          = local.alarms
   name           = "${var.election}-working"
   log_group_name = aws_cloudwatch_log_group.tasks.name
-  pattern        = "{ $.name = \"${var.election}\" && ($.leader_election_master_status > 0 || $.leader_election_shards_owned > 0) }"
+  pattern        = "{ $.name = \"${var.election}\" && ($.leader_election_master_status > 0 || $.leader_election_shards_owned > 0 || $.leader_election_operator_paused_ratio >= 1) }"
 
   metric_transformation {
     namespace = "dynamo-elector"
@@ -83,7 +83,7 @@ resource "aws_cloudwatch_log_metric_filter" "working" {
 resource "aws_cloudwatch_metric_alarm" "no_leader" {
   count               = local.alarms
   alarm_name          = "${var.table}-${var.election}-no-leader"
-  alarm_description   = "For three minutes, no process has led, or owned a shard."
+  alarm_description   = "For three minutes, no process has led, or owned a shard, and no operator has paused the work."
   namespace           = "dynamo-elector"
   metric_name         = "${var.table}-${var.election}-working"
   statistic           = "Sum"
@@ -92,6 +92,66 @@ resource "aws_cloudwatch_metric_alarm" "no_leader" {
   threshold           = 1
   evaluation_periods  = 3
   treat_missing_data  = "breaching"
+  alarm_actions       = var.alarm_topics
+}
+
+# A crash loop whose processes stay alive has a leader most of the time.
+resource "aws_cloudwatch_log_metric_filter" "failed_work" {
+  count          = local.alarms
+  name           = "${var.election}-failed-work"
+  log_group_name = aws_cloudwatch_log_group.tasks.name
+  pattern        = "{ $.name = \"${var.election}\" && (($.reason = \"work_failed\" && $.leader_election_terms_ended_total > 0) || $.leader_election_shards_failing > 0) }"
+
+  metric_transformation {
+    namespace     = "dynamo-elector"
+    name          = "${var.table}-${var.election}-failed-work"
+    value         = "1"
+    default_value = "0"
+  }
+}
+
+resource "aws_cloudwatch_metric_alarm" "work_failing" {
+  count               = local.alarms
+  alarm_name          = "${var.table}-${var.election}-work-failing"
+  alarm_description   = "In each of four minutes, the work of a leader or of a shard has failed."
+  namespace           = "dynamo-elector"
+  metric_name         = "${var.table}-${var.election}-failed-work"
+  statistic           = "Sum"
+  period              = 60
+  comparison_operator = "GreaterThanThreshold"
+  threshold           = 0
+  evaluation_periods  = 4
+  treat_missing_data  = "notBreaching"
+  alarm_actions       = var.alarm_topics
+}
+
+# A pause keeps `no-leader` quiet, so it needs an alarm for when it is forgotten.
+resource "aws_cloudwatch_log_metric_filter" "pauses" {
+  count          = local.alarms
+  name           = "${var.election}-pauses"
+  log_group_name = aws_cloudwatch_log_group.tasks.name
+  pattern        = "{ $.name = \"${var.election}\" && $.leader_election_operator_paused_ratio > 0 }"
+
+  metric_transformation {
+    namespace     = "dynamo-elector"
+    name          = "${var.table}-${var.election}-pauses"
+    value         = "1"
+    default_value = "0"
+  }
+}
+
+resource "aws_cloudwatch_metric_alarm" "paused" {
+  count               = local.alarms
+  alarm_name          = "${var.table}-${var.election}-paused"
+  alarm_description   = "An operator paused work about an hour ago, and has not resumed it."
+  namespace           = "dynamo-elector"
+  metric_name         = "${var.table}-${var.election}-pauses"
+  statistic           = "Sum"
+  period              = 300
+  comparison_operator = "GreaterThanThreshold"
+  threshold           = 0
+  evaluation_periods  = 12
+  treat_missing_data  = "notBreaching"
   alarm_actions       = var.alarm_topics
 }
 

@@ -64,7 +64,7 @@ def operands(expression: str) -> list[str]:
     """The vectors that an alert compares with a number. They must exist even if nothing is wrong."""
     found, start = [], 0
     blanked = outside_brackets(expression)
-    operators = re.finditer(r"\s(?:and|or|unless)\s(?:on \( *\)\s)?", blanked)
+    operators = re.finditer(r"\s(?:and|or|unless)\s(?:on ?\( *\)\s)?", blanked)
     for end in [match.span() for match in operators] + [(len(blanked),) * 2]:
         part, visible = expression[start : end[0]], blanked[start : end[0]]
         compared = re.search(r"\s(?:<=|>=|==|!=|<|>)\s*-?[\d.e]+\s*$", visible)
@@ -73,6 +73,11 @@ def operands(expression: str) -> list[str]:
         found.append((absent.group(1) if absent else part).strip())
         start = end[1]
     return found
+
+
+def selectors(expression: str) -> list[str]:
+    """The series that an expression reads, apart from Prometheus' own."""
+    return re.findall(r"\b(?:leader_election|scheduled_job|dynamodb_locks)_\w+(?:{[^}]*})?", expression)
 
 
 def panels(dashboard: dict):
@@ -96,7 +101,10 @@ if len(rules) != written or written == 0:
     sys.exit(f"alerts.yml has {written} alerts, and Prometheus has {len(rules)}")
 for rule in rules:
     query = re.sub(r" offset \w+", "", rule["query"])  # this Prometheus has no past
-    expressions += [(f"alert {rule['name']}", operand) for operand in operands(query)]
+    for operand in operands(query):
+        # An operand that has a condition of its own is empty as long as nothing is wrong.
+        has_condition = re.search(r"\s(?:and|unless|==|>)\s|ALERTS", operand)
+        expressions += [(f"alert {rule['name']}", part) for part in (selectors(operand) if has_condition else [operand])]
 
 # Each must return a series with a number. A quantile without data returns a series, too, but with NaN.
 missing = expressions

@@ -1,18 +1,27 @@
 //! Incidents with real processes. Each drill runs the commands that `docs/runbook.md` prints for its incident, and many wait
 //! for the alert first. They need Prometheus, `curl`, `ps`, `gdb` and the AWS CLI: `.ci/run` runs them.
 //!
+//! `incidents.rs` judges the alerts by whole incidents, and needs only `promtool`.
+//!
 //! They mostly wait, so run many at a time: `cargo test --test drills -- --test-threads 16`. With more, replicas lose
 //! their leases on a slow machine. With `--nocapture` the drills print what the operator sees.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+mod cloudwatch;
 mod coverage;
+#[path = "../packaging/filter_pattern.rs"]
+mod filter_pattern;
 mod healthy;
+mod incidents;
 mod jobs;
 mod operator;
 mod prometheus;
+mod recording;
 mod records;
+mod replay;
 mod shards;
 mod site;
+mod stories;
 mod table;
 mod work;

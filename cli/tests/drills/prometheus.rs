@@ -77,16 +77,19 @@ impl Prometheus {
     }
 }
 
-/// Shortens each range, offset and `for:`.
+/// Shortens each range, step of a subquery, offset and `for:`.
 fn faster(rules: &str) -> String {
-    ["[", "offset ", "for: "].iter().fold(rules.to_owned(), |rules, mark| {
+    ["[", ":", "offset ", "for: "].iter().fold(rules.to_owned(), |rules, mark| {
         let mut parts = rules.split(mark);
         let first = parts.next().unwrap().to_owned();
         parts.fold(first, |text, part| {
             let (number, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
-            let unit = [("m", 60), ("h", 3_600), ("d", 86_400)].into_iter().find(|(unit, _)| rest.starts_with(unit));
+            let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
+            let unit = units.into_iter().find(|(unit, _)| rest.starts_with(unit));
             match number.parse::<u64>().ok().zip(unit) {
-                Some((number, (_, seconds))) => format!("{text}{mark}{}s{}", number * seconds / SPEED, &rest[1..]),
+                Some((number, (_, seconds))) => {
+                    format!("{text}{mark}{}ms{}", number * seconds * 1_000 / SPEED, &rest[1..])
+                }
                 None => format!("{text}{mark}{part}"),
             }
         })

@@ -6,6 +6,7 @@ use dynamo_elector_rig::cli::{Place, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::filter_pattern::matches;
 use crate::templates::{NAME, ecs};
 use crate::{cloudformation, read};
 
@@ -15,7 +16,10 @@ const HEALTHY: &str = "#: overlap=allow catch-up=all\n@every 1s echo job_failure
 
 /// The JSON lines that a task of this template logs until it is stopped, once `file` has each of the texts.
 fn log_of(place: &Place, variant: &str, extra: &[&str], file: &str, texts: &[&str]) -> Vec<Value> {
-    let arguments = ecs(Some(variant)).arguments;
+    log_of_task(place, &ecs(Some(variant)).arguments, extra, file, texts)
+}
+
+fn log_of_task(place: &Place, arguments: &[String], extra: &[&str], file: &str, texts: &[&str]) -> Vec<Value> {
     let local = arguments.iter().map(|word| match word.as_str() {
         "127.0.0.1:4040" => "127.0.0.1:0",
         "/app/crontab" => "crontab",
@@ -46,29 +50,6 @@ fn pattern(filter: &str) -> String {
     let in_terraform = json!(pattern.replace("${Election}", "${var.election}")).to_string();
     assert!(read("packaging/terraform/main.tf").contains(&in_terraform), "{in_terraform}");
     pattern.replace("${Election}", NAME).trim_matches(['{', '}', ' ']).to_owned()
-}
-
-/// Whether CloudWatch would count this line. It knows only the syntax that the stack uses.
-fn matches(pattern: &str, line: &Value) -> bool {
-    let is_outside_parentheses =
-        |at: &usize| pattern[..*at].matches('(').count() == pattern[..*at].matches(')').count();
-    let split = |operator: &str| {
-        let at = pattern.match_indices(operator).map(|(at, _)| at).find(is_outside_parentheses)?;
-        Some((matches(&pattern[..at], line), matches(&pattern[at + operator.len()..], line)))
-    };
-    if let Some((left, right)) = split(" || ") {
-        return left || right;
-    }
-    if let Some((left, right)) = split(" && ") {
-        return left && right;
-    }
-    match pattern.split(' ').collect::<Vec<_>>()[..] {
-        _ if pattern.starts_with('(') => matches(&pattern[1..pattern.len() - 1], line),
-        [field, "=", r#""*""#] => line[&field[2..]].is_string(),
-        [field, "=", text] => line[&field[2..]] == text.trim_matches('"'),
-        [field, ">", "0"] => line[&field[2..]].as_f64() > Some(0.0),
-        _ => panic!("{pattern}"),
-    }
 }
 
 #[test]
@@ -115,6 +96,33 @@ fn leader_or_owner_of_shards_counts_as_working_and_other_lines_as_zero() {
     }
     assert_eq!(cloudformation()["Working"]["Properties"]["MetricTransformations"][0]["DefaultValue"], 0);
     assert!(read("packaging/terraform/main.tf").contains(r#"default_value = "0""#));
+}
+
+/// The drills replay whole incidents to these filters. This test shows that the log has the fields that they need.
+#[test]
+fn failed_work_and_pauses_match_their_alarms() {
+    let place = Place::new();
+    place.write(
+        "work",
+        "trap 'exit 0' TERM; echo >> runs; [ -e failed ] || { touch failed; exit 3; }; sleep 600 & wait",
+    );
+    let is_match = |filter: &str, logged: &[Value]| logged.iter().any(|line| matches(&pattern(filter), line));
+    let failing = log_of_task(&place, &ecs(None).arguments, &[], "runs", &[]);
+    assert!(is_match("FailedWork", &failing), "{failing:?}");
+
+    let place = Place::new();
+    place.write("work", "echo >> runs; exec sleep 600");
+    let healthy = log_of(&place, "shards", &[], "runs", &[]);
+    for (filter, gauge) in [
+        ("FailedWork", "leader_election_shards_failing"),
+        ("Pauses", "leader_election_operator_paused_ratio"),
+        ("Working", "leader_election_operator_paused_ratio"),
+    ] {
+        let mut logged = healthy.clone();
+        assert!(!is_match(filter, &logged), "{filter}");
+        *logged.iter_mut().find_map(|line| line.get_mut(gauge).filter(|it| it.is_number())).expect(gauge) = json!(1);
+        assert!(is_match(filter, &logged), "{filter}");
+    }
 }
 
 #[test]

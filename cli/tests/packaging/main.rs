@@ -4,6 +4,7 @@
 
 mod alarms;
 mod archive;
+mod filter_pattern;
 mod readme;
 mod recipes;
 mod reference;

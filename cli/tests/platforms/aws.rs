@@ -22,7 +22,7 @@ fn cloudformation_and_terraform_make_the_same_and_ecs_takes_the_definitions() {
 
     let stack = &made["cloudformation"];
     assert_eq!(stack["role"], json!(["third-candidate", "third-scheduler", "third-shard-member"]));
-    for alarm in ["no-leader", "job-failing"] {
+    for alarm in ["no-leader", "work-failing", "paused", "job-failing"] {
         let metric = stack["alarms"][format!("third-nightly-billing-{alarm}")][0].as_str().unwrap();
         assert!(stack["filters"][metric].is_string(), "{metric}");
     }

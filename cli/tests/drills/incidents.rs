@@ -1,0 +1,155 @@
+//! Whole incidents and ordinary days, and what the shipped alerts and alarms make of each.
+//!
+//! A page means that work stands still, and that nobody meant it. `stories.rs` says what happens in each row.
+
+use std::sync::{Condvar, Mutex};
+
+use crate::replay::Verdict::{self, NoPage, Pages, Quiet, Warns};
+use crate::replay::{assert_verdict, first_alerts};
+use crate::stories::Kind::{self, Crontab, Election, Shards, Sidecar};
+use crate::stories::{self, MINUTE, Service};
+
+const NO_LEADER: &str = "LeaderElectionNoLeader";
+const NOT_RUNNING: &str = "ShardsNotRunning";
+const NO_STANDBY: Verdict = Warns("LeaderElectionNoStandby");
+const ONE_FAILED: Verdict = Warns("LeaderElectionCallbackFailing");
+const MEMBER_LIMITED: Verdict = Warns("ShardMemberLimited");
+const REFUSED: Verdict = Warns("LeaderElectionRefused");
+const PAUSED_FOR_LONG: Verdict = Warns("LeaderElectionPausedForLong");
+
+const LEADERS_ARE_GONE: Verdict =
+    Pages(NO_LEADER, "billing has no lasting leader. Its processes restart, or are gone.");
+const WORK_FAILS: Verdict = Pages(NO_LEADER, "billing has no lasting leader. Its work fails.");
+const WORK_FAILS_AND_EXITS: Verdict =
+    Pages(NO_LEADER, "billing has no lasting leader. Its work fails. Its processes restart, or are gone.");
+const CHECK_FAILS: Verdict =
+    Pages(NO_LEADER, "billing has no lasting leader. A candidate is paused, or its --check fails. Its work fails.");
+const TABLE_FAILS: Verdict = Pages(NO_LEADER, "billing has no lasting leader. Requests fail: unavailable.");
+const JOB_FAILS: Verdict = Pages("ScheduledJobKeepsFailing", "invoices of billing fails in one run after another.");
+const MEMBERS_ARE_GONE: Verdict =
+    Pages(NOT_RUNNING, "No process keeps a shard of billing running. Its processes restart, or are gone.");
+const SHARDS_FAIL: Verdict = Pages(NOT_RUNNING, "No process keeps a shard of billing running. Its work fails.");
+const MAP_FAILS: Verdict = Pages(NOT_RUNNING, "No process keeps a shard of billing running. Requests fail.");
+
+macro_rules! table {
+    ($($test:ident: $replicas:literal $kind:ident, $story:ident => $verdict:expr, $alarms:expr;)+) => {$(
+        #[test]
+        fn $test() {
+            judge(stringify!($test), $kind, $replicas, stories::$story, $verdict, &$alarms);
+        }
+    )+};
+}
+
+// The name of the test: the replicas, their story => what Prometheus does, and the alarms that fire in CloudWatch.
+table! {
+    election_crash_at_once:     2 Election, processes_crash_at_once                => LEADERS_ARE_GONE,     ["no-leader"];
+    election_crash_after_20_s:  2 Election, processes_crash_after_20_s_of_work     => LEADERS_ARE_GONE,     ["no-leader"];
+    election_fails_at_once:     2 Election, command_fails_at_once                  => WORK_FAILS_AND_EXITS, ["no-leader"];
+    election_exits_after_20_s:  2 Election, command_fails_after_20_s_and_run_exits => LEADERS_ARE_GONE,     ["no-leader"];
+    election_fails_after_20_s:  2 Election, command_fails_after_20_s               => WORK_FAILS,           ["work-failing"];
+    election_check_fails:       2 Election, check_of_run_fails                     => WORK_FAILS,           ["work-failing"];
+    sidecar_check_fails:        2 Sidecar,  check_of_serve_fails                   => CHECK_FAILS,          ["no-leader"];
+    election_gone:              2 Election, all_replicas_are_gone                  => LEADERS_ARE_GONE,     ["no-leader"];
+    election_outage:            2 Election, outage                                 => TABLE_FAILS,          ["no-leader"];
+    election_pause_in_outage:   2 Election, outage_and_then_pause                  => TABLE_FAILS,          ["no-leader"];
+    election_outage_in_pause:   2 Election, pause_and_then_outage                  => TABLE_FAILS,          ["no-leader"];
+    election_one_crashes:       2 Election, one_replica_keeps_crashing             => NO_STANDBY,           [];
+    election_one_fails:         2 Election, work_fails_on_one_replica              => ONE_FAILED,           [];
+    election_one_denied:        2 Election, one_replica_is_denied                  => REFUSED,              [];
+    election_standby_gone:      2 Election, last_standby_is_gone                   => NO_STANDBY,           [];
+    election_forgotten_pause:   2 Election, forgotten_pause                        => PAUSED_FOR_LONG,      ["paused"];
+    election_planned_pause:     2 Election, planned_pause                          => Quiet,                [];
+    election_rolling_deploy:    2 Election, rolling_deploy                         => Quiet,                [];
+    election_deploy_with_gap:   2 Election, deploy_with_a_gap                      => Quiet,                [];
+    election_failover:          2 Election, failover                               => Quiet,                [];
+    election_of_one_replica:    1 Election, only_replica_is_deployed               => Quiet,                [];
+    election_of_short_work:     2 Election, command_succeeds_after_20_s            => NoPage,               [];
+
+    crontab_crash_at_once:      2 Crontab,  processes_crash_at_once                => LEADERS_ARE_GONE,     ["no-leader"];
+    crontab_crash_after_20_s:   2 Crontab,  processes_crash_after_20_s_of_work     => LEADERS_ARE_GONE,     ["no-leader"];
+    crontab_job_always_fails:   2 Crontab,  job_always_fails                       => JOB_FAILS,            ["job-failing"];
+    crontab_outage:             2 Crontab,  outage                                 => TABLE_FAILS,          ["no-leader"];
+    crontab_outage_in_pause:    2 Crontab,  pause_and_then_outage                  => TABLE_FAILS,          ["no-leader"];
+    crontab_one_crashes:        2 Crontab,  one_replica_keeps_crashing             => NO_STANDBY,           [];
+    crontab_standby_gone:       2 Crontab,  last_standby_is_gone                   => NO_STANDBY,           [];
+    crontab_forgotten_pause:    2 Crontab,  forgotten_pause                        => PAUSED_FOR_LONG,      ["paused"];
+    crontab_planned_pause:      2 Crontab,  planned_pause                          => Quiet,                [];
+    crontab_rolling_deploy:     2 Crontab,  rolling_deploy                         => Quiet,                [];
+    crontab_failover:           2 Crontab,  failover                               => Quiet,                [];
+    crontab_of_one_replica:     1 Crontab,  only_replica_is_deployed               => Quiet,                [];
+    crontab_job_fails_once:     2 Crontab,  job_fails_once                         => NoPage,               ["job-failing"];
+
+    shards_crash_at_once:       2 Shards,   processes_crash_at_once                => MEMBERS_ARE_GONE,     ["no-leader"];
+    shards_crash_after_20_s:    2 Shards,   processes_crash_after_20_s_of_work     => MEMBERS_ARE_GONE,     ["no-leader"];
+    shards_fail_at_once:        2 Shards,   shards_fail_at_once                    => SHARDS_FAIL,          ["work-failing"];
+    shards_fail_after_a_while:  2 Shards,   shards_fail_after_a_while              => SHARDS_FAIL,          ["work-failing"];
+    shards_check_fails:         2 Shards,   check_of_shards_fails                  => SHARDS_FAIL,          ["work-failing"];
+    shards_gone:                2 Shards,   all_replicas_are_gone                  => MEMBERS_ARE_GONE,     ["no-leader"];
+    shards_outage:              2 Shards,   outage                                 => MAP_FAILS,            ["no-leader"];
+    shards_outage_in_pause:     2 Shards,   pause_and_then_outage                  => MAP_FAILS,            ["no-leader"];
+    shards_one_crashes:         2 Shards,   one_replica_keeps_crashing             => NO_STANDBY,           [];
+    shards_one_fails:           2 Shards,   work_fails_on_one_replica              => MEMBER_LIMITED,       [];
+    shards_one_denied:          2 Shards,   one_replica_is_denied                  => NO_STANDBY,           [];
+    shards_standby_gone:        2 Shards,   last_standby_is_gone                   => NO_STANDBY,           [];
+    shards_forgotten_pause:     2 Shards,   forgotten_pause                        => PAUSED_FOR_LONG,      ["paused"];
+    shards_planned_pause:       2 Shards,   planned_pause                          => Quiet,                [];
+    shards_rolling_deploy:      2 Shards,   rolling_deploy                         => Quiet,                [];
+    shards_deploy_with_gap:     2 Shards,   deploy_with_a_gap                      => Quiet,                [];
+    shards_failover:            2 Shards,   failover                               => Quiet,                [];
+    shards_of_one_replica:      1 Shards,   only_replica_is_deployed               => Quiet,                [];
+}
+
+/// How many rows are being judged.
+static RUNNING: Mutex<usize> = Mutex::new(0);
+static ROW_ENDED: Condvar = Condvar::new();
+/// Unlike other drills, a row hardly waits. With more at a time, replicas lose their leases on a slow machine.
+const MOST_RUNNING: usize = 6;
+
+/// The right of a row to run.
+struct Turn;
+
+impl Turn {
+    fn wait() -> Self {
+        *ROW_ENDED.wait_while(RUNNING.lock().unwrap(), |running| *running >= MOST_RUNNING).unwrap() += 1;
+        Self
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *RUNNING.lock().unwrap() -= 1;
+        ROW_ENDED.notify_one();
+    }
+}
+
+fn judge(row: &str, kind: Kind, replicas: usize, story: fn(&mut Service), verdict: Verdict, alarms: &[&str]) {
+    let _turn = Turn::wait();
+    let mut service = Service::new(kind);
+    for owner in ["web-1", "web-2"].into_iter().take(replicas) {
+        service.start(owner, "");
+    }
+    service.work(3 * MINUTE);
+    let sound = 0..service.now();
+    // Only after ten minutes has a service had a standby.
+    service.hold(if matches!(verdict, Pages(..)) { 2 * MINUTE } else { 8 * MINUTE });
+
+    let start = service.now();
+    story(&mut service);
+    let seconds = start..service.now();
+
+    // A page must end when sound replicas are back.
+    service.kill_all();
+    service.relive(&sound, &["web-1", "web-2"]);
+
+    assert_verdict(row, &service, &seconds, verdict);
+    assert_eq!(Vec::from_iter(crate::cloudwatch::alarms(&service, &seconds)), alarms);
+}
+
+#[test]
+fn alerts_that_the_manual_recommends_first_are_those_that_page() {
+    let first = first_alerts();
+    for verdict in [LEADERS_ARE_GONE, JOB_FAILS, MEMBERS_ARE_GONE] {
+        let Pages(alert, _) = verdict else { panic!("{verdict:?}") };
+        assert!(first.iter().any(|name| name == alert), "{alert} is not among {first:?}");
+    }
+}

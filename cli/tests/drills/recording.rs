@@ -1,0 +1,256 @@
+//! The metrics of real processes, stretched over the minutes and hours that the alerts need.
+//!
+//! A story brings its replicas into a state, and then says how long that state lasts. So the values are real, and the
+//! times do not depend on the speed of the host.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::{Duration, Instant, SystemTime};
+
+use dynamo_elector_rig::cli::Server;
+
+use crate::site::Site;
+
+pub(crate) const LEADS: &str = "leader_election_master_status";
+pub(crate) const MAP_ERRORS: &str = "leader_election_shard_map_errors_total";
+const FENCING_TOKEN: &str = "leader_election_fencing_token";
+const NEXT_RUN: &str = "scheduled_job_next_run_timestamp_seconds";
+
+/// The value of each series of one process. A series is written as in `/metrics`: `name{label="value"}`.
+pub(crate) type Scrape = BTreeMap<String, f64>;
+/// By the owner of the process.
+type Scrapes = BTreeMap<&'static str, Scrape>;
+
+/// A time in which the processes report the same values.
+#[derive(Clone)]
+struct Span {
+    seconds: Range<u32>,
+    scrapes: Scrapes,
+    /// The real time of the scrapes, in seconds since 1970.
+    wall_clock: f64,
+}
+
+pub(crate) struct Recording {
+    pub(crate) site: Site,
+    /// The replicas that have been started, and may have ended since.
+    owners: Vec<&'static str>,
+    spans: Vec<Span>,
+    /// What [`repeat`](Self::repeat) has added to the rising series of processes that are still running.
+    added: Scrapes,
+    /// Whether the story lets requests fail. If not, a request that times out on a busy host is left out.
+    pub(crate) has_faults: bool,
+}
+
+pub(crate) fn metric_of(series: &str) -> &str {
+    series.split('{').next().unwrap()
+}
+
+pub(crate) fn is_counter(series: &str) -> bool {
+    ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| metric_of(series).ends_with(suffix))
+}
+
+/// The sum of the series of a metric. `selector` is its name, and may continue with a blank and the text of a label.
+fn sum(scrape: &Scrape, selector: &str) -> f64 {
+    let (metric, label) = selector.split_once(' ').unwrap_or((selector, ""));
+    let selected = scrape.iter().filter(|(series, _)| metric_of(series) == metric && series.contains(label));
+    selected.map(|(_, value)| value).sum()
+}
+
+impl Recording {
+    pub(crate) fn new() -> Self {
+        Self {
+            site: Site::unmonitored(),
+            owners: Vec::new(),
+            spans: Vec::new(),
+            added: Scrapes::new(),
+            has_faults: false,
+        }
+    }
+
+    /// Starts or replaces a replica. Its access key is its owner, so that the table can deny a single replica.
+    pub(crate) fn start(&mut self, owner: &'static str, arguments: &str) {
+        self.site.start(owner, &format!("env AWS_ACCESS_KEY_ID={owner} dynamo-elector {arguments}"));
+        self.added.remove(owner);
+        if !self.owners.contains(&owner) {
+            self.owners.push(owner);
+        }
+    }
+
+    /// The stretched time so far, in seconds.
+    pub(crate) fn now(&self) -> u32 {
+        self.spans.last().map_or(0, |span| span.seconds.end)
+    }
+
+    pub(crate) fn owners(&self) -> &[&'static str] {
+        &self.owners
+    }
+
+    pub(crate) fn is_running(&mut self, owner: &str) -> bool {
+        self.site.process(owner).0.try_wait().unwrap().is_none()
+    }
+
+    /// `None` if the process does not respond.
+    fn scrape(&mut self, owner: &str) -> Option<Scrape> {
+        // The port of a process that has ended may belong to another drill.
+        if !self.is_running(owner) {
+            return None;
+        }
+        let response = Server::Tcp(self.site.address(owner).into()).send("GET /metrics", "").ok()?;
+        let samples = response.body.lines().filter(|line| !line.starts_with('#'));
+        let samples = samples.filter_map(|line| line.rsplit_once(' '));
+        let mut scrape: Scrape =
+            samples.filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?))).collect();
+
+        if !self.has_faults {
+            scrape.retain(|series, _| !series.contains("unavailable") && metric_of(series) != MAP_ERRORS);
+        }
+        Some(scrape)
+    }
+
+    fn scrape_all(&mut self) -> Scrapes {
+        self.owners.clone().into_iter().filter_map(|owner| Some((owner, self.scrape(owner)?))).collect()
+    }
+
+    /// The real value of a metric in one process, and 0 if the process does not respond. See [`sum`] for the selector.
+    pub(crate) fn value(&mut self, owner: &str, selector: &str) -> f64 {
+        self.scrape(owner).map_or(0.0, |scrape| sum(&scrape, selector))
+    }
+
+    /// The same for all processes together.
+    pub(crate) fn total(&mut self, selector: &str) -> f64 {
+        self.scrape_all().values().map(|scrape| sum(scrape, selector)).sum()
+    }
+
+    /// Waits in real time, while the stretched time stands still.
+    #[track_caller]
+    pub(crate) fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
+        let start = Instant::now();
+        while !condition(self) {
+            assert!(start.elapsed() < Duration::from_secs(120), "{what}: not in time");
+            std::thread::sleep(Duration::from_millis(300));
+        }
+    }
+
+    /// Waits until a counter has risen in any process.
+    #[track_caller]
+    pub(crate) fn wait_for_more(&mut self, selector: &str) {
+        let before = self.total(selector);
+        self.wait_until(selector, |recording| recording.total(selector) > before);
+    }
+
+    /// What the processes report now stays the same for so many seconds.
+    pub(crate) fn hold(&mut self, seconds: u32) {
+        let wall_clock = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+        let mut scrapes = self.scrape_all();
+        add(&mut scrapes, &self.added, 1.0);
+        self.spans.push(Span { seconds: self.now()..self.now() + seconds, scrapes, wall_clock });
+    }
+
+    /// Like [`total`](Self::total), for the time that was recorded last.
+    pub(crate) fn recorded_total(&self, selector: &str) -> f64 {
+        self.spans.last().unwrap().scrapes.values().map(|scrape| sum(scrape, selector)).sum()
+    }
+
+    /// Forgets the latest [`hold`](Self::hold).
+    pub(crate) fn undo_hold(&mut self) {
+        self.spans.pop();
+    }
+
+    /// Records `cycle` once, and repeats it until so many seconds are over. Counters and fencing tokens rise in each
+    /// repetition as they did in the real one. No process may start or end in the cycle.
+    pub(crate) fn repeat(&mut self, seconds: u32, cycle: impl FnOnce(&mut Self)) {
+        let end = self.now() + seconds;
+        let first_span = self.spans.len();
+        let before = self.scrape_all();
+        cycle(self);
+
+        let mut rise = self.scrape_all();
+        add(&mut rise, &before, -1.0);
+        for scrape in rise.values_mut() {
+            scrape.retain(|series, _| is_counter(series) || metric_of(series) == FENCING_TOKEN);
+        }
+
+        let mut spans = self.spans[first_span..].to_vec();
+        while self.now() < end {
+            for span in &mut spans {
+                add(&mut span.scrapes, &rise, 1.0);
+                self.append(span.clone());
+            }
+            for (owner, scrape) in &rise {
+                for (series, value) in scrape {
+                    *self.added.entry(owner).or_default().entry(series.clone()).or_default() += value;
+                }
+            }
+        }
+    }
+
+    /// Lets these replicas live through the `earlier` seconds again, as new processes with higher fencing tokens.
+    pub(crate) fn relive(&mut self, earlier: &Range<u32>, owners: &[&'static str]) {
+        let token_rise = f64::from(self.now());
+        let others = self.scrape_all();
+        let spans: Vec<Span> =
+            self.spans.iter().filter(|span| earlier.contains(&span.seconds.start)).cloned().collect();
+
+        for mut span in spans {
+            span.scrapes.retain(|owner, _| owners.contains(owner));
+            for (series, value) in span.scrapes.values_mut().flatten() {
+                if metric_of(series) == FENCING_TOKEN && *value > 0.0 {
+                    *value += token_rise;
+                }
+            }
+            span.scrapes.extend(others.clone());
+            self.append(span);
+        }
+    }
+
+    /// Appends a span with its length, whatever its times were.
+    fn append(&mut self, mut span: Span) {
+        span.seconds = self.now()..self.now() + (span.seconds.end - span.seconds.start);
+        self.spans.push(span);
+    }
+
+    fn span_at(&self, time: u32) -> &Span {
+        &self.spans[self.spans.partition_point(|span| span.seconds.end <= time)]
+    }
+
+    pub(crate) fn has_process(&self, owner: &str, time: u32) -> bool {
+        self.span_at(time).scrapes.contains_key(owner)
+    }
+
+    /// What a replica reports at each of these times, which must ascend. `None` while it has no process.
+    pub(crate) fn samples(&self, owner: &str, times: impl Iterator<Item = u32>) -> Vec<Option<Scrape>> {
+        let mut due_times = Scrape::new();
+        let mut samples = Vec::new();
+        for time in times {
+            let span = self.span_at(time);
+            let mut sample = span.scrapes.get(owner).cloned();
+            if let Some(scrape) = &mut sample {
+                stretch_due_times(scrape, f64::from(time) - span.wall_clock, &mut due_times);
+            }
+            samples.push(sample);
+        }
+        samples
+    }
+}
+
+/// Moves the due times of jobs by `shift` into the stretched time. A leader keeps them as far ahead as they really were.
+/// Any other process keeps the ones that it has reported last, which are in `latest`.
+fn stretch_due_times(scrape: &mut Scrape, shift: f64, latest: &mut Scrape) {
+    let leads = sum(scrape, LEADS) > 0.0;
+    for (series, value) in scrape.iter_mut().filter(|(series, value)| metric_of(series) == NEXT_RUN && **value > 0.0) {
+        if leads || !latest.contains_key(series) {
+            latest.insert(series.clone(), (*value + shift).round());
+        }
+        *value = latest[series];
+    }
+}
+
+/// Adds `factor` times the value of `other` to each series that both have.
+fn add(scrapes: &mut Scrapes, other: &Scrapes, factor: f64) {
+    for (owner, scrape) in scrapes {
+        let Some(other) = other.get(owner) else { continue };
+        for (series, value) in scrape {
+            *value += factor * other.get(series).unwrap_or(&0.0);
+        }
+    }
+}

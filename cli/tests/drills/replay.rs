@@ -1,0 +1,151 @@
+//! Replays a recording to `observability/alerts.yml`, with `promtool test rules`.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+
+use dynamo_elector_rig::cli::finish;
+use serde_json::{Value, json};
+
+use crate::operator::code_spans;
+use crate::recording::{Recording, Scrape, is_counter, metric_of};
+use crate::site::NAME;
+use crate::stories::MINUTE;
+
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../observability/alerts.yml");
+const EVALUATION_INTERVAL: u32 = 15;
+/// The ways to scrape a recording: every so many seconds, and so many seconds after the full interval.
+const SCRAPES: [(u32, u32); 2] = [(15, 0), (30, 7)];
+/// How soon after its start an incident must page.
+const PAGE_WITHIN: u32 = 5 * MINUTE;
+
+const FIRING: &str = r#"ALERTS{alertstate="firing"}"#;
+const PAGES: &str = r#"ALERTS{alertstate="firing", severity="critical"}"#;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Verdict {
+    /// This alert pages with this summary in time, and until the story ends. Once any page has begun, there is no gap.
+    Pages(&'static str, &'static str),
+    /// Nothing pages, and this alert fires at the end of the story.
+    Warns(&'static str),
+    /// No alert fires.
+    Quiet,
+    /// Nothing pages. Warnings depend on how the user has adjusted the rules.
+    NoPage,
+}
+
+/// The alerts that the manual recommends to those who want only a few.
+pub(crate) fn first_alerts() -> Vec<String> {
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/observability.md")).unwrap();
+    let advice = manual.split_once("If you want only").unwrap().1.split("\n\n").next().unwrap();
+    code_spans(advice).map(str::to_owned).collect()
+}
+
+/// Asserts the verdict for the story that fills these seconds of the recording.
+pub(crate) fn assert_verdict(row: &str, recording: &Recording, story: &Range<u32>, verdict: Verdict) {
+    let (queries, alerts) = expectations(story, recording.now(), verdict);
+    // It matters which moments of a crash loop the scrapes see. For other stories, the rarer scrapes suffice.
+    let has_exits = story.clone().any(|time| !recording.has_process("web-1", time));
+    let scrapes = if has_exits && matches!(verdict, Verdict::Pages(..)) { &SCRAPES[..] } else { &SCRAPES[1..] };
+    let tests = scrapes.iter().map(|&(interval, delay)| {
+        json!({
+            "name": format!("scraped every {interval} s"),
+            "interval": format!("{interval}s"),
+            "input_series": input_series(recording, interval, delay),
+            "promql_expr_test": queries,
+            "alert_rule_test": alerts,
+        })
+    });
+    let tests: Vec<Value> = tests.collect();
+    let file =
+        json!({ "rule_files": [RULES], "evaluation_interval": format!("{EVALUATION_INTERVAL}s"), "tests": tests });
+
+    // The file stays, so that a change of the rules can be tried without recording again.
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("incident-{row}.json"));
+    std::fs::write(&path, format!("{file:#}")).unwrap();
+    let mut promtool = Command::new("promtool");
+    promtool.args(["test", "rules"]).arg(&path);
+    let done = finish(promtool);
+    assert!(done.code == 0, "{verdict:?} in {story:?} s:\n{}{}", done.stdout, done.stderr);
+}
+
+/// The queries that must have no result at their times, and the alerts that must fire.
+fn expectations(story: &Range<u32>, end: u32, verdict: Verdict) -> (Vec<Value>, Vec<Value>) {
+    let is_empty = |time: u32, query: &str| json!({ "eval_time": format!("{time}s"), "expr": query });
+    let ever = |alerts: &str| format!("count by (alertname) (count_over_time({alerts}[1d]))");
+    let missing = |alert: &str| format!(r#"absent(ALERTS{{alertstate="firing", alertname="{alert}"}})"#);
+    // A scrape may already show the state that follows the story.
+    let last_moment = story.end - 30;
+
+    match verdict {
+        Verdict::Quiet => (vec![is_empty(last_moment, &ever(FIRING))], Vec::new()),
+        Verdict::NoPage => (vec![is_empty(last_moment, &ever(PAGES))], Vec::new()),
+        Verdict::Warns(alert) => {
+            (vec![is_empty(last_moment, &ever(PAGES)), is_empty(last_moment, &missing(alert))], Vec::new())
+        }
+        Verdict::Pages(alert, summary) => {
+            let deadline = story.start + PAGE_WITHIN;
+            let mut queries = vec![is_empty(story.start - 30, &ever(FIRING)), is_empty(end - 30, PAGES)];
+            for time in (story.start..last_moment).step_by(EVALUATION_INTERVAL as usize) {
+                let gap = format!("{} unless on () {PAGES}", ever(PAGES));
+                queries.push(is_empty(time, &if time < deadline { gap } else { missing(alert) }));
+            }
+
+            let mut labels = json!({ "severity": "critical", "name": NAME });
+            if alert.starts_with("ScheduledJob") {
+                labels["job_name"] = json!("invoices");
+            }
+            let annotations =
+                json!({ "summary": summary, "runbook_url": format!("docs/runbook.md#{}", alert.to_lowercase()) });
+            let page = json!({
+                "eval_time": format!("{deadline}s"),
+                "alertname": alert,
+                "exp_alerts": [{ "exp_labels": labels, "exp_annotations": annotations }],
+            });
+            (queries, vec![page])
+        }
+    }
+}
+
+/// The series that the rules name, as Prometheus would store them.
+fn input_series(recording: &Recording, interval: u32, delay: u32) -> Vec<Value> {
+    let rules = std::fs::read_to_string(RULES).unwrap();
+    let mut input = Vec::new();
+    for owner in recording.owners() {
+        let samples = recording.samples(owner, (delay..recording.now()).step_by(interval as usize));
+        let all_series: BTreeSet<&String> = samples.iter().flatten().flat_map(Scrape::keys).collect();
+        for series in all_series.into_iter().filter(|series| rules.contains(metric_of(series))) {
+            if is_idle_counter(series, &samples) {
+                continue;
+            }
+
+            let value = |sample: &Option<Scrape>| match sample.as_ref().and_then(|scrape| scrape.get(series)) {
+                Some(value) => value.to_string(),
+                None => "stale".to_owned(),
+            };
+            input.push(json!({
+                "series": series.replacen('{', &format!(r#"{{instance="{owner}","#), 1),
+                "values": samples.iter().map(value).collect::<Vec<_>>().join(" "),
+            }));
+        }
+    }
+    input
+}
+
+/// Whether a series counts something that never happens. Most do, and promtool is much faster without them.
+fn is_idle_counter(series: &str, samples: &[Option<Scrape>]) -> bool {
+    let metric = metric_of(series);
+    // One rule looks for the presence of this counter.
+    if !is_counter(series) || metric == "leader_election_events_dropped_total" {
+        return false;
+    }
+
+    // A quantile also needs the empty buckets of its histogram.
+    let prefix = if metric.ends_with("_bucket") { metric } else { series };
+    let is_zero = |scrape: &Scrape| {
+        let mut related = scrape.range(prefix.to_owned()..).take_while(|(other, _)| other.starts_with(prefix));
+        related.all(|(_, value)| *value <= 0.0)
+    };
+    samples.iter().flatten().all(is_zero)
+}
