@@ -39,8 +39,8 @@ jobs:
           - { group: tests, name: "tests" }
           - { group: simulator, name: "simulator and mutants" }
           - { group: integration, name: "conformance, interop, observability, rollout" }
-          - { group: command-line, name: "drills, clients and pages" }
-          - { group: real-time, name: "real time and chaos" }
+          - { group: command-line, name: "long tests, clients and pages" }
+          - { group: real-time, name: "drills, real time and chaos" }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
