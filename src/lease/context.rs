@@ -262,7 +262,8 @@ impl Context {
             let outcome = cached.known.observation.observe(found.seen(), sent, ReceivedAt(now), by);
             if let (StoredItem::Record(record), true) = (found, outcome != ObserveOutcome::Stale) {
                 cached.movers = Movers::of(record);
-                SeenTerm::update(&mut cached.seen, record, || self.wall_text());
+                let wall_time = |moment| self.version_time().saturating_sub(self.clock.now().since(moment));
+                SeenTerm::update(&mut cached.seen, record, sent, now, wall_time);
             }
             (outcome, cached.known.observation.held_until())
         });

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::fencing::FencingTokens;
 use crate::clock::Clock;
 use crate::error::{Error, Occupant};
-use crate::protocol::{Absence, KnownKey, Moment, Verdict, Version};
+use crate::protocol::{Absence, KnownKey, Moment, SentAt, Verdict, Version};
 use crate::store::{Key, LeaseFormat, LockRecord, PastTerm, Use};
 
 /// How many records a client caches by default that no acquisition follows. An evicted record costs a read. If its
@@ -181,30 +181,50 @@ pub(super) struct SeenTerm {
     is_released: bool,
     /// `None` if the record shows a claim that was taken back.
     term: Option<PastTerm>,
+    /// When the latest read that found this version was sent.
+    last_read: Moment,
 }
 
 impl SeenTerm {
-    /// The term in a record that was just read. `known`: what was seen there before. `now`: the wall clock.
-    pub(super) fn update(known: &mut Option<Box<Self>>, record: &LockRecord, now: impl FnOnce() -> String) {
-        let is_known =
-            |known: &Self| (known.version.as_str(), known.is_released) == (record.version(), record.is_released());
-        if known.as_deref().is_some_and(is_known) {
+    /// Updates `known`, the term that was seen before, with a record that was just read. `wall_time` converts a moment
+    /// to the time since 1970.
+    pub(super) fn update(
+        known: &mut Option<Box<Self>>,
+        record: &LockRecord,
+        sent: SentAt,
+        received: Moment,
+        wall_time: impl Fn(Moment) -> Duration,
+    ) {
+        if let Some(known) = known
+            && known.version.as_str() == record.version()
+            && known.is_released == record.is_released()
+        {
+            known.last_read = sent.0;
             return;
         }
+
         let mut term = PastTerm::of(record);
-        let before = known.as_deref().and_then(|known| known.term.as_ref());
-        if let (Some(term), Some(before)) = (&mut term, before)
+        if let (Some(term), Some(known)) = (&mut term, known.as_deref())
+            && let Some(before) = &known.term
             && (&term.owner, &term.acquired_at) == (&before.owner, &before.acquired_at)
         {
-            // The record has changed while this client followed it, so its holder was still there.
-            term.seen_at(&now());
+            // The holder was alive when it sent its last heartbeat. That may have been long before this read, because
+            // an outage can delay the heartbeat or hide it.
+            let alive_at = match record.last_heartbeat_time() {
+                // The holder's clock may be ahead.
+                Some(heartbeat) => heartbeat.min(wall_time(received)),
+                None => wall_time(known.last_read),
+            };
+            term.was_alive_at(&Clock::text_of(alive_at));
         }
-        *known = Some(Box::new(Self { version: record.observed().version, is_released: record.is_released(), term }));
+
+        let version = record.observed().version;
+        *known = Some(Box::new(Self { version, is_released: record.is_released(), term, last_read: sent.0 }));
     }
 
     /// A term of this client, whose release has left this version.
     pub(super) fn released(version: Version, term: Option<PastTerm>) -> Box<Self> {
-        Box::new(Self { version, is_released: true, term })
+        Box::new(Self { version, is_released: true, term, last_read: Moment::default() })
     }
 
     /// The term that ends with a claim on this version.

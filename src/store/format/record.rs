@@ -118,6 +118,13 @@ impl LockRecord {
         SystemTime::UNIX_EPOCH.checked_add(written_at(&self.observed())?)
     }
 
+    /// When the holder sent its last heartbeat, as the time since 1970. Unlike [`written_at`](Self::written_at), this also
+    /// reads the version of a release on behalf of a dead holder, which begins with the version of that heartbeat.
+    pub(crate) fn last_heartbeat_time(&self) -> Option<Duration> {
+        let heartbeat = self.version().strip_suffix("-released").unwrap_or(self.version());
+        written_at(&ObservedRecord { version: Version::new(heartbeat), ..self.observed() })
+    }
+
     /// The additional attributes: all that belong neither to the key nor to the lock itself.
     pub fn attributes(&self) -> &BTreeMap<String, AttributeValue> {
         &self.attributes

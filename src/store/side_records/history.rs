@@ -30,8 +30,9 @@ pub struct PastTerm {
     pub owner: String,
     /// When the leader was elected, such as `2026-12-01T01:30:00.123Z`.
     pub acquired_at: Option<String>,
-    /// When the leader's work stopped, or when the leader was forced to stop. After a crash, this is the time of the
-    /// last heartbeat that the next leader saw. `None` if the next leader started too late to see a heartbeat.
+    /// When the leader's work stopped, or when the leader was forced to stop. If the leader did not release the lease
+    /// itself, this is when it sent its last heartbeat, and its work may have gone on for up to a lease. `None` if the
+    /// next leader started too late to see a heartbeat.
     pub ended_at: Option<String>,
     /// Whether the leader released the lease. It is `false` if the leader crashed or lost its network, or if its work
     /// did not stop in time. In those cases the lease expired, or was
@@ -68,8 +69,8 @@ impl PastTerm {
         })
     }
 
-    /// The next leader has seen a sign of life at this time.
-    pub(crate) fn seen_at(&mut self, time: &str) {
+    /// Ends the term at its leader's last sign of life, unless that leader has recorded the end itself.
+    pub(crate) fn was_alive_at(&mut self, time: &str) {
         if self.ended_at.is_none() {
             self.ended_at = in_millis(time);
         }
