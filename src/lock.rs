@@ -26,6 +26,8 @@ pub use client::{LockClient, ShutdownReport};
 #[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) use document::{Document, json_format};
 pub use handle::{Heartbeat, Lock, Release};
+#[cfg(feature = "shards")]
+pub(crate) use lock_events::FailureLog;
 pub use operator::{Handoff, Operator};
 pub(crate) use owner::host_name;
 pub use repair::Repair;

@@ -301,7 +301,10 @@ impl StatusPublisher {
             (Some(error), _) => self.store_failed(error, false),
             (None, Some(before)) => {
                 self.update(|status| status.last_error.take_if(|error| error.message == *before).is_some());
-                self.record_recovery();
+                let may_not_claim = self.lock_state().may_not_claim;
+                if !may_not_claim {
+                    self.record_recovery();
+                }
             }
             (None, None) => {}
         }
@@ -539,12 +542,18 @@ impl StatusPublisher {
 
     /// An operator has paused or resumed the whole election.
     fn pause_observed(&self, pause: Option<&Instruction>) {
-        if self.latest().election_pause.as_deref() != pause {
-            self.update(|status| {
-                status.election_pause = pause.cloned().map(Arc::new);
-                true
-            });
-            self.instructed(if pause.is_some() { "pause" } else { "resume" }, pause);
+        let before = self.latest().election_pause.clone();
+        if before.as_deref() == pause {
+            return;
+        }
+
+        self.update(|status| {
+            status.election_pause = pause.cloned().map(Arc::new);
+            true
+        });
+        match pause {
+            Some(_) => self.instructed("pause", pause),
+            None => self.instructed("resume", before.as_deref()),
         }
     }
 

@@ -357,7 +357,12 @@ impl<'a> Acquisition<'a> {
         let found = match self.read_record(consistency, within).await {
             Ok(found) => found,
             Err(error) => {
-                self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Read });
+                // A corrected policy may allow reads and still deny writes, so only a probe ends a candidate's denial.
+                if error.kind() == ErrorKind::AccessDenied && self.input(Campaign::probe_again) {
+                    self.report(LeaseEvent::MayClaim(Some(&error)));
+                } else {
+                    self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Read });
+                }
                 return self.input(|campaign, client| campaign.read_failed(error, client));
             }
         };

@@ -12,7 +12,7 @@ use smallvec::smallvec;
 use super::LockClient;
 use super::any::{self, Keys, Wanted};
 use super::handle::Lock;
-use super::lock_events::LockEvents;
+use super::lock_events::{FailureLog, LockEvents};
 use super::scope;
 use super::session_monitor::{Callback, Monitor};
 use crate::error::{BoxError, Error, ErrorKind};
@@ -31,6 +31,7 @@ pub struct Acquire {
     refresh: Option<Duration>,
     settings: LockRequest,
     limits: Option<Box<WorkLimits>>,
+    failure_log: Option<Arc<FailureLog>>,
     callback: Option<Callback>,
     safe_time: Option<Duration>,
 }
@@ -145,7 +146,18 @@ impl LockClient {
 impl Acquire {
     fn new(locks: LockClient, keys: Keys) -> Self {
         let (data, settings) = (DataChange::Keep, LockRequest::DEFAULT);
-        Self { locks, wait: None, keys, data, refresh: None, settings, limits: None, callback: None, safe_time: None }
+        Self {
+            locks,
+            wait: None,
+            keys,
+            data,
+            refresh: None,
+            settings,
+            limits: None,
+            failure_log: None,
+            callback: None,
+            safe_time: None,
+        }
     }
 
     /// Gives up with [`ErrorKind::Timeout`] after this time. Zero reads once and does not wait. Default: no limit.
@@ -417,12 +429,19 @@ impl Acquire {
         self
     }
 
+    /// Logs no failure again that an earlier acquisition with the same `log` has logged.
+    #[cfg(feature = "shards")]
+    pub(crate) fn failure_log(mut self, log: &Arc<FailureLog>) -> Self {
+        self.failure_log = Some(Arc::clone(log));
+        self
+    }
+
     fn take_keys(&mut self) -> Result<Wanted, Error> {
         Wanted::check(&self.locks, std::mem::take(&mut self.keys))
     }
 
     async fn send(self, wanted: &Wanted, wait_policy: WaitPolicy) -> Result<Option<Lock>, Error> {
-        let Self { locks, data, refresh, settings, limits, callback, safe_time, .. } = self;
+        let Self { locks, data, refresh, settings, limits, failure_log, callback, safe_time, .. } = self;
         let context = locks.context();
         context.store.check_content(&data, &settings.attributes, &settings.removed)?;
         if !settings.attributes.is_empty() && context.table_state.lacks_expiry() {
@@ -446,7 +465,8 @@ impl Acquire {
             .map(|callback| Monitor { callback, safe_time }.arm(timing, context.settings.renewal))
             .transpose()?;
         let request = |key: &Key, data, limits, settings| {
-            let observer = Arc::new(LockEvents::new(key, context.telemetry.clone(), context.clock));
+            let failures = failure_log.clone().unwrap_or_default();
+            let observer = Arc::new(LockEvents::new(key, context.telemetry.clone(), context.clock, failures));
             let (key, purpose) = (key.clone(), Purpose::Lock(settings));
             AcquireRequest { key, wait_policy, data, refresh, limits, observer, purpose }
         };

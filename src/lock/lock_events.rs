@@ -1,5 +1,7 @@
 //! Reports the events of plain locks to metrics and logs.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 
 use crate::clock::Clock;
@@ -8,27 +10,27 @@ use crate::lease::{FailedRequest, LeaseEvent, LeaseObserver, WriteFailures};
 use crate::store::Key;
 use crate::telemetry::{Event, LockEvent, Name, Telemetry, Warnings};
 
+/// What has been logged about failing requests. Acquisitions that repeat one another share it, so that they log a lasting
+/// failure once.
+#[derive(Debug, Default)]
+pub(crate) struct FailureLog {
+    warnings: Mutex<Warnings>,
+    write_failures: Mutex<WriteFailures>,
+}
+
 /// The observer of one acquisition.
 pub(super) struct LockEvents {
     key: Name,
     telemetry: Telemetry,
     clock: Clock,
-    warnings: Mutex<Warnings>,
-    write_failures: Mutex<WriteFailures>,
+    failures: Arc<FailureLog>,
     /// Since the last successful write. The limit on warnings may have kept it out of the log.
     last_error: Mutex<Option<Box<str>>>,
 }
 
 impl LockEvents {
-    pub(super) fn new(key: &Key, telemetry: Telemetry, clock: Clock) -> Self {
-        Self {
-            key: key.to_string().into(),
-            telemetry,
-            clock,
-            warnings: Mutex::default(),
-            write_failures: Mutex::default(),
-            last_error: Mutex::default(),
-        }
+    pub(super) fn new(key: &Key, telemetry: Telemetry, clock: Clock, failures: Arc<FailureLog>) -> Self {
+        Self { key: key.to_string().into(), telemetry, clock, failures, last_error: Mutex::default() }
     }
 
     fn send(&self, what: LockEvent) {
@@ -37,7 +39,7 @@ impl LockEvents {
 
     fn failed(&self, error: &Error, renewal: bool) {
         *self.last_error.lock() = Some(error.to_string().into());
-        let first = self.warnings.lock().failed(error.kind(), self.clock.now());
+        let first = self.failures.warnings.lock().failed(error.kind(), self.clock.now());
         self.send(LockEvent::Failed { kind: error.kind(), why: error.to_string(), renewal, first });
     }
 }
@@ -45,7 +47,7 @@ impl LockEvents {
 impl LeaseObserver for LockEvents {
     fn on_event(&self, event: LeaseEvent<'_>) {
         let writes_work = {
-            let mut failures = self.write_failures.lock();
+            let mut failures = self.failures.write_failures.lock();
             failures.note(&event, || self.clock.now());
             failures.since().is_none()
         };
@@ -54,7 +56,7 @@ impl LeaseObserver for LockEvents {
                 if has_written {
                     *self.last_error.lock() = None;
                 }
-                if writes_work && self.warnings.lock().recovered() {
+                if writes_work && self.failures.warnings.lock().recovered() {
                     self.send(LockEvent::Recovered);
                 }
             }

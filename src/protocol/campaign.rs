@@ -490,6 +490,16 @@ impl<E: RequestError> Campaign<E> {
         client.key.may_claim = true;
     }
 
+    /// The store has denied a request, so the permission to claim is in doubt. Returns whether this campaign probes it.
+    pub(crate) fn probe_again(&mut self, client: &mut Client<'_, E>) -> bool {
+        let probes = matches!(self.policy.goal, Goal::Election { may_lead: true, .. });
+        if probes && self.probe_at == Moment::NEVER {
+            self.probe_at = client.now;
+            client.key.may_claim = false;
+        }
+        probes
+    }
+
     /// A read or a claim has ended.
     fn note_response(&mut self, is_absent: bool, client: &mut Client<'_, E>) {
         self.has_read = true;
@@ -832,6 +842,10 @@ impl<E: RequestError> Campaign<E> {
     }
 
     fn note_failure(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
+        // The claim was denied. Without a probe, only the next vacancy would show that the permission is back.
+        if !client.key.may_claim {
+            self.probe_again(client);
+        }
         // An election never gives a failure to its caller.
         self.claim_failure = (!self.policy.is_election()).then(|| failure.clone());
         self.last_failure = Some(failure);

@@ -164,7 +164,7 @@ impl<'a> JobDriver<'a> {
         assignment: watch::Receiver<JobAssignment>,
     ) -> Option<RetiredJob> {
         let mut driver = Self::new(term, definition, assignment);
-        driver.record.telemetry.driver_started();
+        driver.record.telemetry.driver_started(term.leadership.fencing_token());
 
         while driver.step().await {}
 

@@ -3,7 +3,7 @@
 //! Many events have a field `first`, which raises their log level. Rate limits decide its value, so that a recurring
 //! problem does not flood the log with warnings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,10 @@ struct LogState {
     ahead_until: Option<Timestamp>,
     /// The errors of failed attempts. Each is kept until the record shows whether its run is retried or has ended.
     attempt_errors: BTreeMap<Occurrence, String>,
+    /// The fencing token of the latest term in which this process has run the job.
+    token: Option<u64>,
+    /// The runs whose attempts have begun in that term, until the record shows that they are retried or have ended.
+    begun: BTreeSet<Occurrence>,
 }
 
 impl JobTelemetry {
@@ -113,8 +117,11 @@ impl JobTelemetry {
     }
 
     /// Reports that this process runs the job from now on, and forgets the errors of earlier terms.
-    pub(super) fn driver_started(&self) {
-        self.log.lock().attempt_errors.clear();
+    pub(super) fn driver_started(&self, token: u64) {
+        let mut log = self.log.lock();
+        log.attempt_errors.clear();
+        log.begun.clear();
+        log.token = Some(token);
         self.send(JobEvent::Led);
     }
 
@@ -168,6 +175,14 @@ impl JobTelemetry {
         }
 
         for OpenRun { occurrence, at: retry_at, .. } in retried {
+            // The record shows a run as started before it begins, and the term may end in between.
+            let was_own = before.open_run(occurrence).is_some_and(|run| run.token == log.token);
+            let has_begun = log.begun.remove(&occurrence);
+            if was_own && !has_begun {
+                self.send(JobEvent::Postponed { run: occurrence.to_string() });
+                continue;
+            }
+
             let why = log.attempt_errors.remove(&occurrence);
             let first = why.is_some() && log.failure_warnings.allows(now);
             self.send(JobEvent::Retried { run: occurrence.to_string(), why, until: format!("{retry_at:.0}"), first });
@@ -176,6 +191,7 @@ impl JobTelemetry {
         for PastRun { occurrence, outcome, started, ended, .. } in ended {
             let is_interrupted = outcome == RunOutcome::Interrupted;
             let has_failed = is_interrupted || outcome == RunOutcome::Failed;
+            log.begun.remove(&occurrence);
             let error = log.attempt_errors.remove(&occurrence);
             let why = error.unwrap_or_else(|| "its leader has not finished it".to_owned());
             let took = Duration::try_from(ended.duration_since(started)).unwrap_or_default();
@@ -198,6 +214,8 @@ impl JobTelemetry {
     }
 
     pub(super) fn attempt_started(&self, run: &OpenRun) {
+        self.log.lock().begun.insert(run.occurrence);
+
         // Retries, backfills and triggered runs need not start at their occurrence's time, so they are never late.
         let is_first_scheduled_attempt = run.attempt == 1 && matches!(run.occurrence, Occurrence::Scheduled(_));
         let delay = Duration::try_from(run.at.duration_since(run.occurrence.time())).unwrap_or_default();

@@ -134,7 +134,7 @@ async fn acquire(
     give_up_if: GiveUpIf,
 ) -> Result<Option<(SlotTerm, Lock)>, Error> {
     let settings = &local.settings;
-    let acquire = local.group.locks.acquire(local.group.slot_key(slot));
+    let acquire = local.group.locks.acquire(local.group.slot_key(slot)).failure_log(&local.slot_failures);
     let acquire = acquire.data(MemberMetadata::encode(&settings.name, &[], false, &settings.advertised));
     let acquire = acquire.for_work(WorkLimits {
         drain: settings.timing.drain,

@@ -15,6 +15,7 @@ use super::status::ShardMap;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lease::ReleaseFiles;
+use crate::lock::FailureLog;
 use crate::telemetry::{Event, Name, ShardEvent, Warnings};
 
 #[derive(Clone)]
@@ -38,6 +39,8 @@ pub(super) struct LocalMember {
     pub(super) settings: MemberSettings,
     pub(super) closing: CancellationToken,
     pub(super) known: Mutex<LastKnownState>,
+    /// Shared by all attempts to acquire a slot.
+    pub(super) slot_failures: Arc<FailureLog>,
 }
 
 #[derive(Default)]

@@ -348,6 +348,7 @@ impl ShardsBuilder {
             settings,
             closing: CancellationToken::new(),
             known: parking_lot::Mutex::default(),
+            slot_failures: Arc::default(),
         };
         local.report(ShardEvent::Gauges(ShardGauges::default()));
         Ok(Shards { local: Arc::new(local), running: Arc::default() })

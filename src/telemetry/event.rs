@@ -172,7 +172,7 @@ pub(crate) enum Event {
         name: Name,
         time: Duration,
     },
-    /// An operator has written an instruction into the record.
+    /// An operator has written an instruction into the record. For `resume`, `by` and `reason` are those of the pause.
     Instructed {
         name: Name,
         what: &'static str,
@@ -306,6 +306,10 @@ pub(crate) enum JobEvent {
     AttemptFailed {
         run: String,
         why: String,
+    },
+    /// The record showed an attempt as started, but it has not begun, and now waits again.
+    Postponed {
+        run: String,
     },
     /// A run waits for its next attempt.
     Retried {

@@ -304,6 +304,7 @@ fn count_job(labels: MetricLabels<'_>, what: &JobEvent) {
         | JobEvent::Led
         | JobEvent::Recorded(_)
         | JobEvent::AttemptFailed { .. }
+        | JobEvent::Postponed { .. }
         | JobEvent::Retried { .. }
         | JobEvent::Recovered => {}
     }

@@ -78,10 +78,9 @@ impl Tracer {
             Event::Aborting { name } => self.in_term(name, || {
                 tracing::error!(%name, "work did not stop by the drain deadline: aborting the process (abort_on_drain_timeout)");
             }),
-            Event::Instructed { name, what, by, reason } => self.in_term(name, || {
-                let (by, why) = (by.as_deref(), reason.as_deref());
-                tracing::info!(%name, instruction = what, by, why, "an operator has instructed the election");
-            }),
+            Event::Instructed { name, what, by, reason } => {
+                self.in_term(name, || instructed(name, what, by.as_deref(), reason.as_deref()));
+            }
             Event::TermNotRecorded { name, why } => self.in_term(name, || {
                 tracing::debug!(%name, %why, "the term before this one is missing in the history");
             }),
@@ -218,6 +217,7 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
         JobEvent::Started { run, .. } => tracing::debug!(%name, %job, %run, "run started"),
         // It may have been told to stop.
         JobEvent::AttemptFailed { run, why } => tracing::debug!(%name, %job, %run, %why, "attempt failed"),
+        JobEvent::Postponed { run } => tracing::info!(%name, %job, %run, "run has not started; it is put back"),
         JobEvent::Retried { run, why: None, until, .. } => {
             tracing::info!(%name, %job, %run, %until, "run interrupted; it is tried again");
         }
@@ -307,6 +307,15 @@ impl RunSpan {
 
     pub(crate) fn around<F: Future>(self, run: F) -> impl Future<Output = F::Output> {
         tracing::Instrument::instrument(run, self.0)
+    }
+}
+
+fn instructed(name: &str, instruction: &str, by: Option<&str>, why: Option<&str>) {
+    if instruction == "resume" {
+        // The record does not say who has resumed the election, only whose pause it was.
+        tracing::info!(%name, instruction, paused_by = by, why, "an operator has instructed the election");
+    } else {
+        tracing::info!(%name, instruction, by, why, "an operator has instructed the election");
     }
 }
 

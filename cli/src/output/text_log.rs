@@ -96,6 +96,13 @@ impl EventFields {
             // The next two events are redundant, because `cron` logs an error of its own for failed and missed runs.
             "run ended without success" => return None,
             "occurrences left out" if self.has("reason", "late") => return None,
+            "run has not started; it is put back" => {
+                format!(
+                    "{}@{} is put back: its command had not started yet",
+                    self.take_text("job"),
+                    self.take_text("run")
+                )
+            }
             "run interrupted; it is tried again" => {
                 self.describe_retry("was interrupted, because its leader crashed, stopped or lost the lead")
             }
@@ -127,12 +134,12 @@ impl EventFields {
 
     fn describe_instruction(&mut self, reason: Option<String>) -> String {
         let operator = self.take("by").unwrap_or_else(|| "an operator".to_owned());
-        let request = match self.take_text("instruction").as_str() {
-            "pause" => "has paused the election",
-            "resume" => "has resumed the election",
-            _ => "asks this leader to step down",
+        let text = match self.take_text("instruction").as_str() {
+            "pause" => format!("{operator} has paused the election"),
+            "resume" => format!("the election is resumed, so the pause by {} has ended", self.take_text("paused_by")),
+            _ => format!("{operator} asks this leader to step down"),
         };
-        self.with_remaining_fields(format!("{operator} {request}"), reason)
+        self.with_remaining_fields(text, reason)
     }
 
     fn describe_retry(&mut self, cause: &str) -> String {

@@ -377,7 +377,7 @@ impl JobState {
         now.duration_since(since) - drain_wait.unwrap_or_default().max(SignedDuration::ZERO)
     }
 
-    pub(super) fn open_run(&self, occurrence: Occurrence) -> Option<&OpenRun> {
+    pub(crate) fn open_run(&self, occurrence: Occurrence) -> Option<&OpenRun> {
         self.open.iter().find(|run| run.occurrence == occurrence)
     }
 

@@ -10,7 +10,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 
 use super::{client, writes_map};
 use crate::fleet::{Fleet, until};
-use crate::support::{at, millis, sleep, snapshot, within};
+use crate::support::{Lines, at, millis, on_updates, sleep, snapshot, within};
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: the gate runs it"]
@@ -261,4 +261,20 @@ async fn work_that_finds_nothing_to_do_is_neither_slowed_nor_reported() {
         assert!(members.iter().all(|member| (member.shards, member.failing_count, member.is_limited) == (2, 0, false)));
     }
     assert!(starts.load(Ordering::Relaxed) >= 4 * 295);
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_member_repeats_no_warning() {
+    let fleet = Fleet::new().await;
+    let [member] = fleet.members(2).await;
+    let (lines, _recording) = Lines::record();
+    on_updates(member.faults(), |_| Fault::Throttle);
+    sleep(110_000).await;
+    let text = lines.text();
+    assert_eq!(text.matches("the store fails; retrying").count(), 1, "{text}");
+    assert!(!text.contains(" again"), "{text}");
+
+    member.faults().set(|_| Fault::Deliver);
+    until(|| fleet.journal().running == 2).await;
+    assert_eq!(lines.text().matches("the store answers again").count(), 1, "{}", lines.text());
 }

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dynamo_elector::schedule::{Job, Overlap, Run};
+use dynamo_elector::testing::Fault;
 
 use super::scrape::{Scrape, recorder};
 use crate::fixture::scheduler;
 use crate::schedule::run_job;
-use crate::support::{Lines, refusal, sleep, within};
+use crate::support::{Lines, key_of, refusal, sleep, slow, within};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -213,6 +214,20 @@ async fn repeated_run_of_crashed_leader_is_no_warning() {
     let of_job: Vec<&str> = text.lines().filter(|line| line.contains("job=tick")).collect();
     assert!(of_job.len() == 1 && of_job[0].contains("run interrupted; it is tried again"), "{text}");
     within(60_000, second.shutdown()).await.unwrap();
+}
+
+/// The term ends while the write that starts the run is in flight.
+#[tokio::test(start_paused = true)]
+async fn run_that_has_not_begun_is_not_said_to_be_repeated() {
+    let locks = scheduler().await;
+    let (_, service) = run_job(&locks, tick(), async |_| panic!("the run must not begin"));
+    sleep(9_000).await;
+    let (lines, _guard) = Lines::record();
+    locks.faults.set(|call| if key_of(call).contains("tick") { slow(0, 800) } else { Fault::Deliver });
+    sleep(1_200).await;
+    within(60_000, service.shutdown()).await.unwrap();
+    let text = lines.text();
+    assert!(text.contains("run has not started") && !text.contains("tried again"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
