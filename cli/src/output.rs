@@ -25,7 +25,9 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::exit;
-pub(crate) use durations::{ago, format_duration, format_live_duration, millis, ms_between, ms_since, time_until};
+pub(crate) use durations::{
+    ago, at_least, at_most, format_duration, format_live_duration, millis, ms_between, ms_since, time_until,
+};
 use escape::escape_json;
 pub(crate) use escape::{escape, shell_quote};
 pub(crate) use log_options::{LogFormat, LogOptions};

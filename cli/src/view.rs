@@ -12,6 +12,7 @@
 //! | Who owns which shard? | [`groups`] |
 //! | How are the scheduled jobs doing? | [`schedules`], [`job`] |
 //! | Does a name belong to a shard group or a semaphore? | [`non_election_names`] |
+//! | Is a name both an election and a shard group? | [`same_name`] |
 //! | What is the outcome of an operator's request? | [`requests`] |
 
 pub(crate) mod failed_terms;
@@ -30,6 +31,7 @@ mod read_cache;
 mod read_schedule;
 pub(crate) mod record;
 pub(crate) mod requests;
+pub(crate) mod same_name;
 pub(crate) mod scan;
 pub(crate) mod schedules;
 mod snapshot;
@@ -146,6 +148,9 @@ impl View {
     fn snapshot(&self, election: &TrackedElection) -> ElectionSnapshot {
         let mut snapshot = ElectionSnapshot::new(election);
         snapshot.job_trouble = self.schedules.trouble(&snapshot);
+        if self.groups.has_owners(&snapshot.name) {
+            snapshot.apply_working_group();
+        }
         snapshot
     }
 
@@ -218,9 +223,10 @@ impl View {
         tokio::spawn(async move { view.refresh(&name).await });
     }
 
-    /// The latest heartbeats of an election, oldest first.
+    /// The latest heartbeats and lost leases of an election, oldest first.
     pub(crate) fn renewals(&self, name: &str) -> Vec<Renewal> {
-        self.tracked(name).map(|election| election.history().renewals()).unwrap_or_default()
+        let heartbeats = self.tracked(name).map(|election| election.history().renewals()).unwrap_or_default();
+        lease::with_losses(heartbeats, &self.terms(name))
     }
 
     /// Why the last scan of the table failed. The list of elections may then be out of date.
@@ -254,9 +260,14 @@ impl View {
         self.requests.follow(name, subject, |wait| request.carry_out(self.locks.clone(), self.key(name), wait))
     }
 
-    /// The running and recently ended requests for an election, latest first.
+    /// The running requests for an election, and the recently ended ones whose outcomes still hold. The latest comes
+    /// first.
     pub(crate) fn recent_requests(&self, name: &str) -> Vec<TrackedRequest> {
-        self.requests.recent(name, |subject| matches!(subject, RequestSubject::Election(_)))
+        let mut requests = self.requests.recent(name, |subject| matches!(subject, RequestSubject::Election(_)));
+        if let Some(election) = self.election(name) {
+            requests.retain(|request| !request.is_outdated_by(&election));
+        }
+        requests
     }
 
     fn key(&self, name: &str) -> Key {

@@ -142,6 +142,9 @@ async fn check_store(
     let is_read_denied = prober.results.is_denied(&IamGrant::new(IamAction::GetItem, ""));
     if plan.is_group || roles == [IamRole::ShardMember] {
         election::check_group(&locks, name, plan.is_group, options.self_test, findings).await;
+        if plan.is_group && !is_read_denied {
+            election::check_same_name(&locks, name, findings).await;
+        }
     } else if !is_read_denied {
         let may_be_free = options.self_test || roles == [IamRole::LockUser];
         election::check_record(&locks, store, name, may_be_free, findings).await;

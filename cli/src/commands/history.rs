@@ -15,6 +15,7 @@ use crate::view::Term;
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::RecordView;
+use crate::view::same_name::hint_at_working_group;
 use crate::view::terms::{CurrentLeadership, reconcile};
 
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOptions) -> anyhow::Result<u8> {
@@ -42,6 +43,13 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
 
     if read.record.is_none() && terms.is_empty() {
         return Ok(exit::NO_SUCH_NAME);
+    }
+    if !is_lock
+        && liveness.is_vacant()
+        && let Some(hint) = hint_at_working_group(&locks, name).await
+    {
+        output.note(&hint);
+        return Ok(exit::FINDINGS);
     }
     if liveness == Liveness::Unknown {
         output.note(STILL_UNKNOWN);

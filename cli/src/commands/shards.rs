@@ -169,7 +169,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: ShardsOpt
             let checkpoint = admin.checkpoint(&shard).await?;
             show_checkpoint(output, &shard, checkpoint)
         }
-        ShardsCommand::Change(command) => change_group(output, &admin, name, command).await,
+        ShardsCommand::Change(command) => change_group(output, &locks, &admin, name, command).await,
     }
 }
 
@@ -189,6 +189,7 @@ async fn read_group(locks: &LockClient, admin: &ShardAdmin, name: &str, policy: 
 
 async fn change_group(
     output: Output,
+    locks: &LockClient,
     admin: &ShardAdmin,
     name: &str,
     command: GroupChangeCommand,
@@ -214,7 +215,7 @@ async fn change_group(
         GroupChangeCommand::Repair { .. } => (GroupChange::Repair, None),
     };
     let request = change.store(admin, name).await?;
-    let outcome = request.outcome(RequestWait::printing(output, wait_limit)).await?;
+    let outcome = request.outcome(locks.clone(), RequestWait::printing(output, wait_limit)).await?;
 
     if output.json {
         output.document(&json!({ "name": name, "outcome": outcome.status, "message": outcome.message }))?;

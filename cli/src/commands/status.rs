@@ -13,6 +13,7 @@ use crate::view::failed_terms;
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::{RecordState, RecordView, title_of};
+use crate::view::same_name::hint_at_working_group;
 
 pub(super) const STILL_UNKNOWN: &str =
     "The lease is longer than this command waits. Add --verify to wait for the whole lease.";
@@ -91,6 +92,15 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
             Some(lease_problem) if !record.is_released() => Some(format!("{lease_problem} {failure}")),
             _ => Some(failure),
         };
+    }
+
+    // The problems of a record that is left over from before a move to shards would only mislead.
+    if read.record.is_some()
+        && !view.is_lock
+        && view.liveness().is_vacant()
+        && let Some(hint) = hint_at_working_group(&locks, name).await
+    {
+        view.problem = Some(hint);
     }
 
     if output.json {

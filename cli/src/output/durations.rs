@@ -22,6 +22,31 @@ pub(crate) fn format_duration(duration: Duration) -> String {
     }
 }
 
+/// Formats a lower bound, such as `at least 2 min`. It is rounded down, so that it stays true.
+pub(crate) fn at_least(duration: Duration) -> String {
+    let step = display_step_ms(duration);
+    format!("at least {}", format_duration(Duration::from_millis(millis(duration) / step * step)))
+}
+
+/// Formats an upper bound, such as `at most 3 min`. It is rounded up, so that it stays true.
+pub(crate) fn at_most(duration: Duration) -> String {
+    let step = display_step_ms(duration);
+    let rounded = millis(duration).div_ceil(step).saturating_mul(step);
+    format!("at most {}", format_duration(Duration::from_millis(rounded)))
+}
+
+/// The milliseconds that the last digit of [`format_duration`] stands for.
+fn display_step_ms(duration: Duration) -> u64 {
+    let seconds = duration.as_secs_f64();
+    match seconds {
+        _ if seconds < 1.0 => 1,
+        _ if seconds < 2.0 * MINUTE => 100,
+        _ if seconds < 2.0 * HOUR => 60_000,
+        _ if seconds < 2.0 * DAY => 3_600_000,
+        _ => 86_400_000,
+    }
+}
+
 /// Formats a duration for a display that updates continuously. It never shows milliseconds, which would flicker.
 pub(crate) fn format_live_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
@@ -56,6 +81,21 @@ pub(crate) fn ms_between(from: Timestamp, until: Timestamp) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bounds_are_rounded_away_from_the_truth_in_each_unit() {
+        for (ms, lower, upper) in [
+            (999, "999 ms", "999 ms"),
+            (3_260, "3.2 s", "3.3 s"),
+            (119_950, "119.9 s", "2 min"),
+            (121_000, "2 min", "3 min"),
+            (10_700_000, "2 h", "3 h"),
+            (180_000_000, "2 d", "3 d"),
+        ] {
+            assert_eq!(at_least(Duration::from_millis(ms)), format!("at least {lower}"));
+            assert_eq!(at_most(Duration::from_millis(ms)), format!("at most {upper}"));
+        }
+    }
 
     #[test]
     fn durations_are_formatted_in_a_suitable_unit() {

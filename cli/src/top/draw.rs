@@ -52,7 +52,9 @@ fn footer(screen: &ElectionsScreen) -> Paragraph<'static> {
                 ElectionChange::Pause | ElectionChange::PauseAfterTerm => "Pause",
                 ElectionChange::Resume => "Resume",
             };
-            Paragraph::new(format!(" {what} {}? y/N", escape(name))).style(warning_style())
+            let stops_runs = request.change != ElectionChange::Resume && screen.job_summary.is_some();
+            let warning = if stops_runs { " Runs are stopped after the drain." } else { "" };
+            Paragraph::new(format!("{warning} {what} {}? y/N", escape(name))).style(warning_style())
         }
         (None, Some(failure)) => Paragraph::new(format!(" {failure}")).style(error_style()),
         (None, None) => {
@@ -194,11 +196,13 @@ fn draw_heartbeat_chart(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: R
     let first_shown = screen.renewals.len().saturating_sub(usize::from(plot_area.width));
     let shown = &screen.renewals[first_shown..];
 
-    let lowest = match shown.iter().map(|renewal| renewal.margin).reduce(f64::min) {
-        Some(lowest) => format!("lowest {:.0} %", lowest * 100.0),
-        None => "none seen yet".to_owned(),
+    let losses = shown.iter().filter(|renewal| renewal.is_lost).count();
+    let summary = match shown.iter().map(|renewal| renewal.margin).reduce(f64::min) {
+        Some(_) if losses > 0 => Line::styled(format!(" {losses} lost"), error_style()),
+        Some(lowest) => Line::from(format!(" lowest {:.0} %", lowest * 100.0)).dim(),
+        None => Line::from(" none seen yet").dim(),
     };
-    let label = vec![Line::from(" Lease left at heartbeats"), Line::from(format!(" {lowest}")).dim()];
+    let label = vec![Line::from(" Lease left at heartbeats"), summary];
     frame.render_widget(Paragraph::new(label), label_area);
 
     // Align the points so that the latest heartbeat is at the right edge.
@@ -224,7 +228,8 @@ fn term_line(term: &Term, is_lock: bool) -> Line<'static> {
         (Some(ended_ago), end) => {
             let end = end.map(|end| format!(": {}", end.text(is_lock))).unwrap_or_default();
             let is_known = term.is_end_known && !term.is_time_doubtful;
-            let until = if is_known { format!(", until {}", ago(ended_ago)) } else { String::new() };
+            let word = if term.ends_at_last_heartbeat() { "last heard" } else { "until" };
+            let until = if is_known { format!(", {word} {}", ago(ended_ago)) } else { String::new() };
             Line::from(format!(" {owner} {led} for {time}{until}{token}{end}")).dim()
         }
     }

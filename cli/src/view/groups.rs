@@ -19,7 +19,7 @@ use super::problem::Problem;
 pub(crate) use group::{Group, Member, Shard};
 
 /// How long the cached state of a group is used. Each refresh reads the map and the records of all members.
-const MAX_AGE: Duration = Duration::from_millis(1_500);
+pub(crate) const MAX_AGE: Duration = Duration::from_millis(1_500);
 /// A group that was last read longer ago than this is shown as unknown.
 const STALE_AFTER: Duration = Duration::from_secs(6);
 
@@ -110,6 +110,12 @@ impl TrackedGroups {
     /// The cached state of each group that has been read, sorted by name.
     pub(crate) fn latest(&self) -> Vec<(String, GroupReadResult)> {
         self.lock().values().filter_map(|group| Some((group.name.clone(), group.latest_result()?))).collect()
+    }
+
+    /// Whether the cached state of the group `name` shows a shard with an owner.
+    pub(super) fn has_owners(&self, name: &str) -> bool {
+        let latest = self.lock().get(name).and_then(|group| group.latest_result());
+        latest.is_some_and(|result| result.is_ok_and(|group| group.has_owners()))
     }
 
     pub(crate) fn admin(&self, name: &str) -> Option<ShardAdmin> {

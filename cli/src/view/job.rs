@@ -55,23 +55,54 @@ pub(crate) struct JobView<'a> {
     pub(crate) has_no_leader: bool,
     /// Whether an operator has retired the job's election, so that no run is expected.
     pub(crate) is_retired: bool,
+    /// How long ago an operator's pause of the whole election was last in force. Zero while it is. `None` for `jobs list`
+    /// and `doctor`, which report a paused election to scripts.
+    pub(crate) election_paused_ago: Option<Duration>,
     /// The fencing token of the latest term, if it is known.
     pub(crate) term: Option<u64>,
 }
 
 impl<'a> JobView<'a> {
+    /// A job of which nothing is known but its record, which was read `age` ago.
+    pub(crate) fn new(status: &'a JobStatus, age: Duration) -> Self {
+        Self { status, age, has_no_leader: false, is_retired: false, election_paused_ago: None, term: None }
+    }
+
     pub(crate) fn next_due(self) -> Option<SystemTime> {
         if self.is_retired { None } else { self.status.next }
     }
 
     pub(crate) fn overdue(self) -> Option<Duration> {
         let late = since(self.next_due()?);
-        if late > OVERDUE_AFTER + self.age && !self.waits_for_drain() { Some(late) } else { None }
+        // No job can start during a pause, so only the time since the pause counts.
+        let unexplained = late.min(self.election_paused_ago.unwrap_or(late));
+        if unexplained > OVERDUE_AFTER + self.age && !self.waits_for_drain() { Some(late) } else { None }
+    }
+
+    fn is_election_paused(self) -> bool {
+        self.election_paused_ago == Some(Duration::ZERO)
+    }
+
+    /// What the job waits for, if it is due and can't start.
+    pub(crate) fn obstacle(self) -> Option<&'static str> {
+        if self.is_due() && self.is_election_paused() {
+            Some("after the resume")
+        } else if !self.waits_for_drain() {
+            None
+        } else if self.has_no_leader {
+            // The leader records the end of its drain in advance, and has stopped before that time.
+            Some("needs a leader")
+        } else {
+            Some("after the drain")
+        }
+    }
+
+    fn is_due(self) -> bool {
+        self.status.next.is_some_and(|next| until(next).is_zero())
     }
 
     fn waits_for_drain(self) -> bool {
-        let is_due = self.status.next.is_some_and(|next| until(next).is_zero());
-        is_due && self.status.waits_for_drain.is_some_and(|end| since(end) <= self.age)
+        self.is_due() && self.status.waits_for_drain.is_some_and(|end| since(end) <= self.age)
     }
 
     /// Explains why an operator must confirm or lift the job's pause. `None` if the pause needs no review.
@@ -112,13 +143,14 @@ impl<'a> JobView<'a> {
     }
 
     pub(crate) fn next(self) -> String {
-        match self.next_due() {
-            Some(next) if since(next).is_zero() => format!("in {}", format_duration(until(next))),
-            Some(_) if self.waits_for_drain() => "after the drain".to_owned(),
-            Some(_) => {
-                self.overdue().map_or_else(|| "now".to_owned(), |late| format!("overdue by {}", format_duration(late)))
-            }
-            None => "-".to_owned(),
+        let Some(next) = self.next_due() else { return "-".to_owned() };
+        if let Some(obstacle) = self.obstacle() {
+            return obstacle.to_owned();
+        }
+        match self.overdue() {
+            Some(late) => format!("overdue by {}", format_duration(late)),
+            None if since(next).is_zero() => format!("in {}", format_duration(until(next))),
+            None => "now".to_owned(),
         }
     }
 
@@ -212,7 +244,9 @@ impl<'a> JobView<'a> {
         let mut details = Vec::new();
 
         details.extend(job.error.clone());
-        if self.has_no_leader {
+        if self.is_election_paused() {
+            details.push("the election is paused".to_owned());
+        } else if self.has_no_leader {
             details.push(if self.is_retired { "retired" } else { "no leader" }.to_owned());
         }
         if job.is_removed {

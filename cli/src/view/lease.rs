@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::terms::{Term, TermEnd};
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemainingLease {
     pub(crate) left: Duration,
@@ -23,11 +25,38 @@ impl RemainingLease {
     }
 }
 
-/// A heartbeat that this process has observed.
+/// A heartbeat that this process has observed, or the loss of a lease.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Renewal {
     pub(crate) at: Instant,
     /// The share of the lease that was left when the heartbeat arrived, from 0 to 1. A leader and a follower get
     /// slightly different values, because they count the lease from different times.
     pub(crate) margin: f64,
+    /// Whether no heartbeat arrived in time, or the leader lost its lease in another way. The margin is then 0.
+    pub(crate) is_lost: bool,
+}
+
+impl Renewal {
+    pub(super) fn heartbeat(at: Instant, remaining: RemainingLease) -> Self {
+        Self { at, margin: remaining.share(), is_lost: false }
+    }
+}
+
+/// Adds a point for each of `terms` that has lost its lease since the first of `heartbeats`. The oldest point comes
+/// first.
+pub(super) fn with_losses(mut heartbeats: Vec<Renewal>, terms: &[Term]) -> Vec<Renewal> {
+    let Some(first) = heartbeats.first().map(|heartbeat| heartbeat.at) else { return heartbeats };
+    let now = Instant::now();
+    for term in terms.iter().filter(|term| term.end().is_some_and(TermEnd::is_forced)) {
+        // The point is at the end of the gap, because the term itself may end at its last heartbeat.
+        let lost_ago = term.ended_ago.unwrap_or_default().saturating_sub(term.gap.unwrap_or_default());
+        if let Some(at) = now.checked_sub(lost_ago)
+            && at > first
+        {
+            heartbeats.push(Renewal { at, margin: 0.0, is_lost: true });
+        }
+    }
+
+    heartbeats.sort_by_key(|renewal| renewal.at);
+    heartbeats
 }

@@ -255,6 +255,14 @@ impl RecordRead {
         Some(age.max(self.known_since.elapsed()))
     }
 
+    /// The age of the latest moment at which the holder was certainly alive. A heartbeat may arrive late, so unlike
+    /// [`written_ago`](Self::written_ago), this may be before a read that did not show the heartbeat yet.
+    pub(super) fn alive_ago(&self) -> Option<Duration> {
+        let by_timestamp = written_at(self.held_record()?).and_then(store_time::age);
+        let by_reads = self.changed_after.map(|changed_after| changed_after.elapsed());
+        Some(by_timestamp.or(by_reads)?.max(self.known_since.elapsed()))
+    }
+
     pub(super) fn written_text(&self) -> Option<String> {
         self.written_ago().map(ago)
     }

@@ -43,6 +43,8 @@ pub(super) struct ObservedHistory {
     pub(super) heartbeat_count: u64,
     /// When the last transition or change of leader was observed.
     pub(super) changed: Option<Instant>,
+    /// When a snapshot last showed the election as paused.
+    pub(super) last_paused: Option<Instant>,
     /// Whether terms may be missing, because this process fell behind and lost transitions.
     pub(super) has_gaps: bool,
 }
@@ -59,6 +61,7 @@ impl ObservedHistory {
             renewals: VecDeque::new(),
             heartbeat_count: 0,
             changed: None,
+            last_paused: None,
             has_gaps: false,
         }
     }
@@ -121,7 +124,7 @@ impl ObservedHistory {
             && let Some(at) = lease.heartbeat
         {
             let remaining = RemainingLease { left: before.expires.saturating_duration_since(at), full: full_lease };
-            push_bounded(&mut self.renewals, Renewal { at, margin: remaining.share() }, MAX_RENEWALS);
+            push_bounded(&mut self.renewals, Renewal::heartbeat(at, remaining), MAX_RENEWALS);
         }
     }
 
@@ -234,9 +237,9 @@ fn term_of_lease(lease: &ObservedLease, read: Option<&RecordRead>) -> Term {
     let age_by_timestamp = age_by_read.or_else(|| age(term.acquired_at.as_deref()));
     term.began_ago = age_by_timestamp.map_or(min_age, |age| age.clamp(min_age, max_age));
 
-    term.seen_alive_ago = lease.heartbeat.map(|heartbeat| heartbeat.elapsed());
+    term.seen_alive_ago = lease.alive_at.map(|alive_at| alive_at.elapsed());
     if lease.is_heartbeat_latest {
-        term.last_heartbeat_ago = term.seen_alive_ago;
+        term.last_heartbeat_ago = lease.heartbeat.map(|heartbeat| heartbeat.elapsed());
     }
 
     match lease.end {
@@ -251,7 +254,10 @@ fn term_of_lease(lease: &ObservedLease, read: Option<&RecordRead>) -> Term {
         }
         Some((LeaseEnd::Expired(last_write), _)) => {
             term.release = Some(ReleaseOutcome::Expired);
-            term.last_heartbeat_ago = term.last_heartbeat_ago.or_else(|| last_write.map(|at| at.elapsed()));
+            if let Some(last_write) = last_write {
+                term.seen_alive_ago = Some(last_write.elapsed());
+                term.last_heartbeat_ago = term.seen_alive_ago;
+            }
         }
         Some((LeaseEnd::Unknown, _)) | None => {}
     }

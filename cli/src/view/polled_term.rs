@@ -49,7 +49,7 @@ impl PolledTerm {
 
         let interval = before.heartbeat_age().saturating_sub(read.heartbeat_age());
         let lease = RemainingLease { left: record.lease().saturating_sub(interval), full: record.lease() };
-        Some(Renewal { at: read.sent, margin: lease.share() })
+        Some(Renewal::heartbeat(read.sent, lease))
     }
 
     /// Whether the record in `read` belongs to this term.
@@ -67,7 +67,6 @@ impl PolledTerm {
             term.began_ago = self.first_read.elapsed();
             term.is_time_doubtful = !self.last_held.has_changed();
         }
-        term.seen_alive_ago = Some(self.last_held.heartbeat_age());
 
         // The last heartbeat that was read is known to be the term's last only if the next read came soon after, or
         // the lease expired.

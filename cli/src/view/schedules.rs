@@ -157,6 +157,7 @@ impl JobsSnapshot {
             age,
             has_no_leader: election.liveness.is_vacant(),
             is_retired: election.is_retired,
+            election_paused_ago: election.paused_ago,
             term: election.fencing_token,
         };
 

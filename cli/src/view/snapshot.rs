@@ -16,6 +16,7 @@ use super::record::{
     Leader, author, expired_problem, is_lock, is_retired, operator_request_text, reason, stopped_problem, title,
     title_of,
 };
+use super::same_name::both_work_text;
 use super::tracked_election::{StatusSource, TrackedElection};
 use crate::output::{ago, format_live_duration, ms_since};
 
@@ -28,6 +29,9 @@ const MAX_RESPONSE_DELAY: Duration = Duration::from_millis(1_500);
 
 /// The next leader usually follows a release within this time.
 const USUAL_HANDOFF_TIME: Duration = Duration::from_secs(2);
+
+/// A candidate usually leads within this time after a pause has ended.
+const USUAL_RESUME_TIME: Duration = Duration::from_secs(5);
 
 /// A free record is listed among the active records for this long after its last change.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
@@ -47,7 +51,7 @@ pub(crate) enum ElectionState {
     /// No process leads, because an operator has paused the whole election.
     Paused,
     NoLeader,
-    /// The last term has failed, or several recent terms have.
+    /// The last term has failed, several recent terms have, or a group of shards does the leader's work too.
     Failing,
     /// The record can't be read, or no heartbeat of the leader that it names has been observed.
     Unknown,
@@ -85,6 +89,8 @@ pub(crate) struct ElectionSnapshot {
     pub(crate) is_taken_out: bool,
     /// An operator's pause of the whole election. The last leader may still be in its term.
     pub(crate) pause: Option<Arc<Instruction>>,
+    /// How long ago the state was last [`Paused`](ElectionState::Paused). Zero while it is.
+    pub(super) paused_ago: Option<Duration>,
     /// Describes an operator's pending request to the leader, even if the request was made through another process.
     pub(crate) operator_request: Option<String>,
     /// The most important problem comes first.
@@ -108,6 +114,7 @@ impl ElectionSnapshot {
             fencing_token: current.fencing_token,
             read_age: if current.age.is_zero() { None } else { Some(current.age) },
             heartbeat_count: history.heartbeat_count,
+            paused_ago: history.last_paused.map(|paused| paused.elapsed()),
             ..Self::default()
         };
 
@@ -117,6 +124,10 @@ impl ElectionSnapshot {
         }
         if let (StatusSource::Elector { elector, .. }, Some(status)) = (&election.source, &status) {
             snapshot.apply_own_candidate(election, elector, status);
+        }
+        if snapshot.state == ElectionState::Paused {
+            history.last_paused = Some(Instant::now());
+            snapshot.paused_ago = Some(Duration::ZERO);
         }
         snapshot.changed_ago = history.changed.map(|changed| changed.elapsed());
         snapshot.apply_cached_record(election);
@@ -229,6 +240,14 @@ impl ElectionSnapshot {
         }
     }
 
+    /// Adds a problem if a process leads, because a group of shards with the same name is working too.
+    pub(super) fn apply_working_group(&mut self) {
+        if self.state == ElectionState::Led && !self.is_lock {
+            self.state = ElectionState::Failing;
+            self.problems.push(Problem::with_advice(both_work_text(&self.name), "Stop one of them, or rename it."));
+        }
+    }
+
     fn set_released(&mut self, read: &RecordRead) {
         self.state = ElectionState::Free;
         let Some(record) = read.record.as_deref() else { return };
@@ -238,6 +257,7 @@ impl ElectionSnapshot {
         let released_ago = Duration::from_millis(record.ended_at().and_then(ms_since).unwrap_or_default());
         let vacant_when_read = released_ago.saturating_sub(read.sent.elapsed()).max(read.unchanged_for());
         if vacant_when_read > USUAL_HANDOFF_TIME
+            && self.paused_ago.is_none_or(|time| time > USUAL_RESUME_TIME + read.sent.elapsed())
             && failed_terms::find_problem(record, &[]).is_none()
             && let Some(problem) = stopped_problem(record)
         {

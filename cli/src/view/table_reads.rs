@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use super::read_cache::MAX_TERMS_AGE;
 use super::read_schedule::{VACANT_PERIOD, next_read};
 use super::record::is_lock;
+use super::requests::RequestSubject;
 use super::scan::MAX_EXTRA_RECORDS;
 use super::tracked_election::{StatusSource, TrackedElection};
 use super::{SAMPLE_PERIOD, View};
@@ -59,7 +60,7 @@ impl View {
             return Some(failure.at + SHORT_DELAY);
         }
 
-        let requests = self.recent_requests(&election.name);
+        let requests = self.requests.recent(&election.name, |subject| matches!(subject, RequestSubject::Election(_)));
         let is_operator_waiting = requests.iter().any(|request| request.ended.is_none_or(|ended| ended > read.sent));
         if is_operator_waiting {
             return Some(next_read(&read).min(read.sent + SHORT_DELAY));

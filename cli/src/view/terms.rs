@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::liveness::{Liveness, RecordRead};
 use super::record::title;
-use crate::output::{format_duration, ms_between, ms_since, store_time};
+use crate::output::{at_least, at_most, format_duration, ms_between, ms_since, store_time};
 
 /// How many terms of an election are kept.
 pub(super) const MAX_TERMS: usize = 50;
@@ -34,9 +34,9 @@ pub(crate) struct Term {
     pub(crate) is_end_known: bool,
     /// Whether the term is certainly still running.
     pub(crate) is_alive: bool,
-    /// The age of the latest heartbeat that this process has observed. Later heartbeats may have been missed.
+    /// The age of the latest moment at which the leader was certainly alive. Later heartbeats may have been missed.
     pub(crate) seen_alive_ago: Option<Duration>,
-    /// The age of the term's last heartbeat. `None` if a later heartbeat may have been missed.
+    /// How long ago the term's last heartbeat arrived. `None` if a later heartbeat may have been missed.
     pub(crate) last_heartbeat_ago: Option<Duration>,
     pub(crate) end_reason: Option<EndReason>,
     pub(crate) release: Option<ReleaseOutcome>,
@@ -78,7 +78,7 @@ impl Term {
             began_ago: acquired_ago.unwrap_or_default(),
             is_time_doubtful: acquired_ago.is_none(),
             is_alive: liveness == Liveness::Alive,
-            seen_alive_ago: read.written_ago(),
+            seen_alive_ago: read.alive_ago(),
             last_heartbeat_ago: read.written_ago(),
             release: if liveness == Liveness::Silent { Some(ReleaseOutcome::Expired) } else { None },
             ..Self::new(record.owner(), record.fencing_token(), record.acquired_at().map(str::to_owned))
@@ -111,11 +111,20 @@ impl Term {
     fn complete_with(&mut self, recorded: Self) {
         self.end_reason = self.end_reason.or(recorded.end_reason);
         self.release = self.release.or(recorded.release);
-        if !self.is_end_known {
+        // The table lists only terms that have ended.
+        self.ended_ago.get_or_insert_default();
+
+        if recorded.is_end_known && self.ends_at_last_heartbeat() {
+            // The table has the time at which the heartbeat was sent. This process may have noticed it much later.
+            self.ended_ago = recorded.ended_ago.map(|ended_ago| ended_ago.min(self.began_ago));
+            self.is_end_known = true;
+        } else if !self.is_end_known || self.is_seen_released {
             // The recorded time may come from a wrong clock. The term can't have ended before it was last seen alive.
             let seen_alive_ago = self.seen_alive_ago.unwrap_or(self.began_ago);
-            self.ended_ago = recorded.ended_ago.map(|ended_ago| ended_ago.min(seen_alive_ago));
-            self.is_end_known = recorded.is_end_known;
+            let recorded_ago = recorded.ended_ago.map(|ended_ago| ended_ago.min(seen_alive_ago));
+            // A release, too, may have been noticed late.
+            self.ended_ago = self.ended_ago.max(recorded_ago);
+            self.is_end_known |= recorded.is_end_known;
         }
         self.ended_at = recorded.ended_at;
     }
@@ -161,60 +170,59 @@ impl Term {
 
     /// The length of the term as text, such as `3.2 s` or `at most 3.2 s`.
     pub(crate) fn length(&self) -> String {
-        const AT_LEAST: &str = "at least ";
-
         if self.is_time_doubtful {
             return self.recorded_length().map_or_else(|| "unknown".to_owned(), format_duration);
         }
 
-        let (bound, until_ago) = match self.ended_ago {
-            None if self.is_alive => ("", Duration::ZERO),
-            None => (AT_LEAST, self.seen_alive_ago.unwrap_or(self.began_ago)),
-            Some(ended_ago) if !self.is_end_known => ("at most ", ended_ago),
-            Some(ended_ago) if self.has_fallen_silent() => (AT_LEAST, ended_ago),
-            Some(ended_ago) => ("", ended_ago),
+        let until = |ago| self.began_ago.saturating_sub(ago);
+        let lower_bound = match self.ended_ago {
+            None if self.is_alive => return format_duration(self.began_ago),
+            None => until(self.seen_alive_ago.unwrap_or(self.began_ago)),
+            Some(ended_ago) if !self.is_end_known => return at_most(until(ended_ago)),
+            Some(ended_ago) if self.ends_at_last_heartbeat() => until(ended_ago),
+            Some(ended_ago) => return format_duration(until(ended_ago)),
         };
-        let length = self.began_ago.saturating_sub(until_ago);
-        if bound == AT_LEAST && length < MIN_USEFUL_ESTIMATE {
-            return "unknown".to_owned();
-        }
-        format!("{bound}{}", format_duration(length))
+        if lower_bound < MIN_USEFUL_ESTIMATE { "unknown".to_owned() } else { at_least(lower_bound) }
     }
 
-    /// The gap after the term. A tiny gap after a crash is left out, because it counts only from the moment at which
-    /// the successor noticed the crash.
+    /// The gap after the term. A tiny gap after a crash is left out, because older releases count it only from the
+    /// moment at which the successor noticed the crash.
     pub(crate) fn known_gap(&self) -> Option<Duration> {
-        self.gap.filter(|gap| !self.has_fallen_silent() || *gap >= MIN_USEFUL_ESTIMATE)
+        self.gap.filter(|gap| !self.ends_at_last_heartbeat() || *gap >= MIN_USEFUL_ESTIMATE)
     }
 
     /// For how long no process led after this term, as text.
     pub(crate) fn gap_text(&self) -> String {
         match self.known_gap() {
-            Some(gap) if self.has_fallen_silent() => format!("at most {}", format_duration(gap)),
+            Some(gap) if self.ends_at_last_heartbeat() => at_most(gap),
             Some(gap) => format_duration(gap),
             None if self.is_alive => "-".to_owned(),
             None => "unknown".to_owned(),
         }
     }
 
-    /// Whether the lease expired without a release. The last heartbeat then counts as the end of the term, although a
-    /// leader that can't write keeps working for most of a lease after that heartbeat.
+    /// Whether the lease expired without a release.
     pub(crate) fn has_fallen_silent(&self) -> bool {
         self.end() == Some(TermEnd::Silence)
     }
 
-    /// If the lease has expired, moves the end of the term to its last heartbeat.
-    fn end_at_last_heartbeat(&mut self) {
+    /// Whether the leader has recorded no end. Its last heartbeat then counts as the end of the term, although the work
+    /// may have gone on for most of a lease. So the length is a lower bound, and the gap is an upper bound.
+    pub(crate) fn ends_at_last_heartbeat(&self) -> bool {
+        matches!(self.end(), Some(TermEnd::Silence | TermEnd::ReleasedByAnother))
+    }
+
+    /// If the leader has recorded no end, moves the end of the term to its last heartbeat.
+    fn move_end_to_last_heartbeat(&mut self) {
         let Some(last_heartbeat_ago) = self.last_heartbeat_ago else { return };
-        let ended_ago = Some(last_heartbeat_ago.min(self.began_ago));
 
         if self.release == Some(ReleaseOutcome::Expired) && !self.is_end_known {
-            self.ended_ago = ended_ago;
+            self.ended_ago = Some(self.seen_alive_ago.unwrap_or(self.began_ago).min(self.began_ago));
             self.is_end_known = true;
         }
-        // After a crash, the table has the time at which the successor noticed the crash. The work ended before that.
-        if self.has_fallen_silent() {
-            self.ended_ago = self.ended_ago.max(ended_ago);
+        // Older releases record the time at which the successor noticed a crash. The work ended before that.
+        if self.ends_at_last_heartbeat() {
+            self.ended_ago = self.ended_ago.max(Some(last_heartbeat_ago.min(self.began_ago)));
         }
     }
 }
@@ -334,7 +342,7 @@ pub(crate) fn reconcile(terms: &mut [Term], current: CurrentLeadership) {
         }
 
         let term = &mut terms[index];
-        term.end_at_last_heartbeat();
+        term.move_end_to_last_heartbeat();
         if let Some((successor_began_ago, predecessor_token)) = successor {
             // A term has ended by the time at which its successor begins.
             let known_end = if term.is_end_known { term.ended_ago } else { None };

@@ -117,11 +117,22 @@ fn under_its_policies(aws: &Aws, line: &str) -> std::process::Command {
     aws.command(&format!("--timing fast {line}"))
 }
 
+/// Whether a request is the optional read by which a verb looks for a group with the name of its election, or the reverse.
+fn looks_for_same_name(line: &str, request: &str) -> bool {
+    let key = match line.split(' ').collect::<Vec<_>>()[..] {
+        ["pause" | "resume", name, ..] => format!("{name}#shards"),
+        ["shards", name, "pause" | "remove", ..] => name.to_owned(),
+        _ => return false,
+    };
+    request.contains("GetItem") && request.ends_with(&format!("{key:?}"))
+}
+
 fn run_all(aws: &Aws, lines: &[&str]) {
     for line in lines {
         let done = finish(under_its_policies(aws, line));
         // `doctor` tries the keys of other roles too. The code 1 is a finding, such as that there is nothing to cancel.
-        let denied = Some(aws.denied()).filter(|_| !line.starts_with("doctor")).unwrap_or_default();
+        let mut denied = Some(aws.denied()).filter(|_| !line.starts_with("doctor")).unwrap_or_default();
+        denied.retain(|request| !looks_for_same_name(line, request));
         assert!(done.code <= 1 && denied.is_empty() && !done.stdout.contains("denied"), "{line}: {denied:?} {done:?}");
     }
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
 mod blindness;
+mod bounds;
 mod changes;
 mod completions;
 mod credentials;
@@ -18,7 +19,9 @@ mod location;
 mod manual;
 mod near_misses;
 mod overview;
+mod pauses;
 mod reading;
+mod same_name;
 mod self_test;
 mod shared_file;
 mod short_lived;

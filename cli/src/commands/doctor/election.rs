@@ -14,6 +14,7 @@ use crate::output::{format_duration, shell_quote};
 use crate::view::job::JobView;
 use crate::view::liveness::{Liveness, RecordRead, WATCH_TIME_LIMIT, WatchPolicy};
 use crate::view::record::{Leader, RecordState, RecordView, is_retired, read_is_retired, title_of, unlock_command};
+use crate::view::same_name::{SameNameGroup, both_work_text, leader_beside_group};
 use crate::view::{failed_terms, groups};
 
 const LATENCY_READS: usize = 20;
@@ -149,7 +150,7 @@ pub(super) async fn check_jobs(locks: &LockClient, name: &str, findings: &mut Fi
 
     let mut unhealthy = Vec::new();
     for status in &jobs {
-        let job = JobView { status, age: read_started.elapsed(), has_no_leader: false, is_retired, term: None };
+        let job = JobView { is_retired, ..JobView::new(status, read_started.elapsed()) };
         if job.health().is_trouble() {
             unhealthy.push(job);
         }
@@ -199,6 +200,26 @@ pub(super) async fn check_group(
     for what in group.problems {
         let fix = findings.command(&format!("shards {} status", shell_quote(name)));
         findings.problem("shards", what.to_string(), "The work of these shards does not get done.", fix);
+    }
+}
+
+/// Reports a problem if the group `name` works while a process leads an election with the same name.
+pub(super) async fn check_same_name(locks: &LockClient, name: &str, findings: &mut Findings) {
+    let leader = match leader_beside_group(locks, name).await {
+        Ok(Some(leader)) => leader,
+        Ok(None) => return,
+        Err(error) => return findings.unknown("record", &error),
+    };
+
+    match SameNameGroup::read(locks, &name.into()).await {
+        Ok(SameNameGroup::Working) => {
+            let what = format!("{}: {leader} leads the election", both_work_text(name));
+            let why = "They don't exclude each other, so the same work may be done twice.";
+            let fix = findings.command(&format!("pause {}", shell_quote(name)));
+            findings.problem("record", what, why, fix);
+        }
+        Ok(_) => findings.ok("record", format!("{leader} leads the election {name}, and its shards are idle")),
+        Err(error) => findings.unknown("shards", &error),
     }
 }
 

@@ -124,13 +124,7 @@ async fn read_election(locks: &LockClient, name: &str, needs_heartbeat: bool) ->
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
     let read_start = Instant::now();
     let jobs = admin.jobs().await?;
-    let views = jobs.iter().map(|status| JobView {
-        status,
-        age: read_start.elapsed(),
-        has_no_leader: false,
-        is_retired: false,
-        term: None,
-    });
+    let views = jobs.iter().map(|status| JobView::new(status, read_start.elapsed()));
 
     // An overdue job suggests that the leader has crashed, so require a new heartbeat in that case.
     let is_any_overdue = views.clone().any(|job| job.overdue().is_some());

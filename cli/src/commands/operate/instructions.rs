@@ -80,7 +80,12 @@ impl OperatorContext<'_> {
     }
 
     pub(super) async fn pause(&self, options: PauseOptions) -> anyhow::Result<u8> {
-        let question = "No candidate leads until the election is resumed. Pause it?";
+        let question = if options.keep_leader {
+            "After the current term, no candidate leads until the election is resumed. Pause it?"
+        } else {
+            "The leader's work is stopped, and runs of its jobs are stopped after the drain. No candidate leads until the \
+             election is resumed. Pause it?"
+        };
         if !options.yes && !is_confirmed(self.output, question)? {
             return Ok(exit::UNCHANGED);
         }

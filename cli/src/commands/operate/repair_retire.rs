@@ -10,6 +10,7 @@ use crate::input::Name;
 use crate::output::{InvalidInput, Output};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::{RecordState, RecordView, unlock_command};
+use crate::view::same_name::hint_at_working_group;
 
 #[derive(Debug, Args)]
 pub(crate) struct RecordChangeOptions {
@@ -83,7 +84,7 @@ impl OperatorContext<'_> {
             Err(error) if error.kind() == ErrorKind::NoRecord => RecordView::absent(key),
             Err(error) => return Err(error.into()),
         };
-        self.report(&before, after)
+        self.report_change(&before, after).await
     }
 
     pub(super) async fn retire(&self, options: &RecordChangeOptions) -> anyhow::Result<u8> {
@@ -113,7 +114,7 @@ impl OperatorContext<'_> {
         self.ensure_unchanged(name, &before).await?;
 
         let after = self.locks.retire(name).await?;
-        self.report(&before, RecordView::new(&after, self.store))
+        self.report_change(&before, RecordView::new(&after, self.store)).await
     }
 
     /// Reads a record. An absent or damaged record is a state of the result, and not an error.
@@ -174,14 +175,27 @@ impl OperatorContext<'_> {
         self.report(&RecordView::absent(name), RecordView::absent(name))
     }
 
+    /// Like [`report`](Self::report), and also points to a working group of shards with the same name. If the command
+    /// has changed nothing, the operator probably meant that group.
+    pub(super) async fn report_change(&self, before: &RecordView, after: RecordView) -> anyhow::Result<u8> {
+        let name = after.name.clone().unwrap_or_default();
+        let may_be_left_over = !before.is_lock && after.state == RecordState::Released;
+        let is_changed = is_record_changed(before, &after);
+        let code = self.report(before, after)?;
+
+        if may_be_left_over && let Some(hint) = hint_at_working_group(&self.locks, &name).await {
+            self.output.note(&hint);
+            if !is_changed {
+                return Ok(exit::UNCHANGED);
+            }
+        }
+        Ok(code)
+    }
+
     /// Prints the state of the record after a command, and returns the exit code.
     pub(super) fn report(&self, before: &RecordView, after: RecordView) -> anyhow::Result<u8> {
         let code = if after.state == RecordState::Absent { exit::UNCHANGED } else { 0 };
-
-        // Every change by these commands leaves the record released. A held record with a new version has only had a
-        // heartbeat.
-        let differs = before.state != after.state || before.version != after.version;
-        let is_record_changed = after.leader.is_none() && differs;
+        let is_record_changed = is_record_changed(before, &after);
 
         let mut message = None;
         if is_record_changed && let Some(holder) = before.holder() {
@@ -204,4 +218,10 @@ impl OperatorContext<'_> {
         }
         Ok(code)
     }
+}
+
+/// Every change by these commands leaves the record released. A held record with a new version has only had a heartbeat.
+fn is_record_changed(before: &RecordView, after: &RecordView) -> bool {
+    let differs = before.state != after.state || before.version != after.version;
+    after.leader.is_none() && differs
 }

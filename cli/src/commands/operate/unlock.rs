@@ -56,7 +56,7 @@ impl OperatorContext<'_> {
 
         let before = RecordView::new(&record, self.store);
         if record.is_released() {
-            return self.report(&before, before.clone());
+            return self.report_change(&before, before.clone()).await;
         }
         if !options.matches_term(&record) {
             return self.report_other_term(name, &record);
@@ -68,7 +68,9 @@ impl OperatorContext<'_> {
         }
 
         match self.locks.force_release_term(&record).await? {
-            Some(after) if after.is_released() => self.report(&before, RecordView::new(&after, self.store)),
+            Some(after) if after.is_released() => {
+                self.report_change(&before, RecordView::new(&after, self.store)).await
+            }
             Some(later_term) => self.report_other_term(name, &later_term),
             None => self.report(&before, RecordView::absent(name)),
         }

@@ -81,18 +81,18 @@ fn known_until(term: &Term) -> Duration {
     }
 }
 
-/// Draws the share of the lease that was left at each heartbeat. At the bottom of the chart, the lease would be lost.
+/// Draws the share of the lease that was left at each heartbeat. At the bottom of the chart, the lease is lost, and
+/// a red line marks each loss.
 pub(super) fn lease_margins(renewals: &[Renewal]) -> Markup {
     let (Some(first), Some(last)) = (renewals.first(), renewals.last()) else { return html! {} };
 
     let total_seconds = last.at.saturating_duration_since(first.at).as_secs_f64().max(0.001);
-    let points: Vec<_> = renewals
-        .iter()
-        .map(|renewal| {
-            let x = renewal.at.saturating_duration_since(first.at).as_secs_f64() / total_seconds * 1_000.0;
-            format!("{x:.1},{:.1}", 100.0 - renewal.margin * 100.0)
-        })
-        .collect();
+    let x = |renewal: &Renewal| {
+        let seconds = renewal.at.saturating_duration_since(first.at).as_secs_f64();
+        format!("{:.1}", seconds / total_seconds * 1_000.0)
+    };
+    let points: Vec<_> =
+        renewals.iter().map(|renewal| format!("{},{:.1}", x(renewal), 100.0 - renewal.margin * 100.0)).collect();
     let line = points.join(" ");
 
     html! {
@@ -103,6 +103,9 @@ pub(super) fn lease_margins(renewals: &[Renewal]) -> Markup {
                 preserveAspectRatio="none" {
                 polygon points={ "0,100 " (line) " 1000,100" } {}
                 polyline points=(line) {}
+                @for loss in renewals.iter().filter(|renewal| renewal.is_lost) {
+                    line x1=(x(loss)) x2=(x(loss)) y1="0" y2="100" {}
+                }
             }
             figcaption { (time_of_day(first.at.elapsed())) (time_of_day(last.at.elapsed())) }
         }

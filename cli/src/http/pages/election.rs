@@ -17,7 +17,7 @@ use super::overview::leader_placeholder;
 use super::page_state::{ErrorPage, PageState, html_response};
 use super::{election_actions, jobs};
 use crate::http::request::QueryParams;
-use crate::output::format_duration;
+use crate::output::{at_most, format_duration};
 use crate::view::{ElectionSnapshot, Renewal, Term, TermEnd};
 
 /// How many of the latest terms the page shows.
@@ -103,6 +103,7 @@ fn term_history(terms: &[Term]) -> Markup {
 
     let total_gaps: Duration = terms.iter().filter_map(|term| term.gap).sum();
     let has_unknown_gap = terms.iter().any(|term| term.known_gap().is_none() && !term.is_alive);
+    let is_total_a_bound = terms.iter().any(Term::ends_at_last_heartbeat);
     let has_silent_leader = terms.iter().any(Term::has_fallen_silent);
     html! {
         h2 { "Terms" }
@@ -111,8 +112,10 @@ fn term_history(terms: &[Term]) -> Markup {
                 "Some gaps between leaders are of unknown length."
             } @else if total_gaps.is_zero() {
                 "No gaps since " (time_of_day(oldest.began_ago)) "."
+            } @else if is_total_a_bound {
+                "Total gaps: " (at_most(total_gaps)) "."
             } @else {
-                "Total gaps: " @if has_silent_leader { "at most " } (format_duration(total_gaps)) "."
+                "Total gaps: " (format_duration(total_gaps)) "."
             }
         }
         (timeline(terms, &term_colours(terms)))
@@ -197,10 +200,18 @@ fn term_row(term: &Term, colour: usize, is_lock: bool) -> Markup {
 fn heartbeats(renewals: &[Renewal]) -> Markup {
     let lowest = renewals.iter().map(|renewal| renewal.margin).fold(1.0, f64::min);
     let lowest_percent = format!("{:.0} %", lowest * 100.0);
+    let losses = renewals.iter().filter(|renewal| renewal.is_lost).count();
     html! {
         @if renewals.len() > 1 {
             h2 { "Heartbeats" }
-            p { "Lowest lease left: " (lowest_percent) " in the last " (renewals.len()) " heartbeats." }
+            p {
+                "Lowest lease left: " (lowest_percent) " in the last " (renewals.len() - losses) " heartbeats."
+                @match losses {
+                    0 => {}
+                    1 => { " " strong.lost { "1 lease was lost." } }
+                    _ => { " " strong.lost { (losses) " leases were lost." } }
+                }
+            }
             (lease_margins(renewals))
         }
     }

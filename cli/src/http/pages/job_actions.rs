@@ -17,6 +17,7 @@ use super::layout::{page_frame, url_encode};
 use super::page_state::{ErrorPage, PageState, html_response};
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
+use crate::view::job::JobView;
 use crate::view::requests::RequestSubject;
 use crate::view::requests::job::JobAction;
 
@@ -70,10 +71,16 @@ fn requested_form(query: &QueryParams) -> Result<&'static JobActionForm, ErrorPa
     form.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))
 }
 
-/// Shows the operators' latest requests for the job `name`, each with its result.
-pub(super) fn request_notices(pages: &PageState, election: &str, name: &str) -> Markup {
-    let is_of_job = |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job, .. } if job == name);
-    election_actions::request_notices(&pages.view.requests.recent(election, is_of_job))
+/// Shows the operators' latest requests for a job, each with its result, unless that result no longer holds.
+pub(super) fn request_notices(pages: &PageState, election: &str, job: JobView<'_>) -> Markup {
+    let is_of_job =
+        |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job: name, .. } if *name == job.status.name);
+    let mut requests = pages.view.requests.recent(election, is_of_job);
+    requests.retain(|request| match request.subject {
+        RequestSubject::Job { action, .. } if request.was_done_before(job.age) => !action.is_undone_in(job.status),
+        _ => true,
+    });
+    election_actions::request_notices(&requests)
 }
 
 /// The section "Operate" of a job's page, with a link to the form of each action that is available now.
@@ -146,7 +153,8 @@ pub(super) async fn submit(
         _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
     })?;
 
-    let subject = RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title) };
+    let subject =
+        RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title), action: form.action };
     let tracked = pages.view.requests.follow(&election.name, subject, |wait| request.outcome(wait));
     tracked.map_err(election_actions::too_many_requests)?;
     Ok(Redirect::to(&link(&election.name, job)))

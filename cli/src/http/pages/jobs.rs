@@ -93,7 +93,7 @@ pub(super) async fn job_page(
 
     let content = html! {
         h1 { (job_icon(job)) (job.status.name) }
-        (job_actions::request_notices(&pages, name, &job.status.name))
+        (job_actions::request_notices(&pages, name, job))
         p {
             "One of the " a href={ "jobs?name=" (url_encode(name)) } { "jobs of " (name) } ". "
             (leader_sentence(&election))
@@ -199,6 +199,9 @@ fn job_row(election: &str, job: JobView<'_>) -> Markup {
 
 fn next_run(job: JobView<'_>) -> Markup {
     let Some(next) = job.next_due() else { return html! { "–" } };
+    if let Some(obstacle) = job.obstacle() {
+        return html! { (obstacle) };
+    }
     let time = jiff::Timestamp::try_from(next).unwrap_or_default();
     html! {
         @if let Some(late) = job.overdue() { "overdue by " (time_so_far(late)) } @else { (time_left(until(next))) }

@@ -31,7 +31,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     let checkpoint = checkpoint_facts(&admin, shard_name).await;
     let content = html! {
         h1 { (title) }
-        (request_notices(&pages, name))
+        (request_notices(&pages, name, Some(&group)))
         p { a href=(link(name, None)) { "All shards of " (name) } }
         dl.facts #facts {
             div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }

@@ -17,7 +17,7 @@ use super::layout::{page_frame, url_encode};
 use super::page_state::{ErrorPage, PageState, html_response};
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
-use crate::view::groups::{Group, Shard};
+use crate::view::groups::{self, Group, Shard};
 use crate::view::requests::RequestSubject;
 use crate::view::requests::shards::GroupChange;
 
@@ -126,11 +126,17 @@ fn is_offered(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
     }
 }
 
-/// Shows the operators' latest requests for a group and its shards, each with its result.
-pub(super) fn request_notices(pages: &PageState, group: &str) -> Markup {
-    election_actions::request_notices(
-        &pages.view.requests.recent(group, |subject| matches!(subject, RequestSubject::Group { .. })),
-    )
+/// Shows the operators' latest requests for a group and its shards, each with its result, unless that result no longer
+/// holds. `group` is `None` if the group can't be read.
+pub(super) fn request_notices(pages: &PageState, name: &str, group: Option<&Group>) -> Markup {
+    let mut requests = pages.view.requests.recent(name, |subject| matches!(subject, RequestSubject::Group { .. }));
+    requests.retain(|request| match (&request.subject, group) {
+        (RequestSubject::Group { change, .. }, Some(group)) if request.was_done_before(groups::MAX_AGE) => {
+            !change.is_undone_in(group)
+        }
+        _ => true,
+    });
+    election_actions::request_notices(&requests)
 }
 
 /// The section "Operate" of a shard's or a group's page, with a link to the form of each action that is available now.
@@ -206,7 +212,7 @@ pub(super) async fn submit(
     let (name, admin, group) = pages.group(&fields).await?;
 
     let change = requested_change(form.action, &group, &fields)?;
-    let request = change.store(&admin, name).await.map_err(|error| match error.kind() {
+    let request = change.clone().store(&admin, name).await.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
         ErrorKind::Held => ErrorPage::new(StatusCode::CONFLICT, &error.to_string()),
         _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
@@ -216,8 +222,8 @@ pub(super) async fn submit(
         Some(shard) => format!("{} (shard {shard}), requested", form.title),
         None => format!("{}, requested", form.title),
     };
-    let subject = RequestSubject::Group { title };
-    let tracked = pages.view.requests.follow(name, subject, |wait| request.outcome(wait));
+    let subject = RequestSubject::Group { title, change };
+    let tracked = pages.view.requests.follow(name, subject, |wait| request.outcome(pages.view.locks.clone(), wait));
     tracked.map_err(election_actions::too_many_requests)?;
     Ok(Redirect::to(&link(name, shard)))
 }

@@ -35,6 +35,8 @@ pub(crate) struct ObservedLease {
     pub(crate) expires: Instant,
     /// The time of the latest heartbeat that this process noticed promptly.
     pub(crate) heartbeat: Option<Instant>,
+    /// When the table last responded before `heartbeat` was noticed. The leader has written the record since.
+    pub(crate) alive_at: Option<Instant>,
     /// Whether `heartbeat` is the leader's latest heartbeat. `false` if this process may have missed a later heartbeat.
     pub(crate) is_heartbeat_latest: bool,
     /// Whether this process holds the lease.
@@ -118,6 +120,7 @@ impl StatusTracker {
         let expires = now + left;
         let is_fresh = is_own || max_change_age.is_some();
         let heartbeat = if is_fresh { expires.checked_sub(full_lease.max(left)) } else { None };
+        let alive_at = if is_own { heartbeat } else { max_change_age.and_then(|age| now.checked_sub(age)) };
         let in_doubt_since = if is_fresh { None } else { Some(now) };
 
         // Third-party clients have no fencing tokens, so only a release separates two terms of one owner.
@@ -128,6 +131,7 @@ impl StatusTracker {
             let is_renewed = if is_own { expires > lease.expires + CLOCK_JITTER } else { Some(left) > previously_left };
             if is_renewed {
                 lease.heartbeat = heartbeat.or(lease.heartbeat);
+                lease.alive_at = alive_at.or(lease.alive_at);
                 lease.is_heartbeat_latest = is_fresh;
                 self.in_doubt_since = in_doubt_since;
             }
@@ -144,6 +148,7 @@ impl StatusTracker {
             began_within: max_change_age,
             expires,
             heartbeat,
+            alive_at,
             is_heartbeat_latest: is_fresh,
             is_own,
             end: None,
@@ -193,7 +198,7 @@ impl StatusTracker {
             && let Some((end @ LeaseEnd::Unknown, _)) = &mut lease.end
             && read.liveness() == Liveness::Silent
         {
-            let last_write = read.written_ago().and_then(|age| Instant::now().checked_sub(age));
+            let last_write = read.alive_ago().and_then(|age| Instant::now().checked_sub(age));
             *end = LeaseEnd::Expired(last_write);
         }
     }

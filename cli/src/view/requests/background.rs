@@ -11,9 +11,12 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::election::{ElectionRequest, OutcomeWithRecord};
-use super::outcome::RequestOutcome;
+use super::job::JobAction;
+use super::outcome::{OutcomeKind, RequestOutcome};
+use super::shards::GroupChange;
 use super::wait::RequestWait;
 use crate::output::ErrorText;
+use crate::view::ElectionSnapshot;
 
 /// How many requests are kept. To make room, the oldest request that has ended is dropped.
 const CAPACITY: usize = 100;
@@ -24,8 +27,8 @@ const SHOW_OUTCOME_FOR: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone)]
 pub(crate) enum RequestSubject {
     Election(ElectionRequest),
-    Job { job: String, title: String },
-    Group { title: String },
+    Job { job: String, title: String, action: JobAction },
+    Group { title: String, change: GroupChange },
 }
 
 #[derive(Debug, Clone)]
@@ -53,8 +56,32 @@ impl TrackedRequest {
     pub(crate) fn title(&self) -> String {
         match &self.subject {
             RequestSubject::Election(request) => request.title(),
-            RequestSubject::Job { title, .. } | RequestSubject::Group { title } => title.clone(),
+            RequestSubject::Job { title, .. } | RequestSubject::Group { title, .. } => title.clone(),
         }
+    }
+
+    /// Whether the request had ended before a read that is `read_age` old. Only such a read can outdate the outcome.
+    fn has_ended_before(&self, read_age: Duration) -> bool {
+        self.ended.is_some_and(|ended| ended.elapsed() > read_age)
+    }
+
+    /// Whether the request was [done](OutcomeKind::Done) before a read that is `read_age` old.
+    pub(crate) fn was_done_before(&self, read_age: Duration) -> bool {
+        self.answer.outcome.status == OutcomeKind::Done && self.has_ended_before(read_age)
+    }
+
+    /// Whether the election has left the state that the outcome describes.
+    pub(crate) fn is_outdated_by(&self, election: &ElectionSnapshot) -> bool {
+        let Some((record, _)) = &self.answer.record else { return false };
+        if !self.has_ended_before(election.read_age.unwrap_or_default()) {
+            return false;
+        }
+
+        let has_same_pause = record.pause() == election.pause.as_deref();
+        let is_about_term = self.election_request().is_some_and(|request| request.change.needs_leader());
+        let has_later_term = election.fencing_token > record.fencing_token();
+        let has_leader_left = self.answer.leader().is_some() && election.liveness.is_vacant();
+        !has_same_pause || has_leader_left || (is_about_term && has_later_term)
     }
 
     /// Describes the outcome of the request, or its progress so far.
@@ -172,7 +199,7 @@ mod tests {
     async fn full_tracker_drops_oldest_ended_request_and_keeps_running_ones() {
         let requests = RequestTracker::new(watch::Sender::new(0));
         let start = || {
-            let subject = RequestSubject::Group { title: String::new() };
+            let subject = RequestSubject::Group { title: String::new(), change: GroupChange::Repair };
             requests.follow("orders", subject, |_| std::future::pending::<anyhow::Result<RequestOutcome>>())
         };
         let ids: Vec<_> = (0..CAPACITY).map(|_| start().unwrap().id).collect();

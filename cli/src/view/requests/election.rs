@@ -4,23 +4,27 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
-use dynamo_elector::{Error, ErrorKind, Handoff, Key, LockClient, LockRecord, Operator};
+use dynamo_elector::{Error, ErrorKind, Handoff, Instruction, Key, LockClient, LockRecord, Operator};
 use futures::FutureExt;
+use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use super::outcome::{OutcomeKind, RequestOutcome};
 use super::step_down::{LeaderReaction, StepDownTracker, why_ignored};
 use super::wait::RequestWait;
-use crate::output::shell_quote;
+use crate::output::{ago, ms_since, shell_quote, store_time};
 use crate::supervisor::AncestorLeases;
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
-use crate::view::record::title_of;
+use crate::view::record::{author, title_of};
+use crate::view::same_name::{SameNameGroup, hint_at_working_group, working_group_text};
 
 /// How long a failing read is retried while waiting for a leader to drain. The library retries an operator's write for
 /// the same time.
 const RETRY_READS_FOR: Duration = Duration::from_secs(15);
+/// By how much two readings of a corrected clock may contradict their order.
+const CLOCK_JITTER: SignedDuration = SignedDuration::from_millis(20);
 
 /// A change that applies to a whole election, regardless of which process leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -111,15 +115,15 @@ impl ElectionRequest {
         key: Key,
         wait: RequestWait,
     ) -> anyhow::Result<OutcomeWithRecord> {
-        let mut operator = locks.operator(self.by).wait(wait.limit);
-        if let Some(reason) = self.reason {
+        let mut operator = locks.operator(&self.by).wait(wait.limit);
+        if let Some(reason) = &self.reason {
             operator = operator.reason(reason);
         }
         if let Some(term) = self.term {
             operator = operator.only_term(term);
         }
 
-        let mut runner = ElectionRequestRunner { locks, key, change: self.change, wait };
+        let mut runner = ElectionRequestRunner { locks, key, request: self, began: store_time::now(), wait };
         match runner.send(&operator).await {
             Ok(answer) => Ok(answer),
             Err(error) => runner.refusal(error).await,
@@ -130,24 +134,95 @@ impl ElectionRequest {
 struct ElectionRequestRunner {
     locks: LockClient,
     key: Key,
-    change: ElectionChange,
+    request: ElectionRequest,
+    began: Timestamp,
     wait: RequestWait,
 }
 
 impl ElectionRequestRunner {
     async fn send(&mut self, operator: &Operator) -> anyhow::Result<OutcomeWithRecord> {
         let key = self.key.clone();
-        match self.change.clone() {
+        match self.request.change.clone() {
             ElectionChange::HandOff => self.move_leadership(operator.hand_off(key)).await,
             ElectionChange::Resign => self.move_leadership(operator.resign(key)).await,
             ElectionChange::Transfer { to } => self.move_leadership(operator.transfer(key, to)).await,
             ElectionChange::Pause => {
                 let record = operator.pause(key).await?;
-                self.wait_until_stopped(record).await.context("the pause is stored, but the work may not have stopped")
+                let had_leader = !Liveness::of(&record).is_vacant();
+                let stopped = self.wait_until_stopped(record).await;
+                let answer = stopped.context("the pause is stored, but the work may not have stopped")?;
+                self.check_group_after_pause(answer, had_leader).await
             }
-            ElectionChange::PauseAfterTerm => Ok(paused_after_term(operator.pause_after_term(key).await?)),
-            ElectionChange::Resume => {
-                Ok(OutcomeWithRecord::unwatched(RequestOutcome::done("not paused"), operator.resume(key).await?))
+            ElectionChange::PauseAfterTerm => {
+                let record = operator.pause_after_term(key).await?;
+                let had_leader = !Liveness::of(&record).is_vacant();
+                self.check_group_after_pause(paused_after_term(self.paused_text(&record), record), had_leader).await
+            }
+            ElectionChange::Resume => self.resume(operator).await,
+        }
+    }
+
+    /// Says whose pause is in force. If the election was paused before this request, that earlier pause has stayed.
+    fn paused_text(&self, record: &LockRecord) -> String {
+        let Some(pause) = record.pause() else { return "paused".to_owned() };
+        // Two pipelines may give the same name and the same reason.
+        let is_earlier = pause.at.parse().is_ok_and(|at: Timestamp| self.began.duration_since(at) > CLOCK_JITTER);
+        if is_earlier || pause.by != self.request.by || pause.reason != self.request.reason {
+            return format!("already {}, and the first resume ends the pause for everybody", describe_pause(pause));
+        }
+        format!("paused by {}", pause.by)
+    }
+
+    /// Turns a successful pause into a refusal if a group of shards does work under the same name.
+    async fn check_group_after_pause(
+        &self,
+        mut answer: OutcomeWithRecord,
+        had_leader: bool,
+    ) -> anyhow::Result<OutcomeWithRecord> {
+        if answer.outcome.status != OutcomeKind::Done {
+            return Ok(answer);
+        }
+
+        let group = SameNameGroup::read(&self.locks, &self.key).await;
+        let group = group.context("the election is paused, but a group of shards with its name may be working")?;
+        answer.outcome = self.with_group(answer.outcome, group);
+        // Without a leader, the record may be left over from before a move to shards.
+        if group == SameNameGroup::Unreadable && !had_leader {
+            answer.outcome.message +=
+                "; no process was leading, and this command can't read whether the name is now a group of shards";
+        }
+        Ok(answer)
+    }
+
+    async fn resume(&self, operator: &Operator) -> anyhow::Result<OutcomeWithRecord> {
+        // This read only serves the message. Unlike the operator's requests it is not retried, so it may fail.
+        let before = self.locks.get(&self.key).await.ok().flatten();
+        let record = operator.resume(self.key.clone()).await?;
+        let mut outcome = match before.as_ref().and_then(LockRecord::pause) {
+            Some(pause) => RequestOutcome::done(format!("resumed; it was {}", describe_pause(pause))),
+            None => RequestOutcome::done("not paused"),
+        };
+
+        // The election is resumed in any case, so a group that can't be read is no failure.
+        if Liveness::of(&record) != Liveness::Alive
+            && let Ok(group) = SameNameGroup::read(&self.locks, &self.key).await
+        {
+            outcome = self.with_group(outcome, group);
+        }
+        Ok(OutcomeWithRecord::unwatched(outcome, record))
+    }
+
+    /// Adds to the outcome of a pause or a resume that it does not apply to the group with the same name.
+    fn with_group(&self, outcome: RequestOutcome, group: SameNameGroup) -> RequestOutcome {
+        let message = &outcome.message;
+        match group {
+            SameNameGroup::Absent | SameNameGroup::Unreadable => outcome,
+            SameNameGroup::Idle => RequestOutcome::done(format!(
+                "{message}; this does not apply to the group of shards with the same name, which is idle now"
+            )),
+            SameNameGroup::Working => {
+                let group = working_group_text(self.key.partition());
+                RequestOutcome::refused(ErrorKind::Refused, format!("{message}, but {group}"))
             }
         }
     }
@@ -166,13 +241,18 @@ impl ElectionRequestRunner {
         {
             message = hint;
         }
+        if kind == ErrorKind::NotHeld
+            && let Some(hint) = hint_at_working_group(&self.locks, self.key.partition()).await
+        {
+            message = format!("{message}; {hint}");
+        }
         Ok(RequestOutcome::refused(kind, message).into())
     }
 
     /// Waits until the term in a paused record is over. That proves that the work has stopped, because a leader stops
     /// its work before it releases the lease, and before the lease expires.
     async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<OutcomeWithRecord> {
-        let paused = paused_text(&record);
+        let paused = self.paused_text(&record);
         let leader = title_of(&record);
         let is_own_work = AncestorLeases::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
         let mut tracker = StepDownTracker::new(&record);
@@ -284,7 +364,7 @@ impl ElectionRequestRunner {
             }
             Handoff::Done(record) => {
                 let is_same_leader = former_leader == Some(record.owner());
-                if is_same_leader && matches!(self.change, ElectionChange::Transfer { .. }) {
+                if is_same_leader && matches!(self.request.change, ElectionChange::Transfer { .. }) {
                     return self.confirm_leader(record).await;
                 }
                 (self.outcome_of_term(&record, is_same_leader), record)
@@ -313,7 +393,7 @@ impl ElectionRequestRunner {
 
     fn outcome_of_term(&self, record: &LockRecord, is_same_leader: bool) -> RequestOutcome {
         let leader = title_of(record);
-        match &self.change {
+        match &self.request.change {
             ElectionChange::HandOff if is_same_leader => RequestOutcome::new(
                 OutcomeKind::Overtaken,
                 format!("{leader} leads again, since no other candidate took over"),
@@ -326,8 +406,7 @@ impl ElectionRequestRunner {
     }
 }
 
-fn paused_after_term(record: LockRecord) -> OutcomeWithRecord {
-    let paused = paused_text(&record);
+fn paused_after_term(paused: String, record: LockRecord) -> OutcomeWithRecord {
     let leader = title_of(&record);
     let message = if record.is_released() {
         paused
@@ -341,11 +420,11 @@ fn paused_after_term(record: LockRecord) -> OutcomeWithRecord {
     OutcomeWithRecord::unwatched(RequestOutcome::done(message), record)
 }
 
-fn paused_text(record: &LockRecord) -> String {
-    match record.pause() {
-        Some(pause) => format!("paused by {}", pause.by),
-        None => "paused".to_owned(),
-    }
+/// Says who has paused an election, when and why, such as `paused by alice 3 min ago (new kernel)`.
+fn describe_pause(pause: &Instruction) -> String {
+    let time = ms_since(&pause.at).map(|ms| format!(" {}", ago(Duration::from_millis(ms)))).unwrap_or_default();
+    let reason = pause.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    format!("paused by {}{time}{reason}", author(pause))
 }
 
 fn leads_text(leader: &str, record: &LockRecord) -> String {

@@ -27,6 +27,11 @@ impl JobAction {
         }
     }
 
+    /// Whether this is a pause or a resume, and `job` shows that it has been undone.
+    pub(crate) fn is_undone_in(self, job: &JobStatus) -> bool {
+        matches!(self, Self::Pause | Self::Resume) && self.applies_to(job)
+    }
+
     /// Writes the request to the table. Only a pause records `by` and `reason`.
     pub(crate) async fn store(
         self,

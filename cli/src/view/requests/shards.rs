@@ -1,14 +1,17 @@
 //! Requests that change a group of shards.
 
 use anyhow::Context;
-use dynamo_elector::Error;
 use dynamo_elector::shards::{GroupStatus, MemberState, MemberStatus, ShardAdmin, ShardState, ShardStatus};
+use dynamo_elector::{Error, ErrorKind, LockClient};
 
 use super::outcome::{OutcomeKind, RequestOutcome};
 use super::wait::RequestWait;
+use crate::output::shell_quote;
 use crate::supervisor::AncestorLeases;
+use crate::view::groups::Group;
+use crate::view::same_name::leader_beside_group;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum GroupChange {
     Add(Vec<String>),
     Remove(Vec<String>),
@@ -23,6 +26,16 @@ pub(crate) enum GroupChange {
 }
 
 impl GroupChange {
+    /// Whether this is a pause or a resume, and `group` shows a shard for which it has been undone.
+    pub(crate) fn is_undone_in(&self, group: &Group) -> bool {
+        let (names, is_paused) = match self {
+            Self::Pause(names) => (names, true),
+            Self::Resume(names) => (names, false),
+            _ => return false,
+        };
+        group.shards.iter().any(|shard| (shard.state == "paused") != is_paused && names.contains(&shard.name))
+    }
+
     pub(crate) async fn store(self, admin: &ShardAdmin, group: &str) -> Result<GroupRequest, Error> {
         match &self {
             Self::Add(shards) => admin.add(shards.clone()).await?,
@@ -48,13 +61,17 @@ pub(crate) struct GroupRequest {
 }
 
 impl GroupRequest {
-    pub(crate) async fn outcome(self, wait: RequestWait) -> anyhow::Result<RequestOutcome> {
+    pub(crate) async fn outcome(self, locks: LockClient, wait: RequestWait) -> anyhow::Result<RequestOutcome> {
         match &self.change {
             GroupChange::Remove(shards) => {
-                self.until_stopped(wait, "removed", |group| marked_shards(group, shards, ShardState::Removing)).await
+                let removing = |group: &GroupStatus| marked_shards(group, shards, ShardState::Removing);
+                let outcome = self.until_stopped(wait, "removed", removing).await?;
+                self.check_election(&locks, outcome).await
             }
             GroupChange::Pause(shards) => {
-                self.until_stopped(wait, "paused", |group| marked_shards(group, shards, ShardState::Paused)).await
+                let paused = |group: &GroupStatus| marked_shards(group, shards, ShardState::Paused);
+                let outcome = self.until_stopped(wait, "paused", paused).await?;
+                self.check_election(&locks, outcome).await
             }
             GroupChange::Drain { member } => {
                 self.until_stopped(wait, "drained", |group| shards_of_drained(group, member)).await
@@ -67,6 +84,23 @@ impl GroupRequest {
             GroupChange::Undrain { .. } => Ok(RequestOutcome::done("the member takes shards again")),
             GroupChange::Repair => Ok(RequestOutcome::done("repaired")),
         }
+    }
+
+    /// Turns a successful stop into a refusal if the leader of an election does work under the same name.
+    async fn check_election(&self, locks: &LockClient, outcome: RequestOutcome) -> anyhow::Result<RequestOutcome> {
+        if outcome.status != OutcomeKind::Done {
+            return Ok(outcome);
+        }
+
+        let leader = leader_beside_group(locks, &self.group).await;
+        let leader = leader.context("the shards have stopped, but an election with their name may have a leader")?;
+        let Some(leader) = leader else { return Ok(outcome) };
+        let message = format!(
+            "the shards have stopped, but {} is also an election, and its leader {leader} keeps working: use `pause {}`",
+            self.group,
+            shell_quote(&self.group)
+        );
+        Ok(RequestOutcome::refused(ErrorKind::Refused, message))
     }
 
     /// Waits until no live member owns any of the shards that `must_stop` returns. That proves that their work has
