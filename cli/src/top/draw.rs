@@ -228,7 +228,7 @@ fn term_line(term: &Term, is_lock: bool) -> Line<'static> {
         (Some(ended_ago), end) => {
             let end = end.map(|end| format!(": {}", end.text(is_lock))).unwrap_or_default();
             let is_known = term.is_end_known && !term.is_time_doubtful;
-            let word = if term.ends_at_last_heartbeat() { "last heard" } else { "until" };
+            let word = if term.ends_at_last_heartbeat() { "seen" } else { "until" };
             let until = if is_known { format!(", {word} {}", ago(ended_ago)) } else { String::new() };
             Line::from(format!(" {owner} {led} for {time}{until}{token}{end}")).dim()
         }
