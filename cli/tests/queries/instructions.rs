@@ -62,7 +62,9 @@ fn paused_election_has_no_leader() {
     let refused = table.run("hand-off billing").ends_with(1);
     assert!(refused.stderr.contains("alice has paused the election, so resume it first"), "{refused:?}");
     assert_eq!(table.run("status billing --json").ends_with(1).json()["fencing_token"], 1, "no term has begun");
-    assert!(table.run("resume billing").ok().stdout.starts_with("billing: resumed; it was paused by alice"));
+    assert!(
+        table.run("resume billing").ok().stdout.starts_with("billing: not paused any more; it was paused by alice")
+    );
     wait_until("a leader", || !leader(&table).is_empty());
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::election::{ElectionRequest, OutcomeWithRecord};
+use super::election::{ElectionChange, ElectionRequest, OutcomeWithRecord};
 use super::job::JobAction;
 use super::outcome::{OutcomeKind, RequestOutcome};
 use super::shards::GroupChange;
@@ -77,11 +77,19 @@ impl TrackedRequest {
             return false;
         }
 
-        let has_same_pause = record.pause() == election.pause.as_deref();
-        let is_about_term = self.election_request().is_some_and(|request| request.change.needs_leader());
-        let has_later_term = election.fencing_token > record.fencing_token();
+        if record.pause() != election.pause.as_deref() {
+            return true;
+        }
+
         let has_leader_left = self.answer.leader().is_some() && election.liveness.is_vacant();
-        !has_same_pause || has_leader_left || (is_about_term && has_later_term)
+        match self.election_request().map(|request| &request.change) {
+            // This outcome says nothing about a leader.
+            Some(ElectionChange::Resume) | None => false,
+            Some(ElectionChange::Pause | ElectionChange::PauseAfterTerm) => has_leader_left,
+            Some(ElectionChange::HandOff | ElectionChange::Resign | ElectionChange::Transfer { .. }) => {
+                has_leader_left || election.fencing_token > record.fencing_token()
+            }
+        }
     }
 
     /// Describes the outcome of the request, or its progress so far.

@@ -199,7 +199,7 @@ impl ElectionRequestRunner {
         let before = self.locks.get(&self.key).await.ok().flatten();
         let record = operator.resume(self.key.clone()).await?;
         let mut outcome = match before.as_ref().and_then(LockRecord::pause) {
-            Some(pause) => RequestOutcome::done(format!("resumed; it was {}", describe_pause(pause))),
+            Some(pause) => RequestOutcome::done(format!("not paused any more; it was {}", describe_pause(pause))),
             None => RequestOutcome::done("not paused"),
         };
 
