@@ -297,14 +297,14 @@ impl StatusPublisher {
     /// Reports the result of a check. Returns whether this process has become unfit, or fit again.
     pub(super) fn set_unfit(&self, why: Option<&Error>) -> bool {
         let before = std::mem::replace(&mut self.lock_state().unfit, why.map(Error::to_string));
+        let may_not_claim = self.lock_state().may_not_claim;
         match (why, &before) {
             (Some(error), _) => self.store_failed(error, false),
+            // The error stays until claims are allowed too.
+            (None, Some(_)) if may_not_claim => {}
             (None, Some(before)) => {
                 self.update(|status| status.last_error.take_if(|error| error.message == *before).is_some());
-                let may_not_claim = self.lock_state().may_not_claim;
-                if !may_not_claim {
-                    self.record_recovery();
-                }
+                self.record_recovery();
             }
             (None, None) => {}
         }
