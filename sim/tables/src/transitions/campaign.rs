@@ -354,6 +354,29 @@ fn follower_probes_its_permission_rarely_and_until_it_is_known() {
 }
 
 #[test]
+fn denial_makes_a_follower_probe_again_but_no_more_often() {
+    let mut process = Process::default();
+    let mut campaign = process.after_read(election(), record("a"));
+    campaign.probe_answered(&mut process.client());
+    assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(POLL))));
+
+    assert!(campaign.probe_again(&mut process.client()));
+    assert_eq!(process.step(&mut campaign), Do::Probe(at(POLL)));
+
+    assert!(campaign.probe_again(&mut process.client()));
+    assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(POLL))));
+}
+
+#[test]
+fn denial_makes_no_waiter_for_a_lock_probe() {
+    let mut process = Process::default();
+    let mut campaign = process.after_read(lock(WaitPolicy::Unlimited, LOCK), record("a"));
+
+    assert!(!campaign.probe_again(&mut process.client()));
+    assert!(matches!(process.step(&mut campaign), Do::Wait(_)));
+}
+
+#[test]
 fn lease_is_handed_out_only_with_a_seal_and_while_it_is_valid() {
     for (sealed, after, expected) in [
         (Ok(()), V - 1, ClaimStep::HandOut),
