@@ -150,7 +150,7 @@ async fn term_continues_after_on_elected_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn delay_after_failed_work_doubles_and_resets() {
     let locks = candidate().await;
     let starts = Arc::new(Mutex::new(Vec::new()));

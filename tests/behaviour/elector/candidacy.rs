@@ -100,7 +100,7 @@ async fn paused_candidate_follows_without_claiming() {
 
 /// A standby reports a missing permission before it is needed for a failover.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn standby_without_write_permission_is_not_ready() {
     let [one, two] = candidate().pair().await;
     let leader = Elector::builder(&one, "e").start().unwrap();
@@ -285,7 +285,7 @@ async fn out_of_range_elector_settings_are_rejected() {
 
 /// One of the followers takes over before the old leader claims again, even if the end was not announced.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn max_term_gives_other_replicas_a_turn() {
     let timings = [Timing::default(), Timing::economy()];
     for (timing, is_announced) in timings.into_iter().flat_map(|timing| [(timing, true), (timing, false)]) {

@@ -183,25 +183,25 @@ fn cut_off_at_random_moments(timing: Timing) {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn economy_profile_work_stops_before_next_leader_starts() {
     cut_off_at_random_moments(Timing::economy());
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn default_profile_work_stops_before_next_leader_starts() {
     cut_off_at_random_moments(Timing::default());
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn fast_profile_work_stops_before_next_leader_starts() {
     cut_off_at_random_moments(Timing::fast());
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn aggressive_profile_work_stops_before_next_leader_starts() {
     cut_off_at_random_moments(Timing::aggressive());
 }

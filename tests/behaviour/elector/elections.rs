@@ -108,7 +108,7 @@ fn run_simulated(seed: u64) -> String {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn hanging_store_cancels_leader_before_takeover() {
     for seed in 0..200 {
         run_simulated(seed);
@@ -116,7 +116,7 @@ fn hanging_store_cancels_leader_before_takeover() {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn same_seed_replays_election_identically() {
     for seed in 0..20 {
         let (once, again) = (run_simulated(seed), run_simulated(seed));
@@ -364,7 +364,7 @@ async fn stale_reads_do_not_restart_takeover_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn lagging_transition_reader_learns_missed_count() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
@@ -450,7 +450,7 @@ async fn disconnected_leader_stops_work_before_releasing() {
 
 /// Curator: a single dropped TCP connection ends a leadership, in 8 of 8 runs.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn dropped_connection_does_not_end_leadership() {
     for round in 0..8 {
         let one = lock_user().seed(round).await;

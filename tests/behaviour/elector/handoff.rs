@@ -84,7 +84,7 @@ async fn measure_handoff(engine: &Embedded, replicas: &[Replica]) -> (Duration, 
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn announced_handoff_completes_within_two_round_trips() {
     for reason in [EndReason::HandedOff, EndReason::Paused, EndReason::ShutDown, EndReason::MaxTerm] {
         let mut gaps = Vec::new();
@@ -391,7 +391,7 @@ async fn stale_read_after_handoff_shows_no_other_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn handoff_does_not_wait_for_a_heartbeat_if_followers_read_more_often() {
     for led_for in (5_000..7_500).step_by(190) {
         let [one, two] = candidate().pair().await;

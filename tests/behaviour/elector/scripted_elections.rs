@@ -105,7 +105,7 @@ async fn scripted_election_drives_service_through_all_states() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn impossible_script_step_is_an_error() {
     let election = ScriptedElection::new("jobs").await.unwrap();
     assert_eq!(kind(election.put_at_risk().await), ErrorKind::NotHeld);

@@ -80,7 +80,7 @@ async fn failure_after_lost_lease_delays_next_term() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn pause_after_failures_is_at_most_64_polls() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
@@ -220,7 +220,7 @@ async fn followers_read_as_often_as_leader_asks() {
 
 /// After a failure the leader asks for a shorter period than its user's, but only for two minutes.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn followers_read_as_often_as_leader_asks_long_after_a_failure() {
     for offset in [0, 700, 1_400] {
         let first = candidate().await;
@@ -288,7 +288,7 @@ async fn share_of_failing_work(replicas: u64, runs_for: u64) -> f64 {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn share_of_work_grows_with_the_time_between_its_failures() {
     for replicas in [1, 2] {
         let mut best: f64 = 0.0;
@@ -305,7 +305,7 @@ async fn share_of_work_grows_with_the_time_between_its_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn healthy_replica_takes_over_from_one_that_keeps_failing() {
     for runs_for in [0, 1_000, 5_000, 8_000, 30_000] {
         let first = candidate().await;

@@ -134,7 +134,7 @@ async fn failures(host: Host, cause: Cause, wrap: Wrap) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn clean_shutdown_reports_no_failure() {
     let mut reported = Vec::new();
     for host in HOSTS {

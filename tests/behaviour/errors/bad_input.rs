@@ -136,7 +136,7 @@ async fn third_party_lease_gets_extra_margin() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn oversized_record_is_an_error_without_retries() {
     let locks = lock_user().await;
     let acquired = locks.acquire("job").data(vec![0; 400 * 1024]).wait_up_to(Duration::from_secs(5)).await;

@@ -12,7 +12,7 @@ use crate::fixture::{admin, candidate, fence_record, lock_user, table};
 use crate::support::{delete, key_of, kind, millis, number, put, record, sleep, slow, text};
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn wait_for_expired_lock_ends_with_error_of_its_claims() {
     for wait in (8_000..12_000).step_by(700) {
         for is_fence_throttled in [false, true] {
@@ -134,7 +134,7 @@ async fn wait_that_is_too_short_for_a_takeover_says_so() {
 
 /// A nearer client takes and releases the lock while each request is on its way, so no response shows the lock held.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn wait_that_loses_every_race_is_a_timeout() {
     for tokens in [FencingTokens::LockRecord, FencingTokens::FenceRecord] {
         for wait in (150..200).step_by(7).chain([500]) {

@@ -475,7 +475,7 @@ async fn fenced_write_reports_applied_refused_or_deposed() {
 
 /// The fencing tokens of a renamed election begin at 1, so the items of the old one refuse it, although it leads.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn deposed_writer_does_not_go_on_leading() {
     let engine = Embedded::in_memory().unwrap();
     let client = schedule(&engine).await;

@@ -61,7 +61,7 @@ async fn token_is_sealed_before_lock_is_returned() {
 
 /// A process that cannot write the fence record must not keep the lock from the others.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn claim_without_seal_is_released() {
     for denied in [false, true] {
         let broken = lock_user().with(fence_record).await;
@@ -93,7 +93,7 @@ async fn claim_without_seal_is_released() {
 /// The claimant is frozen while its seal is in flight, clock and timers included. Another candidate leads when it
 /// resumes.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn late_seal_never_replaces_newer_leaders_token() {
     // The seal arrives before the other candidate reads the record, while it claims, after its seal, or never.
     for arrival in [900, 9_000, 10_990, 11_000, 11_010, 11_500, 12_000, 20_000, 100_000] {

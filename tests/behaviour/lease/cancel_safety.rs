@@ -44,7 +44,7 @@ async fn dropped_acquisition(at: u64) {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn dropped_acquisition_does_not_block_others() {
     for at in STEPS.into_iter().chain((2..LATEST).step_by(13)).chain([LATEST]) {
         simulated(at, dropped_acquisition);
@@ -53,7 +53,7 @@ fn dropped_acquisition_does_not_block_others() {
 
 /// The network is cut at the moment of the drop. Only then must the next client wait for a lease.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn dropped_acquisition_without_network_blocks_one_lease() {
     for at in STEPS {
         for is_fenced in [false, true] {

@@ -25,7 +25,7 @@ async fn is_released(engine: &Embedded, key: &str) -> bool {
 
 /// Of a hundred locks, ten are refused in one of two ways and ten hang. The other eighty do not wait for them.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shutdown_continues_after_failed_release() {
     let locks = lock_user().await;
     let held = hold_all(&locks, 100).await;

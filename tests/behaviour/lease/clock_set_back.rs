@@ -45,7 +45,7 @@ async fn handoff_yields_no_longer() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn missing_permission_is_checked_again() {
     let [one, two] = candidate().pair().await;
     let _leader = one.acquire("e").await.unwrap();

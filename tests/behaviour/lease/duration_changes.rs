@@ -103,7 +103,7 @@ async fn shorten_lease(seed: u64) {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn shorter_lease_counts_from_send_regardless_of_response() {
     for seed in 0..30 {
         simulated(seed, shorten_lease);
@@ -184,7 +184,7 @@ async fn change_lease_often(seed: u64) {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn lease_changes_never_allow_two_holders() {
     for seed in 0..30 {
         simulated(seed, change_lease_often);

@@ -74,7 +74,7 @@ async fn lock_that_is_ensured_beyond_the_drain_timeout_expires() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn leadership_is_not_released_within_ensured_time() {
     for drain_timeout in [seconds(5), millis(100)] {
         let [one, two] = candidate().pair().await;

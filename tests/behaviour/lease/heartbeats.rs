@@ -192,7 +192,7 @@ async fn response_to_old_data_leaves_new_data_pending() {
 
 /// The data is too large only together with the record's other attributes, so only the table can refuse it.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn data_refused_by_table_does_not_end_lease() {
     for (is_real, is_on_demand) in [(true, false), (false, false), (true, true), (false, true)] {
         let locks = lock_user().with(|settings| settings.heartbeats(!is_on_demand)).await;
@@ -344,7 +344,7 @@ async fn heartbeat_applied_late_does_not_revive_lock() {
 
 /// etcd: a session's end counts from the response, and is checked once a second. That gives two leaders in 18 of 20 runs.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn slow_responses_do_not_extend_deadline() {
     for round in 0..20 {
         let one = lock_user().seed(round).await;

@@ -171,7 +171,7 @@ async fn scheduled_job_makes_one_step_at_most_after_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn work_of_a_shard_makes_a_step_after_a_pause_only_outside_of_its_guard() {
     let guarded = PAST_VALIDITY.map(|pause| (pause, true));
     for (pause, is_guarded) in guarded.into_iter().chain(PAST_HARD_LIMIT.map(|pause| (pause, false))) {
@@ -230,7 +230,7 @@ async fn work_of_an_elector_stops_its_task_after_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn scheduled_job_stops_its_task_after_a_pause() {
     for pause in PAST_VALIDITY {
         let (locks, steps) = (scheduler().await, Steps::default());
@@ -246,7 +246,7 @@ async fn scheduled_job_stops_its_task_after_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn work_of_a_shard_stops_its_task_after_a_pause() {
     for pause in PAST_VALIDITY {
         let steps = Steps::default();

@@ -194,7 +194,7 @@ async fn takeover_after_record_deletion_waits_one_lease() {
 
 /// I5: after the lock has expired, its holder has the guard time to notice it before another client takes over.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn expired_lock_is_not_acquired_within_guard_time() {
     let one = lock_user().with(|settings| settings.heartbeats(false)).await;
     let two = one.peer(2).await;

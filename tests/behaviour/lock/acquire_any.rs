@@ -54,7 +54,7 @@ async fn share_turns(seed: u64, clients: u64, callers_each: usize) -> (usize, us
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn callers_keep_all_slots_busy_within_a_budget_of_requests() {
     for (seed, clients, callers_each) in [(1, 24, 1), (2, 24, 1), (3, 24, 1), (4, 3, 8), (5, 1, 24)] {
         let (writes, reads) = simulated(seed, |seed| share_turns(seed, clients, callers_each));
@@ -79,7 +79,7 @@ async fn one_of_many_free_slots_is_claimed_at_random() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn try_takes_over_the_only_dead_slot_after_one_lease() {
     for slots in [1, 2, 8, 64] {
         let [living, dead] = lock_user().pair().await;
@@ -101,7 +101,7 @@ async fn try_takes_over_the_only_dead_slot_after_one_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn drop_at_any_await_leaves_nothing_held() {
     for (is_sealed, after) in
         [false, true].into_iter().flat_map(|sealed| (0..130).step_by(5).map(move |ms| (sealed, ms)))
@@ -196,7 +196,7 @@ async fn runs(callers: usize, length: u64, acquire: impl Fn(usize) -> Acquire) -
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn sick_key_stops_no_other() {
     for (fault, callers) in [
         (Fault::LoseRequest, 4),
@@ -245,7 +245,7 @@ async fn caller_keeps_one_lock_if_several_late_claims_succeed() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn callers_of_one_client_claim_side_by_side() {
     let mut done = Vec::new();
     for has_choice in [false, true] {

@@ -82,7 +82,7 @@ async fn record_of_the_next_holder_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn search_for_late_claims_is_bounded() {
     let locks = deleting().await;
     let reads_from = |from| operations(&locks.faults, from).iter().filter(|name| *name == "GetItem").count();

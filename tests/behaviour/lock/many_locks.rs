@@ -72,7 +72,7 @@ async fn throttled_claim_ends_the_guessing() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn heartbeats_of_many_locks_share_wake_ups_and_stay_spread() {
     let locks = lock_user().await;
     // The simulated clock starts too near its zero for the whole jitter.
@@ -120,7 +120,7 @@ async fn hundred(locks: &LockClient) -> Vec<Lock> {
 /// Go: a few workers send the heartbeats of all locks, and each round waits for the slowest request. With round trips
 /// of 100 ms on one core, 70 of 100 locks expired.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn hundred_locks_are_renewed_on_time_despite_latency() {
     let locks = lock_user().await;
     let held = hundred(&locks).await;
@@ -149,7 +149,7 @@ async fn hundred_locks_are_renewed_on_time_despite_latency() {
 
 /// Java: one thread renews all locks in turn and waits up to 30 s for each. One hanging request loses every lock.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn hanging_lock_does_not_delay_other_renewals() {
     let locks = lock_user().await;
     let (hanging, others) = (locks.acquire("hangs").await.unwrap(), hundred(&locks).await);

@@ -118,7 +118,7 @@ async fn monitor_slow_renewals(seed: u64) {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn monitor_does_not_fire_during_slow_renewals() {
     for seed in 0..5 {
         simulated(seed, monitor_slow_renewals);
@@ -340,7 +340,7 @@ async fn loss_is_reported_immediately_by_all_methods() {
 /// Go: the documented rule for the safe time, lease - 3 x heartbeat, causes false alarms with a healthy store, in 20 of
 /// 20 runs.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn session_monitor_does_not_fire_while_renewals_succeed() {
     let timing = Timing::default();
     for seed in 0..20 {

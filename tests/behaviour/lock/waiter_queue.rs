@@ -150,7 +150,7 @@ async fn queue_moves_on_when_a_local_lease_expires() {
 
 /// After a long hold the earlier callers read rarely, so the latest one is the first to notice the release.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn caller_with_time_to_spare_keeps_its_place_after_an_unnoticed_release() {
     let limits = [(Some(120_000), 120_000), (None, 120_000), (None, 6_000), (Some(600_000), 30_000)];
     for (earlier_limit, latest_limit) in limits {

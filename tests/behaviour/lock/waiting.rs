@@ -68,7 +68,7 @@ fn store_failures() -> [(Fault, ErrorKind); 5] {
 /// If a failure lasts longer than the time to wait, `acquire` returns it in time. It waits neither for a hanging
 /// request nor for the release of its claim.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn failures_beyond_acquire_timeout_are_returned_in_time() {
     for (fault, expected) in store_failures() {
         for operations in [READS, WRITES, ALL] {
@@ -95,7 +95,7 @@ async fn failures_beyond_acquire_timeout_are_returned_in_time() {
 
 /// The upstream clients fail at the first read that fails.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn acquire_continues_through_temporary_failures() {
     for (fault, _) in store_failures() {
         for operations in [READS, WRITES, ALL] {
@@ -131,7 +131,7 @@ async fn try_acquire_fails_quickly_during_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn record_is_polled_at_requested_interval() {
     let [one, two] = lock_user().pair().await;
     let _lock = one.acquire("job").await.unwrap();

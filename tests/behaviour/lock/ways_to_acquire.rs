@@ -192,7 +192,7 @@ async fn check(seed: u64) -> &'static str {
 
 /// `CALL_SEEDS=5000` draws more.
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn free_lock_is_acquired_and_held_is_said_only_of_a_held_one() {
     let seeds = std::env::var("CALL_SEEDS").map_or(150, |seeds| seeds.parse().unwrap());
     let answers: Vec<_> = (1..=seeds).map(|seed| simulated(seed, check)).collect();

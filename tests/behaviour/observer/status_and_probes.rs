@@ -15,7 +15,7 @@ use crate::fixture::{candidate, observer};
 use crate::support::{Idle, kind, sleep, within};
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn observer_follows_hundreds_of_elections() {
     let one = candidate().await;
     let locks = observer().on(&one.engine).seed(9).await;
@@ -112,7 +112,7 @@ async fn elector_set_merges_transitions_into_one_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn lagging_reader_learns_of_missed_transitions() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();

@@ -82,7 +82,7 @@ async fn operator_moves_leadership_from_another_machine() {
 
 /// The nominee leads next each time, whichever name it was called by, and is elected soon after the release.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn hundred_transfers_elect_the_nominee() {
     let replicas = Replicas::start(3).await;
     let (_client, operator) = replicas.operator().await;
@@ -134,7 +134,7 @@ async fn leader_stays_unless_nominee_accepts() {
 
 /// Ten instructions a second for a minute: nobody steps down, and a crashed leader is followed in time.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn persistent_operator_disturbs_no_lease() {
     let replicas = Replicas::start(2).await;
     let (_client, operator) = replicas.operator().await;
@@ -261,7 +261,7 @@ async fn request_costs_leader_one_refused_renewal() {
 
 /// Each follower has failed to claim the record in the outage. It can lead all the same, once that is over.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn candidates_accept_nominations_after_an_outage() {
     let replicas = Replicas::start(3).await;
     let (_client, operator) = replicas.operator().await;

@@ -181,7 +181,7 @@ async fn jobs_keep_hosts_reasons_cancellations_and_former_names() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn versions_tell_their_time_and_permit_no_takeover() {
     // Simulated time runs on while a file is read, so that comes before the first client.
     let (older, items) = (items_of("c69a586").await, items_of("98569609").await);
@@ -276,7 +276,7 @@ fn describe(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 
 /// In a rolling deploy, earlier releases read what this one writes.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn records_are_written_with_all_released_fields() {
     let fields = |items: Vec<Value>| {
         let mut found = BTreeSet::new();

@@ -110,7 +110,7 @@ async fn notes_of_trouble_are_read() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shards_go_on_from_their_checkpoints() {
     let groups = [("numbered", &["0", "1", "3", "4", "5"][..]), ("named", &["stuck/São Paulo"])];
     let troubled = ["crashing", "limited"].map(|group| (group, &["0", "1", "2", "3"][..]));
@@ -186,7 +186,7 @@ async fn maps_are_written_as_released() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn slots_and_checkpoints_have_released_data() {
     let data = |items: Vec<Value>| -> BTreeSet<_> {
         let items = items.iter().map(|item| (kind_of(item), item["data"].to_string()));

@@ -34,7 +34,7 @@ async fn fail_in_drain(job: Job, fail: fn(Run) -> WorkResult) -> (Vec<u32>, JobS
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn failure_in_a_drain_is_retried_and_the_job_goes_on() {
     let job = || Job::every("j", MINUTE).retry(3, SECOND);
     let plain: fn(Run) -> WorkResult = |_| Err("no disk".into());
@@ -53,7 +53,7 @@ async fn failure_in_a_drain_is_retried_and_the_job_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn run_that_stops_for_the_drain_is_not_retried_and_the_job_goes_on() {
     let job = Job::every("j", MINUTE).at_most_once().retry(3, SECOND);
     let (attempts, status) = fail_in_drain(job, |run| run.ensure(SECOND).map_err(|_| "stopped".into())).await;
@@ -62,7 +62,7 @@ async fn run_that_stops_for_the_drain_is_not_retried_and_the_job_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn error_in_a_drain_does_not_cost_a_run_that_must_happen() {
     let (_, status) =
         fail_in_drain(Job::every("j", MINUTE).at_least_once(), |_| Err("the pool is closed".into())).await;
@@ -70,7 +70,7 @@ async fn error_in_a_drain_does_not_cost_a_run_that_must_happen() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn wait_for_a_drain_is_no_lateness_but_an_outage_after_it_is() {
     for catch_up in [CatchUp::Skip, CatchUp::Latest { within: MINUTE }] {
         for (outage, runs) in [(0, 1), (HOUR, 0)] {

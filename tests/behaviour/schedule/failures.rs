@@ -70,7 +70,7 @@ async fn next_leader_tells_of_the_run_of_a_crashed_one_with_its_host() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn last_success_and_last_failure_outlast_the_history_and_the_leader() {
     let ([one, two], told) = (scheduler().pair().await, Told::default());
     let at = |seconds| Some(SystemTime::UNIX_EPOCH + SECOND * seconds);
@@ -100,7 +100,7 @@ async fn last_success_and_last_failure_outlast_the_history_and_the_leader() {
 
 /// The leader is cut off during a run. Its write of the interruption is applied or not, and has no response.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn interruption_is_told_once_whichever_leader_records_it() {
     for is_applied in [false, true] {
         let ([one, two], told) = (scheduler().pair().await, Told::default());

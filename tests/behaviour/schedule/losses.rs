@@ -65,7 +65,7 @@ async fn pauses_in_an_outage_drop_only_their_own_occurrences() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn deployment_keeps_what_both_timetables_have() {
     for (after, expected) in [
         ("02,04 00 * * *", &["00:02", "00:04"][..]),
@@ -104,7 +104,7 @@ where
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn other_jobs_go_on_while_a_long_run_drains() {
     let locks = scheduler().await;
     let (schedule, shutdown) = draining(&locks, async |run: Run| {
@@ -191,7 +191,7 @@ async fn backfill_keeps_the_timetable_of_its_request() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn backfill_and_regular_runs_all_finish_under_every_policy() {
     for (overlap, seconds) in [(Overlap::Skip, 23), (Overlap::Skip, 47), (Overlap::Queue, 47), (Overlap::Cancel, 47)] {
         let (locks, log) = (scheduler().await, Log::default());
@@ -248,7 +248,7 @@ async fn cancelled_backfill_stops_and_a_later_one_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn beside_a_draining_run_only_those_start_that_fit_the_drain_limit() {
     let (locks, log) = (scheduler().await, Log::default());
     let elector = Elector::builder(&locks, "e").drain_timeout(Duration::MAX).build().unwrap();

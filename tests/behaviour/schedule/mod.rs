@@ -143,7 +143,7 @@ async fn crash_during_run(job: Job) -> (Vec<u32>, JobStatus) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn interrupted_run_is_reported_under_at_most_once() {
     let (attempts, status) = crash_during_run(Job::every("hourly", MINUTE * 60).at_most_once()).await;
     assert_eq!(attempts, [1]);
@@ -151,7 +151,7 @@ async fn interrupted_run_is_reported_under_at_most_once() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn interrupted_run_is_repeated_under_at_least_once() {
     let (attempts, status) = crash_during_run(Job::every("hourly", MINUTE * 60).at_least_once()).await;
     assert_eq!(attempts, [1, 2]);
@@ -195,7 +195,7 @@ async fn occurrences_missed_in_outage_run_as_catch_up_allows() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn failed_runs_are_retried_with_backoff() {
     let locks = scheduler().await;
     let log = Log::default();
@@ -290,7 +290,7 @@ async fn invalid_jobs_are_typed_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn stopped_clock_runs_year_of_jobs_in_order() {
     const DAY: Duration = Duration::from_secs(86_400);
     let locks = scheduler().await;

@@ -18,7 +18,7 @@ fn minutely() -> Job {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn paused_job_starts_only_on_request() {
     let locks = scheduler().await;
     let log = Log::default();
@@ -44,7 +44,7 @@ async fn paused_job_starts_only_on_request() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn backfill_runs_each_occurrence_of_range_in_order() {
     let locks = scheduler().await;
     let log = Log::default();

@@ -54,7 +54,7 @@ async fn replica_without_a_grant_is_unready_until_it_is_granted() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn leader_that_loses_a_grant_steps_down() {
     // A leader writes the control record only when something changes, and reads that of a job only after a failure.
     for (operation, denied) in [("GetItem", "e#schedule"), ("UpdateItem", "e#job#"), ("", "e#")] {

@@ -42,7 +42,7 @@ async fn reload_ends_no_run_and_new_runs_get_the_new_work() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn reloads_at_any_moment_lose_and_repeat_nothing() {
     let (locks, log) = (scheduler().await, Log::default());
     let version = |number: usize| {
@@ -160,7 +160,7 @@ async fn job_without_times_runs_on_a_trigger_and_gets_no_backlog_with_a_timetabl
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn reload_of_a_thousand_jobs_costs_requests_only_for_those_that_change() {
     let (locks, log) = (scheduler().await, Log::default());
     let jobs = |frequent| {

@@ -44,7 +44,7 @@ async fn edited_job_keeps_its_overlap_rule() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn edits_in_quick_succession_lose_and_repeat_nothing() {
     let (locks, log) = (scheduler().await, Log::default());
     let job = |edit: u64| Job::every(format!("backup-{:08}", edit % 3), SECOND).at_most_once().derived_name();
@@ -64,7 +64,7 @@ async fn edits_in_quick_succession_lose_and_repeat_nothing() {
 
 /// The leader that moves the record crashes after so many writes. The next one has either version of the job.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn edited_job_keeps_its_backlog_wherever_a_deploy_crashes() {
     for (writes, last) in (0..4).flat_map(|writes| [(writes, NEW), (writes, OLD)]) {
         let ([one, two], log) = (scheduler().pair().await, Log::default());
@@ -108,7 +108,7 @@ async fn renamed_job_stays_paused_and_an_unrelated_one_begins_anew() {
 
 /// Two jobs with the same times are edited together, so no guess pairs them. One run of the old ones takes so long.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn new_jobs_wait_for_removed_runs_for_ten_minutes_at_most_and_are_not_late() {
     for (length, first_start) in [(100, 160), (100_000, 670)] {
         let (locks, log) = (scheduler().await, Log::default());
@@ -128,7 +128,7 @@ async fn new_jobs_wait_for_removed_runs_for_ten_minutes_at_most_and_are_not_late
 
 /// An export hangs from 00:01 on. At 00:01:10 the jobs change to the first version, and ten seconds later to the second.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn job_waits_only_for_a_run_that_may_be_its_own() {
     let cases = [
         ("the export is edited, and a job is added", ["e1", "e2 b2", "e2 b2"], false),
@@ -166,7 +166,7 @@ async fn job_waits_only_for_a_run_that_may_be_its_own() {
 
 /// Two jobs with the same times are edited, so neither has a successor. Then one edit is undone, which does give a pair.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn job_that_returns_during_its_own_long_run_repeats_nothing() {
     let (locks, log) = (scheduler().await, Log::default());
     let jobs = |backup: &str, other: &str| {

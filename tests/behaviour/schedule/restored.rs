@@ -17,7 +17,7 @@ fn minutes(log: &Log) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn only_a_job_with_a_name_catches_up_on_its_absence() {
     let named = Job::every("report", MINUTE).at_most_once();
     for (job, expected) in [
@@ -58,7 +58,7 @@ async fn retry_that_was_reported_as_lost_is_neither_made_nor_reported_again() {
 /// The leader that restores the job at 03:30 crashes after so many writes, and the next one comes at 04:30. That one
 /// catches up on 04:00 if the first one has listed the job, and never on the job's absence.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn crash_during_the_return_lets_no_absence_run_and_later_failovers_lose_nothing() {
     for (writes, expected) in [(0, "01 05"), (1, "01 05"), (2, "01 04 05")] {
         let ([one, two], log) = (scheduler().pair().await, Log::default());
@@ -87,7 +87,7 @@ async fn crash_during_the_return_lets_no_absence_run_and_later_failovers_lose_no
 
 /// The schedule lists only the last 100 removed jobs.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn rollback_of_many_edits_repeats_nothing() {
     let (locks, log) = (scheduler().await, Log::default());
     let jobs = |first| (first..first + 120).fold(JobSet::new(), |jobs, number| jobs.job(unnamed(number), log.work()));

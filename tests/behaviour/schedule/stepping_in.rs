@@ -73,7 +73,7 @@ async fn no_run_starts_after_the_wait_for_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn pause_is_not_confirmed_by_a_leader_that_cannot_see_it_but_holds_when_that_is_dead() {
     let [one, two] = scheduler().pair().await;
     let _leader = run_job(&one, Job::every("j", SECOND).at_most_once(), quick);

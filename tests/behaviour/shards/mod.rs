@@ -87,7 +87,7 @@ async fn shares_follow_weights_and_limits() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn new_fleet_replaces_a_dead_one_within_a_lease() {
     let fleet = Fleet::new().await;
     for member in fleet.members::<8>(16).await {
@@ -126,7 +126,7 @@ async fn stale_reads_evict_no_living_member() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shards_start_once_after_an_outage() {
     let fleet = Fleet::new().await;
     let members = fleet.members::<3>(12).await;

@@ -180,7 +180,7 @@ async fn names_that_sort_together_are_spread() {
 
 /// Each tenant has as many kinds of shard as there are members, or twice as many.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn names_that_recur_in_a_pattern_are_spread() {
     for (kinds, joining) in [(4, &[4][..]), (8, &[4]), (4, &[1, 3]), (4, &[2, 2])] {
         let fleet = Fleet::new().await;
@@ -235,7 +235,7 @@ async fn count_stays_while_one_owner_lives() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn limit_keeps_the_first_member_of_a_staggered_start_from_running_all() {
     let fleet = Fleet::new().await;
     for _ in 0..10 {

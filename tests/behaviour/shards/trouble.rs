@@ -13,7 +13,7 @@ use crate::fleet::{Fleet, until};
 use crate::support::{Lines, at, millis, on_updates, sleep, snapshot, within};
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn member_in_a_crash_loop_is_reported_and_gets_no_shards() {
     let fleet = Fleet::new().await;
     let [mut looping, one, _two] = fleet.members(6).await;
@@ -28,7 +28,7 @@ async fn member_in_a_crash_loop_is_reported_and_gets_no_shards() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn broken_member_stays_and_gives_its_shards_away() {
     let fleet = Fleet::new().await;
     let broken = Shards::builder(&client(&fleet).await, "g").count(4).build().unwrap();
@@ -82,7 +82,7 @@ async fn blamed(group: &ScriptedGroup) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn outages_of_the_table_are_no_crashes() {
     for count in [3, 16] {
         let fleet = Fleet::new().await;
@@ -101,7 +101,7 @@ async fn outages_of_the_table_are_no_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn member_that_keeps_losing_its_lease_stops_taking_shards() {
     let fleet = Fleet::new().await;
     let [flapping, _one, _two] = fleet.members(6).await;
@@ -117,7 +117,7 @@ async fn member_that_keeps_losing_its_lease_stops_taking_shards() {
 
 /// No other member has room, so the shard returns to the same host each time.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shard_is_not_blamed_for_its_host() {
     let fleet = Fleet::new().await;
     let start = || fleet.start(|member| member.count(3).max_shards(1));
@@ -132,7 +132,7 @@ async fn shard_is_not_blamed_for_its_host() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn all_shards_run_soon_after_the_rollback_of_a_release_that_crashes() {
     let fleet = Fleet::new().await;
     let mut members = Vec::from(fleet.members::<3>(3).await);
@@ -147,7 +147,7 @@ async fn all_shards_run_soon_after_the_rollback_of_a_release_that_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shard_that_kills_is_found_in_a_large_group() {
     let fleet = Fleet::new().await;
     let mut members = Vec::from(fleet.members::<4>(256).await);
@@ -201,7 +201,7 @@ where
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shards_leave_a_host_on_which_each_attempt_times_out() {
     let time_out = |shard: Shard| async move {
         shard.guard(sleep(60_000)).await?;
@@ -211,7 +211,7 @@ async fn shards_leave_a_host_on_which_each_attempt_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shards_leave_a_host_on_which_work_returns_without_saving() {
     assert!(seconds_until_shards_leave(|_| async { Ok(()) }).await.is_some_and(|seconds| seconds < 90));
 }
@@ -227,7 +227,7 @@ async fn shards_leave_a_host_on_which_failing_work_saves_the_position_that_it_ha
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn shards_stay_where_work_advances_between_its_failures() {
     for items in [1, 8] {
         assert_eq!(seconds_until_shards_leave(move |shard| advance(shard, items)).await, None, "{items} items");
@@ -235,7 +235,7 @@ async fn shards_stay_where_work_advances_between_its_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn work_that_finds_nothing_to_do_is_neither_slowed_nor_reported() {
     let (has_traffic, starts) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
     let (traffic, count) = (Arc::clone(&has_traffic), Arc::clone(&starts));

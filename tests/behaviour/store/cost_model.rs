@@ -120,25 +120,25 @@ fn each(timing: Timing) {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn economy_profile_requests_match_cost_model() {
     each(Timing::economy());
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn default_profile_requests_match_cost_model() {
     each(Timing::default());
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn fast_profile_requests_match_cost_model() {
     each(Timing::fast());
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn aggressive_profile_requests_match_cost_model() {
     each(Timing::aggressive());
 }

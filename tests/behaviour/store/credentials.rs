@@ -189,7 +189,7 @@ fn run_candidates(minutes: u64, script: impl Fn(u32) -> Load + Clone + Send + 's
 
 /// The provider is slower than any request. Only the first term has to wait for credentials.
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn slow_credential_loads_delay_only_first_term() {
     for (timing, outcome) in run_candidates(20, |_| Load::Return(5_000, 60_000)) {
         let bound = millis(5_000) + timing.poll() * 2 + timing.operation_timeout();
@@ -201,7 +201,7 @@ fn slow_credential_loads_delay_only_first_term() {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn hanging_credential_refreshes_do_not_end_terms() {
     let script = |number| if number % 2 == 1 { Load::Hang } else { Load::Return(100, 300_000) };
     for (timing, outcome) in run_candidates(12, script) {
@@ -211,7 +211,7 @@ fn hanging_credential_refreshes_do_not_end_terms() {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn terms_survive_failed_refreshes_of_valid_credentials() {
     for bad in [Load::Fail, Load::Panic, Load::ReturnExpired] {
         let script = move |number| if number % 4 == 0 { Load::Return(100, 120_000) } else { bad };
@@ -223,7 +223,7 @@ fn terms_survive_failed_refreshes_of_valid_credentials() {
 }
 
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn expired_credentials_are_used_while_their_provider_fails() {
     for bad in [Load::Fail, Load::Panic, Load::Hang] {
         for (timing, outcome) in
@@ -249,7 +249,7 @@ async fn refusal_of_expired_credentials_names_the_failure_of_the_provider() {
 
 /// Credentials without an expiry are reloaded every quarter of an hour. While that fails, the client keeps using them.
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn non_expiring_credentials_are_used_while_reload_fails() {
     for (timing, outcome) in run_candidates(20, |number| if number == 0 { Load::ReturnFixed } else { Load::Fail }) {
         assert_eq!(outcome.lost, 0, "{timing:?}");
@@ -308,7 +308,7 @@ async fn status_and_errors_report_pending_credentials() {
 
 /// When a session ends early, the client loads new credentials once, after the first refused request.
 #[test]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 fn revoked_session_is_replaced_immediately() {
     for timing in profiles() {
         simulated(1, async |_| {

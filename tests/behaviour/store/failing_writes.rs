@@ -16,7 +16,7 @@ const FAILURES: [(Fault, ErrorKind); 4] = [
 ];
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn candidate_reports_failing_writes_until_one_succeeds() {
     for (fault, kind) in FAILURES {
         let (lines, _recording) = Lines::record();
@@ -107,7 +107,7 @@ impl Access {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn standby_announces_no_recovery_while_its_writes_are_denied() {
     use Access::{AllDenied, Granted, Silent, WritesDenied};
     let histories = [

@@ -171,7 +171,7 @@ async fn lost_response_costs_only_one_retry() {
 /// R13: the costs of a holder and a follower in an hour. A holder writes once a heartbeat. A client that waits for a
 /// lock or follows an election pays half a unit for each read.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn hourly_cost_matches_readme() {
     let recorder = DebuggingRecorder::new();
     let _guard = metrics::set_default_local_recorder(&recorder);
@@ -219,7 +219,7 @@ async fn hourly_cost_matches_readme() {
 
 /// With a lease of 4 s and a heartbeat of 1 s, waiting clients read once a second.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn followers_and_observers_read_once_per_heartbeat_and_waiters_once_per_poll_more() {
     let timing = Timing::builder().lease(Duration::from_secs(4)).heartbeat(Duration::from_secs(1)).build().unwrap();
     let holder = lock_user().with(|settings| settings.timing(timing)).await;

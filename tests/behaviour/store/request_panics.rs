@@ -94,7 +94,7 @@ fn client(engine: &Embedded, location: &'static str, panics: &PanicSource) -> Cl
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn panics_below_requests_do_not_stop_electors() {
     for location in LOCATIONS {
         let (engine, panics) = (Embedded::in_memory().unwrap(), PanicSource::default());

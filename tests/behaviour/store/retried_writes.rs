@@ -65,7 +65,7 @@ async fn one_shard() -> (ScriptedGroup, ScriptedMember, Shard) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn checkpoint_outlasts_transient_failures_that_are_longer_than_a_lease() {
     let (group, member, shard) = one_shard().await;
     let other_region = refusal("ReplicatedWriteConflictException", "another Region writes");
@@ -132,7 +132,7 @@ async fn election() -> ([TestClient; 2], TestClient) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn operator_outlasts_throttled_reads_and_writes() {
     for operation in ["GetItem", "UpdateItem"] {
         let (_candidates, locks) = election().await;

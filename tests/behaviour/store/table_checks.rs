@@ -76,7 +76,7 @@ async fn unanswered_table_check_is_repeated() {
 /// A replica is added while an elector leads. The leader continues and reports it, but no new term starts until the
 /// replica is removed.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn incompatible_table_gets_no_new_claims() {
     let (engine, replica) = (table().await, Replica::default());
     let faults = replica.describing();
@@ -112,7 +112,7 @@ async fn incompatible_table_gets_no_new_claims() {
 
 /// Failing checks of the table delay no renewal, and are rare.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn table_checks_are_rare_and_end_no_term() {
     for (fault, max_checks) in [(Fault::LoseRequest, 45), (Fault::AccessDenied, 2), (Fault::ServerError, 45)] {
         let (engine, bad) = (table().await, fault.clone());

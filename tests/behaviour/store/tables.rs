@@ -199,7 +199,7 @@ async fn warnings(faults: &Faults) -> (bool, Vec<String>) {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn table_check_warnings_are_logged_once() {
     let ttl = |status: &str| {
         let ttl = json!({ "TimeToLiveDescription": { "TimeToLiveStatus": status, "AttributeName": "expires_at" } });

@@ -30,7 +30,7 @@ fn leaders(candidates: &[(TestClient, Elector)]) -> usize {
 
 /// R13: reads continue, and claims become rare. A claim that was refused by an error is not released.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn claims_back_off_when_writes_are_refused() {
     for fault in [Fault::Throttle, Fault::AccessDenied] {
         let engine = Embedded::in_memory().unwrap();
@@ -57,7 +57,7 @@ async fn claims_back_off_when_writes_are_refused() {
 
 /// The table accepts one write a second. That is enough for a leader, and must be enough among many candidates.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn eighty_candidates_do_not_starve_the_leader() {
     let engine = Embedded::in_memory().unwrap();
     let faults = Faults::none();
@@ -81,7 +81,7 @@ async fn eighty_candidates_do_not_starve_the_leader() {
 
 /// Reads of the lock's record succeed meanwhile, which says nothing about the fence record.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn denied_fence_record_is_retried_rarely() {
     let locks = candidate().with(fence_record).await;
     locks.faults.set(|call| if key_of(call) == "job#fence" { Fault::AccessDenied } else { Fault::Deliver });

@@ -102,7 +102,7 @@ async fn shutdown_waits_until_events_are_logged() {
 
 /// With ten minutes of errors there are a few lines a minute, and the last one reports the current state.
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn recurring_store_errors_do_not_flood_the_log() {
     type Script = fn(u64, &Call) -> Fault;
     let scripts: [(&str, Script); 4] = [

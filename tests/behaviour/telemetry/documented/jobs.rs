@@ -183,7 +183,7 @@ async fn run_that_was_told_to_stop_is_no_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn failed_attempts_are_logged_with_their_cause() {
     let (lines, _guard) = Lines::record();
     let locks = scheduler().await;
@@ -199,7 +199,7 @@ async fn failed_attempts_are_logged_with_their_cause() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: the gate runs it"]
+#[ignore = "a sweep: `just deep` runs it"]
 async fn repeated_run_of_crashed_leader_is_no_warning() {
     let [one, two] = scheduler().pair().await;
     let job = || Job::every("tick", SECOND * 3_600).at_least_once();
