@@ -435,6 +435,11 @@ mod tests {
         let sources = [include_str!("../../src/elector/run.rs"), include_str!("../../src/elector/status_publisher.rs")];
         let mut advice = Vec::new();
         for call in sources.iter().flat_map(|source| source.split(".advise(").skip(1)) {
+            // That is the advice on a dropped `Leadership`. The command line keeps its own until the work returns.
+            if call.starts_with("advice)") {
+                continue;
+            }
+
             let literal = call.split('"').nth(1).unwrap();
             let text: String = literal.split("\\\n").map(str::trim_start).collect();
             // The command line never gets this advice, because it creates only one elector for each election.
