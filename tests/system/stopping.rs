@@ -13,7 +13,7 @@ async fn shutdown_racing_an_election_ends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: the gate runs it"]
+#[ignore = "long: `just deep` runs it"]
 async fn shutdown_racing_an_election_ends_it_in_many_rounds() {
     race_shutdown_and_election(2_000).await;
 }
@@ -72,7 +72,7 @@ async fn leadership_is_usable_as_soon_as_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: the gate runs it"]
+#[ignore = "long: `just deep` runs it"]
 async fn leadership_is_usable_as_soon_as_reported_in_many_rounds() {
     use_leadership_at_once(500).await;
 }

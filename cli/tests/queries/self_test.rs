@@ -105,7 +105,7 @@ fn self_test_passes_under_each_role() {
 }
 
 #[test]
-#[ignore = "long: the gate runs it"]
+#[ignore = "long: `just deep` runs it"]
 fn doctor_names_each_grant_that_is_taken_away() {
     let check_role = |role: &str, policies: &str| {
         let aws = Aws::start();

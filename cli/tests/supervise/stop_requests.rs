@@ -63,7 +63,7 @@ fn no_work_writes_after_a_request_to_stop_has_succeeded() {
 }
 
 #[test]
-#[ignore = "long: the gate runs it"]
+#[ignore = "long: `just deep` runs it"]
 fn no_work_writes_after_a_pause_in_fifty_trials() {
     concurrently(0..5, |_| {
         for _ in 0..10 {

@@ -60,7 +60,7 @@ fn stored_crontab_goes_on_where_it_stood() {
 }
 
 #[test]
-#[ignore = "long: the gate runs it"]
+#[ignore = "long: `just deep` runs it"]
 fn stored_crontabs_of_older_releases_go_on_where_they_stood() {
     ["c46856da", "98569609", "c69a586", "894a76c"].into_iter().for_each(continue_stored_crontab);
 }
