@@ -65,7 +65,8 @@ const ACTIONS: &[ElectionAction] = &[
     ElectionAction {
         id: "pause",
         title: "Pause the election",
-        effect: "The leader stops its work, and runs of jobs are stopped after the drain. Nobody leads until a resume.",
+        effect: "The leader stops its work, and runs of jobs are stopped after the drain. Then no process leads until \
+                 somebody resumes the election.",
         is_offered: |election| election.pause.is_none(),
         depends_on_leader: false,
         target: ActionTarget::Election,
