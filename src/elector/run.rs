@@ -150,7 +150,7 @@ impl Elector {
     /// [`run`](Self::run) in a separate task, on the current tokio runtime. It stops with
     /// [`shutdown`](Self::shutdown).
     ///
-    /// Unlike `run`, it [compiles](Self::run#spawning) in every task and `#[async_trait]` method. Give the closure owned
+    /// Unlike `run`, it [compiles](Self::run) in every task and `#[async_trait]` method. Give the closure owned
     /// state, and clone that state for each term.
     ///
     /// # Errors

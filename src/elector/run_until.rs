@@ -21,7 +21,7 @@ impl Elector {
     /// `Leadership`. Once the cancellation token has fired, return `Ok` or the error of [`Leadership::guard`], because
     /// every other error counts as a failure. [`run`](Self::run) has the details.
     ///
-    /// In a spawned task or an `#[async_trait]` method, this call [may not compile](Self::run#spawning). There, use
+    /// In a spawned task or an `#[async_trait]` method, this call [may not compile](Self::run). There, use
     /// [`run_in_background`](Self::run_in_background) with owned state, or a loop of [`campaign`](Self::campaign).
     ///
     /// Once this future has been polled, the two signals no longer terminate the process by themselves. A second signal
@@ -64,7 +64,7 @@ impl Elector {
     /// `stop` and `work` are polled by one task, so neither may block its thread.
     ///
     /// In a spawned task or an `#[async_trait]` method, this call may fail to compile, with "implementation of `Send` is
-    /// [not general enough](Self::run#spawning)". There, use [`run_in_background`](Self::run_in_background) with owned
+    /// [not general enough](Self::run)". There, use [`run_in_background`](Self::run_in_background) with owned
     /// state, or a loop of [`campaign`](Self::campaign).
     ///
     /// # Errors
