@@ -843,8 +843,9 @@ impl<E: RequestError> Campaign<E> {
 
     fn note_failure(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
         // The claim was denied. Without a probe, only the next vacancy would show that the permission is back.
-        if !client.key.may_claim {
-            self.probe_again(client);
+        // That claim has just done what a probe does, so the probe waits for its usual interval (R13).
+        if !client.key.may_claim && self.probe_again(client) {
+            self.probe_at = client.now.after(self.policy.poll.saturating_mul(SLOWDOWN));
         }
         // An election never gives a failure to its caller.
         self.claim_failure = (!self.policy.is_election()).then(|| failure.clone());
