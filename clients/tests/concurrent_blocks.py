@@ -81,8 +81,8 @@ list(ThreadPoolExecutor({blocks}).map(take, [f'k{{number}}' for number in range(
         holder = start_blocks(fleet, client, blocks, 10_000, seconds)
         wait_for("a step of each block", lambda: len(dict(steps_of(fleet))) == blocks, blocks * blocks * seconds + 120)
         (sidecar,) = fleet.own_sidecars(of=holder.pid)
-        with fleet.stalled_table():  # A sidecar that is frozen during a write would keep the rival out of the table.
-            os.kill(sidecar, fault)
+        fleet.freeze_between_writes(sidecar)
+        os.kill(sidecar, fault)
         try:
             assert fleet.start("b", sys.executable, "-c", PRELUDE + rival, output="taken").wait(120) == 0
             wait_for("the end of all blocks", lambda: len(outcomes_of(fleet)) == blocks, 120)

@@ -1,6 +1,7 @@
 """Sidecars and their clients as real processes, on one file of the embedded engine."""
 
 import contextlib
+import fcntl
 import os
 import shutil
 import signal
@@ -25,6 +26,14 @@ def wait_for(what, ask, seconds=30):
         assert time.monotonic() < end, f"{what}: not in time"
         time.sleep(0.02)
     return answer
+
+
+def is_stopped(pid):
+    states = []
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(OSError):  # It has ended.
+            states.append((thread / "stat").read_text().rpartition(")")[2].split()[0])
+    return set(states) == {"T"}
 
 
 def is_listening(address, family=socket.AF_UNIX):
@@ -136,6 +145,13 @@ class Fleet:
         with contextlib.closing(sqlite3.connect(self.path / "locks.db", timeout=30)) as table:
             table.execute("BEGIN EXCLUSIVE")
             yield
+
+    def freeze_between_writes(self, pid):
+        """A sidecar that is frozen during a write would keep all other processes out of the table."""
+        with open(self.path / "locks.db-wal") as log:
+            fcntl.flock(log, fcntl.LOCK_EX)  # Each engine holds this lock while it writes.
+            os.kill(pid, signal.SIGSTOP)
+            wait_for("the stop of all threads", lambda: is_stopped(pid))
 
 
 @contextlib.contextmanager
