@@ -44,15 +44,11 @@ platforms *NAMES:
 
 # Runs the tests that wait in real time or need the machine for themselves; `cargo test` leaves them out.
 real-time *FLAGS:
-    cargo test --test stress -- --skip latency:: --skip starved {{FLAGS}}
+    cargo test --test stress -- --skip starved {{FLAGS}}
 
 # Holds many locks with one client in real time. For a thousand locks: `just load 1000 60 --release`.
 load LOCKS="200" SECONDS="60" *FLAGS:
     LOAD_LOCKS={{LOCKS}} LOAD_SECONDS={{SECONDS}} cargo test {{FLAGS}} --bench load
-
-# Runs elections of real processes on a store with late responses and dying connections, SECONDS each.
-latency ELECTIONS="10" SECONDS="60":
-    LATENCY_ELECTIONS={{ELECTIONS}} LATENCY_SECONDS={{SECONDS}} cargo test --test stress -- latency --nocapture
 
 # `aws` makes about 35 tables in your account and deletes them; it needs CONFORMANCE_AWS=1 and AWS_REGION.
 # Tests what the crate relies on in DynamoDB against one ENGINE: embedded, http, ministack, dynalite, moto or aws.

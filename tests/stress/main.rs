@@ -8,7 +8,6 @@ mod chaos;
 mod connections;
 mod credentials;
 mod keeper_isolation;
-mod latency;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -37,8 +36,6 @@ pub struct Faults {
     pub request_loss: f64,
     /// The share of responses that are lost: the request is applied, but never answered.
     pub response_loss: f64,
-    /// Loses the next request, and then one more each time that this period has passed.
-    pub loss_period: Option<Duration>,
     /// Loses all requests and responses. Connections are still accepted.
     pub cut: bool,
     /// Connections that were opened before this time of [`now`] lose all requests and responses.
@@ -48,8 +45,6 @@ pub struct Faults {
     pub resets: Resets,
     pub request_delay: Duration,
     pub response_delay: Duration,
-    /// Each response is later still, by a random time below this.
-    pub jitter: Duration,
     /// Requests and responses move by 100 bytes in 10 ms.
     pub trickles: bool,
 }
@@ -75,8 +70,6 @@ pub(super) struct Network {
     handler: Handler,
     log: Log,
     faults: watch::Sender<Faults>,
-    /// When [`Faults::loss_period`] takes the next request.
-    next_loss: AtomicU64,
 }
 
 /// Why a request got no response.
@@ -100,11 +93,10 @@ impl Faults {
 
 impl Network {
     pub(super) fn new(client: usize, distance: Distance, handler: Handler, log: Log) -> Self {
-        Self { client, distance, handler, log, faults: watch::Sender::default(), next_loss: AtomicU64::new(0) }
+        Self { client, distance, handler, log, faults: watch::Sender::default() }
     }
 
     pub(super) fn set_faults(&self, faults: Faults) {
-        self.next_loss.store(now(), Ordering::SeqCst);
         self.faults.send_replace(faults);
     }
 
@@ -210,7 +202,7 @@ impl Network {
         let one_way = self.distance.round_trip / 2;
         let call = self.log.arrived(self.client, request.operation().unwrap_or_default(), &request.json, now());
         let faults = self.faults();
-        if faults.silences(opened) || fastrand::f64() < faults.request_loss || self.is_loss_due(&faults) {
+        if faults.silences(opened) || fastrand::f64() < faults.request_loss {
             return Err(Failure::Lost);
         }
         if faults.resets == Resets::InRequests && fastrand::bool() {
@@ -228,17 +220,11 @@ impl Network {
         if faults.resets == Resets::InRequests {
             return Err(Failure::Reset);
         }
-        sleep(one_way + faults.response_delay + faults.jitter.mul_f64(fastrand::f64())).await;
+        sleep(one_way + faults.response_delay).await;
         if self.faults().silences(opened) {
             return Err(Failure::Lost);
         }
         self.log.answered(call, now());
         Ok(response)
-    }
-
-    fn is_loss_due(&self, faults: &Faults) -> bool {
-        let Some(period) = faults.loss_period else { return false };
-        let next = |due| (now() >= due).then(|| due + u64::try_from(period.as_nanos()).unwrap());
-        self.next_loss.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next).is_ok()
     }
 }

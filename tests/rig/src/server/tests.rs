@@ -94,13 +94,6 @@ async fn lost_request_is_not_applied_but_one_with_a_lost_response_is() {
 }
 
 #[tokio::test]
-async fn periodic_loss_takes_one_request() {
-    let server = server(Faults { loss_period: Some(Duration::from_secs(3_600)), ..Faults::default() });
-    assert_unanswered(&server, &mut connect(&server).await, false).await;
-    assert_eq!(write(&mut connect(&server).await).await, Ok(()));
-}
-
-#[tokio::test]
 async fn old_connections_die_or_close_and_new_ones_work() {
     let server = server(Faults::default());
     let (mut dead, mut closed) = (connect(&server).await, connect(&server).await);
@@ -155,9 +148,6 @@ async fn delays_add_to_the_round_trip() {
         assert_eq!(write(&mut connect(&server).await).await, Ok(()));
         assert!(start.elapsed() >= ROUND_TRIP + delay, "{faults:?}");
     }
-    let server = server(Faults { jitter: delay * 2, ..Faults::default() });
-    futures::future::join_all((0..50).map(|_| async { write(&mut connect(&server).await).await.unwrap() })).await;
-    assert!(server.log().round_trips().into_iter().any(|nanos| Duration::from_nanos(nanos) >= ROUND_TRIP + delay));
 }
 
 #[tokio::test]
