@@ -456,7 +456,7 @@ impl<'a> Acquisition<'a> {
             attributes: request.lock().attributes.clone(),
             removed,
             acquired_at: self.context.wall_text(),
-            token: fencing::token_change(settings.fencing, token_trusted),
+            token_change: fencing::token_change(settings.fencing, token_trusted),
             sealed: None,
             end: None,
             is_crash: false,

@@ -188,7 +188,7 @@ impl LeaseDriver {
         ReleasePolicy {
             poll: self.context.settings.timing.poll(),
             is_plain: !fields.delete_on_release && fields.data == DataChange::Keep,
-            token: (fields.token == TokenChange::Set).then(|| self.holder.token()),
+            token: (fields.token_change == TokenChange::Set).then(|| self.holder.token()),
         }
     }
 
@@ -351,7 +351,7 @@ impl LeaseDriver {
         let request = async move {
             let result = tokio::select! { biased;
                 result = context.store.write(permit, &key, &write, &fields) => result,
-                () = context.clock.sleep_until(useful_until) => Err(context.store.unanswered(write.kind, &fields)),
+                () = context.clock.sleep_until(useful_until) => Err(context.store.no_response_error(write.kind, &fields)),
             };
             StoreResponse::Write(write, SentData { data: fields.data.clone(), revision }, result)
         };
@@ -505,7 +505,11 @@ impl LeaseDriver {
             Phase::Releasing | Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => WriteKind::Release,
         };
         let store = &self.context.store;
-        let error = if unsent.is_some() { store.crowded() } else { store.unanswered(kind, self.record.fields()) };
+        let error = if unsent.is_some() {
+            store.no_permit_error()
+        } else {
+            store.no_response_error(kind, self.record.fields())
+        };
         let renewal = unsent.or(self.holder.last_late()).filter(|_| kind == WriteKind::Renew);
         self.report_failure(error, renewal);
     }
@@ -548,7 +552,7 @@ impl LeaseDriver {
             WriteKind::Claim { token } => returned.unwrap_or_else(|| own_record(write, Some(token), false)),
             WriteKind::Release if fields.delete_on_release => ReadResult::Absent,
             WriteKind::Release => {
-                own_record(write, (fields.token == TokenChange::Set).then(|| self.holder.token()), true)
+                own_record(write, (fields.token_change == TokenChange::Set).then(|| self.holder.token()), true)
             }
         };
         self.context.observe_write(&self.key, Use::of(fields.candidate.is_some()), result, sent, ReceivedAt(now));

@@ -105,7 +105,7 @@ fn text(generation: u64, release: Option<(&Key, &Write, &RecordFields)>) -> Stri
     if let Some((key, write, fields)) = release {
         line("key", key.partition());
         key.sort_value().into_iter().for_each(|value| line("sort", value));
-        match (fields.sealed, fields.token) {
+        match (fields.sealed, fields.token_change) {
             (Some(token), _) => line("token", &token.to_string()),
             (None, TokenChange::Forget) => line("token", FORGOTTEN),
             (None, TokenChange::Keep | TokenChange::Set) => {}
@@ -144,7 +144,7 @@ fn parse(slot: &[u8]) -> Option<(u64, Option<StoredRelease>)> {
         key,
         // The record keeps its lease.
         write: Write::release(version, names, Duration::ZERO),
-        fields: RecordFields { token, sealed, is_crash: true, ..RecordFields::default() },
+        fields: RecordFields { token_change: token, sealed, is_crash: true, ..RecordFields::default() },
     });
     Some((generation.parse().ok()?, release))
 }
@@ -212,10 +212,10 @@ mod tests {
             let file = ReleaseFile::new(tempfile::tempfile().unwrap());
             file.prepare().unwrap();
             assert!(ReleaseFile::read(&file.file).unwrap().is_none());
-            file.store(&key, &release("v"), &RecordFields { token, sealed, ..RecordFields::plain() });
+            file.store(&key, &release("v"), &RecordFields { token_change: token, sealed, ..RecordFields::plain() });
             let found = ReleaseFile::read(&file.file).unwrap().unwrap();
             assert_eq!((found.key, found.write), (key, release("v")));
-            assert_eq!((found.fields.token, found.fields.sealed), (token, sealed));
+            assert_eq!((found.fields.token_change, found.fields.sealed), (token, sealed));
             file.clear();
             assert!(ReleaseFile::read(&file.file).unwrap().is_none());
         }

@@ -49,7 +49,13 @@ pub(super) async fn seal(
                     _ => context.random.version().ok_or_else(no_randomness)?,
                 };
                 let (urgency, lease_format) = (driver.urgency(), context.lease_format(key));
-                let seal = Seal { token, seen, version: &version, owner: &context.settings.owner, lease_format };
+                let seal = Seal {
+                    fencing_token: token,
+                    seen,
+                    version: &version,
+                    owner: &context.settings.owner,
+                    lease_format,
+                };
                 let sealed = match renewing(driver, context.store.seal(urgency, key, &seal)).await? {
                     // The record is part of a transaction, or the store did not answer.
                     Err(error) if error.kind().is_transient() => {

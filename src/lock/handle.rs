@@ -482,7 +482,13 @@ impl Lock {
             let (key, version) = (self.key().clone(), version.clone());
             async move {
                 let lease_format = context.lease_format(&key);
-                let seal = Seal { token, seen, version: &version, owner: &context.settings.owner, lease_format };
+                let seal = Seal {
+                    fencing_token: token,
+                    seen,
+                    version: &version,
+                    owner: &context.settings.owner,
+                    lease_format,
+                };
                 match context.store.seal(Urgency::Normal, &key, &seal).await? {
                     SealOutcome::Done => Ok(true),
                     SealOutcome::Found(_) | SealOutcome::Unknown => {

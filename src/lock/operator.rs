@@ -290,7 +290,7 @@ impl Operator {
         let request = self.identified(Instruction { at_once, ..self.instruction.clone() })?;
         let tries = &mut self.tries();
         let (record, token) = self.leader(tries, &key).await?;
-        let ask = Instruct::StepDown { token, request };
+        let ask = Instruct::StepDown { fencing_token: token, request };
         self.ask(tries, &key, &record, &ask).await?;
         self.next_term(&key, token, Some(ask)).await
     }
@@ -342,8 +342,11 @@ impl Operator {
             is_same_term && !is_nominated && found.step_down_request().is_none()
         };
         loop {
-            let nominate =
-                Instruct::Nominate { token, seen: record.observed().version, nomination: nomination.clone() };
+            let nominate = Instruct::Nominate {
+                fencing_token: token,
+                seen: record.observed().version,
+                nomination: nomination.clone(),
+            };
             match self.write(tries, key, &nominate).await? {
                 // The leader has renewed its lease since the record was read.
                 Err(found) if is_open(&found) => tries.back_off(busy(key)).await?,
@@ -396,7 +399,7 @@ impl Operator {
             let step_down = record.fencing_token().filter(|_| asks && !is_asked);
             let instruct = match (record.pause(), step_down) {
                 // A candidate has claimed the record just before it was paused, or an earlier pause has let it stay.
-                (Some(_), Some(token)) => Instruct::StepDown { token, request: pause.clone() },
+                (Some(_), Some(token)) => Instruct::StepDown { fencing_token: token, request: pause.clone() },
                 (Some(_), None) => return Ok(record),
                 (None, step_down) => {
                     Instruct::Pause { pauses: record.observed().pauses(), pause: pause.clone(), step_down }

@@ -21,7 +21,7 @@ use crate::timing::Timing;
 /// The timeouts of requests about the table, on which no lease depends.
 pub(crate) fn default_timeouts() -> RequestTimeouts {
     let timing = Timing::economy();
-    RequestTimeouts { answer: timing.operation_timeout(), ..RequestTimeouts::of(&timing) }
+    RequestTimeouts { response: timing.operation_timeout(), ..RequestTimeouts::of(&timing) }
 }
 
 #[derive(Debug, Clone)]
@@ -69,7 +69,7 @@ pub(super) async fn prepare(
     let used = (!start.share_identity_cache).then(|| own.clone());
     let timeouts = RequestTimeouts::of(&timing);
     let host = HostInfo::new(clock);
-    let config = sdk_config(&config, timeouts.answer, timeouts.resend, &partition, used, Host::clone(&host));
+    let config = sdk_config(&config, timeouts.response, timeouts.resend, &partition, used, Host::clone(&host));
     let (client, reconnect) = connections(config, &start);
     let meter = telemetry.clone();
     let table_state = Arc::new(TableState::new(start.allow_mrec));

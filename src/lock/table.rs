@@ -38,7 +38,7 @@ impl LockTable {
         let used = (!share_identity_cache).then(|| credentials.clone());
         let host = HostInfo::new(Clock::System);
         let name = "dynamo-elector table";
-        let config = sdk_config(config, timeouts.answer, timeouts.resend, name, used, Host::clone(&host));
+        let config = sdk_config(config, timeouts.response, timeouts.resend, name, used, Host::clone(&host));
         let client = aws_sdk_dynamodb::Client::from_conf(config.build());
         let store = Store::new(client, None, host, schema, std::sync::Arc::new(|_, _| {}), timeouts);
         Self { store, credentials, allow_mrec }

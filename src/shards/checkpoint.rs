@@ -74,7 +74,7 @@ impl Shard {
                 "a later owner has the checkpoint of shard {} (fencing token {}, here {token}): stop its work. If the \
                  map was deleted or restored from a backup, repair the group",
                 self.name(),
-                found.token
+                found.fencing_token
             );
             Error::new(ErrorKind::NotHeld, message)
         })

@@ -119,7 +119,7 @@ impl GroupStore {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
             let owner = &context.settings.owner;
             let time = context.store.corrected(context.clock.wall());
-            let write = CheckpointWrite { token, number, value: &value, time, version: &version, owner };
+            let write = CheckpointWrite { fencing_token: token, number, value: &value, time, version: &version, owner };
             context.store.write_checkpoint(&key, &write).await
         };
         self.locks.call(write).await

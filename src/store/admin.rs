@@ -139,7 +139,7 @@ impl Store {
         version: &Version,
         lease_format: LeaseFormat,
     ) -> Result<Written, Error> {
-        let seal = Seal { token, seen: None, version, owner: REPAIRED_OWNER, lease_format };
+        let seal = Seal { fencing_token: token, seen: None, version, owner: REPAIRED_OWNER, lease_format };
         let seen = seen.and_then(|item| item.get(attribute::TOKEN));
         self.admin_write(fence, || Expression::repair_fence(&seal, seen)).await
     }

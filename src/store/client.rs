@@ -67,8 +67,8 @@ impl Store {
     }
 
     /// The error of a write that has not been answered so far.
-    pub(crate) fn unanswered(&self, kind: WriteKind, fields: &RecordFields) -> Error {
-        self.attempts.unanswered(op_of(kind, fields))
+    pub(crate) fn no_response_error(&self, kind: WriteKind, fields: &RecordFields) -> Error {
+        self.attempts.no_response_error(op_of(kind, fields))
     }
 
     /// Checks a key against the table's schema, and adds the client's sort key value if the key has none.
@@ -121,8 +121,8 @@ impl Store {
     }
 
     /// The error of a request that could not be sent in time.
-    pub(crate) fn crowded(&self) -> Error {
-        self.attempts.crowded()
+    pub(crate) fn no_permit_error(&self) -> Error {
+        self.attempts.no_permit_error()
     }
 
     pub(super) fn get_request(&self, client: &Client, key: &Key) -> GetItemFluentBuilder {

@@ -216,7 +216,8 @@ fn check_term(item: &Item, record: &LockRecord) {
         [(interval, TokenChange::Set), (None, TokenChange::Set), (interval, kept), (None, TokenChange::Forget)]
     {
         let token = found.unwrap_or(0) + 1;
-        let fields = RecordFields { lease_format: record.lease_format(), token: change, ..RecordFields::plain() };
+        let fields =
+            RecordFields { lease_format: record.lease_format(), token_change: change, ..RecordFields::plain() };
         let mut item = item.clone();
         for (kind, version) in
             [(WriteKind::Claim { token }, "claim"), (WriteKind::Renew, "renewal"), (WriteKind::Release, "release")]

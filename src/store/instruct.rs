@@ -30,9 +30,9 @@ use crate::protocol::{Instruction, Version};
 #[derive(Debug, Clone)]
 pub(crate) enum Instruct {
     /// The holder of this token is to step down.
-    StepDown { token: u64, request: Instruction },
+    StepDown { fencing_token: u64, request: Instruction },
     /// This candidate is to lead after the holder of this token, who has written this version last.
-    Nominate { token: u64, seen: Version, nomination: Instruction },
+    Nominate { fencing_token: u64, seen: Version, nomination: Instruction },
     /// A nominee accepts, and asks the holder to step down for it.
     Accept { nomination: String, request: Instruction },
     /// Takes back the nomination with this id, unless it was accepted.
@@ -47,11 +47,11 @@ impl Expression {
     pub(super) fn instruct(instruct: &Instruct) -> Self {
         let mut this = Self::new();
         match instruct {
-            Instruct::StepDown { token, request } => {
+            Instruct::StepDown { fencing_token: token, request } => {
                 this.holds(*token);
                 this.instruction("#request", attribute::STEP_DOWN, request);
             }
-            Instruct::Nominate { token, seen, nomination } => {
+            Instruct::Nominate { fencing_token: token, seen, nomination } => {
                 this.holds(*token);
                 // A copy of this write that arrives after the nomination was withdrawn must not nominate again.
                 this.name("#version", attribute::VERSION);
@@ -153,9 +153,9 @@ mod tests {
         let held = "attribute_not_exists(#released) AND attribute_not_exists(#request)";
         let written = instruction;
         let cases = [
-            (Instruct::StepDown { token: 7, request: written() }, format!("#token = :token AND {held}")),
+            (Instruct::StepDown { fencing_token: 7, request: written() }, format!("#token = :token AND {held}")),
             (
-                Instruct::Nominate { token: 7, seen: Version::new("v"), nomination: written() },
+                Instruct::Nominate { fencing_token: 7, seen: Version::new("v"), nomination: written() },
                 format!("#token = :token AND {held} AND #version = :seen"),
             ),
             (

@@ -45,7 +45,9 @@ impl Store {
     /// does not answer.
     pub(crate) async fn with_timeout<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let limit = self.attempts.timeouts().operation;
-        tokio::time::timeout(limit, request).await.unwrap_or_else(|_| Err(self.attempts.unanswered(Op::DescribeTable)))
+        tokio::time::timeout(limit, request)
+            .await
+            .unwrap_or_else(|_| Err(self.attempts.no_response_error(Op::DescribeTable)))
     }
 
     /// Reads the table's description.
@@ -128,8 +130,8 @@ impl Store {
             request = request.key_schema(element).attribute_definitions(definition);
         }
         // In one attempt: beside a second one, this call could not tell whether it has created the table.
-        let response = tokio::time::timeout(self.attempts.timeouts().answer, CatchPanic::new(request.send())).await;
-        match response.map_err(|_| self.attempts.unanswered(Op::CreateTable))? {
+        let response = tokio::time::timeout(self.attempts.timeouts().response, CatchPanic::new(request.send())).await;
+        match response.map_err(|_| self.attempts.no_response_error(Op::CreateTable))? {
             Ok(_) => {
                 (self.meter)(Op::CreateTable, 0.0);
                 Ok(true)

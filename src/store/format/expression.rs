@@ -117,8 +117,8 @@ impl Expression {
                 } else {
                     self.released();
                 }
-                let withdrawn = write.withdrawn_token.filter(|_| fields.token == TokenChange::Set);
-                match (fields.sealed.or(withdrawn), fields.token) {
+                let withdrawn = write.withdrawn_token.filter(|_| fields.token_change == TokenChange::Set);
+                match (fields.sealed.or(withdrawn), fields.token_change) {
                     (Some(token), _) => self.token(token),
                     // R6: this may take back a claim that was never applied. With our stamp, the token of another
                     // client would then look like one of ours.
@@ -141,7 +141,7 @@ impl Expression {
         self.is_claim = true;
         self.set("#owner", attribute::OWNER, ":owner", string(&*fields.owner));
         self.set("#acquired", attribute::ACQUIRED_AT, ":acquired", string(&*fields.acquired_at));
-        match fields.token {
+        match fields.token_change {
             TokenChange::Keep => {}
             TokenChange::Set => self.token(token),
             TokenChange::Forget => self.remove("#token", attribute::TOKEN),
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn claim_without_token_removes_stored_token() {
-        let forgets = RecordFields { token: TokenChange::Forget, ..fields() };
+        let forgets = RecordFields { token_change: TokenChange::Forget, ..fields() };
         let expression = Expression::of(&write(WriteKind::Claim { token: 7 }, false), &forgets, "key");
         assert!(expression.update.contains("REMOVE #token, #released"), "{}", expression.update);
         assert!(!expression.values.contains_key(":token"));
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn delete_on_release_has_condition_without_update() {
-        let deleting = RecordFields { delete_on_release: true, token: TokenChange::Keep, ..fields() };
+        let deleting = RecordFields { delete_on_release: true, token_change: TokenChange::Keep, ..fields() };
         let expression = Expression::of(&write(WriteKind::Release, false), &deleting, "key");
         assert!(expression.update.is_empty());
         assert_eq!(expression.names.len(), 1);

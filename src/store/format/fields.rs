@@ -22,7 +22,7 @@ pub(crate) struct RecordFields {
     /// Additional attributes that the claim removes.
     pub(crate) removed: Vec<String>,
     pub(crate) acquired_at: String,
-    pub(crate) token: TokenChange,
+    pub(crate) token_change: TokenChange,
     /// The token that was sealed in the fence record, once there is one.
     pub(crate) sealed: Option<u64>,
     /// What the release says about the end.

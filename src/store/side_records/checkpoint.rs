@@ -19,7 +19,7 @@ use crate::store::transport::operation::Op;
 /// A load, a save, or the deletion of the value.
 #[derive(Debug)]
 pub(crate) struct CheckpointWrite<'a> {
-    pub(crate) token: u64,
+    pub(crate) fencing_token: u64,
     /// Orders the requests that have one token.
     pub(crate) number: u64,
     pub(crate) value: &'a DataChange,
@@ -32,7 +32,7 @@ pub(crate) struct CheckpointWrite<'a> {
 /// A record, as it was read.
 #[derive(Debug)]
 pub(crate) struct StoredCheckpoint {
-    pub(crate) token: u64,
+    pub(crate) fencing_token: u64,
     pub(crate) value: Option<Vec<u8>>,
     /// Since the Unix epoch. 894a76c neither sets nor removes it.
     pub(crate) saved_at: Option<Duration>,
@@ -43,7 +43,7 @@ impl Expression {
     fn checkpoint(write: &CheckpointWrite<'_>, partition_key: &str) -> Self {
         let mut this = Self::new();
         this.version(write.version);
-        this.token(write.token);
+        this.token(write.fencing_token);
         this.set("#number", attribute::CHECKPOINT, ":number", AttributeValue::N(write.number.to_string()));
         this.like_released_lock(write.owner, LeaseFormat::Milliseconds);
         this.data(write.value);
@@ -97,7 +97,7 @@ fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
         (Some(AttributeValue::N(_)), Ok(Some(token)), Ok(value)) => {
             let millis = item.get(attribute::SAVED_AT).and_then(|time| time.as_n().ok()?.parse().ok());
             let (value, saved_at) = (value.map(|value| value.as_ref().to_vec()), millis.map(Duration::from_millis));
-            Ok(StoredCheckpoint { token, value, saved_at })
+            Ok(StoredCheckpoint { fencing_token: token, value, saved_at })
         }
         _ => Err(Error::new(
             ErrorKind::MalformedRecord,

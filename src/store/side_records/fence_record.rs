@@ -17,7 +17,7 @@ use crate::store::transport::operation::Op;
 /// One seal: the token that it writes, and the token that it replaces.
 #[derive(Debug)]
 pub(crate) struct Seal<'a> {
-    pub(crate) token: u64,
+    pub(crate) fencing_token: u64,
     /// The token that the fence record had when it was read, if any.
     pub(crate) seen: Option<u64>,
     pub(crate) version: &'a Version,
@@ -32,7 +32,7 @@ impl Expression {
     /// identifies our own seal when its answer was lost.
     pub(super) fn seal(seal: &Seal<'_>) -> Self {
         let mut this = Self::new();
-        this.token(seal.token);
+        this.token(seal.fencing_token);
         this.version(seal.version);
         this.like_released_lock(seal.owner, seal.lease_format);
         let unchanged = match seal.seen {

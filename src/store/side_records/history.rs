@@ -60,7 +60,7 @@ impl PastTerm {
     pub(crate) fn of_holder(fields: &RecordFields, token: u64) -> Option<Self> {
         let end = fields.end.as_ref()?;
         Some(Self {
-            fencing_token: (fields.token == TokenChange::Set).then_some(token),
+            fencing_token: (fields.token_change == TokenChange::Set).then_some(token),
             owner: truncated(&fields.owner, MAX_OWNER),
             acquired_at: in_millis(&fields.acquired_at),
             ended_at: in_millis(&end.at),

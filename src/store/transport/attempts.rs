@@ -28,12 +28,12 @@ pub(crate) struct RequestTimeouts {
     /// `A`: limits how long a request waits for its permit, and how long a start waits for the table's description.
     pub(crate) operation: Duration,
     /// How long the answer to an operation can be of use.
-    pub(crate) answer: Duration,
+    pub(crate) response: Duration,
 }
 
 impl RequestTimeouts {
     pub(crate) fn of(timing: &Timing) -> Self {
-        Self { resend: timing.attempt_timeout(), operation: timing.operation_timeout(), answer: timing.validity() }
+        Self { resend: timing.attempt_timeout(), operation: timing.operation_timeout(), response: timing.validity() }
     }
 }
 
@@ -109,7 +109,7 @@ impl Attempts {
     pub(in crate::store) async fn permit(&self, urgency: Urgency) -> Result<Permit, Error> {
         let permit = self.request(urgency);
         if permit.is_waiting() {
-            timeout(self.timeouts.operation, permit.granted()).await.map_err(|_| self.crowded())?;
+            timeout(self.timeouts.operation, permit.granted()).await.map_err(|_| self.no_permit_error())?;
         }
         Ok(permit)
     }
@@ -133,7 +133,7 @@ impl Attempts {
         let CurrentClient { client, generation } = self.current().clone();
         let (permits, further) = (Arc::clone(permit.permits()), permit.further());
         let sent = permits.now();
-        let (resends, over) = (permit.resends(sent, self.timeouts.resend), sent.after(self.timeouts.answer));
+        let (resends, over) = (permit.resends(sent, self.timeouts.resend), sent.after(self.timeouts.response));
         let make = &make;
         let attempt = |permit, client| Box::pin(self.attempt(op, permit, move || make(client)));
         let mut first = attempt(permit, client);
@@ -160,7 +160,7 @@ impl Attempts {
     {
         tokio::select! { biased;
             answer = request() => answer.inspect(|_| permit.answered()),
-            () = permit.revoked() => Err(self.unanswered(op)),
+            () = permit.revoked() => Err(self.no_response_error(op)),
         }
     }
 
@@ -182,7 +182,7 @@ impl Attempts {
         loop {
             let now = permits.now();
             if attempts.is_empty() || now >= over {
-                return Err(last_error.unwrap_or_else(|| self.unanswered(op)));
+                return Err(last_error.unwrap_or_else(|| self.no_response_error(op)));
             }
             if now >= resends.due() {
                 attempts.extend(again());
@@ -200,7 +200,7 @@ impl Attempts {
     }
 
     /// The error of a request that has got no permit in time.
-    pub(in crate::store) fn crowded(&self) -> Error {
+    pub(in crate::store) fn no_permit_error(&self) -> Error {
         let message = format!(
             "a request to table {} could not be sent in time: the table is too slow, or has too little capacity, for \
              the requests of this client",
@@ -210,7 +210,7 @@ impl Attempts {
     }
 
     /// The error of an operation that was not answered.
-    pub(in crate::store) fn unanswered(&self, op: Op) -> Error {
+    pub(in crate::store) fn no_response_error(&self, op: Op) -> Error {
         let message = format!("{} on table {} was not answered in time", op.as_str(), self.table);
         Error::new(ErrorKind::Unavailable, message).with_source(std::io::Error::from(std::io::ErrorKind::TimedOut))
     }
