@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::clock::Clock;
 use crate::error::ErrorKind;
 use crate::lease::LeaseState;
-use crate::protocol::{Cut, EndReason, Instruction, Moment, ReleaseOutcome};
+use crate::protocol::{EndReason, Instruction, Moment, ReleaseOutcome, Truncated};
 pub use role::{Role, StopReason};
 pub use transition::Transition;
 
@@ -46,11 +46,11 @@ impl std::fmt::Debug for LeaderInfo {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Advertised data may contain secrets, so only its length is shown.
         f.debug_struct("LeaderInfo")
-            .field("owner", &Cut(&self.owner))
-            .field("candidate_name", &self.candidate_name.as_deref().map(Cut))
+            .field("owner", &Truncated(&self.owner))
+            .field("candidate_name", &self.candidate_name.as_deref().map(Truncated))
             .field("advertised_bytes", &self.advertised.as_ref().map(Vec::len))
             .field("fencing_token", &self.fencing_token)
-            .field("acquired_at", &self.acquired_at.as_deref().map(Cut))
+            .field("acquired_at", &self.acquired_at.as_deref().map(Truncated))
             .finish()
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::protocol::{
-    Absence, AllKeys, Campaign, CampaignPolicy, ClaimFailure, Claimable, Client, Consistency, Creation, Goal,
-    HolderTiming, KnownKey, LockGoal, Moment, Observation, ObserveOutcome, ObservedRecord, Plan, ReadResult,
-    ReceivedAt, Reentry, RequestError, SentAt, Takeover, Tokens, Version, WaitPolicy, Writer,
+    Absence, AllKeys, Campaign, CampaignPolicy, ClaimFailure, Claimable, Client, Consistency, Creation,
+    FencingTokenSource, Goal, HolderTiming, KnownKey, LockGoal, Moment, Observation, ObserveOutcome, ObservedRecord,
+    Plan, ReadResult, ReceivedAt, Reentry, RequestError, SentAt, Takeover, Version, WaitPolicy, Writer,
 };
 use crate::timing::Timing;
 
@@ -15,7 +15,8 @@ pub(crate) fn claimable(expected: Option<Version>, token: u64) -> Claimable {
     let (mut known, now) = (Observation::default(), Moment::default());
     if let Some(version) = expected {
         let (lease, writer, plan) = (Duration::ZERO, Writer::Ours, Plan::default());
-        let record = ObservedRecord { version, lease, released: true, writer, token: None, plan, instructions: None };
+        let record =
+            ObservedRecord { version, lease, released: true, writer, fencing_token: None, plan, instructions: None };
         known.observe(ReadResult::Record(record), SentAt(now), ReceivedAt(now), Consistency::Strong);
     }
     known.claimable(now, Absence::Free).expect("the record is free").above(token - 1)
@@ -30,7 +31,7 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
-    pub(crate) const NO_ANSWER: Self = Self { class: ClaimFailure::NoAnswer, is_rejection: false };
+    pub(crate) const NO_ANSWER: Self = Self { class: ClaimFailure::NoResponse, is_rejection: false };
     pub(crate) const NEEDS_OPERATOR: Self = Self { class: ClaimFailure::NeedsOperator, is_rejection: false };
 }
 
@@ -71,7 +72,7 @@ impl Memory {
     }
 
     /// A read of this campaign was answered.
-    pub(crate) fn read_answered(
+    pub(crate) fn read_succeeded(
         &mut self,
         campaign: &mut Campaign<Failed>,
         seen: ReadResult,
@@ -86,7 +87,7 @@ impl Memory {
         };
         let outcome = self.observe(seen, sent, now, by);
         let obstacle = is_unclear.then_some(Failed::NEEDS_OPERATOR);
-        campaign.read_answered(sent, is_absent, obstacle, &mut self.client(now, &jitter));
+        campaign.read_succeeded(sent, is_absent, obstacle, &mut self.client(now, &jitter));
         outcome
     }
 }
@@ -95,11 +96,11 @@ impl Memory {
 pub(crate) fn policy(timing: Timing, holder: HolderTiming, goal: Goal) -> CampaignPolicy {
     CampaignPolicy {
         timing: holder,
-        poll: timing.poll(),
+        poll_interval: timing.poll(),
         attempt_timeout: timing.attempt_timeout(),
         refresh: None,
         wait: WaitPolicy::Unlimited,
-        tokens: Tokens::LockRecord,
+        fencing: FencingTokenSource::LockRecord,
         deletes: false,
         goal,
     }

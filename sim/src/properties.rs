@@ -146,7 +146,7 @@ impl World {
                 let now = self.now;
                 if let Some(holder) = &mut self.nodes[*node].holder {
                     holder.set_timing(extended(*times));
-                    holder.beat_now(now);
+                    holder.renew_now(now);
                 }
             }
             Input::Crash(node) => self.nodes[*node] = Node::new(),
@@ -175,7 +175,7 @@ impl World {
         let node = &mut self.nodes[index];
         if let Some(holder) = &mut node.holder {
             holder.expire(now);
-            match holder.poll(now) {
+            match holder.step(now) {
                 Step::Send => {
                     let write = holder.begin(SentAt(now), Version::new(format!("v{number}")));
                     // I5
@@ -269,7 +269,7 @@ impl World {
                 }
             }
             (Some(holder), Err(_)) => holder.on_read(seen.as_ref(), now, 0.5),
-            (None, _) => node.candidate.answered(&node.known, sent.at, now),
+            (None, _) => node.candidate.read_succeeded(&node.known, sent.at, now),
         }
         self.after_answer(sent.node, before, outcome);
     }
@@ -300,7 +300,7 @@ impl World {
         if before == Some(Phase::Claiming) && phase == Phase::Holding {
             node.working = true;
             // I2
-            let token = holder.token();
+            let token = holder.fencing_token();
             assert!(self.tokens.last().is_none_or(|last| *last < token), "token {token} after {:?}", self.tokens);
             self.tokens.push(token);
         }
@@ -323,7 +323,7 @@ impl World {
             node.was_over |= over;
             holder.expire(now);
             assert!(!(node.was_over && holder.held_until().is_some()), "revived");
-            if let Some(token) = until.filter(|until| now < *until && node.working).map(|_| holder.token()) {
+            if let Some(token) = until.filter(|until| now < *until && node.working).map(|_| holder.fencing_token()) {
                 valid.push(token);
             }
         }

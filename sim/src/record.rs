@@ -9,7 +9,7 @@ use crate::protocol::{Instruction, Instructions, ObservedRecord, ReadResult, Wri
 pub(crate) fn holds(write: &Write, record: Option<&ObservedRecord>) -> bool {
     let Some(record) = record else { return write.or_absent };
     let released = record.released && write.kind == WriteKind::Renew;
-    write.names.contains(&record.version) && !released && !is_instructed(write, record)
+    write.accepted_versions.contains(&record.version) && !released && !is_instructed(write, record)
 }
 
 /// Whether an operator's instruction refuses the write, whatever the record's version is (R15).
@@ -37,9 +37,11 @@ pub(crate) fn after(write: &Write, record: Option<&ObservedRecord>) -> ObservedR
             WriteKind::Claim { .. } if !on(Mutant::RequestsKept) => record.and_then(pauses),
             _ => record.and_then(|record| record.instructions.clone()),
         },
-        token: match write.kind {
-            WriteKind::Claim { token } => Some(token),
-            WriteKind::Renew | WriteKind::Release => write.withdrawn_token.or(record.and_then(|record| record.token)),
+        fencing_token: match write.kind {
+            WriteKind::Claim { fencing_token: token } => Some(token),
+            WriteKind::Renew | WriteKind::Release => {
+                write.withdrawn_fencing_token.or(record.and_then(|record| record.fencing_token))
+            }
         },
     }
 }
@@ -58,7 +60,7 @@ pub(crate) fn read(record: Option<&ObservedRecord>) -> ReadResult {
 /// What a node knows of the record after its own write, where records are kept. As in the crate, heartbeats are left
 /// out: only other clients need them.
 pub(crate) fn own_write(write: &Write, token: u64) -> Option<ReadResult> {
-    let known = || ReadResult::Record(ObservedRecord { token: Some(token), ..after(write, None) });
+    let known = || ReadResult::Record(ObservedRecord { fencing_token: Some(token), ..after(write, None) });
     (write.kind != WriteKind::Renew).then(known)
 }
 
@@ -84,7 +86,7 @@ impl Instruct {
         let mut now = record.instructions.as_deref().cloned().unwrap_or_default();
         // A holder that was asked to step down is about to.
         let is_held = !record.released && record.writer == Writer::Ours && now.step_down.is_none();
-        let is_term = |token: &u64| is_held && record.token == Some(*token);
+        let is_term = |token: &u64| is_held && record.fencing_token == Some(*token);
         let named =
             |candidate: &String| Some(Instruction { candidate: Some(candidate.clone()), ..Instruction::default() });
         let holds = match self {

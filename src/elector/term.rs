@@ -120,7 +120,7 @@ impl TermControl {
         Some(EndedTerm {
             at: state.finished_at()?,
             reason: state.reason()?,
-            token: state.token(),
+            fencing_token: state.token(),
             handed_off: self.shared.handed_off.load(Ordering::Acquire),
             failures,
         })

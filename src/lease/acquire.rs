@@ -83,7 +83,7 @@ impl RequestError for Error {
     fn class(&self) -> ClaimFailure {
         match self.kind() {
             ErrorKind::Throttled => ClaimFailure::Throttled,
-            kind if kind.is_transient() => ClaimFailure::NoAnswer,
+            kind if kind.is_transient() => ClaimFailure::NoResponse,
             _ => ClaimFailure::NeedsOperator,
         }
     }
@@ -255,7 +255,7 @@ impl<'a> Acquisition<'a> {
             lacks_attributes: !was_read && self.needs_content(cached.movers),
             table: self.context.table_state.verdict(cached.has_attributes),
             collision: cached.is_side_record.then(collision),
-            no_token: request.election().and_then(no_token),
+            no_fencing_token: request.election().and_then(no_token),
             wall: self.context.version_time(),
         }
     }
@@ -285,7 +285,7 @@ impl<'a> Acquisition<'a> {
     /// The format that a claim on this version writes, and whether its token is guaranteed to be new (R6).
     fn claim_format(&self, cached: &CachedRecord, expected: Option<&Version>) -> (LeaseFormat, bool) {
         let format = expected.and(cached.format).unwrap_or(self.context.settings.lease_format);
-        (format, cached.known.observation.token_is_trusted(expected))
+        (format, cached.known.observation.fencing_token_is_trusted(expected))
     }
 
     fn error(&self, failure: Failure<Error>) -> Error {
@@ -316,7 +316,7 @@ impl<'a> Acquisition<'a> {
             CampaignStep::Obstructed(failure) => return self.report(LeaseEvent::Obstacle(Some(&self.error(failure)))),
             CampaignStep::CheckTable { is_try } => Box::pin(self.check_table(is_try)).await,
             CampaignStep::ReadFence => {
-                context.store.sealed_token(&self.request.key).await.map(|seen| self.campaign.fence_answered(seen))
+                context.store.sealed_token(&self.request.key).await.map(|seen| self.campaign.fence_read_succeeded(seen))
             }
             CampaignStep::Claim { .. } | CampaignStep::Reenter | CampaignStep::Held | CampaignStep::Fail(_) => return,
         };
@@ -338,7 +338,7 @@ impl<'a> Acquisition<'a> {
 
     async fn wait(&mut self, until: Option<Moment>) {
         let mut jumped = self.context.jumped.subscribe();
-        let news = self.campaign.awaits_news().then(|| Box::pin(self.context.news(&self.request.key)));
+        let news = self.campaign.awaits_release_change().then(|| Box::pin(self.context.news(&self.request.key)));
         let mut choice = self.request.lock().choice.as_ref().map(|choice| choice.state.subscribe());
         let chosen = choice.as_mut().map(|choice| Box::pin(choice.changed()));
         tokio::select! { biased;
@@ -371,7 +371,7 @@ impl<'a> Acquisition<'a> {
         let (obstacle, is_absent) = (found.obstacle(&self.request.key), matches!(found, StoredItem::Absent));
         self.report(LeaseEvent::Obstacle(obstacle.as_ref()));
         let nominee = self.input(|campaign, client| {
-            campaign.read_answered(sent, is_absent, obstacle, client);
+            campaign.read_succeeded(sent, is_absent, obstacle, client);
             campaign.nomination(client, || context.table_state.verdict(false)).map(|names| names.owner.to_string())
         });
         let StoredItem::Record(record) = &found else { return };
@@ -416,7 +416,7 @@ impl<'a> Acquisition<'a> {
         let probe = async move {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
             let names = std::iter::once(version.clone()).collect();
-            let kind = WriteKind::Claim { token: 0 };
+            let kind = WriteKind::Claim { fencing_token: 0 };
             let write = Write { kind, ..Write::release(version, names, context.settings.timing.lease()) };
             let permit = context.store.permit(Urgency::Low).await?;
             context.store.write(permit, &key, &write, &fields).await
@@ -428,7 +428,7 @@ impl<'a> Acquisition<'a> {
         };
         match answer {
             Ok(_) => {
-                self.input(Campaign::probe_answered);
+                self.input(Campaign::probe_succeeded);
                 self.report(LeaseEvent::MayClaim(None));
             }
             // An outage shows nothing about permissions.

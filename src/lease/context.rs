@@ -20,8 +20,8 @@ use super::table_state::TableState;
 use crate::clock::Clock;
 use crate::error::{Error, Occupant};
 use crate::protocol::{
-    AllKeys, Client, Consistency, HeartbeatGroups, HeartbeatPriority, HolderTiming, Jitter, Moment, ObserveOutcome,
-    ReadResult, ReceivedAt, ReleaseOutcome, Renewal, SentAt, Sweep, Ticket, lease_to_wait,
+    AllKeys, Client, Consistency, HeartbeatGroups, HeartbeatPriority, HolderTiming, Jitter, LeftoverSearch, Moment,
+    ObserveOutcome, ReadResult, ReceivedAt, ReleaseOutcome, Renewal, SentAt, Ticket, lease_to_wait,
 };
 use crate::store::{Key, LeaseFormat, LockRecord, Store, StoredItem, Use};
 use crate::telemetry::Telemetry;
@@ -72,7 +72,7 @@ pub(crate) struct Context {
     campaigns: parking_lot::Mutex<Campaigns>,
     pub(super) heartbeat_groups: parking_lot::Mutex<HeartbeatGroups>,
     pub(super) heartbeat_priority: parking_lot::Mutex<HeartbeatPriority>,
-    pub(super) sweeps: parking_lot::Mutex<BTreeMap<Key, Sweep>>,
+    pub(super) sweeps: parking_lot::Mutex<BTreeMap<Key, LeftoverSearch>>,
     records: RecordCache,
     report: Mutex<Vec<(Key, ReleaseOutcome)>>,
 }
@@ -184,7 +184,7 @@ impl Context {
             let Campaigns { all_keys, wakers } = &mut *self.campaigns.lock();
             let key = &mut cached.known;
             let result = input(&mut Client { now, key, all_keys, held_since, is_closing, random: self });
-            if let Some(news) = cached.news.as_ref().filter(|_| key.take_news()) {
+            if let Some(news) = cached.news.as_ref().filter(|_| key.take_release_change()) {
                 news.notify_waiters();
             }
             all_keys.tickets.woken().filter_map(|ticket| wakers.get(&ticket)).for_each(|waker| waker.notify_one());

@@ -1,6 +1,6 @@
 //! A release file that outlives its process, so that the next process on the same machine can send the release (R17).
 //!
-//! Behind the two slots of the [`ReleaseFile`] stands the [`Mark`] of its owner, in one line.
+//! Behind the two slots of the [`ReleaseFile`] stands the [`CrashFileMark`] of its owner, in one line.
 
 use std::fs::File;
 use std::io;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::release_file::{ReleaseFile, SIZE, StoredRelease, read_at, write_at};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Mark, Moment, Write, all_poll_within};
+use crate::protocol::{CrashFileMark, Moment, Write, all_poll_within};
 use crate::store::{Key, RecordFields};
 use crate::timing::Timing;
 
@@ -136,7 +136,7 @@ impl CrashFile {
         let release = ReleaseFile::read(self.file()).ok().flatten();
         let found = self.line().ok().and_then(|line| parse(&line));
         let releases_at =
-            mark.succeed(found, release.is_some(), all_poll_within(timing.poll(), timing.heartbeat()), now);
+            mark.take_over(found, release.is_some(), all_poll_within(timing.poll(), timing.heartbeat()), now);
         self.mark(&mark);
         Some(Left { release: release.zip(releases_at), claims_from: mark.claims_from })
     }
@@ -150,18 +150,18 @@ impl CrashFile {
         self.is_owned.load(Ordering::Acquire)
     }
 
-    fn lock(&self) -> Option<Mark> {
+    fn lock(&self) -> Option<CrashFileMark> {
         if self.lock.get().is_none() {
             // Only one caller can take it.
             _ = self.lock.set(FileLock::take(self.file())?);
         }
         let FileLock { file, process } = self.lock.get()?;
         let (file, process) = (file.clone(), process.clone());
-        Some(Mark { file, process, settle: self.settle, last_crash: None, claims_from: Moment::default() })
+        Some(CrashFileMark { file, process, settle: self.settle, last_crash: None, claims_from: Moment::default() })
     }
 
     /// The file is emptied first. Otherwise the new mark would vouch for a release that was copied from a living process.
-    fn mark(&self, Mark { file, process, settle, last_crash, claims_from }: &Mark) {
+    fn mark(&self, CrashFileMark { file, process, settle, last_crash, claims_from }: &CrashFileMark) {
         let last_crash = last_crash.map_or_else(|| "-".to_owned(), |at| at.nanos().to_string());
         let line =
             format!("{NAME}{FORMAT} {file} {process} {} {last_crash} {}\n", settle.as_nanos(), claims_from.nanos());
@@ -177,10 +177,10 @@ impl CrashFile {
 }
 
 /// `None` for a line that was written in part, or in another format.
-fn parse(line: &str) -> Option<Mark> {
+fn parse(line: &str) -> Option<CrashFileMark> {
     let words: Vec<&str> = line.strip_prefix(NAME)?.strip_suffix('\n')?.split(' ').collect();
     let [FORMAT, file, process, settle, last_crash, claims_from] = words[..] else { return None };
-    Some(Mark {
+    Some(CrashFileMark {
         file: file.to_owned(),
         process: process.to_owned(),
         settle: Duration::from_nanos(settle.parse().ok()?),

@@ -103,7 +103,7 @@ impl LeaseDriver {
         self.holder.held_until().map_or(Urgency::Normal, |until| Urgency::Lease(self.rank, until.since(now)))
     }
 
-    pub(super) fn token_is_trusted(&self) -> bool {
+    pub(super) fn fencing_token_is_trusted(&self) -> bool {
         self.token_trusted
     }
 
@@ -141,8 +141,8 @@ impl LeaseDriver {
     }
 
     /// Whether another write may be in flight (R11).
-    pub(super) fn has_room(&self) -> bool {
-        self.holder.has_room()
+    pub(super) fn can_send_write(&self) -> bool {
+        self.holder.can_send_write()
     }
 
     /// What the record contains besides the lease. Handles share it.
@@ -186,9 +186,9 @@ impl LeaseDriver {
     pub(super) fn release_policy(&self) -> ReleasePolicy {
         let fields = self.record.fields();
         ReleasePolicy {
-            poll: self.context.settings.timing.poll(),
+            poll_interval: self.context.settings.timing.poll(),
             is_plain: !fields.delete_on_release && fields.data == DataChange::Keep,
-            token: (fields.token_change == TokenChange::Set).then(|| self.holder.token()),
+            fencing_token: (fields.token_change == TokenChange::Set).then(|| self.holder.fencing_token()),
         }
     }
 
@@ -203,7 +203,7 @@ impl LeaseDriver {
 
     /// The term that this lease was, once it is released.
     pub(super) fn ended_term(&self) -> Option<PastTerm> {
-        PastTerm::of_holder(self.record.fields(), self.holder.token())
+        PastTerm::of_holder(self.record.fields(), self.holder.fencing_token())
     }
 
     /// The claim is taken back. Its release stores no data, because the caller never had the lock.
@@ -218,10 +218,10 @@ impl LeaseDriver {
 
     /// Replaces the claim's token by the one that was sealed in the fence record.
     pub(super) fn set_sealed_token(&mut self, token: u64) {
-        if token != self.holder.token() {
+        if token != self.holder.fencing_token() {
             self.record.set_sealed_token(token);
         }
-        self.holder.set_token(token);
+        self.holder.set_fencing_token(token);
     }
 
     /// The end of the lease was reported. Drops its requests, and reports nothing more.
@@ -272,8 +272,8 @@ impl LeaseDriver {
         let (mut granted, mut waiting) = (self.granted.take(), None);
         let until = loop {
             let (now, misses) = (self.context.clock.now(), self.holder.misses());
-            let is_held_up = self.holder.is_held_up(now);
-            let step = self.holder.poll(now);
+            let is_held_up = self.holder.is_unsent_write_late(now);
+            let step = self.holder.step(now);
             if self.holder.misses() > misses {
                 // R5: a write is late. The caller acts on that before it awaits anything; the write stays in flight.
                 return self.on_late_write(is_held_up.then_some(SentAt(now)));
@@ -283,12 +283,12 @@ impl LeaseDriver {
                     let urgency = Urgency::of_next_write(&self.holder, self.rank, now);
                     let allowed_from = self.context.heartbeat_priority.lock().allows_from(urgency);
                     if now < allowed_from {
-                        break Some(self.holder.held_up(now).min(allowed_from));
+                        break Some(self.holder.on_send_delayed(now).min(allowed_from));
                     }
                     let permit = granted.take().map_or_else(|| self.context.store.request_permit(urgency), |its| *its);
                     if permit.is_waiting() {
                         waiting = Some(Box::new(permit));
-                        break Some(self.holder.held_up(now));
+                        break Some(self.holder.on_send_delayed(now));
                     }
                     let before = (self.holder.held_until(), self.holder.hard_deadline());
                     if !self.send(permit) {
@@ -334,13 +334,13 @@ impl LeaseDriver {
         // R1: the lease counts from here. The clock is read before the request is built, and before it leaves.
         let sent = SentAt(self.context.clock.now());
         if let Some(sealing) = &mut self.sealing {
-            sealing.sends(&version);
+            sealing.on_write_sent(&version);
         }
         let write = Box::new(self.holder.begin(sent, version.clone()));
         if let Some(creating) = &mut self.creating {
             creating.sent(&write, sent, self.record.fields().delete_on_release);
         }
-        if write.withdrawn_token.is_some() {
+        if write.withdrawn_fencing_token.is_some() {
             // R7: only a record refuses the late claim.
             self.record.keep_record();
         }
@@ -365,7 +365,7 @@ impl LeaseDriver {
         let Some(file) = self.release_file.as_ref().filter(|_| write.kind != WriteKind::Release) else { return };
         // As new as the version of the write.
         let version = Version::new(format!("{}-released", write.version.as_str()));
-        if let Some(release) = self.holder.last_will(version) {
+        if let Some(release) = self.holder.crash_release(version) {
             file.store(&self.key, &release, self.record.fields());
         }
     }
@@ -388,7 +388,7 @@ impl LeaseDriver {
         let now = self.context.clock.now();
         let jitter = self.context.random.jitter();
         if let (Some(creating), StoreResponse::Write(write, _, Ok(_))) = (&mut self.creating, &answer) {
-            creating.answered(&write.version, self.context.settings.timing.attempt_timeout(), now);
+            creating.on_response(&write.version, self.context.settings.timing.attempt_timeout(), now);
         }
         match answer {
             StoreResponse::Write(write, data, Ok(Written::Applied(record))) => {
@@ -462,12 +462,12 @@ impl LeaseDriver {
 
     /// Shows the holder what was found, and reports a request to step down that it hears then (R15).
     fn hear(&mut self, found: &StoredItem, show: impl FnOnce(&mut Holder)) {
-        let was_asked = self.holder.asked().is_some();
+        let was_asked = self.holder.step_down_request().is_some();
         show(&mut self.holder);
         if let StoredItem::Record(record) = found
             && let Some(request) = record.step_down_request()
             && !was_asked
-            && self.holder.asked().is_some()
+            && self.holder.step_down_request().is_some()
         {
             self.observer.on_event(LeaseEvent::Asked { request });
         }
@@ -500,7 +500,7 @@ impl LeaseDriver {
     /// R5: a write without an answer for the operation timeout is a miss. So is one that is still `unsent` then.
     fn on_late_write(&mut self, unsent: Option<SentAt>) {
         let kind = match self.phase() {
-            Phase::Claiming => WriteKind::Claim { token: self.holder.token() },
+            Phase::Claiming => WriteKind::Claim { fencing_token: self.holder.fencing_token() },
             Phase::Holding | Phase::Draining => WriteKind::Renew,
             Phase::Releasing | Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => WriteKind::Release,
         };
@@ -540,7 +540,7 @@ impl LeaseDriver {
     /// Sealing waits until a write of its own is known to have been applied.
     fn found_version(&mut self, version: &Version) {
         if let Some(sealing) = &mut self.sealing {
-            sealing.finds(version);
+            sealing.on_version_seen(version);
         }
     }
 
@@ -549,10 +549,12 @@ impl LeaseDriver {
         let fields = self.record.fields();
         let result = match write.kind {
             WriteKind::Renew => return,
-            WriteKind::Claim { token } => returned.unwrap_or_else(|| own_record(write, Some(token), false)),
+            WriteKind::Claim { fencing_token: token } => {
+                returned.unwrap_or_else(|| own_record(write, Some(token), false))
+            }
             WriteKind::Release if fields.delete_on_release => ReadResult::Absent,
             WriteKind::Release => {
-                own_record(write, (fields.token_change == TokenChange::Set).then(|| self.holder.token()), true)
+                own_record(write, (fields.token_change == TokenChange::Set).then(|| self.holder.fencing_token()), true)
             }
         };
         self.context.observe_write(&self.key, Use::of(fields.candidate.is_some()), result, sent, ReceivedAt(now));
@@ -566,7 +568,7 @@ fn own_record(write: &Write, token: Option<u64>, released: bool) -> ReadResult {
         lease: write.lease,
         released,
         writer: Writer::Ours,
-        token,
+        fencing_token: token,
         plan: write.plan,
         instructions: None,
     })

@@ -20,7 +20,7 @@ use super::request::{AcquireRequest, AcquireResult, Purpose};
 use super::sleep::sleep_until;
 use super::state::LeaseState;
 use crate::panics::catch_panic;
-use crate::protocol::{Act, EndReason, LockRelease, Moment, Phase, ReleaseOutcome, SentAt, Term, Work};
+use crate::protocol::{EndReason, LockRelease, Moment, Phase, ReleaseOutcome, SentAt, Term, TermStep, Work};
 use crate::store::{DataChange, Key};
 
 struct Hold<'a> {
@@ -46,7 +46,7 @@ pub(super) async fn hold(
     request: &AcquireRequest,
     answer: oneshot::Sender<AcquireResult>,
 ) -> Option<Unreleased> {
-    let (until, token) = (driver.holder().held_until()?, driver.holder().token());
+    let (until, token) = (driver.holder().held_until()?, driver.holder().fencing_token());
     let state = Arc::new(LeaseState::new(driver.clock(), token, until));
     state.publish(Some(until), driver.holder().hard_deadline());
     state.set_overdue_at(driver.holder().overdue_at());
@@ -111,8 +111,8 @@ impl Hold<'_> {
             let (state, now) = (Arc::clone(&self.state), self.state.clock().now());
             let wake_at = self.term.wake_at(self.driver.holder(), self.request.watchdog_fed(), now);
             let (ending, draining) = (self.term.is_ending(), Term::is_draining(self.driver.holder()));
-            let awaits_news = self.release.as_deref().is_some_and(LockRelease::awaits_news);
-            let news = awaits_news.then(|| Box::pin(context.news(&self.request.key)));
+            let awaits_release_change = self.release.as_deref().is_some_and(LockRelease::awaits_release_change);
+            let news = awaits_release_change.then(|| Box::pin(context.news(&self.request.key)));
             tokio::select! { biased;
                 Some(()) = OptionFuture::from(news) => {}
                 request = requests.next(self.accepted_heartbeats(now)), if !handles_gone && !served_user => {
@@ -210,27 +210,27 @@ impl Hold<'_> {
             };
             let act = self.term.step(self.driver.holder(), work, now);
             match act {
-                Act::Wait => {}
-                Act::Cancel(reason) => self.cancel(reason),
-                Act::EndValidity => {
+                TermStep::Wait => {}
+                TermStep::Cancel(reason) => self.cancel(reason),
+                TermStep::EndValidity => {
                     self.state.publish(None, None);
                     self.driver.record_end_of_drain();
                     // No heartbeat follows, and the release may take as long as the lease.
                     self.waiters.answer(Moment::NEVER, &Err(not_held()));
                 }
-                Act::LogAbort => {
+                TermStep::LogAbort => {
                     self.state.publish(None, None);
                     self.driver.observer().on_event(LeaseEvent::Aborting);
                 }
                 // Nothing else stops code that blocks its thread. No destructor and no exit handler may delay it.
-                Act::Abort => std::process::abort(),
+                TermStep::Abort => std::process::abort(),
             }
             // Only now: a waiter finds the new deadline, or the token cancelled.
             if let Some((SentAt(sent), result)) = self.driver.last_renewal.take()
                 && self.waiters.on_result(sent, result)
             {
                 self.term.request_heartbeat();
-            } else if act == Act::Wait {
+            } else if act == TermStep::Wait {
                 return;
             }
         }
@@ -272,7 +272,7 @@ fn grant(
         state: Arc::clone(state),
         control,
         content: Arc::clone(driver.content()),
-        token_trusted: driver.token_is_trusted(),
+        token_trusted: driver.fencing_token_is_trusted(),
     });
     // A leadership is unique; the same client may acquire any other lock once more.
     let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };

@@ -264,7 +264,8 @@ mod tests {
             let version = Version::new("v");
             let (lease, writer) = (Duration::from_secs(10), Writer::Ours);
             let (plan, instructions) = (Plan::default(), None);
-            let observed = ObservedRecord { version, lease, released, writer, token: Some(1), plan, instructions };
+            let observed =
+                ObservedRecord { version, lease, released, writer, fencing_token: Some(1), plan, instructions };
             known.observation.observe(ReadResult::Record(observed), SentAt(at), ReceivedAt(at), Consistency::Strong);
             Box::new(CachedRecord { known, last_used: at, ..CachedRecord::default() })
         };

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Names, Version, Write};
+use crate::protocol::{AcceptedVersions, Version, Write};
 use crate::store::{Key, RecordFields, TokenChange};
 
 /// Longer than any key and the versions of this crate. A release that does not fit is not stored.
@@ -68,7 +68,7 @@ impl ReleaseFile {
     fn put(&self, release: Option<(&Key, &Write, &RecordFields)>) -> io::Result<()> {
         let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
         // A version of a third-party client may have any characters.
-        let is_plain = |write: &Write| write.names.iter().all(|version| !version.as_str().contains('\n'));
+        let is_plain = |write: &Write| write.accepted_versions.iter().all(|version| !version.as_str().contains('\n'));
         let text = text(generation, release.filter(|(_, write, _)| is_plain(write)));
         let text = if text.len() > SLOT { self::text(generation, None) } else { text };
         write_at(&self.file, text.as_bytes(), offset(generation))
@@ -110,7 +110,7 @@ fn text(generation: u64, release: Option<(&Key, &Write, &RecordFields)>) -> Stri
             (None, TokenChange::Forget) => line("token", FORGOTTEN),
             (None, TokenChange::Keep | TokenChange::Set) => {}
         }
-        write.names.iter().for_each(|version| line("version", version.as_str()));
+        write.accepted_versions.iter().for_each(|version| line("version", version.as_str()));
     }
     let sum = checksum(text.as_bytes());
     text.extend(["end ", &sum, "\n"]);
@@ -129,7 +129,7 @@ fn parse(slot: &[u8]) -> Option<(u64, Option<StoredRelease>)> {
     let ("generation", generation) = lines.next().filter(|first| *first == Some(FORMAT)).and(lines.next())?? else {
         return None;
     };
-    let (mut key, mut token, mut sealed, mut names) = (None, TokenChange::Set, None, Names::new());
+    let (mut key, mut token, mut sealed, mut names) = (None, TokenChange::Set, None, AcceptedVersions::new());
     for line in lines {
         match line? {
             ("key", value) => key = Some(Key::new(value)),

@@ -15,8 +15,8 @@ use super::registry::HeldLease;
 use super::watchdog::Watchdog;
 use crate::error::Error;
 use crate::protocol::{
-    CampaignPolicy, CandidateNames, Choice, ClaimBackoff, Creation, Goal, LockGoal, Moment, OnDrainTimeout,
-    PollRequest, Rank, Reentry, Takeover, TermPolicy, Tokens, WaitPolicy,
+    CampaignPolicy, CandidateNames, Choice, ClaimBackoff, Creation, FencingTokenSource, Goal, LockGoal, Moment,
+    OnDrainTimeout, PollRequest, Rank, Reentry, Takeover, TermPolicy, WaitPolicy,
 };
 use crate::store::{DataChange, Key};
 use crate::wake::CompletionGuard;
@@ -234,14 +234,14 @@ impl AcquireRequest {
         };
         CampaignPolicy {
             timing: settings.holder_timing(settings.timing),
-            poll: settings.timing.poll(),
+            poll_interval: settings.timing.poll(),
             attempt_timeout: settings.timing.attempt_timeout(),
             refresh: self.refresh,
             wait: self.wait_policy,
-            tokens: match settings.fencing {
-                FencingTokens::Disabled => Tokens::Disabled,
-                FencingTokens::LockRecord => Tokens::LockRecord,
-                FencingTokens::FenceRecord => Tokens::FenceRecord,
+            fencing: match settings.fencing {
+                FencingTokens::Disabled => FencingTokenSource::Disabled,
+                FencingTokens::LockRecord => FencingTokenSource::LockRecord,
+                FencingTokens::FenceRecord => FencingTokenSource::FenceRecord,
             },
             deletes: settings.delete_on_release,
             goal,
@@ -251,7 +251,7 @@ impl AcquireRequest {
     pub(super) fn term_policy(&self, settings: &ClientSettings) -> TermPolicy {
         let (election, limits) = (self.election(), self.limits.as_ref());
         TermPolicy {
-            poll: settings.timing.poll(),
+            poll_interval: settings.timing.poll(),
             notice: election.map_or(Duration::ZERO, |election| election.notice),
             // A little longer than the drain timeout: a lease whose work was dropped at the timeout is still released.
             drain: limits.map_or(DRAIN, |limits| limits.drain).saturating_add(settings.timing.guard()),

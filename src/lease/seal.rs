@@ -25,7 +25,8 @@ pub(super) async fn seal(
     seen: Option<u64>,
 ) -> Result<(), Error> {
     let (clock, timing) = (context.clock, context.settings.timing);
-    let mut sealing = Some(Box::new(Sealing::new(driver.holder().token(), seen, clock.now(), timing.validity())));
+    let mut sealing =
+        Some(Box::new(Sealing::new(driver.holder().fencing_token(), seen, clock.now(), timing.validity())));
     std::mem::swap(driver.sealing(), &mut sealing);
     // A repeated seal keeps its version, so that one that was applied without an answer is recognised.
     let mut written: Option<(Option<u64>, Version)> = None;
@@ -43,7 +44,7 @@ pub(super) async fn seal(
             SealStep::GiveUp => return Err(last_error.unwrap_or_else(|| too_late(key))),
             SealStep::Exhausted => return Err(exhausted(&key.fence())),
             SealStep::Renew => renew(driver, now.after(pause)).await?,
-            SealStep::Seal { token, seen } => {
+            SealStep::Seal { fencing_token: token, seen } => {
                 let version = match written.take() {
                     Some((replaced, version)) if replaced == seen => version,
                     _ => context.random.version().ok_or_else(no_randomness)?,
@@ -69,7 +70,7 @@ pub(super) async fn seal(
                 }
                 written = Some((seen, version));
                 if let Some(sealing) = driver.sealing() {
-                    sealing.answered(sealed);
+                    sealing.on_response(sealed);
                 }
             }
         }
@@ -87,8 +88,8 @@ async fn renew(driver: &mut LeaseDriver, retry_at: Moment) -> Result<(), Error> 
     let first = driver.sealing().as_ref().is_some_and(|sealing| sealing.wants_renewal());
     let on_demand = driver.context().settings.renewal == Renewal::OnDemand;
     // The holder repeats a failed renewal itself if it renews on a schedule.
-    if (first || on_demand) && driver.has_room() {
-        driver.holder().beat_now(now);
+    if (first || on_demand) && driver.can_send_write() {
+        driver.holder().renew_now(now);
     }
     let clock = driver.clock();
     tokio::select! { biased;

@@ -1,9 +1,9 @@
-//! Removes what an acquisition has left behind although its record was to be deleted. [`Sweep`] decides.
+//! Removes what an acquisition has left behind although its record was to be deleted. [`LeftoverSearch`] decides.
 
 use std::sync::Arc;
 
 use super::context::Context;
-use crate::protocol::{Consistency, CreatingWrites, ReadResult, ReceivedAt, SentAt, Sweep, Urgency, Write};
+use crate::protocol::{Consistency, CreatingWrites, LeftoverSearch, ReadResult, ReceivedAt, SentAt, Urgency, Write};
 use crate::store::{Key, RecordFields, Use, Written};
 
 /// While a client searches under so many keys, it leaves further ones alone: its store is in trouble already.
@@ -35,7 +35,7 @@ pub(super) fn sweep_after(context: &Arc<Context>, key: &Key, writes: CreatingWri
 
 async fn search(context: &Context, key: &Key) {
     loop {
-        context.clock.sleep_until(context.clock.now().after(Sweep::PERIOD)).await;
+        context.clock.sleep_until(context.clock.now().after(LeftoverSearch::PERIOD)).await;
         let reads = context.sweeps.lock().get_mut(key).and_then(|sweep| sweep.reads(context.clock.now()));
         match reads {
             // After a failure, the next read is the next try.

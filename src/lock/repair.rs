@@ -9,7 +9,7 @@ use super::records::{no_record, refuse_newer};
 use super::tries::OPERATOR_PATIENCE;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, FencingTokens};
-use crate::protocol::{Consistency, MAX_TOKEN, Urgency};
+use crate::protocol::{Consistency, MAX_FENCING_TOKEN, Urgency};
 use crate::store::{Key, LockRecord, Store, StoredItem, Written};
 
 /// A pending [`LockClient::repair`]; await it.
@@ -69,9 +69,9 @@ impl IntoFuture for Repair {
         Box::pin(async move {
             let Self { locks, key, options } = self;
             let key = locks.key(key)?;
-            if options.above.is_some_and(|above| above >= MAX_TOKEN) {
+            if options.above.is_some_and(|above| above >= MAX_FENCING_TOKEN) {
                 let message = format!(
-                    "no fencing token can follow that one: the maximum is {MAX_TOKEN}, so give a smaller token"
+                    "no fencing token can follow that one: the maximum is {MAX_FENCING_TOKEN}, so give a smaller token"
                 );
                 return Err(Error::new(ErrorKind::InvalidInput, message));
             }
@@ -106,15 +106,15 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
         refuse_newer(&record)?;
         return Ok(*record);
     }
-    let floor = context.with_cached(key, |cached| cached.known.observation.next_token() - 1);
+    let floor = context.with_cached(key, |cached| cached.known.observation.next_fencing_token() - 1);
     // The operator guarantees this token. Without one, the lock would never have fencing tokens again.
     let token = match (Store::sound_token(&item), options.above) {
         (Some(kept), above) => kept.max(above.unwrap_or(floor)),
         (None, Some(above)) => above,
-        (None, None) if Store::has_absurd_token(&item) => MAX_TOKEN,
+        (None, None) if Store::has_absurd_token(&item) => MAX_FENCING_TOKEN,
         (None, None) => floor,
     };
-    if token >= MAX_TOKEN {
+    if token >= MAX_FENCING_TOKEN {
         return Err(needs_above(key));
     }
     let lease = context.lease_format(key).format(context.settings.timing.lease());

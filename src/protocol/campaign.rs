@@ -27,13 +27,13 @@ mod policy;
 mod steps;
 mod waiting;
 
-pub(crate) use self::policy::{CampaignPolicy, Creation, Goal, LockGoal, Reentry, Tokens};
+pub(crate) use self::policy::{CampaignPolicy, Creation, FencingTokenSource, Goal, LockGoal, Reentry};
 pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Table, TakeBackReason};
 use super::candidate::{CLAIM_TRIES, Candidate, Next, SLOWDOWN};
 use super::client::{Client, KnownKey};
 use super::end_reason::ReleaseOutcome;
 use super::failure::{ClaimFailure, Failure, RequestError};
-use super::follower::{Claimable, MAX_TOKEN, ObserveOutcome, Verdict};
+use super::follower::{Claimable, MAX_FENCING_TOKEN, ObserveOutcome, Verdict};
 use super::holder::{Holder, Phase};
 use super::instructions::CandidateNames;
 use super::invariant::invariant;
@@ -81,7 +81,7 @@ enum Stage {
 
 /// What a try has done so that it says "held" only of a lock that is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-struct Certainty {
+struct TryRechecks {
     /// It waits for a release of its own client: how many were over before, and until when at most.
     release: Option<(u32, Moment)>,
     has_read_again: bool,
@@ -108,7 +108,7 @@ pub(crate) struct Campaign<E> {
     last_failure: Option<Failure<E>>,
     /// Of the latest claim, until the record shows a lease that is not over. Other reads do not explain it.
     claim_failure: Option<Failure<E>>,
-    certainty: Certainty,
+    certainty: TryRechecks,
     /// The version that the latest claim replaces.
     claimed: Option<Version>,
     /// Its claim is being released, which [`KnownKey`] counts.
@@ -147,7 +147,7 @@ impl<E: RequestError> Campaign<E> {
             is_new_key,
             last_failure: None,
             claim_failure: None,
-            certainty: Certainty::default(),
+            certainty: TryRechecks::default(),
             claimed: None,
             is_releasing: false,
             probe_at: if probes { Moment::default() } else { Moment::NEVER },
@@ -168,8 +168,8 @@ impl<E: RequestError> Campaign<E> {
         self.waiter.as_ref().map(Waiter::ticket)
     }
 
-    /// Whether the key's [news](KnownKey::take_news) end its wait.
-    pub(crate) fn awaits_news(&self) -> bool {
+    /// Whether the key's [news](KnownKey::take_release_change) end its wait.
+    pub(crate) fn awaits_release_change(&self) -> bool {
         self.certainty.release.is_some()
     }
 
@@ -227,7 +227,10 @@ impl<E: RequestError> Campaign<E> {
             self.stage,
             Stage::ReadingFence(_) | Stage::Prepared { .. } | Stage::Sealing { .. } | Stage::Sealed { .. }
         );
-        invariant!(!needs_fence_record || self.policy.tokens == Tokens::FenceRecord, "only a fence record is sealed");
+        invariant!(
+            !needs_fence_record || self.policy.fencing == FencingTokenSource::FenceRecord,
+            "only a fence record is sealed"
+        );
     }
 
     /// The checks go from what ends the campaign to what only delays it. `None` if the campaign's place in the queue has
@@ -335,7 +338,7 @@ impl<E: RequestError> Campaign<E> {
             // Otherwise a missing permission would show only when this candidate has to take over. A denial is checked
             // again as rarely as everything else that needs an operator (R13).
             Next::Wait(until) if self.last_failure.is_none() && client.now >= self.probe_at => {
-                self.probe_at = client.now.after(self.policy.poll.saturating_mul(SLOWDOWN));
+                self.probe_at = client.now.after(self.policy.poll_interval.saturating_mul(SLOWDOWN));
                 CampaignStep::Probe(until)
             }
             Next::Wait(until) => {
@@ -445,7 +448,7 @@ impl<E: RequestError> Campaign<E> {
     }
 
     /// A read was answered, and the driver has observed its result. `obstacle`: why the item is not taken over (R14).
-    pub(crate) fn read_answered(
+    pub(crate) fn read_succeeded(
         &mut self,
         sent: SentAt,
         is_absent: bool,
@@ -461,7 +464,7 @@ impl<E: RequestError> Campaign<E> {
         if client.key.observation.held_until() > Some(client.now) {
             self.claim_failure = None;
         }
-        self.candidate.answered(&client.key.observation, sent, client.now);
+        self.candidate.read_succeeded(&client.key.observation, sent, client.now);
         self.note_demand(client);
     }
 
@@ -485,7 +488,7 @@ impl<E: RequestError> Campaign<E> {
     }
 
     /// The store has shown that it would accept a claim.
-    pub(crate) fn probe_answered(&mut self, client: &mut Client<'_, E>) {
+    pub(crate) fn probe_succeeded(&mut self, client: &mut Client<'_, E>) {
         self.probe_at = Moment::NEVER;
         client.key.may_claim = true;
     }
@@ -552,11 +555,11 @@ impl<E: RequestError> Campaign<E> {
         }
         // Nothing new is claimed in a table that no longer guarantees mutual exclusion, nor over other state. And a
         // leadership always has a token.
-        let no_token = conditions.no_token.as_ref().filter(|_| self.policy.is_election());
-        if let Some(error) = unusable.or(conditions.collision.as_ref()).or(no_token) {
+        let no_fencing_token = conditions.no_fencing_token.as_ref().filter(|_| self.policy.is_election());
+        if let Some(error) = unusable.or(conditions.collision.as_ref()).or(no_fencing_token) {
             return self.obstructed(Failure::Request(error.clone()), client.now);
         }
-        if self.policy.tokens == Tokens::FenceRecord {
+        if self.policy.fencing == FencingTokenSource::FenceRecord {
             self.stage = Stage::ReadingFence(claimable);
             return CampaignStep::ReadFence;
         }
@@ -574,7 +577,7 @@ impl<E: RequestError> Campaign<E> {
     }
 
     /// The fence record has this token, or none.
-    pub(crate) fn fence_answered(&mut self, seen: Option<u64>) {
+    pub(crate) fn fence_read_succeeded(&mut self, seen: Option<u64>) {
         let Stage::ReadingFence(claimable) = &self.stage else {
             invariant!(false, "the fence record is read only for a claim that waits for it");
             return;
@@ -585,7 +588,7 @@ impl<E: RequestError> Campaign<E> {
     /// The check of the table or the read of the fence record has failed.
     pub(crate) fn preparation_failed(&mut self, error: E, client: &mut Client<'_, E>) {
         // An outage of the table check says nothing about writes.
-        let class = if matches!(self.stage, Stage::ReadingFence(_)) { error.class() } else { ClaimFailure::NoAnswer };
+        let class = if matches!(self.stage, Stage::ReadingFence(_)) { error.class() } else { ClaimFailure::NoResponse };
         self.stage = Stage::Preparing;
         self.claim_failure = Some(Failure::Request(error.clone()));
         self.failed(Failure::Request(error), client);
@@ -594,15 +597,16 @@ impl<E: RequestError> Campaign<E> {
 
     fn claim(&mut self, claimable: &Claimable, seen: Option<u64>, client: &mut Client<'_, E>) -> CampaignStep<E> {
         // R6: no token above the largest one is written. It could not be read again, and no later term could follow it.
-        if claimable.token() > MAX_TOKEN && self.policy.tokens != Tokens::Disabled {
+        if claimable.fencing_token() > MAX_FENCING_TOKEN && self.policy.fencing != FencingTokenSource::Disabled {
             self.has_read = true;
-            return self.obstructed(Failure::Exhausted { in_fence_record: seen >= Some(MAX_TOKEN) }, client.now);
+            return self
+                .obstructed(Failure::Exhausted { in_fence_record: seen >= Some(MAX_FENCING_TOKEN) }, client.now);
         }
         let expected = claimable.expected().cloned();
         let holder = Holder::claim(claimable, self.policy.timing, client.now)
             .after_pauses(client.key.observation.ended_pauses());
         let holder = match self.policy.goal {
-            Goal::Election { polled_every, .. } => holder.polled_every(polled_every, client.now).listening(),
+            Goal::Election { polled_every, .. } => holder.polled_every(polled_every, client.now).accepting_step_down(),
             // R15: nobody can ask a lock to step down, since its user may be in the middle of something.
             Goal::Lock(_) => holder,
         };
@@ -637,7 +641,10 @@ impl<E: RequestError> Campaign<E> {
         if matches!(step, ClaimStep::HandOut) {
             let is_sealed = matches!(self.stage, Stage::Sealed { .. });
             invariant!(holder.phase() == Phase::Holding, "I1: only a lease that is held is handed out");
-            invariant!(is_sealed || self.policy.tokens != Tokens::FenceRecord, "R6: a token is sealed before its use");
+            invariant!(
+                is_sealed || self.policy.fencing != FencingTokenSource::FenceRecord,
+                "R6: a token is sealed before its use"
+            );
         }
         self.check(client);
         step
@@ -670,7 +677,7 @@ impl<E: RequestError> Campaign<E> {
         match self.stage {
             Stage::Claiming { began, seen, .. } => match holder.phase() {
                 Phase::Claiming => self.go_on(holder, client, |this, client| this.cut_short(began, client)),
-                Phase::Holding if self.policy.tokens == Tokens::FenceRecord => {
+                Phase::Holding if self.policy.fencing == FencingTokenSource::FenceRecord => {
                     self.wait_deadline.limit_try(client.now.after(self.policy.timing.late));
                     self.stage = Stage::Sealing { began };
                     ClaimStep::Seal { seen }
@@ -782,7 +789,7 @@ impl<E: RequestError> Campaign<E> {
         client.key.fresh_reads.on_result(client.now, ObservedLock::Held);
         if !self.policy.is_election() {
             let KnownKey { observation, contention, .. } = client.key;
-            contention.won(observation, began, client.now, self.policy.poll, client.random.contention());
+            contention.won(observation, began, client.now, self.policy.poll_interval, client.random.contention());
         }
         self.note_served();
         ClaimStep::HandOut
@@ -830,7 +837,7 @@ impl<E: RequestError> Campaign<E> {
         self.candidate.refused(learnt, client.now);
         // In this order: the lost race lengthens the pause between the early reads that `note_demand` plans.
         if is_lock {
-            client.key.contention.lost(&client.key.observation, holder.token(), began, client.now);
+            client.key.contention.lost(&client.key.observation, holder.fencing_token(), began, client.now);
         }
         self.note_demand(client);
         if is_refused {
@@ -845,7 +852,7 @@ impl<E: RequestError> Campaign<E> {
         // The claim was denied. Without a probe, only the next vacancy would show that the permission is back.
         // That claim has just done what a probe does, so the probe waits for its usual interval (R13).
         if !client.key.may_claim && self.probe_again(client) {
-            self.probe_at = client.now.after(self.policy.poll.saturating_mul(SLOWDOWN));
+            self.probe_at = client.now.after(self.policy.poll_interval.saturating_mul(SLOWDOWN));
         }
         // An election never gives a failure to its caller.
         self.claim_failure = (!self.policy.is_election()).then(|| failure.clone());

@@ -38,7 +38,7 @@ pub(crate) struct ClaimBackoff {
     pub(crate) yield_until: Moment,
     /// The fencing token of the term that has ended. Another candidate has led if a larger one was seen: a stale read may
     /// still show the old term.
-    pub(crate) yield_token: u64,
+    pub(crate) last_fencing_token: u64,
 }
 
 /// How the latest term of this process ended.
@@ -47,7 +47,7 @@ pub(crate) struct EndedTerm {
     /// When its release was over.
     pub(crate) at: Moment,
     pub(crate) reason: EndReason,
-    pub(crate) token: u64,
+    pub(crate) fencing_token: u64,
     /// A handoff was requested, even if something else has ended the term first.
     pub(crate) handed_off: bool,
     pub(crate) failures: WorkFailures,
@@ -59,14 +59,17 @@ impl ClaimBackoff {
     /// After a voluntary end the candidate waits until all others have read the record, and up to twice as long
     /// (`jitter`, in `0.0..1.0`). After a handoff it waits for one lease. Both waits end when another candidate leads.
     /// After a forced end it claims as soon as all others. It always waits longer if the work failed.
-    pub(crate) fn after_term(last: EndedTerm, timing: HolderTiming, poll: Duration, jitter: f64) -> Self {
-        let all_have_read = last.failures.seen_within(poll).unwrap_or_else(|| all_poll_within(poll, timing.heartbeat));
+    pub(crate) fn after_term(last: EndedTerm, timing: HolderTiming, poll_interval: Duration, jitter: f64) -> Self {
+        let all_have_read = last
+            .failures
+            .seen_within(poll_interval)
+            .unwrap_or_else(|| all_poll_within(poll_interval, timing.heartbeat));
         let others = if last.reason.is_forced() { Duration::ZERO } else { all_have_read };
         let handed_off = if last.handed_off { timing.lease } else { Duration::ZERO };
         Self {
             not_before: last.at.after(last.failures.pause(jitter)),
             yield_until: last.at.after(others.mul_f64(1.0 + jitter).max(handed_off)),
-            yield_token: last.token,
+            last_fencing_token: last.fencing_token,
             delay: Duration::ZERO,
         }
     }
@@ -100,9 +103,9 @@ pub(crate) const SLOWDOWN: u32 = 10;
 
 impl Candidate {
     /// `create_first`: claims before its first read, where there is probably no record.
-    pub(crate) fn new(poll: Duration, absence: Absence, create_first: bool) -> Self {
+    pub(crate) fn new(poll_interval: Duration, absence: Absence, create_first: bool) -> Self {
         Self {
-            polls: PollSchedule::new(poll, false),
+            polls: PollSchedule::new(poll_interval, false),
             seen: None,
             absence,
             create_first,
@@ -177,7 +180,7 @@ impl Candidate {
             Verdict::Free { .. } => _ = self.free_since.get_or_insert(now),
             Verdict::HeldUntil(_) | Verdict::Paused | Verdict::Unknown | Verdict::Blocked(_) => self.free_since = None,
         }
-        if known.next_token() > self.claim_backoff.yield_token.saturating_add(1) {
+        if known.next_fencing_token() > self.claim_backoff.last_fencing_token.saturating_add(1) {
             self.claim_backoff.yield_until = Moment::default();
         }
     }
@@ -193,7 +196,7 @@ impl Candidate {
         let is_mine = |successor: &str| self.names.as_ref().is_some_and(|names| *names.owner == *successor);
         let others_first = match known.successor() {
             Some(successor) if is_mine(successor) => Moment::default(),
-            Some(_) => yield_until.max(free_since.after(delay.max(yields_for(self.poll())))),
+            Some(_) => yield_until.max(free_since.after(delay.max(yields_for(self.poll_interval())))),
             None => yield_until.max(free_since.after(delay)),
         };
         others_first.max(not_before).max(self.claim_not_before)
@@ -212,7 +215,7 @@ impl Candidate {
 
     /// Whether a claim has failed lately. A failure that was long ago had another cause than the next one.
     fn claims_fail(&self, now: Moment) -> bool {
-        self.failed_claims > 0 && now < self.claim_not_before.after(self.poll().saturating_mul(SLOWDOWN))
+        self.failed_claims > 0 && now < self.claim_not_before.after(self.poll_interval().saturating_mul(SLOWDOWN))
     }
 
     pub(crate) fn next(&mut self, known: &Observation, now: Moment) -> Next {
@@ -246,7 +249,7 @@ impl Candidate {
     }
 
     /// A read that was sent at `sent` was answered.
-    pub(crate) fn answered(&mut self, known: &Observation, sent: SentAt, now: Moment) {
+    pub(crate) fn read_succeeded(&mut self, known: &Observation, sent: SentAt, now: Moment) {
         self.failures = 0;
         self.refusals = 0;
         let is_new = known.version() != self.seen.as_ref();
@@ -259,17 +262,17 @@ impl Candidate {
         let blocked = !known.is_doubtful() && matches!(verdict, Verdict::Blocked(_));
         let next = self.polls.polled(sent, now, known.held(), is_new);
         let next = self.free_since.map_or(next, |since| next.min(self.polls.free(since, now)));
-        self.not_before = if blocked { now.after(self.poll().saturating_mul(SLOWDOWN)) } else { next };
+        self.not_before = if blocked { now.after(self.poll_interval().saturating_mul(SLOWDOWN)) } else { next };
     }
 
-    fn poll(&self) -> Duration {
+    fn poll_interval(&self) -> Duration {
         self.polls.poll()
     }
 
     /// Only an operator can remove what prevents a claim, so the record is read rarely.
     pub(crate) fn blocked(&mut self, now: Moment) {
         self.failures = 1;
-        self.not_before = now.after(self.poll().saturating_mul(SLOWDOWN));
+        self.not_before = now.after(self.poll_interval().saturating_mul(SLOWDOWN));
     }
 
     /// A claim was refused. If the refusal showed nothing new, the same claim must not follow at once. R13: nor do
@@ -279,7 +282,7 @@ impl Candidate {
         let is_known = outcome == ObserveOutcome::Same || outcome == ObserveOutcome::Stale;
         self.failures = u32::from(is_known || self.refusals >= CLAIM_TRIES);
         self.failed_claims = 0;
-        self.not_before = now.after(self.poll());
+        self.not_before = now.after(self.poll_interval());
     }
 
     /// Another caller of this client has had the lock and released it. So the store works, and the record is known.
@@ -290,20 +293,21 @@ impl Candidate {
     /// A request failed. Backs off up to the poll period, or ten of them where only an operator can help.
     pub(crate) fn failed(&mut self, transient: bool, now: Moment, jitter: f64) {
         self.failures = self.failures.saturating_add(1);
-        let cap = if transient { self.poll() } else { self.poll().saturating_mul(SLOWDOWN) };
-        self.not_before = now.after(Backoff { first: self.poll() / 8, longest: cap }.pause(self.failures, jitter));
+        let cap = if transient { self.poll_interval() } else { self.poll_interval().saturating_mul(SLOWDOWN) };
+        self.not_before =
+            now.after(Backoff { first: self.poll_interval() / 8, longest: cap }.pause(self.failures, jitter));
     }
 
     /// A claim failed, or a request that it needs. Claims are retried less and less often, even if reads succeed
     /// meanwhile (R13).
     pub(crate) fn claim_failed(&mut self, failure: ClaimFailure, now: Moment, jitter: f64) {
         self.failed(failure != ClaimFailure::NeedsOperator, now, jitter);
-        let poll = self.poll();
-        let slowest = poll.saturating_mul(SLOWDOWN);
+        let poll_interval = self.poll_interval();
+        let slowest = poll_interval.saturating_mul(SLOWDOWN);
         let (first, longest) = match failure {
-            ClaimFailure::NoAnswer => (poll / 4, poll),
-            ClaimFailure::Throttled | ClaimFailure::NeedsOperator => (poll / 4, slowest),
-            ClaimFailure::NotSealed => (poll.saturating_mul(3), slowest),
+            ClaimFailure::NoResponse => (poll_interval / 4, poll_interval),
+            ClaimFailure::Throttled | ClaimFailure::NeedsOperator => (poll_interval / 4, slowest),
+            ClaimFailure::NotSealed => (poll_interval.saturating_mul(3), slowest),
         };
         if !self.claims_fail(now) {
             self.failed_claims = 0;

@@ -42,8 +42,8 @@ impl<E> KnownKey<E> {
     }
 
     /// Whether a [`LockRelease`](super::LockRelease) of this key, or a try that waits for one, must step again. The driver asks after each input.
-    pub(crate) fn take_news(&mut self) -> bool {
-        self.releases.take_news()
+    pub(crate) fn take_release_change(&mut self) -> bool {
+        self.releases.take_release_change()
     }
 }
 

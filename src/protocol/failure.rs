@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ClaimFailure {
     /// The store did not answer, or failed. An outage ends for all requests, so the claim is retried once per poll.
-    NoAnswer,
+    NoResponse,
     /// The store throttles writes. The holder needs the remaining capacity.
     Throttled,
     /// Only an operator can repair it.

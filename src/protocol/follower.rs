@@ -16,7 +16,7 @@ const MAX_OLDER: usize = 16;
 
 /// The largest fencing token that is accepted, and so the largest that is written. A larger one is forged: no number of
 /// terms gets there.
-pub(crate) const MAX_TOKEN: u64 = 1 << 62;
+pub(crate) const MAX_FENCING_TOKEN: u64 = 1 << 62;
 
 /// What one client knows of one record. It lives as long as the client and is shared by all acquisitions of the key
 /// (R12). So a try that does not wait can take over an expired lock.
@@ -145,13 +145,13 @@ impl Observation {
     /// other clients must go by that. But this client knows better, and may claim that very version at once.
     ///
     /// `token`: the fencing token in the record, if it is one of this lease.
-    pub(super) fn pass_on(&mut self, own: &OwnLease, token: Option<u64>, now: Moment) {
+    pub(super) fn pass_on(&mut self, own: &OwnLease, fencing_token: Option<u64>, now: Moment) {
         let first_seen = FirstSeen::at_response(ReceivedAt(self.known_since(own.version()).unwrap_or(now)));
         let (version, lease) = (own.version().clone(), own.lease());
         // No further write is planned. An instruction may have come since the last one, and would refuse the claim.
         let (plan, instructions) = (Plan::default(), None);
         let observed =
-            ObservedRecord { version, lease, released: false, writer: Writer::Ours, token, plan, instructions };
+            ObservedRecord { version, lease, released: false, writer: Writer::Ours, fencing_token, plan, instructions };
         self.replace(Latest::Record { observed, first_seen, is_passed_on: true });
     }
 
@@ -253,7 +253,7 @@ impl Observation {
             self.ended_pauses = self.ended_pauses.max(if observed.is_paused() { 0 } else { observed.pauses() });
             // R6: the next token must be above this one, whichever client wrote it, and also where it was changed
             // without a new version. A third-party client may have restored an old token, so it never lowers the floor.
-            self.token_floor = self.token_floor.max(observed.token.unwrap_or(0));
+            self.token_floor = self.token_floor.max(observed.fencing_token.unwrap_or(0));
         }
         let before = self.latest.replace(latest);
         let now = self.latest.as_ref();
@@ -302,7 +302,7 @@ impl Observation {
             Verdict::Unknown => None,
             Verdict::HeldUntil(_) | Verdict::Paused | Verdict::Blocked(_) => return None,
         };
-        Some(Claimable::new(expected, self.next_token()))
+        Some(Claimable::new(expected, self.next_fencing_token()))
     }
 
     /// Whether the next token is certainly above all earlier ones: this crate wrote the record last, with a token, or
@@ -310,11 +310,11 @@ impl Observation {
     ///
     /// A third-party client loses the token or restores an old one. A record without a token was taken over from such a
     /// client.
-    pub(crate) fn token_is_trusted(&self, expected: Option<&Version>) -> bool {
+    pub(crate) fn fencing_token_is_trusted(&self, expected: Option<&Version>) -> bool {
         match (expected, &self.latest) {
             (None, _) => true,
             (Some(expected), Some(Latest::Record { observed, .. })) => {
-                observed.version == *expected && observed.writer == Writer::Ours && observed.token.is_some()
+                observed.version == *expected && observed.writer == Writer::Ours && observed.fencing_token.is_some()
             }
             (Some(_), Some(Latest::Absent(_) | Latest::Malformed(_)) | None) => false,
         }
@@ -398,7 +398,9 @@ impl Observation {
     /// that it follows.
     pub(super) fn turn_number(&self) -> u64 {
         let version = match &self.latest {
-            Some(Latest::Record { observed, .. }) if observed.token.is_some() => return self.next_token(),
+            Some(Latest::Record { observed, .. }) if observed.fencing_token.is_some() => {
+                return self.next_fencing_token();
+            }
             Some(Latest::Record { observed, .. }) => Some(&observed.version),
             Some(Latest::Absent(_) | Latest::Malformed(_)) | None => self.older.back(),
         };
@@ -406,7 +408,7 @@ impl Observation {
     }
 
     /// The token of the next acquisition: above every token that was observed (R6).
-    pub(crate) fn next_token(&self) -> u64 {
+    pub(crate) fn next_fencing_token(&self) -> u64 {
         self.token_floor.saturating_add(1)
     }
 }
@@ -423,7 +425,7 @@ pub(crate) fn lease_to_wait(observed: &ObservedRecord) -> Duration {
 /// R6: the token, where it says which term the record is of. A third-party client may keep an old one.
 fn trusted_token(observed: &ObservedRecord) -> Option<u64> {
     match observed.writer {
-        Writer::Ours => observed.token,
+        Writer::Ours => observed.fencing_token,
         Writer::ThirdParty | Writer::Newer => None,
     }
 }

@@ -1,6 +1,6 @@
 //! The holder's side of one acquisition: claim, renew, stop in time, release.
 //!
-//! The driver asks [`Holder::poll`] what to do, sends what [`Holder::begin`] makes, and hands every answer back. The
+//! The driver asks [`Holder::step`] what to do, sends what [`Holder::begin`] makes, and hands every answer back. The
 //! three parts of this file decide when to write, what an answer proves, and how the lease is given up. The invariants are
 //! at its end.
 
@@ -109,7 +109,7 @@ impl OwnLease {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Holder {
     timing: HolderTiming,
-    token: u64,
+    fencing_token: u64,
     phase: Phase,
     pending: PendingWrites,
     deadlines: Option<Deadlines>,
@@ -138,7 +138,7 @@ pub(crate) struct Holder {
     /// When the lease is given up, once that was announced.
     ends: Option<Moment>,
     /// How often followers are to read, at least, and when the claim began.
-    poll: Option<(PollRequest, Moment)>,
+    poll_interval: Option<(PollRequest, Moment)>,
     /// R15: renewals are refused if an operator has asked this holder to step down. That costs nothing until then.
     listens: bool,
     /// What an operator has asked for.
@@ -153,7 +153,7 @@ impl Holder {
     pub(crate) fn claim(claimable: &Claimable, timing: HolderTiming, now: Moment) -> Self {
         Self {
             timing,
-            token: claimable.token(),
+            fencing_token: claimable.fencing_token(),
             phase: Phase::Claiming,
             pending: PendingWrites::new(claimable.expected().cloned()),
             deadlines: None,
@@ -171,7 +171,7 @@ impl Holder {
             release_tried: false,
             release_creates: false,
             ends: None,
-            poll: None,
+            poll_interval: None,
             listens: false,
             asked: None,
             pauses: 0,
@@ -184,24 +184,24 @@ impl Holder {
     }
 
     /// Steps down when an operator asks for it.
-    pub(crate) fn listening(self) -> Self {
+    pub(crate) fn accepting_step_down(self) -> Self {
         Self { listens: true, ..self }
     }
 
     /// Asks followers to read the record at least this often, so that they notice a release without an announcement.
     pub(crate) fn polled_every(self, request: Option<PollRequest>, now: Moment) -> Self {
-        Self { poll: request.map(|request| (request, now)), ..self }
+        Self { poll_interval: request.map(|request| (request, now)), ..self }
     }
 
     fn poll_at(&self, now: Moment) -> Option<Duration> {
-        let (request, since) = self.poll?;
+        let (request, since) = self.poll_interval?;
         let every = if now.since(since) < request.lasting { Some(request.every) } else { request.afterwards };
         // A longer one asks for nothing, and may be larger than the record can hold.
         every.map(|every| every.min(self.timing.lease))
     }
 
     /// What an operator has asked this holder for.
-    pub(crate) fn asked(&self) -> Option<&Instruction> {
+    pub(crate) fn step_down_request(&self) -> Option<&Instruction> {
         self.asked.as_ref()?.step_down.as_ref()
     }
 
@@ -214,13 +214,13 @@ impl Holder {
         self.phase
     }
 
-    pub(crate) fn token(&self) -> u64 {
-        self.token
+    pub(crate) fn fencing_token(&self) -> u64 {
+        self.fencing_token
     }
 
     /// The token of the term, where it does not come from the claim. Only before the lease is handed out.
-    pub(crate) fn set_token(&mut self, token: u64) {
-        self.token = token;
+    pub(crate) fn set_fencing_token(&mut self, fencing_token: u64) {
+        self.fencing_token = fencing_token;
     }
 
     /// Until when this clock may believe in the lease; `None` once it is over, for good (R8).
@@ -289,7 +289,7 @@ impl Holder {
     }
 
     /// Whether another write may be sent beside those in flight (R11).
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn can_send_write(&self) -> bool {
         self.in_flight.len() < MAX_IN_FLIGHT
     }
 
@@ -303,26 +303,26 @@ impl Holder {
         }
     }
 
-    /// The write that [`Step::Send`] asked for can't leave yet. Returns when to [`poll`](Self::poll) again at the
+    /// The write that [`Step::Send`] asked for can't leave yet. Returns when to [`step`](Self::step) again at the
     /// latest. Its lease will count from the moment at which it does leave, so the wait shortens only the lease before.
-    pub(crate) fn held_up(&mut self, now: Moment) -> Moment {
+    pub(crate) fn on_send_delayed(&mut self, now: Moment) -> Moment {
         self.unsent_late_at = self.unsent_late_at.min(now.after(self.timing.late));
         self.timers().fold(self.unsent_late_at, Moment::min)
     }
 
     /// Whether a write has been held up until it is late.
-    pub(crate) fn is_held_up(&self, now: Moment) -> bool {
+    pub(crate) fn is_unsent_write_late(&self, now: Moment) -> bool {
         now >= self.unsent_late_at
     }
 
     /// What to do now. Ends the lease itself when the deadline has passed.
-    pub(crate) fn poll(&mut self, now: Moment) -> Step {
+    pub(crate) fn step(&mut self, now: Moment) -> Step {
         let before = self.phase;
         self.expire(now);
         self.note_late(now);
         let step = match self.phase {
             Phase::Claiming | Phase::Holding | Phase::Draining => {
-                let blocked = self.reading || !self.has_room();
+                let blocked = self.reading || !self.can_send_write();
                 if blocked || now < self.next_send {
                     let next_send = if blocked { None } else { Some(self.next_send) };
                     self.wait_for(next_send)
@@ -332,7 +332,7 @@ impl Holder {
                     Step::Send
                 }
             }
-            Phase::Releasing => self.poll_release(now),
+            Phase::Releasing => self.step_release(now),
             Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => Step::Idle,
         };
         if step != Step::Send {
@@ -353,11 +353,11 @@ impl Holder {
 
     /// R7: a release is retried until it is confirmed or the lease is over. It is tried at least once, however late,
     /// because its condition names only versions of this acquisition.
-    fn poll_release(&mut self, now: Moment) -> Step {
+    fn step_release(&mut self, now: Moment) -> Step {
         if self.release_tried && self.in_flight.is_empty() && now >= self.lease_over {
             self.phase = Phase::Ended(ReleaseOutcome::Unknown);
             Step::Idle
-        } else if !self.has_room() || (self.release_tried && now >= self.lease_over) {
+        } else if !self.can_send_write() || (self.release_tried && now >= self.lease_over) {
             self.wait_for(None)
         } else if now < self.next_send {
             self.wait_for(Some(self.next_send))
@@ -368,7 +368,7 @@ impl Holder {
 
     /// R5: a write that is not answered in time is a miss, and neither a loss nor a success.
     fn note_late(&mut self, now: Moment) {
-        if self.is_held_up(now) {
+        if self.is_unsent_write_late(now) {
             self.unsent_late_at = Moment::NEVER;
             self.misses = self.misses.saturating_add(1);
             // Otherwise a release that never leaves would have no end.
@@ -409,7 +409,7 @@ impl Holder {
     /// Makes the write that [`Step::Send`] asked for. `version` must never have been used before.
     pub(crate) fn begin(&mut self, sent: SentAt, version: Version) -> Write {
         let kind = match self.phase {
-            Phase::Claiming => WriteKind::Claim { token: self.token },
+            Phase::Claiming => WriteKind::Claim { fencing_token: self.fencing_token },
             Phase::Holding | Phase::Draining => WriteKind::Renew,
             Phase::Releasing => WriteKind::Release,
             Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => {
@@ -418,8 +418,8 @@ impl Holder {
             }
         };
         let or_absent = self.pending.expected().is_none() && (kind != WriteKind::Release || self.release_creates);
-        let withdrawn_token = (or_absent && kind == WriteKind::Release).then_some(self.token);
-        let names = self.pending.begin(&version, sent, self.timing);
+        let withdrawn_fencing_token = (or_absent && kind == WriteKind::Release).then_some(self.fencing_token);
+        let accepted_versions = self.pending.begin(&version, sent, self.timing);
         self.sent(WriteInFlight {
             version: version.clone(),
             kind,
@@ -445,14 +445,24 @@ impl Holder {
                 Phase::Draining => Some(Duration::ZERO),
                 _ => self.ends.map(|ends| ends.since(sent.0)),
             },
-            poll: self.poll_at(sent.0),
+            poll_interval: self.poll_at(sent.0),
         };
         // R15: once it was heard, a request refuses nothing more. Otherwise the lease could not be renewed.
         let unless_asked = self.listens && self.asked.is_none() && kind == WriteKind::Renew;
         let (pauses, lease) = (self.pauses, self.timing.lease);
-        invariant!(names.contains(&version), "R3: the condition of a write names its own version");
+        invariant!(accepted_versions.contains(&version), "R3: the condition of a write names its own version");
         self.check(self.phase);
-        Write { kind, version, names, or_absent, withdrawn_token, unless_asked, pauses, lease, plan }
+        Write {
+            kind,
+            version,
+            accepted_versions,
+            or_absent,
+            withdrawn_fencing_token,
+            unless_asked,
+            pauses,
+            lease,
+            plan,
+        }
     }
 
     /// A write leaves. The next one follows on schedule, whether or not this one is answered by then (R11).
@@ -477,7 +487,7 @@ impl Holder {
     }
 
     /// Sends the next heartbeat now instead of on schedule.
-    pub(crate) fn beat_now(&mut self, now: Moment) {
+    pub(crate) fn renew_now(&mut self, now: Moment) {
         self.next_send = self.next_send.min(now);
     }
 }
@@ -512,7 +522,7 @@ impl Holder {
                 self.next_send = now;
             }
             Response::Refused(seen) => {
-                self.on_evidence(seen, now, jitter);
+                self.on_record_seen(seen, now, jitter);
                 self.refusals = self.refusals.saturating_add(1);
                 if self.refusals > EXPLAINED_REFUSALS && self.next_send <= now {
                     self.on_miss(true, now, jitter);
@@ -556,7 +566,7 @@ impl Holder {
                 self.on_expected(now)
             }
             Some(seen) if self.phase == Phase::Claiming && self.shows_expected(seen) => self.on_expected(now),
-            Some(seen) => self.on_evidence(seen, now, jitter),
+            Some(seen) => self.on_record_seen(seen, now, jitter),
             None => self.on_miss(true, now, jitter),
         }
         self.check(before);
@@ -630,7 +640,7 @@ impl Holder {
     }
 
     /// The record as it is, shown by a refused write or by a read.
-    fn on_evidence(&mut self, seen: &ReadResult, now: Moment, jitter: f64) {
+    fn on_record_seen(&mut self, seen: &ReadResult, now: Moment, jitter: f64) {
         let found = match seen {
             ReadResult::Absent if self.pending.expected().is_none() && self.phase == Phase::Claiming => {
                 return self.on_miss(true, now, jitter);
@@ -694,7 +704,8 @@ impl Holder {
 
     /// R6: tokens rise with every takeover. A lower one, written by this crate, was restored by hand.
     fn is_of_an_earlier_term(&self, found: &ObservedRecord) -> bool {
-        found.writer == Writer::Ours && found.token.is_some_and(|token| token < self.token)
+        found.writer == Writer::Ours
+            && found.fencing_token.is_some_and(|fencing_token| fencing_token < self.fencing_token)
     }
 
     /// The record is not this acquisition's any more.
@@ -737,7 +748,7 @@ impl Holder {
     /// By then each follower has read the record: one that polls within a `poll`, one that follows heartbeats after the
     /// next heartbeat. If this holder has asked for more frequent reads, their period is enough. Returns `None` if no lease is held, or if heartbeats fail at present: then the announcement
     /// would reach no follower.
-    pub(crate) fn announce(&mut self, now: Moment, poll: Duration, most: Duration) -> Option<Moment> {
+    pub(crate) fn announce(&mut self, now: Moment, poll_interval: Duration, most: Duration) -> Option<Moment> {
         let is_slow = self.in_flight.iter().any(|flight| now.since(flight.sent.0) > self.timing.late / 2);
         if self.phase != Phase::Holding || self.misses > 0 || is_slow || most.is_zero() {
             return None;
@@ -747,10 +758,13 @@ impl Holder {
             // A heartbeat in flight does not carry the announcement yet.
             Renewal::Scheduled => self.scheduled.next_after(now, self.timing.heartbeat),
         };
-        let all_have_read = match self.poll_at(now).map(|asked| asked.max(Plan::MIN_POLL)).filter(|asked| *asked < poll)
+        let all_have_read = match self
+            .poll_at(now)
+            .map(|asked| asked.max(Plan::MIN_POLL_INTERVAL))
+            .filter(|asked| *asked < poll_interval)
         {
             Some(asked) => now.after(asked),
-            None => scheduled.max(now.after(poll)),
+            None => scheduled.max(now.after(poll_interval)),
         };
         let ends = all_have_read.after(READ_BY).min(now.after(most));
         self.ends = Some(ends);
@@ -840,11 +854,11 @@ impl Holder {
     /// It names only versions that this acquisition may have installed, as every release does. So it changes nothing if
     /// another one holds the record by then, however late it arrives. Ask for it after each [`begin`](Self::begin), and
     /// store it before that write leaves: a write that it does not name would make it useless, but not harmful.
-    pub(crate) fn last_will(&self, version: Version) -> Option<Write> {
+    pub(crate) fn crash_release(&self, version: Version) -> Option<Write> {
         let may_hold = !matches!(self.phase, Phase::Refused | Phase::Ended(_));
         may_hold.then(|| {
-            let names = self.pending.names(&version);
-            Write::release(version, names, self.timing.lease)
+            let accepted_versions = self.pending.accepted_versions(&version);
+            Write::release(version, accepted_versions, self.timing.lease)
         })
     }
 

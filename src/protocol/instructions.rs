@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cut::Cut;
+use super::truncated::Truncated;
 
 /// For how long the others let the successor of a term go first, at most. The record can't make it longer.
 const MAX_YIELD: Duration = Duration::from_secs(2);
@@ -32,11 +32,11 @@ pub struct Instruction {
 impl std::fmt::Debug for Instruction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Instruction")
-            .field("id", &Cut(&self.id))
-            .field("by", &Cut(&self.by))
-            .field("reason", &self.reason.as_deref().map(Cut))
-            .field("at", &Cut(&self.at))
-            .field("candidate", &self.candidate.as_deref().map(Cut))
+            .field("id", &Truncated(&self.id))
+            .field("by", &Truncated(&self.by))
+            .field("reason", &self.reason.as_deref().map(Truncated))
+            .field("at", &Truncated(&self.at))
+            .field("candidate", &self.candidate.as_deref().map(Truncated))
             .field("at_once", &self.at_once)
             .finish()
     }
@@ -71,6 +71,6 @@ impl CandidateNames {
 }
 
 /// How long a candidate with this poll period lets a successor go first.
-pub(super) fn yields_for(poll: Duration) -> Duration {
-    poll.saturating_mul(2).min(MAX_YIELD)
+pub(super) fn yields_for(poll_interval: Duration) -> Duration {
+    poll_interval.saturating_mul(2).min(MAX_YIELD)
 }

@@ -47,7 +47,7 @@ impl CreatingWrites {
     }
 
     /// The store has applied or refused the write. Further attempts are sent after `attempt_timeout`.
-    pub(crate) fn answered(&mut self, version: &Version, attempt_timeout: Duration, now: Moment) {
+    pub(crate) fn on_response(&mut self, version: &Version, attempt_timeout: Duration, now: Moment) {
         if let Some(write) = self.writes.iter_mut().find(|write| write.version == *version) {
             write.is_settled = !write.is_release && now.since(write.sent.0) < attempt_timeout;
         }
@@ -77,12 +77,12 @@ pub(crate) struct Leftover {
 
 /// The search for the leftovers of one key. One read serves all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Sweep {
+pub(crate) struct LeftoverSearch {
     leftovers: VecDeque<Leftover>,
     last_read: Moment,
 }
 
-impl Sweep {
+impl LeftoverSearch {
     /// How often [`reads`](Self::reads) is asked. So a key costs no more reads than that, however many callers cancel.
     pub(crate) const PERIOD: Duration = READ_AFTER[0];
 

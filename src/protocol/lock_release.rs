@@ -14,11 +14,11 @@ use super::releases::Offer;
 /// What the release of a lock needs to know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct ReleasePolicy {
-    pub(crate) poll: Duration,
+    pub(crate) poll_interval: Duration,
     /// The release changes nothing that a claim does not overwrite: it neither deletes the record nor sets its data.
     pub(crate) is_plain: bool,
     /// The fencing token in the record, if it is one of this lease.
-    pub(crate) token: Option<u64>,
+    pub(crate) fencing_token: Option<u64>,
 }
 
 /// One release of a lock, from its begin to its end.
@@ -36,12 +36,14 @@ impl LockRelease {
         let KnownKey { observation, contention, queue, releases, .. } = &mut *client.key;
         let now = client.now;
         releases.begin();
-        let yields = contention.yields(!queue.is_empty(), now, policy.poll);
-        let is_open_turn = policy.token.is_some_and(|token| contention.holds_back(token.saturating_add(1), now));
+        let yields = contention.yields(!queue.is_empty(), now, policy.poll_interval);
+        let is_open_turn = policy
+            .fencing_token
+            .is_some_and(|fencing_token| contention.holds_back(fencing_token.saturating_add(1), now));
         let is_wanted = !queue.is_empty() && !client.is_closing && !yields && !is_open_turn;
         let replaceable = holder.replaceable(now).filter(|_| is_wanted && policy.is_plain && !releases.has_offer());
         let Some(own) = replaceable else { return Self { policy, yields, is_offered: false } };
-        observation.pass_on(&own, policy.token, now);
+        observation.pass_on(&own, policy.fencing_token, now);
         contention.passed_on(observation, now);
         holder.release_at(now.after(contention.claim_time().min(holder.timing().late)));
         releases.open_offer(own.version().clone());
@@ -49,8 +51,8 @@ impl LockRelease {
         Self { policy, yields, is_offered: true }
     }
 
-    /// Whether the key's [news](KnownKey::take_news) concern this release.
-    pub(crate) fn awaits_news(&self) -> bool {
+    /// Whether the key's [news](KnownKey::take_release_change) concern this release.
+    pub(crate) fn awaits_release_change(&self) -> bool {
         self.is_offered
     }
 
@@ -72,7 +74,7 @@ impl LockRelease {
         let offer = if self.is_offered { releases.close_offer() } else { None };
         let is_claimed = matches!(offer, Some(Offer::Claimed | Offer::Taken));
         if outcome == ReleaseOutcome::Released && !is_claimed {
-            contention.released(observation, self.yields, client.now, self.policy.poll);
+            contention.released(observation, self.yields, client.now, self.policy.poll_interval);
         }
     }
 }

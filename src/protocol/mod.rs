@@ -24,8 +24,8 @@
 //! | When must work stop, and when is the lease released? | [`Term`] |
 //! | Which fencing token may a term use? | [`Sealing`], where tokens come from a fence record |
 //! | What can operators ask for? | [`Instructions`], which change no lease |
-//! | May a restarted process release the lease of its predecessor? | [`Mark`] |
-//! | When is a record removed that has come back after its deletion? | [`Sweep`] |
+//! | May a restarted process release the lease of its predecessor? | [`CrashFileMark`] |
+//! | When is a record removed that has come back after its deletion? | [`LeftoverSearch`] |
 //!
 //! They are right only if their drivers tell them the truth, and do what they say:
 //!
@@ -74,7 +74,6 @@ mod campaign;
 mod candidate;
 mod choice;
 mod client;
-mod cut;
 mod end_reason;
 mod failure;
 mod follower;
@@ -91,13 +90,13 @@ mod retry;
 mod seal;
 mod table_time;
 mod term;
+mod truncated;
 mod types;
 
 pub(crate) use campaign::*;
 pub(crate) use candidate::*;
 pub(crate) use choice::{Choice, MAX_CHOICES};
 pub(crate) use client::*;
-pub(crate) use cut::Cut;
 pub use end_reason::{EndReason, ReleaseOutcome};
 pub(crate) use failure::{ClaimFailure, Failure, RequestError};
 pub(crate) use follower::*;
@@ -106,12 +105,13 @@ pub use instructions::Instruction;
 pub(crate) use instructions::{CandidateNames, Instructions};
 #[allow(unused_imports, reason = "only the planners of schedules and shards name it from here")]
 pub(crate) use invariant::{broken, invariant};
-pub(crate) use leftovers::{CreatingWrites, Sweep};
+pub(crate) use leftovers::{CreatingWrites, LeftoverSearch};
 pub(crate) use lock_release::{LockRelease, ReleasePolicy};
 pub(crate) use pacing::*;
-pub(crate) use restart::Mark;
+pub(crate) use restart::CrashFileMark;
 pub(crate) use retry::{Backoff, Jitter, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
 pub(crate) use table_time::{ClockReading, TableTime};
-pub(crate) use term::{Act, OnDrainTimeout, Term, TermPolicy, Work};
+pub(crate) use term::{OnDrainTimeout, Term, TermPolicy, TermStep, Work};
+pub(crate) use truncated::Truncated;
 pub(crate) use types::*;

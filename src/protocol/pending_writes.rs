@@ -1,6 +1,6 @@
 //! Which writes of one acquisition may be in the record, acknowledged or not (R3, R4).
 
-use super::types::{HolderTiming, MAX_NAMES, Names, SentAt, Version};
+use super::types::{AcceptedVersions, HolderTiming, MAX_ACCEPTED_VERSIONS, SentAt, Version};
 
 /// How many unacknowledged versions are remembered: more than the retries of a term. Only a claim that fails for hours
 /// gets here, and forgetting one can cost it a wait, never safety.
@@ -45,31 +45,31 @@ impl PendingWrites {
 
     /// Another write could not name all versions that may be current: read first.
     pub(super) fn is_full(&self) -> bool {
-        self.unresolved >= MAX_NAMES - 1
+        self.unresolved >= MAX_ACCEPTED_VERSIONS - 1
     }
 
     /// Remembers a write that is being sent, and returns what its condition names (R3): the expected version, the
     /// latest pending writes, and itself. So an applied write whose answer was lost is recognised, and a repeated one
     /// is harmless.
-    pub(super) fn begin(&mut self, version: &Version, sent: SentAt, timing: HolderTiming) -> Names {
-        let names = self.names(version);
+    pub(super) fn begin(&mut self, version: &Version, sent: SentAt, timing: HolderTiming) -> AcceptedVersions {
+        let accepted_versions = self.accepted_versions(version);
         if self.writes.len() == MAX_PENDING {
             self.writes.remove(0);
         }
         self.writes.push(PendingWrite { version: version.clone(), sent, timing });
         self.unresolved += 1;
-        names
+        accepted_versions
     }
 
     /// What the condition of a write with this version names.
-    pub(super) fn names(&self, version: &Version) -> Names {
-        let mut names = Names::new();
-        names.extend(self.expected.clone());
-        let room = MAX_NAMES - 1 - names.len();
+    pub(super) fn accepted_versions(&self, version: &Version) -> AcceptedVersions {
+        let mut accepted_versions = AcceptedVersions::new();
+        accepted_versions.extend(self.expected.clone());
+        let room = MAX_ACCEPTED_VERSIONS - 1 - accepted_versions.len();
         let latest = &self.writes[self.writes.len().saturating_sub(room)..];
-        names.extend(latest.iter().map(|write| write.version.clone()));
-        names.push(version.clone());
-        names
+        accepted_versions.extend(latest.iter().map(|write| write.version.clone()));
+        accepted_versions.push(version.clone());
+        accepted_versions
     }
 
     /// R4: the pending write of this acquisition that installed `version`, if one did.

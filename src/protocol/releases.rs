@@ -64,7 +64,7 @@ impl Releases {
         self.offer.take().map(|(_, offer)| offer)
     }
 
-    pub(super) fn take_news(&mut self) -> bool {
+    pub(super) fn take_release_change(&mut self) -> bool {
         std::mem::take(&mut self.has_news)
     }
 

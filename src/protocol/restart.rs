@@ -13,7 +13,7 @@ const CRASH_LOOP: Duration = Duration::from_secs(300);
 
 /// What the owner of a crash file writes into it, before any release.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct CrashFileMark {
     /// Names the locked file among all files of all machines.
     pub(crate) file: String,
     /// Names the owner among all processes.
@@ -26,12 +26,12 @@ pub(crate) struct Mark {
     pub(crate) claims_from: Moment,
 }
 
-impl Mark {
+impl CrashFileMark {
     /// This process has just locked a file with the mark `found`, and with a release if `was_holder`. It takes over what is
     /// known of crashes. Returns when the release may be sent, or `None` if it must not be.
     ///
     /// All other candidates read the record once in `others_read_within`.
-    pub(crate) fn succeed(
+    pub(crate) fn take_over(
         &mut self,
         found: Option<Self>,
         was_holder: bool,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::follower::MAX_TOKEN;
+use super::follower::MAX_FENCING_TOKEN;
 use super::retry::Backoff;
 use super::types::{Moment, Version};
 
@@ -31,7 +31,7 @@ pub(crate) enum SealOutcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum SealStep {
     /// Replace `seen` by `token`. The same write is repeated until it is answered.
-    Seal { token: u64, seen: Option<u64> },
+    Seal { fencing_token: u64, seen: Option<u64> },
     /// Renew the lock now, to prove that the last read is older than any later claim.
     Renew,
     /// The term has this token.
@@ -45,7 +45,7 @@ pub(crate) enum SealStep {
 /// Seals the token of one acquisition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Sealing {
-    token: u64,
+    fencing_token: u64,
     seen: Option<u64>,
     proof: Proof,
     done: bool,
@@ -65,23 +65,23 @@ impl Sealing {
     /// `seen`: the token in the fence record, read before the claim was sent. The claim has been applied.
     ///
     /// A claim that can't be sealed within one validity is released, because it keeps all other candidates out.
-    pub(crate) fn new(token: u64, seen: Option<u64>, now: Moment, validity: Duration) -> Self {
-        let token = above(token, seen);
-        Self { token, seen, proof: Proof::Given, done: false, was_refused: false, give_up: now.after(validity) }
+    pub(crate) fn new(fencing_token: u64, seen: Option<u64>, now: Moment, validity: Duration) -> Self {
+        let fencing_token = above(fencing_token, seen);
+        Self { fencing_token, seen, proof: Proof::Given, done: false, was_refused: false, give_up: now.after(validity) }
     }
 
     pub(crate) fn step(&self, now: Moment) -> SealStep {
         if self.done {
-            return SealStep::Done(self.token);
+            return SealStep::Done(self.fencing_token);
         }
         if now >= self.give_up {
             return SealStep::GiveUp;
         }
-        if self.token > MAX_TOKEN {
+        if self.fencing_token > MAX_FENCING_TOKEN {
             return SealStep::Exhausted;
         }
         match self.proof {
-            Proof::Given => SealStep::Seal { token: self.token, seen: self.seen },
+            Proof::Given => SealStep::Seal { fencing_token: self.fencing_token, seen: self.seen },
             Proof::Wanted(_) => SealStep::Renew,
         }
     }
@@ -108,7 +108,7 @@ impl Sealing {
     }
 
     /// The answer to the seal.
-    pub(crate) fn answered(&mut self, answer: SealOutcome) {
+    pub(crate) fn on_response(&mut self, answer: SealOutcome) {
         match answer {
             SealOutcome::Done => self.done = true,
             // Another candidate sealed since the read: an earlier one whose seal was late, or a later one that has
@@ -116,7 +116,7 @@ impl Sealing {
             // leader.
             SealOutcome::Found(found) => {
                 self.was_refused = true;
-                (self.seen, self.token) = (found, above(self.token, found));
+                (self.seen, self.fencing_token) = (found, above(self.fencing_token, found));
                 self.proof = Proof::Wanted(SmallVec::new());
             }
             SealOutcome::Unknown => {}
@@ -124,7 +124,7 @@ impl Sealing {
     }
 
     /// A write of this acquisition to the lock's record is being sent.
-    pub(crate) fn sends(&mut self, version: &Version) {
+    pub(crate) fn on_write_sent(&mut self, version: &Version) {
         if let Proof::Wanted(sent) = &mut self.proof {
             // Each condition names the writes before it, so an answer can only show one of the latest.
             if sent.len() == MAX_VERSIONS {
@@ -135,7 +135,7 @@ impl Sealing {
     }
 
     /// An answer showed that this version is, or was, the current one of the lock's record.
-    pub(crate) fn finds(&mut self, version: &Version) {
+    pub(crate) fn on_version_seen(&mut self, version: &Version) {
         // A write that was sent before the read proves nothing about the time after it.
         if matches!(&self.proof, Proof::Wanted(sent) if sent.contains(version)) {
             self.proof = Proof::Given;
@@ -146,6 +146,6 @@ impl Sealing {
 /// How many versions are remembered.
 const MAX_VERSIONS: usize = 8;
 
-fn above(token: u64, seen: Option<u64>) -> u64 {
-    token.max(seen.map_or(0, |seen| seen.saturating_add(1)))
+fn above(fencing_token: u64, seen: Option<u64>) -> u64 {
+    fencing_token.max(seen.map_or(0, |seen| seen.saturating_add(1)))
 }

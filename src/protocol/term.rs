@@ -2,7 +2,7 @@
 //!
 //! [`Holder`] knows the lease: its writes, its deadline, and whether it is lost. [`Term`] decides what follows from
 //! that for the work. After every input the driver calls [`Term::step`] and does what it returns, until that is
-//! [`Act::Wait`]. The driver decides nothing.
+//! [`TermStep::Wait`]. The driver decides nothing.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub(crate) enum OnDrainTimeout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct TermPolicy {
     /// The period of followers that poll.
-    pub(crate) poll: Duration,
+    pub(crate) poll_interval: Duration,
     /// How long a planned end may be put off until followers have read its announcement.
     pub(crate) notice: Duration,
     /// How long the release waits for work after a voluntary end: the drain timeout and the guard time.
@@ -52,7 +52,7 @@ pub(crate) struct TermPolicy {
     pub(crate) watchdog_timeout: Option<Duration>,
 }
 
-/// The state of the work, read after the last [`Act`] was done.
+/// The state of the work, read after the last [`TermStep`] was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Work {
     /// A leadership, a view of it or a guard exists.
@@ -82,7 +82,7 @@ impl Work {
 
 /// What the driver has to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum TermStep {
     /// Cancel the token: work must stop.
     Cancel(EndReason),
     /// End validity for good: work has ended or has used up its time (R8). What the holder sends from here on is its
@@ -161,7 +161,7 @@ impl Term {
             // A failure is reported even then, since an operator has to see it.
             Some((_, first)) => Some((AT_ONCE, if reason == EndReason::WorkFailed { reason } else { first })),
             None => {
-                let announced = holder.announce(asked_at, self.policy.poll, most);
+                let announced = holder.announce(asked_at, self.policy.poll_interval, most);
                 self.heartbeat_requested |= announced.is_some();
                 Some((announced.unwrap_or(AT_ONCE), reason))
             }
@@ -181,7 +181,7 @@ impl Term {
 
     /// Whether a heartbeat that was requested now would be sent at once.
     pub(crate) fn takes_heartbeat(&self, holder: &Holder) -> bool {
-        !self.heartbeat_requested && holder.has_room()
+        !self.heartbeat_requested && holder.can_send_write()
     }
 
     /// The same for one that only carries data.
@@ -189,11 +189,11 @@ impl Term {
         holder.held_until().is_none() || (now >= self.data_from && self.takes_heartbeat(holder))
     }
 
-    /// The next thing to do. Call it until it returns [`Act::Wait`].
+    /// The next thing to do. Call it until it returns [`TermStep::Wait`].
     ///
     /// One call never both cancels the token and begins the release: `work` is read again in between, because work that
     /// began while the token was still open has to be waited for (I5).
-    pub(crate) fn step(&mut self, holder: &mut Holder, work: Work, now: Moment) -> Act {
+    pub(crate) fn step(&mut self, holder: &mut Holder, work: Work, now: Moment) -> TermStep {
         let before = holder.phase();
         let act = self.next_act(holder, work, now);
         self.check(before, holder, work, act, now);
@@ -201,7 +201,7 @@ impl Term {
     }
 
     /// What is true after each step. `before` is the phase of the holder before it.
-    fn check(&self, before: Phase, holder: &Holder, work: Work, act: Act, now: Moment) {
+    fn check(&self, before: Phase, holder: &Holder, work: Work, act: TermStep, now: Moment) {
         let was_handed_out = matches!(before, Phase::Holding | Phase::Draining | Phase::Lost(_));
         if was_handed_out && holder.phase() == Phase::Releasing {
             invariant!(!work.in_progress, "I5: nothing is released while work runs");
@@ -209,19 +209,19 @@ impl Term {
                 before != Phase::Holding,
                 "I5: work is told to stop in an earlier step than that of the release"
             );
-            invariant!(act == Act::EndValidity, "R8: validity ends when the release begins");
+            invariant!(act == TermStep::EndValidity, "R8: validity ends when the release begins");
         }
-        if act == Act::Wait {
+        if act == TermStep::Wait {
             invariant!(holder.held_until().is_none_or(|until| now < until), "R8: no lease is held past its deadline");
             invariant!(self.lost || !matches!(holder.phase(), Phase::Lost(_)), "R7: work is told of a loss at once");
         }
-        if act == Act::Wait && Self::is_draining(holder) {
+        if act == TermStep::Wait && Self::is_draining(holder) {
             invariant!(self.drain_ends(holder).is_some_and(|until| now < until), "R7: a drain has an end");
         }
         invariant!(!self.aborting || self.policy.on_drain_timeout == OnDrainTimeout::Abort, "an abort was asked for");
     }
 
-    fn next_act(&mut self, holder: &mut Holder, work: Work, now: Moment) -> Act {
+    fn next_act(&mut self, holder: &mut Holder, work: Work, now: Moment) -> TermStep {
         // The driver may have been woken by the deadline itself: it is acted on before anything is awaited.
         holder.expire(now);
         let act = match holder.phase() {
@@ -231,28 +231,28 @@ impl Term {
                 if let Some((AT_ONCE, reason)) = self.leaving.take()
                     && !work.cause(reason).is_forced()
                 {
-                    return Act::Cancel(reason);
+                    return TermStep::Cancel(reason);
                 }
                 self.lost = true;
-                Act::Cancel(loss.into())
+                TermStep::Cancel(loss.into())
             }
             Phase::Draining | Phase::Lost(_) => self.check_drain(holder, work, now),
-            Phase::Claiming | Phase::Refused | Phase::Releasing | Phase::Ended(_) => Act::Wait,
+            Phase::Claiming | Phase::Refused | Phase::Releasing | Phase::Ended(_) => TermStep::Wait,
         };
-        if act == Act::Wait && self.heartbeat_requested && holder.has_room() {
+        if act == TermStep::Wait && self.heartbeat_requested && holder.can_send_write() {
             self.heartbeat_requested = false;
             self.data_from = now.after(holder.timing().heartbeat.min(MAX_DATA_PERIOD) / 4);
-            holder.beat_now(now);
+            holder.renew_now(now);
         }
         act
     }
 
-    fn check_holding(&mut self, holder: &mut Holder, work: Work, now: Moment) -> Act {
+    fn check_holding(&mut self, holder: &mut Holder, work: Work, now: Moment) -> TermStep {
         let missed = holder.misses() > 0;
         if missed && self.policy.end_at_first_miss {
             return self.resign(EndReason::FirstMiss, holder, now);
         }
-        let asked = match holder.asked() {
+        let asked = match holder.step_down_request() {
             None => None,
             Some(request) if request.at_once => Some(EndReason::Resigned),
             Some(_) if holder.is_asked_by_pause() => Some(EndReason::Paused),
@@ -266,19 +266,19 @@ impl Term {
         match self.leaving {
             // Announced for then; sooner where no heartbeat succeeds that could announce it.
             Some((at, reason)) if now >= at || missed => self.resign(work.cause(reason), holder, now),
-            Some(_) | None => Act::Wait,
+            Some(_) | None => TermStep::Wait,
         }
     }
 
     /// R7, voluntary: the token is cancelled now, renewals go on, and work gets its time.
-    fn resign(&mut self, reason: EndReason, holder: &mut Holder, now: Moment) -> Act {
+    fn resign(&mut self, reason: EndReason, holder: &mut Holder, now: Moment) -> TermStep {
         self.leaving = None;
         self.drain_until = Some(now.after(self.policy.drain));
         holder.resign();
-        Act::Cancel(reason)
+        TermStep::Cancel(reason)
     }
 
-    fn check_drain(&mut self, holder: &mut Holder, work: Work, now: Moment) -> Act {
+    fn check_drain(&mut self, holder: &mut Holder, work: Work, now: Moment) -> TermStep {
         // I5: an expired lock may be in use while its user still has a handle. The user has until the hard deadline to
         // notice, and is not overtaken by a release.
         let expired = matches!(holder.phase(), Phase::Lost(Loss::Deadline | Loss::ClockWentBack));
@@ -288,21 +288,21 @@ impl Term {
         self.promised = work.ensured_until.filter(is_promised);
         if !in_use && self.promised.is_none() {
             holder.work_ended(now);
-            return Act::EndValidity;
+            return TermStep::EndValidity;
         }
         if self.drain_ends(holder).is_none_or(|until| now < until) {
-            return Act::Wait;
+            return TermStep::Wait;
         }
         match self.policy.on_drain_timeout {
             OnDrainTimeout::LetExpire => {
                 holder.abandon();
-                Act::EndValidity
+                TermStep::EndValidity
             }
-            OnDrainTimeout::Abort if self.aborting => Act::Abort,
+            OnDrainTimeout::Abort if self.aborting => TermStep::Abort,
             OnDrainTimeout::Abort => {
                 self.aborting = true;
                 self.drain_until = Some(now.after(ABORT_LOG_GRACE));
-                Act::LogAbort
+                TermStep::LogAbort
             }
         }
     }

@@ -175,12 +175,12 @@ pub(crate) struct Plan {
     /// earliest.
     pub(crate) ending: Option<Duration>,
     /// The holder may release without an announcement, so followers are to read at least this often.
-    pub(crate) poll: Option<Duration>,
+    pub(crate) poll_interval: Option<Duration>,
 }
 
 impl Plan {
     /// Followers do not read more often than this, whatever a record asks for.
-    pub(super) const MIN_POLL: Duration = Duration::from_millis(100);
+    pub(super) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 }
 
 /// What the protocol needs of a well-formed record.
@@ -192,7 +192,7 @@ pub(crate) struct ObservedRecord {
     pub(crate) writer: Writer,
     /// The number in the record. Where a third-party client wrote last, it is no new token, but still a lower bound
     /// (R6).
-    pub(crate) token: Option<u64>,
+    pub(crate) fencing_token: Option<u64>,
     /// Trusted only where this crate wrote the record.
     pub(crate) plan: Plan,
     /// `None` in most records.
@@ -244,7 +244,7 @@ pub(crate) enum Consistency {
 pub(crate) enum WriteKind {
     /// Installs a new holder and its token, removes `isReleased` and the instructions for earlier terms. Refused if the
     /// record is paused.
-    Claim { token: u64 },
+    Claim { fencing_token: u64 },
     /// Installs the next version. Refused if the record is marked released.
     Renew,
     /// Marks the record released, or deletes it where that is the setting.
@@ -252,9 +252,9 @@ pub(crate) enum WriteKind {
 }
 
 /// The most versions that a condition names. Beyond that, one read finds out which of them is current (R3).
-pub(super) const MAX_NAMES: usize = 4;
+pub(super) const MAX_ACCEPTED_VERSIONS: usize = 4;
 /// The versions that a condition names. Stored inline, so that a heartbeat does not allocate.
-pub(crate) type Names = SmallVec<[Version; MAX_NAMES]>;
+pub(crate) type AcceptedVersions = SmallVec<[Version; MAX_ACCEPTED_VERSIONS]>;
 
 /// One logical write. Its condition is `version IN names`, where `names` includes the write's own version; or that the
 /// record is absent, if `or_absent`.
@@ -262,10 +262,10 @@ pub(crate) type Names = SmallVec<[Version; MAX_NAMES]>;
 pub(crate) struct Write {
     pub(crate) kind: WriteKind,
     pub(crate) version: Version,
-    pub(crate) names: Names,
+    pub(crate) accepted_versions: AcceptedVersions,
     pub(crate) or_absent: bool,
     /// Of a release that may create the record: the token of the claim that it takes back.
-    pub(crate) withdrawn_token: Option<u64>,
+    pub(crate) withdrawn_fencing_token: Option<u64>,
     /// The condition also requires that nobody has asked the holder to step down.
     pub(crate) unless_asked: bool,
     /// The condition of a claim also requires that the record was paused at most so many times.
@@ -276,9 +276,19 @@ pub(crate) struct Write {
 
 impl Write {
     /// A release that needs no holder.
-    pub(crate) fn release(version: Version, names: Names, lease: Duration) -> Self {
+    pub(crate) fn release(version: Version, accepted_versions: AcceptedVersions, lease: Duration) -> Self {
         let (kind, plan, pauses) = (WriteKind::Release, Plan::default(), 0);
-        Self { kind, version, names, or_absent: false, withdrawn_token: None, unless_asked: false, pauses, lease, plan }
+        Self {
+            kind,
+            version,
+            accepted_versions,
+            or_absent: false,
+            withdrawn_fencing_token: None,
+            unless_asked: false,
+            pauses,
+            lease,
+            plan,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use super::plan::{
     SlotTerm,
 };
 use crate::lock::json_format;
-use crate::protocol::MAX_TOKEN;
+use crate::protocol::MAX_FENCING_TOKEN;
 use crate::store::{Content, Key, TextKind};
 
 /// The most shards in a group.
@@ -167,7 +167,7 @@ fn decode(content: &str) -> Result<GroupMap, String> {
     if owners.any(|slot| map.member_index(slot).is_none()) {
         return Err("an owner is not a member".into());
     }
-    if !(1..=MAX_TOKEN).contains(&revision) {
+    if !(1..=MAX_FENCING_TOKEN).contains(&revision) {
         return Err("its revision is out of range".into());
     }
     Ok(map)
@@ -176,7 +176,7 @@ fn decode(content: &str) -> Result<GroupMap, String> {
 fn decode_entry((slot, token, joined, weight, max, state): MemberJson) -> Option<MemberEntry> {
     let states = [MemberState::New, MemberState::Active, MemberState::Drained, MemberState::Leaving];
     let state = states.into_iter().find(|known| known.as_str() == state)?;
-    let is_valid = slot < SLOTS && token <= MAX_TOKEN && (1..=MAX_WEIGHT).contains(&weight);
+    let is_valid = slot < SLOTS && token <= MAX_FENCING_TOKEN && (1..=MAX_WEIGHT).contains(&weight);
     if !is_valid {
         return None;
     }
@@ -233,14 +233,14 @@ mod tests {
 
     fn worst_case_map(set: ShardSet) -> GroupMap {
         let entry = |slot| MemberEntry {
-            term: SlotTerm { slot, token: MAX_TOKEN },
-            joined: MAX_TOKEN,
+            term: SlotTerm { slot, token: MAX_FENCING_TOKEN },
+            joined: MAX_FENCING_TOKEN,
             weight: MAX_WEIGHT,
             max: Some(10_000),
             state: MemberState::Leaving,
         };
         let mut map = GroupMap {
-            revision: MAX_TOKEN,
+            revision: MAX_FENCING_TOKEN,
             saves: true,
             members: (0..SLOTS).map(entry).collect(),
             ..GroupMap::new(set)

@@ -12,7 +12,7 @@ use super::format::record::{self, LockRecord, lease, millis, token};
 use super::format::stamp::writer;
 use super::side_records::fence_record::Seal;
 use crate::error::Error;
-use crate::protocol::{MAX_TOKEN, Version, Writer};
+use crate::protocol::{MAX_FENCING_TOKEN, Version, Writer};
 
 /// The owner name in repaired records that had none.
 const REPAIRED_OWNER: &str = "repaired";
@@ -146,12 +146,12 @@ impl Store {
 
     /// The fencing token of an item, if it is readable and another one can follow it.
     pub(crate) fn sound_token(item: &Item) -> Option<u64> {
-        token(item).ok().flatten().filter(|token| *token < MAX_TOKEN)
+        token(item).ok().flatten().filter(|token| *token < MAX_FENCING_TOKEN)
     }
 
     /// Whether an item has a fencing token that can't be read, or that no other one can follow.
     pub(crate) fn has_absurd_token(item: &Item) -> bool {
-        token(item).map_or(true, |token| token.is_some_and(|token| token >= MAX_TOKEN))
+        token(item).map_or(true, |token| token.is_some_and(|token| token >= MAX_FENCING_TOKEN))
     }
 
     /// Whether a newer version of this crate wrote an item in its own format, readable here or not (R14).
@@ -176,7 +176,7 @@ pub(super) fn retired_attributes(seen: &LockRecord) -> Vec<String> {
         attribute::ENDED_AT,
     ];
     // An unreadable token sets no lower bound for the next one. Behind our stamp, it would make the record malformed.
-    let unreadable = seen.observed().token.is_none().then_some(attribute::TOKEN);
+    let unreadable = seen.observed().fencing_token.is_none().then_some(attribute::TOKEN);
     // An election is retired without what a lock of the same name keeps here.
     let is_of_lock = |name: &str| [attribute::LOCK_DATA, attribute::ONCE_KEYS].contains(&name);
     let additional = seen.attributes().keys().filter(|name| seen.candidate_name().is_none() || !is_of_lock(name));

@@ -37,9 +37,9 @@ fn renewal_request_stays_within_allocation_budget() {
     let write = Write {
         kind: WriteKind::Renew,
         version: version(),
-        names: [version(), version()].into_iter().collect(),
+        accepted_versions: [version(), version()].into_iter().collect(),
         or_absent: false,
-        withdrawn_token: None,
+        withdrawn_fencing_token: None,
         unless_asked: true,
         pauses: 0,
         lease: Duration::from_secs(10),

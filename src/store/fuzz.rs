@@ -184,7 +184,7 @@ fn check_decoded(item: &Item, record: &LockRecord) {
     let ours = item.get(attribute::STAMP) == Some(&AttributeValue::S(stamp(&record.observed().version)));
     assert_eq!(record.writer() == Writer::Ours, ours, "{record:?}");
     assert!(ours || record.fencing_token().is_none() && record.heartbeat().is_none(), "not trusted: {record:?}");
-    assert!(record.observed().token.is_none_or(|token| token <= 1 << 62), "{record:?}");
+    assert!(record.observed().fencing_token.is_none_or(|token| token <= 1 << 62), "{record:?}");
     let own = |name: &String| name == "key" || attribute::ALL.contains(&name.as_str());
     let additional = item.iter().filter(|(name, _)| !own(name) && !name.is_empty() && name.len() <= 255);
     assert_eq!(record.attributes().iter().collect::<Vec<_>>().len(), additional.clone().count());
@@ -209,7 +209,7 @@ fn apply(item: &Item, expression: &Expression) -> Item {
 /// After a claim, a renewal and a release, the record has the written values and keeps all others.
 fn check_term(item: &Item, record: &LockRecord) {
     let interval = Some(Duration::from_millis(2_500));
-    let found = record.observed().token;
+    let found = record.observed().fencing_token;
     // An unreadable token is never kept: behind our stamp, it would make the record malformed.
     let kept = if found.is_some() { TokenChange::Keep } else { TokenChange::Forget };
     for (heartbeat, change) in
@@ -219,20 +219,23 @@ fn check_term(item: &Item, record: &LockRecord) {
         let fields =
             RecordFields { lease_format: record.lease_format(), token_change: change, ..RecordFields::plain() };
         let mut item = item.clone();
-        for (kind, version) in
-            [(WriteKind::Claim { token }, "claim"), (WriteKind::Renew, "renewal"), (WriteKind::Release, "release")]
-        {
+        for (kind, version) in [
+            (WriteKind::Claim { fencing_token: token }, "claim"),
+            (WriteKind::Renew, "renewal"),
+            (WriteKind::Release, "release"),
+        ] {
             let version = Version::new(version);
             let names = [record.observed().version, version.clone()].into_iter().collect();
             let lease = Duration::from_millis(u64::try_from(record.lease().as_millis()).unwrap());
-            let plan = Plan { heartbeat, ending: heartbeat.filter(|_| kind == WriteKind::Renew), poll: heartbeat };
+            let plan =
+                Plan { heartbeat, ending: heartbeat.filter(|_| kind == WriteKind::Renew), poll_interval: heartbeat };
             let unless_asked = kind == WriteKind::Renew;
             let write = Write {
                 kind,
                 version: version.clone(),
-                names,
+                accepted_versions: names,
                 or_absent: false,
-                withdrawn_token: None,
+                withdrawn_fencing_token: None,
                 unless_asked,
                 pauses: 0,
                 lease,
@@ -269,7 +272,10 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     check_decoded(&item, &released);
     assert!(released.is_released() && released.writer() == record.writer());
     assert_eq!((released.lease(), released.owner(), released.data()), (record.lease(), record.owner(), record.data()));
-    assert_eq!((released.attributes(), released.observed().token), (record.attributes(), record.observed().token));
+    assert_eq!(
+        (released.attributes(), released.observed().fencing_token),
+        (record.attributes(), record.observed().fencing_token)
+    );
     let item = apply(
         &item,
         &Expression::retire(&released.observed().version, released.writer(), &retire, &retired_attributes(&released)),
@@ -277,7 +283,11 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     let retired = decoded(&item, "a retired record is readable");
     check_decoded(&item, &retired);
     assert!(retired.is_released() && retired.attributes().is_empty() && retired.data().is_none());
-    assert_eq!(retired.observed().token, record.observed().token, "the lower bound of the next token stays");
+    assert_eq!(
+        retired.observed().fencing_token,
+        record.observed().fencing_token,
+        "the lower bound of the next token stays"
+    );
     assert_eq!(retired.writer(), record.writer(), "the token is trusted only if it was before");
 }
 

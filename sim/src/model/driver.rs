@@ -7,9 +7,9 @@ use super::election::{JITTER, Step};
 use super::state::{Activity, Answer, Event, Held, InFlight, Leasing, Node, Request, Rule, author, version};
 use crate::client::{Failed, LOCK, Memory, policy};
 use crate::protocol::{
-    Act, Campaign, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, EndReason, EndedTerm, Goal, Holder,
+    Campaign, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, EndReason, EndedTerm, Goal, Holder,
     HolderTiming, LockRelease, Loss, Moment, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReleaseOutcome,
-    ReleasePolicy, Renewal, Response, SentAt, Step as Do, Term, TermPolicy, WorkFailures, Write, WriteKind,
+    ReleasePolicy, Renewal, Response, SentAt, Step as Do, Term, TermPolicy, TermStep, WorkFailures, Write, WriteKind,
 };
 use crate::record::{Instruct, holds, is_instructed, own_write};
 use crate::timing::Timing;
@@ -34,13 +34,13 @@ impl Step<'_> {
         let (memory, mut observed) = (&mut node.memory, ObserveOutcome::Same);
         match (&mut node.activity, request, answer) {
             (Activity::Following(campaign), Request::Read(consistency), Some(Answer::Read(seen))) => {
-                memory.read_answered(campaign, seen, (sent, consistency), now, JITTER);
+                memory.read_succeeded(campaign, seen, (sent, consistency), now, JITTER);
             }
             (Activity::Following(campaign), ..) => {
                 campaign.read_failed(Failed::NO_ANSWER, &mut memory.client(now, &JITTER));
             }
             (Activity::Leasing(leasing), Request::Write(write), Some(Answer::Write(Response::Applied))) => {
-                if let Some(own) = own_write(&write, leasing.holder.token()) {
+                if let Some(own) = own_write(&write, leasing.holder.fencing_token()) {
                     memory.observe(own, sent, now, Consistency::Strong);
                 }
                 leasing.holder.on_response(&write.version, &Response::Applied, now, JITTER);
@@ -118,7 +118,7 @@ impl Step<'_> {
                 return;
             };
             let (phase, misses) = (leasing.holder.phase(), leasing.holder.misses());
-            match leasing.holder.poll(now) {
+            match leasing.holder.step(now) {
                 _ if matches!(phase, Phase::Ended(_) | Phase::Refused) => self.acquisition_over(index, None),
                 _ if leasing.holder.misses() > misses => claim_failed(leasing, memory, now),
                 Do::Send => self.write(index, now),
@@ -239,7 +239,7 @@ impl Step<'_> {
             let last = EndedTerm {
                 at: now,
                 reason,
-                token: leasing.holder.token(),
+                fencing_token: leasing.holder.fencing_token(),
                 handed_off: false,
                 failures: WorkFailures::default(),
             };
@@ -314,7 +314,7 @@ impl Step<'_> {
             }
             held.valid_until = held_until;
             match act {
-                Act::Cancel(reason) => {
+                TermStep::Cancel(reason) => {
                     held.cancelled.get_or_insert(reason);
                     held.is_over |= reason.is_forced();
                     let hard = leasing.holder.hard_deadline().unwrap_or(now);
@@ -324,17 +324,17 @@ impl Step<'_> {
                         // Only an operator can do that, and there is none here.
                         _ if reason.is_forced() => self.fail(Rule::Exclusion),
                         _ if over => self.fail(Rule::HiddenExpiry),
-                        _ if leasing.holder.asked().is_none() => {}
+                        _ if leasing.holder.step_down_request().is_none() => {}
                         _ if leasing.acquisition == self.state.asked => self.note(Event::SteppedDown),
                         _ => self.fail(Rule::NobodyAsked),
                     }
                 }
-                Act::EndValidity => {
+                TermStep::EndValidity => {
                     held.is_over = true;
                     // What work does after its drain timeout is its user's fault.
                     held.working &= leasing.holder.phase() != Phase::Ended(ReleaseOutcome::Expired);
                 }
-                Act::Wait | Act::LogAbort | Act::Abort => {
+                TermStep::Wait | TermStep::LogAbort | TermStep::Abort => {
                     let overdue = held.drain_until.is_some_and(|until| now >= until);
                     if overdue && held.working && Term::is_draining(&leasing.holder) {
                         self.fail(Rule::Drain);
@@ -348,7 +348,7 @@ impl Step<'_> {
     fn hand_out(&mut self, index: usize) {
         let timing = self.model.timing;
         let policy = TermPolicy {
-            poll: timing.poll(),
+            poll_interval: timing.poll(),
             notice: Duration::ZERO,
             drain: self.model.drain(),
             on_drain_timeout: OnDrainTimeout::LetExpire,
@@ -357,7 +357,7 @@ impl Step<'_> {
             watchdog_timeout: None,
         };
         let Some(leasing) = self.node(index).leasing_mut() else { return };
-        let token = leasing.holder.token();
+        let token = leasing.holder.fencing_token();
         leasing.held = Some(Held {
             // Nothing counts from the beginning of the term, so that terms which begin at different times are one
             // state.
@@ -404,9 +404,13 @@ impl Step<'_> {
         let (mut holder, mut after) = (leasing.holder.clone(), memory.clone());
         let client = &mut after.client(now, &JITTER);
         let mut waiter = Campaign::new(policy(timing, holder_timing(timing), Goal::Lock(LOCK)), client);
-        let (poll, token) = (timing.poll(), Some(holder.token()));
-        let release = LockRelease::begin(&mut holder, ReleasePolicy { poll, is_plain: true, token }, client);
-        if !release.awaits_news() {
+        let (poll, token) = (timing.poll(), Some(holder.fencing_token()));
+        let release = LockRelease::begin(
+            &mut holder,
+            ReleasePolicy { poll_interval: poll, is_plain: true, fencing_token: token },
+            client,
+        );
+        if !release.awaits_release_change() {
             return;
         }
         // The next try takes the place of the waiter, because a queue would make too many states.

@@ -12,8 +12,8 @@ use crate::client::{Failed, LOCK, Memory, policy};
 use crate::clock::LocalClock;
 use crate::mutant::Mutant;
 use crate::protocol::{
-    Act, Campaign, CampaignPolicy, CampaignStep, CandidateNames, ClaimBackoff, Conditions, Consistency, Goal, LockGoal,
-    Moment, Phase, Renewal, Step as Do, Takeover, WaitPolicy,
+    Campaign, CampaignPolicy, CampaignStep, CandidateNames, ClaimBackoff, Conditions, Consistency, Goal, LockGoal,
+    Moment, Phase, Renewal, Step as Do, Takeover, TermStep, WaitPolicy,
 };
 use crate::timing::Timing;
 
@@ -126,7 +126,7 @@ impl Election {
             }
         };
         let usual = policy(self.timing, self.timing.holder_timing(Renewal::Scheduled), goal);
-        let policy = CampaignPolicy { refresh: Some(usual.poll), wait, ..usual };
+        let policy = CampaignPolicy { refresh: Some(usual.poll_interval), wait, ..usual };
         // Campaigns that begin at different times are one state. Only the repetition of a throttled try counts from the
         // beginning, and the model's store never throttles.
         Campaign::new(policy, &mut memory.client(Moment::default(), &JITTER))
@@ -237,13 +237,13 @@ fn wants_of_holder(leasing: &Leasing, now: Moment) -> Wants {
     let mut term = None;
     if let Some(held) = &leasing.held {
         let mut next = held.term.clone();
-        if next.step(&mut holder, held.work(), now) != Act::Wait {
+        if next.step(&mut holder, held.work(), now) != TermStep::Wait {
             return Wants::Now;
         }
         term = next.wake_at(&holder, None, now);
     }
     let misses = holder.misses();
-    let until = match holder.poll(now) {
+    let until = match holder.step(now) {
         // A claim that is late may be given up.
         _ if holder.phase() == Phase::Claiming && holder.misses() > misses => return Wants::Now,
         Do::Send | Do::Read => return Wants::Now,

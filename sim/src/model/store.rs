@@ -47,14 +47,14 @@ impl Step<'_> {
             return Response::Refused(record::read(record));
         }
         let (by, _) = author(&write.version);
-        let before = record.map(|record| (record.version.clone(), record.released, record.token));
+        let before = record.map(|record| (record.version.clone(), record.released, record.fencing_token));
         let next = record::after(write, record);
         if let Some((version, released, last)) = before {
-            let expected = write.names.first().filter(|_| !write.or_absent);
+            let expected = write.accepted_versions.first().filter(|_| !write.or_absent);
             if author(&version).0 != by {
                 self.note(if released { Event::ClaimedAfterRelease } else { Event::TakenOver });
                 // The release of a claim that was never applied leaves the token as it is.
-                if next.token < last || (next.token == last && write.kind != WriteKind::Release) {
+                if next.fencing_token < last || (next.fencing_token == last && write.kind != WriteKind::Release) {
                     self.fail(Rule::Tokens);
                 }
             } else if version != write.version && Some(&version) != expected {
@@ -96,7 +96,7 @@ impl Step<'_> {
     pub(super) fn instruct(&mut self, wanted: Instructing) -> bool {
         let State { record: Some(record), .. } = &mut self.state else { return false };
         let pauses = record.pauses();
-        let token = record.token.unwrap_or_default();
+        let token = record.fencing_token.unwrap_or_default();
         let ask = |successor| Instruct::StepDown { token, at_once: true, successor };
         let instruction = match wanted {
             Instructing::StepDown => ask(None),
@@ -136,7 +136,9 @@ impl Step<'_> {
         let (absent, keeps) = (self.state.record.is_none(), on(Mutant::OwnerOnlyRenew));
         let (alive, dead): (Vec<Write>, Vec<Write>) =
             std::mem::take(&mut self.state.late).into_iter().partition(|write| {
-                keeps || (write.or_absent && absent) || write.names.iter().any(|name| may_come.contains(name))
+                keeps
+                    || (write.or_absent && absent)
+                    || write.accepted_versions.iter().any(|name| may_come.contains(name))
             });
         self.state.late = alive;
         if dead.iter().any(|write| !self.holds(write)) {
@@ -174,8 +176,8 @@ impl Step<'_> {
         loop {
             let before = rest.len();
             rest.retain(|write| {
-                let applies =
-                    (write.or_absent && record.is_none()) || write.names.iter().any(|name| versions.contains(name));
+                let applies = (write.or_absent && record.is_none())
+                    || write.accepted_versions.iter().any(|name| versions.contains(name));
                 if applies {
                     versions.push(write.version.clone());
                 }
@@ -190,7 +192,7 @@ impl Step<'_> {
     pub(super) fn act(&mut self, index: usize) {
         let Some(leasing) = self.state.nodes[index].leasing() else { return };
         let first = on(Mutant::FirstTokenKept);
-        let token = if first { 1 } else { leasing.holder.token() };
+        let token = if first { 1 } else { leasing.holder.fencing_token() };
         let effect = Effect { token, by: leasing.acquisition };
         self.state.effects.push(effect);
     }

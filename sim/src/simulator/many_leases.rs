@@ -183,12 +183,12 @@ impl ManyLeases {
         let now = self.now;
         loop {
             let lease = &mut self.leases[index];
-            let (step, urgency) = (lease.holder.poll(now), Urgency::of_next_write(&lease.holder, rank(index), now));
+            let (step, urgency) = (lease.holder.step(now), Urgency::of_next_write(&lease.holder, rank(index), now));
             let allowed_from = self.heartbeat_priority.allows_from(urgency);
             let until = match step {
                 Step::Wait(until) => Some(until),
                 Step::Idle => Some(Moment::NEVER),
-                Step::Send if now < allowed_from => Some(lease.holder.held_up(now).min(allowed_from)),
+                Step::Send if now < allowed_from => Some(lease.holder.on_send_delayed(now).min(allowed_from)),
                 Step::Send | Step::Read => None,
             };
             let granted = lease.waiting.take().filter(|&socket| {
@@ -206,7 +206,7 @@ impl ManyLeases {
             if self.sockets.state(first) == SocketState::Waiting {
                 lease.waiting = Some(first);
                 self.owners.insert(first, index);
-                return lease.holder.held_up(now);
+                return lease.holder.on_send_delayed(now);
             }
             self.versions += 1;
             let version = Version::new(self.versions.to_string());
@@ -244,7 +244,7 @@ impl ManyLeases {
         self.capacity = (left - f64::from(u8::from(!is_calm && is_taken && request.write.is_some())), now);
         let current = &mut self.leases[index].version;
         let response = is_taken.then(|| match &request.write {
-            Some(write) if write.names.contains(current) => {
+            Some(write) if write.accepted_versions.contains(current) => {
                 *current = write.version.clone();
                 Response::Applied
             }
@@ -253,7 +253,7 @@ impl ManyLeases {
                 lease: self.timing.lease(),
                 released: false,
                 writer: Writer::Ours,
-                token: Some(1),
+                fencing_token: Some(1),
                 plan: Plan::default(),
                 instructions: None,
             })),
@@ -280,7 +280,7 @@ impl ManyLeases {
             _ => self.fail(index, &request, true),
         }
         if response.is_some() {
-            self.sockets.answered(socket, now);
+            self.sockets.on_response(socket, now);
         }
         request.attempts.into_iter().for_each(|socket| self.close(socket));
         self.drive(index);

@@ -102,13 +102,13 @@ impl Store {
         if self.malformed || self.record.as_ref().map(|record| &record.version) != expected {
             return Ok(false);
         }
-        let token = self.record.as_ref().and_then(|record| record.token);
+        let token = self.record.as_ref().and_then(|record| record.fencing_token);
         self.replace(Some(ObservedRecord {
             version,
             lease,
             released: false,
             writer: Writer::ThirdParty,
-            token,
+            fencing_token: token,
             plan: Plan::default(),
             // dynamolock keeps attributes that it does not know.
             instructions: self.record.as_ref().and_then(|record| record.instructions.clone()),

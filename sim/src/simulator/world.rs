@@ -31,8 +31,9 @@ use super::third_party::{ThirdParty, ThirdPartyRequest};
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Act, ClaimBackoff, Consistency, EndReason, Loss, MOST_PAUSE, Moment, ObservedRecord, OnDrainTimeout, Phase, Plan,
-    ReadResult, ReleaseOutcome, Renewal, Response, SentAt, Step, Term, TermPolicy, Version, Write, WriteKind, Writer,
+    ClaimBackoff, Consistency, EndReason, Loss, MOST_PAUSE, Moment, ObservedRecord, OnDrainTimeout, Phase, Plan,
+    ReadResult, ReleaseOutcome, Renewal, Response, SentAt, Step, Term, TermPolicy, TermStep, Version, Write, WriteKind,
+    Writer,
 };
 use crate::record::{Instruct, own_write};
 use crate::timing::Timing;

@@ -59,7 +59,7 @@ fn observed(name: &str) -> ObservedRecord {
         lease: ms(L),
         released: false,
         writer: Writer::Ours,
-        token: Some(4),
+        fencing_token: Some(4),
         plan: Plan::default(),
         instructions: None,
     }

@@ -10,7 +10,7 @@ use crate::protocol::types::{HolderTiming, PollRequest};
 
 /// Where fencing tokens come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Tokens {
+pub(crate) enum FencingTokenSource {
     Disabled,
     LockRecord,
     FenceRecord,
@@ -34,13 +34,13 @@ pub(crate) enum Reentry {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct CampaignPolicy {
     pub(crate) timing: HolderTiming,
-    pub(crate) poll: Duration,
+    pub(crate) poll_interval: Duration,
     /// A request without a response for this long is overdue.
     pub(crate) attempt_timeout: Duration,
     /// The caller's own period between reads. Without one, reads follow the heartbeats of the holder.
     pub(crate) refresh: Option<Duration>,
     pub(crate) wait: WaitPolicy,
-    pub(crate) tokens: Tokens,
+    pub(crate) fencing: FencingTokenSource,
     /// The client deletes records on release, so a free lock has none.
     pub(crate) deletes: bool,
     pub(crate) goal: Goal,
@@ -95,14 +95,14 @@ impl CampaignPolicy {
 
     /// R6: without tokens an absent record was released. With tokens it was lost, and its lease may last.
     pub(super) fn absence(&self) -> Absence {
-        match self.tokens {
-            Tokens::Disabled => Absence::Free,
-            Tokens::LockRecord | Tokens::FenceRecord => Absence::WaitsOutLease,
+        match self.fencing {
+            FencingTokenSource::Disabled => Absence::Free,
+            FencingTokenSource::LockRecord | FencingTokenSource::FenceRecord => Absence::WaitsOutLease,
         }
     }
 
     pub(super) fn period(&self) -> Duration {
-        self.refresh.unwrap_or(self.poll)
+        self.refresh.unwrap_or(self.poll_interval)
     }
 
     pub(super) fn candidate(&self, create_first: bool) -> Candidate {

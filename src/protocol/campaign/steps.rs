@@ -21,7 +21,7 @@ pub(crate) struct Conditions<E> {
     /// The item under this key is a side record of another election.
     pub(crate) collision: Option<E>,
     /// A claim on the latest version would get no fencing token.
-    pub(crate) no_token: Option<E>,
+    pub(crate) no_fencing_token: Option<E>,
     /// The wall clock, as the time since 1970. It decides only for how long a caller waits.
     pub(crate) wall: Duration,
 }
@@ -36,7 +36,7 @@ impl<E> Conditions<E> {
         lacks_attributes: false,
         table: Table::Usable,
         collision: None,
-        no_token: None,
+        no_fencing_token: None,
         wall: Duration::ZERO,
     };
 }
@@ -57,14 +57,14 @@ pub(crate) enum Table<E> {
 pub(crate) enum CampaignStep<E> {
     /// Step again at this moment, or earlier when the [ticket](super::Campaign::ticket) is woken or a condition changes.
     Wait(Option<Moment>),
-    /// Read the record, observe it, and call [`Campaign::read_answered`](super::Campaign::read_answered) or [`Campaign::read_failed`](super::Campaign::read_failed). The read has
+    /// Read the record, observe it, and call [`Campaign::read_succeeded`](super::Campaign::read_succeeded) or [`Campaign::read_failed`](super::Campaign::read_failed). The read has
     /// failed if it takes longer than `within`.
     Read { consistency: Consistency, within: Option<Duration> },
     /// Check the table. Call [`Campaign::preparation_failed`](super::Campaign::preparation_failed) if the claim must wait for another check.
     CheckTable { is_try: bool },
-    /// Read the fence record, and call [`Campaign::fence_answered`](super::Campaign::fence_answered) or [`Campaign::preparation_failed`](super::Campaign::preparation_failed).
+    /// Read the fence record, and call [`Campaign::fence_read_succeeded`](super::Campaign::fence_read_succeeded) or [`Campaign::preparation_failed`](super::Campaign::preparation_failed).
     ReadFence,
-    /// Wait until this moment. Meanwhile send a claim that cannot succeed, and call [`Campaign::probe_answered`](super::Campaign::probe_answered).
+    /// Wait until this moment. Meanwhile send a claim that cannot succeed, and call [`Campaign::probe_succeeded`](super::Campaign::probe_succeeded).
     Probe(Moment),
     /// Report that only an operator can make a claim possible, and step again.
     Obstructed(Failure<E>),

@@ -41,7 +41,7 @@ impl<E: RequestError> Campaign<E> {
     pub(super) fn note_demand(&mut self, client: &mut Client<'_, E>) {
         self.report_progress(client);
         let Some(waiter) = self.waiter.as_mut().filter(|_| client.held_since.is_none()) else { return };
-        let wanted = waiter.observed(self.policy.poll, self.policy.lock().choices, client);
+        let wanted = waiter.observed(self.policy.poll_interval, self.policy.lock().choices, client);
         self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
         // A caller that sets a period gets exactly that.
         if self.policy.refresh.is_none() {
@@ -54,14 +54,14 @@ impl<E: RequestError> Campaign<E> {
         let Some(waiter) = &self.waiter else { return };
         match self.last_failure.as_ref().or(self.claim_failure.as_ref()) {
             Some(failure) => waiter.report_failure(failure, client),
-            None => waiter.report_answer(client),
+            None => waiter.report_response(client),
         }
     }
 
     /// Whether the store has answered so recently that no request since can be overdue.
     pub(super) fn was_just_answered(&self, client: &Client<'_, E>) -> bool {
         let is_recent = |at: Moment| client.now.since(at) < self.policy.attempt_timeout;
-        self.waiter.as_ref().and_then(|waiter| waiter.answered_at(client)).is_some_and(is_recent)
+        self.waiter.as_ref().and_then(|waiter| waiter.last_response_at(client)).is_some_and(is_recent)
     }
 
     /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.

@@ -10,13 +10,13 @@ use crate::protocol::types::Version;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Claimable {
     expected: Option<Version>,
-    token: u64,
+    fencing_token: u64,
 }
 
 impl Claimable {
     /// Only the module of the observation can call this.
-    pub(super) fn new(expected: Option<Version>, token: u64) -> Self {
-        Self { expected, token }
+    pub(super) fn new(expected: Option<Version>, fencing_token: u64) -> Self {
+        Self { expected, fencing_token }
     }
 
     /// The version that the claim replaces. `None`: it creates the record, on the condition that there is none.
@@ -24,12 +24,12 @@ impl Claimable {
         self.expected.as_ref()
     }
 
-    pub(crate) fn token(&self) -> u64 {
-        self.token
+    pub(crate) fn fencing_token(&self) -> u64 {
+        self.fencing_token
     }
 
     /// The same claim with a fencing token above `seen`. No method lowers the token.
     pub(crate) fn above(self, seen: u64) -> Self {
-        Self { token: self.token.max(seen.saturating_add(1)), ..self }
+        Self { fencing_token: self.fencing_token.max(seen.saturating_add(1)), ..self }
     }
 }

@@ -66,10 +66,10 @@ pub(crate) struct Contention {
     round_trip: Duration,
 }
 
-/// Detects a change of holder: every acquisition raises `next_token`, and every release clears `is_held`.
+/// Detects a change of holder: every acquisition raises `next_fencing_token`, and every release clears `is_held`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct SeenHolder {
-    next_token: u64,
+    next_fencing_token: u64,
     is_held: bool,
 }
 
@@ -120,7 +120,7 @@ impl Contention {
             self.has_competitor = true;
         }
 
-        let holder = Some(SeenHolder { next_token: known.next_token(), is_held });
+        let holder = Some(SeenHolder { next_fencing_token: known.next_fencing_token(), is_held });
         // This call must not be short-circuited, because it also updates `version_seen`.
         let has_new_holder_without_token = self.is_new_holder_without_token(known);
         let has_changed_hands = has_new_holder_without_token || holder != self.holder;
@@ -177,7 +177,7 @@ impl Contention {
     /// Detects a new holder of a lock without fencing tokens: the version has changed too soon to be a heartbeat.
     fn is_new_holder_without_token(&mut self, known: &Observation) -> bool {
         let Some((record, since)) = known.held() else { return false };
-        if record.token.is_some() {
+        if record.fencing_token.is_some() {
             return false;
         }
 
@@ -202,7 +202,7 @@ impl Contention {
     /// Records a lost race. The claim for `token` was sent at `claimed`, and `known` has the record that was stored
     /// instead.
     pub(crate) fn lost(&mut self, known: &Observation, token: u64, claimed: Moment, now: Moment) {
-        let started_turns = known.next_token().saturating_sub(token);
+        let started_turns = known.next_fencing_token().saturating_sub(token);
         let is_held = known.held_until().is_some();
         let completed_turns = started_turns.saturating_sub(u64::from(is_held));
 

@@ -46,9 +46,9 @@ impl OpenTurns {
 
     /// Shifts `wins` because the lock has a new holder. Without fencing tokens, unseen acquisitions can't be counted.
     pub(super) fn count_turn(&mut self, known: &Observation) {
-        let next_token = known.next_token();
-        let turns = next_token.saturating_sub(self.counted_token).max(1);
-        self.counted_token = next_token;
+        let next_fencing_token = known.next_fencing_token();
+        let turns = next_fencing_token.saturating_sub(self.counted_token).max(1);
+        self.counted_token = next_fencing_token;
         self.wins = if turns < u64::from(u64::BITS) { self.wins << turns } else { 0 };
     }
 

@@ -159,7 +159,11 @@ impl PollSchedule {
     /// When to reread a record that has been free since `since`, while this candidate lets others claim first. Another
     /// candidate usually claims immediately, so the first read comes soon, and the pauses then double.
     pub(crate) fn free(&self, since: Moment, now: Moment) -> Moment {
-        if self.read_budget.is_some() { now.after(now.since(since).max(Plan::MIN_POLL)) } else { Moment::NEVER }
+        if self.read_budget.is_some() {
+            now.after(now.since(since).max(Plan::MIN_POLL_INTERVAL))
+        } else {
+            Moment::NEVER
+        }
     }
 }
 
@@ -169,7 +173,7 @@ fn requested_period((found, since): (&ObservedRecord, Moment), now: Moment) -> O
     if now >= overdue_at {
         return None;
     }
-    found.plan.poll.map(|poll| poll.max(Plan::MIN_POLL))
+    found.plan.poll_interval.map(|poll| poll.max(Plan::MIN_POLL_INTERVAL))
 }
 
 /// The fencing token and heartbeat period of the record's holder, if it renews on a schedule.
@@ -179,7 +183,7 @@ fn schedule_key(record: &ObservedRecord) -> Option<(Option<u64>, Duration)> {
     if heartbeat >= record.lease {
         return None;
     }
-    Some((record.token, heartbeat))
+    Some((record.fencing_token, heartbeat))
 }
 
 impl ReadBudget {

@@ -171,7 +171,7 @@ impl Sockets {
     }
 
     /// Records the latency of an attempt that the store has answered.
-    pub(crate) fn answered(&mut self, socket: Socket, now: Moment) {
+    pub(crate) fn on_response(&mut self, socket: Socket, now: Moment) {
         let first = self.first_attempts.get(&socket).map(|first| first.sent);
         let Some(sent) = first.or_else(|| self.resends.get(&socket).copied()) else { return };
         self.delays.answered(now.since(sent), first.is_some(), now);

@@ -208,7 +208,7 @@ impl Waiter {
     }
 
     /// Tells the waiters behind this one that the store has answered.
-    pub(crate) fn report_answer<E>(&self, client: &mut Client<'_, E>) {
+    pub(crate) fn report_response<E>(&self, client: &mut Client<'_, E>) {
         client.key.queue.report(RequestOutcome::Answered(client.now), &mut client.all_keys.tickets);
     }
 
@@ -221,7 +221,7 @@ impl Waiter {
     }
 
     /// When the store last answered a request of this queue. `None` if it never has, or if a request has failed since.
-    pub(crate) fn answered_at<E>(&self, client: &Client<'_, E>) -> Option<Moment> {
+    pub(crate) fn last_response_at<E>(&self, client: &Client<'_, E>) -> Option<Moment> {
         if let Some(RequestOutcome::Answered(at)) = client.key.queue.last_outcome() { Some(*at) } else { None }
     }
 

@@ -71,7 +71,7 @@ impl Expression {
         }
         self.name("#version", attribute::VERSION);
         condition.push_str("#version IN (");
-        for (index, version) in write.names.iter().enumerate() {
+        for (index, version) in write.accepted_versions.iter().enumerate() {
             let placeholder = format!(":known{index}");
             condition.extend([if index > 0 { ", " } else { "" }, &placeholder]);
             self.values.insert(placeholder, string(version.as_str()));
@@ -103,7 +103,7 @@ impl Expression {
     fn changes(&mut self, write: &Write, fields: &RecordFields) {
         self.version_and_stamp(&write.version);
         match write.kind {
-            WriteKind::Claim { token } => self.claim(write, fields, token),
+            WriteKind::Claim { fencing_token: token } => self.claim(write, fields, token),
             // R1: every renewal writes the whole state that the holder wants.
             WriteKind::Renew => {
                 self.schedule(write, fields);
@@ -117,7 +117,7 @@ impl Expression {
                 } else {
                     self.released();
                 }
-                let withdrawn = write.withdrawn_token.filter(|_| fields.token_change == TokenChange::Set);
+                let withdrawn = write.withdrawn_fencing_token.filter(|_| fields.token_change == TokenChange::Set);
                 match (fields.sealed.or(withdrawn), fields.token_change) {
                     (Some(token), _) => self.token(token),
                     // R6: this may take back a claim that was never applied. With our stamp, the token of another
@@ -152,7 +152,7 @@ impl Expression {
         if write.plan.heartbeat.is_none() {
             self.remove("#heartbeat", attribute::HEARTBEAT);
         }
-        if write.plan.poll.is_none() {
+        if write.plan.poll_interval.is_none() {
             self.remove("#poll", attribute::POLL);
         }
         match &fields.candidate {
@@ -197,7 +197,7 @@ impl Expression {
         if let Some(ending) = write.plan.ending {
             self.set("#ending", attribute::ENDING, ":ending", millis(ending));
         }
-        if let Some(poll) = write.plan.poll {
+        if let Some(poll) = write.plan.poll_interval {
             self.set("#poll", attribute::POLL, ":poll", millis(poll));
         }
     }
@@ -291,7 +291,17 @@ mod tests {
         let names = ["old", "new"].map(Version::new).into_iter().collect();
         let plan = Plan { heartbeat: Some(Duration::from_millis(2_500)), ..Plan::default() };
         let (version, lease) = (Version::new("new"), Duration::from_secs(10));
-        Write { kind, version, names, or_absent, withdrawn_token: None, unless_asked: false, pauses: 0, lease, plan }
+        Write {
+            kind,
+            version,
+            accepted_versions: names,
+            or_absent,
+            withdrawn_fencing_token: None,
+            unless_asked: false,
+            pauses: 0,
+            lease,
+            plan,
+        }
     }
 
     #[test]
@@ -300,8 +310,8 @@ mod tests {
         assert_eq!(of(WriteKind::Renew, false), "#version IN (:known0, :known1) AND attribute_not_exists(#released)");
         assert_eq!(of(WriteKind::Release, false), "#version IN (:known0, :known1)");
         let free = format!("#version IN (:known0, :known1) AND attribute_not_exists(#pause) AND {FEWER_PAUSES}");
-        assert_eq!(of(WriteKind::Claim { token: 2 }, false), free);
-        assert_eq!(of(WriteKind::Claim { token: 1 }, true), format!("attribute_not_exists(#key) OR ({free})"));
+        assert_eq!(of(WriteKind::Claim { fencing_token: 2 }, false), free);
+        assert_eq!(of(WriteKind::Claim { fencing_token: 1 }, true), format!("attribute_not_exists(#key) OR ({free})"));
         let listening = Write { unless_asked: true, ..write(WriteKind::Renew, false) };
         let condition = Expression::of(&listening, &fields(), "key").condition;
         assert!(condition.ends_with(" AND attribute_not_exists(#request)"), "{condition}");
@@ -309,7 +319,7 @@ mod tests {
 
     #[test]
     fn claim_sets_fields_and_removes_release_mark() {
-        let expression = Expression::of(&write(WriteKind::Claim { token: 7 }, false), &fields(), "key");
+        let expression = Expression::of(&write(WriteKind::Claim { fencing_token: 7 }, false), &fields(), "key");
         assert!(expression.update.contains("REMOVE #released"), "{}", expression.update);
         assert!(!expression.update.contains("ADD"), "{}", expression.update);
         assert_eq!(expression.values[":token"], AttributeValue::N("7".into()));
@@ -320,14 +330,14 @@ mod tests {
     #[test]
     fn claim_without_token_removes_stored_token() {
         let forgets = RecordFields { token_change: TokenChange::Forget, ..fields() };
-        let expression = Expression::of(&write(WriteKind::Claim { token: 7 }, false), &forgets, "key");
+        let expression = Expression::of(&write(WriteKind::Claim { fencing_token: 7 }, false), &forgets, "key");
         assert!(expression.update.contains("REMOVE #token, #released"), "{}", expression.update);
         assert!(!expression.values.contains_key(":token"));
     }
 
     #[test]
     fn expressions_use_placeholders_for_all_user_text() {
-        let kinds = [WriteKind::Claim { token: 7 }, WriteKind::Renew, WriteKind::Release];
+        let kinds = [WriteKind::Claim { fencing_token: 7 }, WriteKind::Renew, WriteKind::Release];
         for (kind, or_absent) in kinds.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
             let expression = Expression::of(&write(kind, or_absent), &fields(), "key");
             let text = format!("{} {}", expression.update, expression.condition);

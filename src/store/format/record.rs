@@ -17,7 +17,8 @@ use super::schema::Schema;
 use super::stamp::writer;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{
-    Cut, EndReason, Instruction, Instructions, MAX_TOKEN, ObservedRecord, Plan, ReadResult, Version, Writer, written_at,
+    EndReason, Instruction, Instructions, MAX_FENCING_TOKEN, ObservedRecord, Plan, ReadResult, Truncated, Version,
+    Writer, written_at,
 };
 use crate::timing::{MAX_LEASE, MIN_LEASE};
 
@@ -215,7 +216,7 @@ impl LockRecord {
 
     /// Whether the fencing token is the largest one there is, so that no term can follow.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.token.is_some_and(|token| token >= MAX_TOKEN)
+        self.token.is_some_and(|token| token >= MAX_FENCING_TOKEN)
     }
 
     /// The error for a record of a newer format, whose attributes may have another meaning (R14: it is not taken over).
@@ -241,7 +242,7 @@ impl LockRecord {
             lease: self.lease,
             released: self.released,
             writer: self.writer,
-            token: self.token,
+            fencing_token: self.token,
             plan: self.plan,
             instructions: self.instructions.clone(),
         }
@@ -253,8 +254,8 @@ impl fmt::Debug for LockRecord {
         // The data may contain secrets, so only its length is shown.
         f.debug_struct("LockRecord")
             .field("key", &self.key)
-            .field("owner", &Cut(&self.owner))
-            .field("version", &Cut(self.version()))
+            .field("owner", &Truncated(&self.owner))
+            .field("version", &Truncated(self.version()))
             .field("lease", &self.lease)
             .field("released", &self.released)
             .field("data_bytes", &self.data.as_ref().map(Vec::len))
@@ -394,7 +395,7 @@ pub(in crate::store) fn lease(item: &Item) -> Result<(Duration, LeaseFormat), Ma
 /// The fencing token, whichever client wrote it.
 pub(in crate::store) fn token(item: &Item) -> Result<Option<u64>, Malformed> {
     let token = number(item, attribute::TOKEN)?;
-    if token.is_some_and(|token| token > MAX_TOKEN) {
+    if token.is_some_and(|token| token > MAX_FENCING_TOKEN) {
         return Err(Malformed { attribute: attribute::TOKEN, problem: "is larger than any token can be" });
     }
     Ok(token)
@@ -405,7 +406,7 @@ fn plan(item: &Item) -> Result<Plan, Malformed> {
     Ok(Plan {
         heartbeat: millis(item, attribute::HEARTBEAT)?,
         ending: millis(item, attribute::ENDING)?,
-        poll: millis(item, attribute::POLL)?,
+        poll_interval: millis(item, attribute::POLL)?,
     })
 }
 
@@ -464,7 +465,7 @@ mod tests {
         assert_eq!((ours.writer(), ours.fencing_token()), (Writer::Ours, Some(7)));
         let stale = record(&[("stampedVersion", s("1:v0")), ("fencingToken", AttributeValue::N("7".into()))]);
         assert_eq!((stale.writer(), stale.fencing_token()), (Writer::ThirdParty, None));
-        assert!(stale.observed().token == Some(7), "the next token is above it all the same");
+        assert!(stale.observed().fencing_token == Some(7), "the next token is above it all the same");
         assert_eq!(record(&[("stampedVersion", s("2:v1"))]).writer(), Writer::Newer);
         assert_eq!(record(&[]).writer(), Writer::ThirdParty);
     }
@@ -510,8 +511,8 @@ mod tests {
     fn forged_token_is_malformed_or_ignored() {
         let forged = ("fencingToken", AttributeValue::N(u64::MAX.to_string()));
         assert!(decode(&item(&[("stampedVersion", s("1:v1")), forged.clone()])).is_err());
-        assert_eq!(record(&[forged]).observed().token, None);
-        assert_eq!(record(&[("fencingToken", s("seven"))]).observed().token, None);
+        assert_eq!(record(&[forged]).observed().fencing_token, None);
+        assert_eq!(record(&[("fencingToken", s("seven"))]).observed().fencing_token, None);
     }
 
     #[test]

@@ -154,7 +154,7 @@ fn store(answer: FuzzedResponse) -> Store {
 async fn write(store: &Store, operation: &str) -> Option<Result<Written, Error>> {
     let delete_on_release = operation == "DeleteItem";
     let kind = match operation {
-        "UpdateItem" => WriteKind::Claim { token: 7 },
+        "UpdateItem" => WriteKind::Claim { fencing_token: 7 },
         "DeleteItem" => WriteKind::Release,
         _ => return None,
     };
@@ -164,9 +164,9 @@ async fn write(store: &Store, operation: &str) -> Option<Result<Written, Error>>
     let write = Write {
         kind,
         version,
-        names,
+        accepted_versions: names,
         or_absent: false,
-        withdrawn_token: None,
+        withdrawn_fencing_token: None,
         unless_asked: false,
         pauses: 0,
         lease,

@@ -106,7 +106,7 @@ impl Permit {
     }
 
     pub(super) fn answered(&self) {
-        self.permits.input(|state, now| state.sockets.answered(self.socket, now));
+        self.permits.input(|state, now| state.sockets.on_response(self.socket, now));
     }
 }
 

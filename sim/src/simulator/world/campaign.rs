@@ -8,9 +8,9 @@ use super::{Answer, World, nanos};
 use crate::client::{Failed, LOCK, policy};
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
-    Absence, Campaign, CampaignPolicy, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, Goal, Holder,
-    LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, PollRequest, ReadResult, SentAt, Table, TakeBackReason,
-    Takeover, Tokens, Verdict, WaitPolicy,
+    Absence, Campaign, CampaignPolicy, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency,
+    FencingTokenSource, Goal, Holder, LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, PollRequest,
+    ReadResult, SentAt, Table, TakeBackReason, Takeover, Verdict, WaitPolicy,
 };
 use crate::simulator::node::{Awaits, Caller, InFlight, Leasing, Request};
 
@@ -67,12 +67,12 @@ impl World {
             (!scenario.phase_locked).then(|| node.timing.poll())
         };
         let tokens = match (scenario.deletes, scenario.fence) {
-            (true, _) => Tokens::Disabled,
-            (false, true) => Tokens::FenceRecord,
-            (false, false) => Tokens::LockRecord,
+            (true, _) => FencingTokenSource::Disabled,
+            (false, true) => FencingTokenSource::FenceRecord,
+            (false, false) => FencingTokenSource::LockRecord,
         };
         let usual = policy(node.timing, holder_timing(node.timing), goal);
-        let policy = CampaignPolicy { refresh, wait, tokens, deletes: scenario.deletes, ..usual };
+        let policy = CampaignPolicy { refresh, wait, fencing: tokens, deletes: scenario.deletes, ..usual };
         self.callers += 1;
         node.calls += u64::from(wait != WaitPolicy::Unlimited);
         node.callers.push(Caller {
@@ -182,7 +182,7 @@ impl World {
             (Request::Read(consistency), Some(Answer::Read(seen))) => {
                 let verdict = memory.key.observation.verdict(now, Absence::WaitsOutLease);
                 let was_malformed = verdict == Verdict::Blocked(Obstacle::Malformed);
-                let outcome = memory.read_answered(campaign, seen, (flight.sent, *consistency), now, jitter);
+                let outcome = memory.read_succeeded(campaign, seen, (flight.sent, *consistency), now, jitter);
                 let names = campaign.nomination(&memory.client(now, &jitter), || Table::Usable).cloned();
                 self.count_read(index, outcome, was_malformed);
                 if let Some(names) = names {
@@ -193,7 +193,7 @@ impl World {
                 let error = if answer.is_some() { Failed::NEEDS_OPERATOR } else { Failed::NO_ANSWER };
                 campaign.read_failed(error, &mut memory.client(now, &jitter));
             }
-            (_, Some(Answer::Permitted)) => campaign.probe_answered(&mut memory.client(now, &jitter)),
+            (_, Some(Answer::Permitted)) => campaign.probe_succeeded(&mut memory.client(now, &jitter)),
             _ => {}
         }
     }

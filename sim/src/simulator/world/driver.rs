@@ -42,7 +42,7 @@ impl World {
             (Request::Write(write), Some(Answer::Write(Response::Applied))) => {
                 let own = match write.kind {
                     WriteKind::Release if self.scenario.deletes && !write.or_absent => Some(ReadResult::Absent),
-                    _ => own_write(&write, leasing.holder.token()),
+                    _ => own_write(&write, leasing.holder.fencing_token()),
                 };
                 if let Some(own) = own {
                     node.memory.observe(own, open.sent, now, Consistency::Strong);
@@ -64,10 +64,10 @@ impl World {
                 let class = match answer {
                     Some(_) => ClaimFailure::NeedsOperator,
                     None if self.writes_refused.contains(&self.now) => ClaimFailure::Throttled,
-                    None => ClaimFailure::NoAnswer,
+                    None => ClaimFailure::NoResponse,
                 };
                 // An attempt without an answer may still be applied.
-                let is_rejection = class != ClaimFailure::NoAnswer && open.open == 0;
+                let is_rejection = class != ClaimFailure::NoResponse && open.open == 0;
                 match request {
                     Request::Write(write) if is_rejection => leasing.holder.on_rejection(&write.version, now, jitter),
                     Request::Write(write) => {
@@ -108,7 +108,7 @@ impl World {
     fn drive_lease(&mut self, index: usize, now: Moment) -> ControlFlow<Option<Moment>> {
         let Some(leasing) = self.nodes[index].leasing_mut() else { return ControlFlow::Break(None) };
         let (phase, misses) = (leasing.holder.phase(), leasing.holder.misses());
-        match leasing.holder.poll(now) {
+        match leasing.holder.step(now) {
             _ if matches!(phase, Phase::Ended(_) | Phase::Refused) => self.acquisition_over(index),
             _ if leasing.holder.misses() > misses => self.claim_failed(index, Failed::NO_ANSWER),
             Step::Send => self.write(index, now),
@@ -151,10 +151,10 @@ impl World {
         let acquisition = leasing.acquisition;
         // Before the write leaves, as in the crate.
         let last = Version::new(format!("{version:?}-will"));
-        leasing.will = leasing.holder.last_will(last.clone()).map(Rc::new);
+        leasing.will = leasing.holder.crash_release(last.clone()).map(Rc::new);
         self.store.register(&last, acquisition, index);
         let in_use = leasing.held.as_ref().is_some_and(|held| held.working || held.cancelled.is_none());
-        if write.unless_asked && leasing.holder.asked().is_some() {
+        if write.unless_asked && leasing.holder.step_down_request().is_some() {
             self.fail(format!("R15: node {index} sends a renewal that the request it has heard must refuse"));
         }
         self.seal_notes_version(index, &version, false);
@@ -196,8 +196,9 @@ impl World {
             let is_released = phase == Phase::Ended(ReleaseOutcome::Released);
             node.memory.set_held(None);
             if let Some(reason) = held.cancelled {
-                let (token, handed_off) = (leasing.holder.token(), held.handed_off);
-                let last = EndedTerm { at: now, reason, token, handed_off, failures: WorkFailures::default() };
+                let (token, handed_off) = (leasing.holder.fencing_token(), held.handed_off);
+                let last =
+                    EndedTerm { at: now, reason, fencing_token: token, handed_off, failures: WorkFailures::default() };
                 backoff =
                     ClaimBackoff::after_term(last, timing.holder_timing(Renewal::Scheduled), timing.poll(), jitter);
             }

@@ -266,7 +266,7 @@ impl World {
             lease: if self.rng.bool() { Duration::from_secs(1) } else { lease },
             released: self.rng.bool(),
             writer,
-            token: self.rng.bool().then(|| self.rng.u64(0..100)),
+            fencing_token: self.rng.bool().then(|| self.rng.u64(0..100)),
             plan,
             instructions: None,
         })
@@ -276,7 +276,7 @@ impl World {
     fn forged_plan(&mut self) -> Plan {
         let mut any =
             || self.rng.bool().then(|| Duration::from_millis(self.rng.u64(0..100_000) / self.rng.u64(1..1_000)));
-        Plan { heartbeat: any(), ending: any(), poll: any() }
+        Plan { heartbeat: any(), ending: any(), poll_interval: any() }
     }
 
     fn repair_later(&mut self) {
@@ -292,11 +292,12 @@ impl World {
         }
         self.stats.counts.repairs += 1;
         self.versions += 1;
-        let token = self.store.record.as_ref().and_then(|record| record.token);
+        let token = self.store.record.as_ref().and_then(|record| record.fencing_token);
         let version = Version::new(format!("repaired-{}", self.versions));
         let lease = self.nodes[0].timing.lease();
         let (writer, plan, instructions) = (Writer::Ours, Plan::default(), None);
-        let repaired = ObservedRecord { version, lease, released: true, writer, token, plan, instructions };
+        let repaired =
+            ObservedRecord { version, lease, released: true, writer, fencing_token: token, plan, instructions };
         if let Err(what) = self.store.forge(repaired) {
             self.fail(what);
         }

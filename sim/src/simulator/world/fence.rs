@@ -17,7 +17,7 @@ impl World {
     pub(super) fn begin_seal(&mut self, index: usize, seen: Option<u64>, now: Moment) {
         let validity = self.nodes[index].timing.validity();
         let Some(leasing) = self.nodes[index].leasing_mut() else { return };
-        let sealing = Sealing::new(leasing.holder.token(), seen, now, validity);
+        let sealing = Sealing::new(leasing.holder.fencing_token(), seen, now, validity);
         leasing.seal = Some(Seal { sealing, flight: None, written: None });
     }
 
@@ -31,15 +31,15 @@ impl World {
             _ if holder.phase() != Phase::Holding => return Some(Err(Failed::NO_ANSWER)),
             _ if seal.flight.is_some() => {}
             SealStep::Done(token) => {
-                holder.set_token(token);
+                holder.set_fencing_token(token);
                 self.fence.sealed.insert(*acquisition, token);
                 return Some(Ok(()));
             }
-            SealStep::Renew if seal.sealing.wants_renewal() => holder.beat_now(now),
+            SealStep::Renew if seal.sealing.wants_renewal() => holder.renew_now(now),
             SealStep::Renew => {}
             SealStep::GiveUp => return Some(Err(Failed::NO_ANSWER)),
             SealStep::Exhausted => return Some(Err(Failed::NEEDS_OPERATOR)),
-            SealStep::Seal { token, seen } => {
+            SealStep::Seal { fencing_token: token, seen } => {
                 if seal.written.is_none_or(|(expected, _)| expected != seen) {
                     self.fence.seals += 1;
                     seal.written = Some((seen, self.fence.seals));
@@ -55,7 +55,7 @@ impl World {
     /// A write of this version is being sent, or an answer has shown it in the lock's record (`found`).
     pub(super) fn seal_notes_version(&mut self, index: usize, version: &Version, found: bool) {
         if let Some(Leasing { seal: Some(Seal { sealing, .. }), .. }) = self.nodes[index].leasing_mut() {
-            if found { sealing.finds(version) } else { sealing.sends(version) }
+            if found { sealing.on_version_seen(version) } else { sealing.on_write_sent(version) }
         }
     }
 
@@ -125,7 +125,7 @@ impl World {
                 if self.nodes[node].life != life {
                 } else if until > self.now {
                     self.queue.push(until, Event::Fence(event));
-                } else if self.fence_answered(node, flight, answer) {
+                } else if self.fence_read_succeeded(node, flight, answer) {
                     self.drive(node);
                 }
             }
@@ -147,13 +147,13 @@ impl World {
     }
 
     /// Returns whether the answer was awaited.
-    fn fence_answered(&mut self, index: usize, flight: u64, answer: FenceAnswer) -> bool {
+    fn fence_read_succeeded(&mut self, index: usize, flight: u64, answer: FenceAnswer) -> bool {
         let (now, jitter) = (self.local(index), self.rng.f64());
         let node = &mut self.nodes[index];
         if let Some(caller) = node.callers.iter_mut().find(|caller| caller.awaits == Awaits::Fence(flight)) {
             caller.awaits = Awaits::Time(Some(now));
             match answer {
-                FenceAnswer::Read(seen) => caller.campaign.fence_answered(seen),
+                FenceAnswer::Read(seen) => caller.campaign.fence_read_succeeded(seen),
                 _ => caller.campaign.preparation_failed(Failed::NO_ANSWER, &mut node.memory.client(now, &jitter)),
             }
             return true;
@@ -161,7 +161,7 @@ impl World {
         let seal = node.leasing_mut().and_then(|leasing| leasing.seal.as_mut());
         let Some(seal) = seal.filter(|seal| seal.flight == Some(flight)) else { return false };
         seal.flight = None;
-        seal.sealing.answered(if let FenceAnswer::Sealed(sealed) = answer { sealed } else { SealOutcome::Unknown });
+        seal.sealing.on_response(if let FenceAnswer::Sealed(sealed) = answer { sealed } else { SealOutcome::Unknown });
         true
     }
 
@@ -173,7 +173,7 @@ impl World {
             self.fence.order.entry(by).or_insert(next);
         } else if let (Some(token), Some(record)) = (self.fence.sealed.get(&by), &mut self.store.record) {
             // Renewals write the sealed token.
-            record.token = Some(*token);
+            record.fencing_token = Some(*token);
         }
     }
 

@@ -220,7 +220,7 @@ impl World {
             self.written_at = self.now;
             self.fence_sees_write(author, write.kind);
             match write.kind {
-                WriteKind::Claim { token } if before.0 != author => {
+                WriteKind::Claim { fencing_token: token } if before.0 != author => {
                     self.taken_over(author, token, before);
                     self.check_pause(paused);
                     let released = before.1.is_some_and(|(released, _)| released);

@@ -17,7 +17,7 @@ impl World {
     pub(super) fn instruct(&mut self, fault: Fault) {
         let Some(record) = self.store.record.clone().filter(|_| !self.store.malformed) else { return };
         let (hands_off, other) = (self.rng.bool(), self.rng.usize(0..self.nodes.len()));
-        let token = record.token.unwrap_or_default();
+        let token = record.fencing_token.unwrap_or_default();
         let names = names(other);
         let instruction = match fault {
             Fault::Ask => Instruct::StepDown { token, at_once: hands_off, successor: None },
@@ -33,7 +33,7 @@ impl World {
     /// An operator who nominates candidates that do not exist, again and again, also when all faults have stopped. That
     /// must not keep a leader from renewing, nor a follower from taking over.
     pub(super) fn nag(&mut self) {
-        if let Some(token) = self.store.record.as_ref().and_then(|record| record.token) {
+        if let Some(token) = self.store.record.as_ref().and_then(|record| record.fencing_token) {
             let nominee = format!("nobody-{}", self.now);
             self.send_instruction(Instruct::Nominate { token, nominee });
         }
@@ -103,7 +103,7 @@ impl World {
     /// I10: a leader steps down only if its own term was asked to.
     pub(super) fn check_asked(&mut self, index: usize) {
         let Some(leasing) = self.nodes[index].leasing() else { return };
-        let (acquisition, asked) = (leasing.acquisition, leasing.holder.asked().is_some());
+        let (acquisition, asked) = (leasing.acquisition, leasing.holder.step_down_request().is_some());
         if asked && !self.asked.contains(&acquisition) {
             self.fail(format!("I10: node {index} steps down, but nobody has asked acquisition {acquisition}"));
         }

@@ -11,7 +11,7 @@ impl World {
         if leasing.acquisition != acquisition || !leasing.held.as_ref().is_some_and(|held| held.working) {
             return;
         }
-        let token = leasing.holder.token();
+        let token = leasing.holder.fencing_token();
         if valid {
             let at = if self.happens(0.05) { self.now + self.rng.u64(0..20_000_000_000) } else { self.delayed() };
             self.stats.counts.effects += 1;

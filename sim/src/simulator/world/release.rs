@@ -9,8 +9,8 @@ use crate::simulator::node::{Awaits, Request};
 impl World {
     pub(super) fn step_release(&mut self, index: usize, now: Moment) {
         let node = &mut self.nodes[index];
-        if node.memory.key.take_news() {
-            for caller in node.callers.iter_mut().filter(|caller| caller.campaign.awaits_news()) {
+        if node.memory.key.take_release_change() {
+            for caller in node.callers.iter_mut().filter(|caller| caller.campaign.awaits_release_change()) {
                 if let Awaits::Time(until) = &mut caller.awaits {
                     *until = Some(now);
                 }
@@ -22,7 +22,11 @@ impl World {
             release.step(&mut leasing.holder, client);
         } else if leasing.holder.phase() == Phase::Releasing && leasing.held.as_ref().is_some_and(|held| held.is_lock) {
             let (poll, is_plain) = (node.timing.poll(), !self.scenario.deletes);
-            let policy = ReleasePolicy { poll, is_plain, token: is_plain.then(|| leasing.holder.token()) };
+            let policy = ReleasePolicy {
+                poll_interval: poll,
+                is_plain,
+                fencing_token: is_plain.then(|| leasing.holder.fencing_token()),
+            };
             leasing.release = Some(LockRelease::begin(&mut leasing.holder, policy, client));
         }
     }
@@ -32,7 +36,7 @@ impl World {
         let node = &mut self.nodes[index];
         let has_sent = node.in_flight.iter().any(|flight| flight.caller.is_none());
         let is_offered =
-            node.leasing().and_then(|leasing| leasing.release.as_ref()).is_some_and(LockRelease::awaits_news);
+            node.leasing().and_then(|leasing| leasing.release.as_ref()).is_some_and(LockRelease::awaits_release_change);
         if !is_offered || has_sent || node.passed_on.is_some() {
             return;
         }
@@ -49,7 +53,7 @@ impl World {
     pub(super) fn step_passed_on(&mut self, index: usize, now: Moment) -> Option<Moment> {
         let mut leasing = self.nodes[index].passed_on.take()?;
         leasing.release.as_ref()?.step(&mut leasing.holder, &self.nodes[index].memory.client(now, &0.0));
-        let outcome = match leasing.holder.poll(now) {
+        let outcome = match leasing.holder.step(now) {
             Step::Wait(until) => {
                 self.nodes[index].passed_on = Some(leasing);
                 return Some(until);

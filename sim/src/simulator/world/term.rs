@@ -25,19 +25,19 @@ impl World {
             }
             held.valid_until = held_until.filter(|_| !held.is_over);
             match act {
-                Act::Wait => {}
-                Act::Cancel(reason) => self.cancel(index, reason, before, now),
-                Act::EndValidity => held.end_validity(),
-                Act::LogAbort => {
+                TermStep::Wait => {}
+                TermStep::Cancel(reason) => self.cancel(index, reason, before, now),
+                TermStep::EndValidity => held.end_validity(),
+                TermStep::LogAbort => {
                     held.end_validity();
                     held.aborting = true;
                     // The process must be gone before another holder can act.
                     held.drain_until = Some(now.after(guard));
                 }
-                Act::Abort => return self.abort(index),
+                TermStep::Abort => return self.abort(index),
             }
             self.note_end(index, before);
-            if act == Act::Wait {
+            if act == TermStep::Wait {
                 return self.check_drain(index, now);
             }
         }
@@ -48,7 +48,7 @@ impl World {
         let (term, is_lock) = (Term::new(self.term_policy(index), now), self.scenario.locks);
         let node = &mut self.nodes[index];
         let Some(leasing) = node.leasing_mut() else { return };
-        let (token, acquisition) = (leasing.holder.token(), leasing.acquisition);
+        let (token, acquisition) = (leasing.holder.fencing_token(), leasing.acquisition);
         let valid_until = leasing.holder.held_until();
         let work_ends = self.scenario.turn.map(|turn| now.after(turn));
         leasing.seal = None;
@@ -67,7 +67,7 @@ impl World {
     fn term_policy(&self, index: usize) -> TermPolicy {
         let (scenario, timing) = (&self.scenario, self.nodes[index].timing);
         TermPolicy {
-            poll: timing.poll(),
+            poll_interval: timing.poll(),
             notice: if scenario.phase_locked { MOST_PAUSE.min(timing.heartbeat() * 2) } else { Duration::ZERO },
             drain: DRAIN + timing.guard(),
             on_drain_timeout: if scenario.aborts { OnDrainTimeout::Abort } else { OnDrainTimeout::LetExpire },

@@ -15,7 +15,7 @@ impl World {
         }
         let clock = self.nodes[index].clock;
         let Some(leasing) = self.nodes[index].leasing() else { return };
-        let (acquisition, token) = (leasing.acquisition, leasing.holder.token());
+        let (acquisition, token) = (leasing.acquisition, leasing.holder.fencing_token());
         let Some(will) = leasing.will.clone() else { return };
         // Where the clock stopped or was set back, only the fence protects from the work.
         let works = leasing.stopped.is_none() && leasing.held.as_ref().is_some_and(|held| held.working);

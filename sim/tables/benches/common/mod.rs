@@ -48,12 +48,12 @@ impl Leader {
     /// All steps of a heartbeat: it is due, it is sent, it is answered, and the next one is scheduled.
     pub(crate) fn heartbeat(&mut self) {
         let version = self.versions[self.heartbeats_sent % self.versions.len()].clone();
-        assert!(self.holder.poll(self.now) == Step::Send, "the heartbeat is due");
+        assert!(self.holder.step(self.now) == Step::Send, "the heartbeat is due");
         black_box(self.holder.begin(SentAt(self.now), version.clone()));
-        assert!(self.holder.poll(self.now) != Step::Send, "the next one is due later");
+        assert!(self.holder.step(self.now) != Step::Send, "the next one is due later");
         self.now = self.now.after(ROUND_TRIP);
         self.holder.on_response(&version, &Response::Applied, self.now, 0.5);
-        let Step::Wait(until) = self.holder.poll(self.now) else { panic!("not held: {:?}", self.holder.phase()) };
+        let Step::Wait(until) = self.holder.step(self.now) else { panic!("not held: {:?}", self.holder.phase()) };
         self.now = until;
         self.heartbeats_sent += 1;
     }
@@ -77,7 +77,7 @@ impl Follower {
                 lease: LEASE,
                 released: false,
                 writer: Writer::Ours,
-                token: Some(7),
+                fencing_token: Some(7),
                 plan,
                 instructions: None,
             })
@@ -99,7 +99,7 @@ impl Follower {
         let (seen, sent) = (self.records[self.heartbeats() % self.records.len()].clone(), SentAt(self.now));
         self.now = self.now.after(ROUND_TRIP);
         self.known.observe(seen, sent, ReceivedAt(self.now), consistency);
-        self.candidate.answered(&self.known, sent, self.now);
+        self.candidate.read_succeeded(&self.known, sent, self.now);
         let Next::Wait(until) = self.candidate.next(&self.known, self.now) else { panic!("it is held") };
         self.now = until;
     }

@@ -48,7 +48,7 @@ impl Process {
     /// The campaign must ask for a read, which shows this.
     fn reads(&mut self, campaign: &mut Campaign<Failed>, seen: ReadResult) {
         let Do::Read { consistency, .. } = self.step(campaign) else { panic!("no read: {campaign:?}") };
-        self.memory.read_answered(campaign, seen, (SentAt(at(self.now)), consistency), at(self.now), 1.0);
+        self.memory.read_succeeded(campaign, seen, (SentAt(at(self.now)), consistency), at(self.now), 1.0);
     }
 
     /// A campaign that has read this.
@@ -137,7 +137,7 @@ fn try_claims_again_only_if_its_claim_was_throttled_and_left_nothing_behind() {
 fn wait_that_is_over_names_its_true_cause() {
     let cause = |prepare: fn(&mut Process, &mut Campaign<Failed>)| {
         let mut process = Process::default();
-        let mut campaign = process.begin(CampaignPolicy { tokens: Tokens::FenceRecord, ..until(500) });
+        let mut campaign = process.begin(CampaignPolicy { fencing: FencingTokenSource::FenceRecord, ..until(500) });
         prepare(&mut process, &mut campaign);
         process.now = 500;
         process.step(&mut campaign)
@@ -295,7 +295,7 @@ fn free_record_is_not_claimed_while_anything_stands_in_the_way() {
         (Conditions { table: Table::Unchecked, ..Conditions::CLEAR }, Do::CheckTable { is_try: false }),
         (Conditions { table: Table::Unusable(DENIED), ..Conditions::CLEAR }, obstructed.clone()),
         (Conditions { collision: Some(DENIED), ..Conditions::CLEAR }, obstructed.clone()),
-        (Conditions { no_token: Some(DENIED), ..Conditions::CLEAR }, obstructed),
+        (Conditions { no_fencing_token: Some(DENIED), ..Conditions::CLEAR }, obstructed),
         (Conditions { lacks_attributes: true, ..Conditions::CLEAR }, strong_read),
     ];
     for (conditions, expected) in cases {
@@ -322,19 +322,20 @@ fn obstacle_fails_a_lock_and_slows_an_election_down() {
 fn token_of_a_claim_is_above_both_records_and_never_above_the_largest() {
     let claim = |token, seen| {
         let mut process = Process::default();
-        let free = ReadResult::Record(ObservedRecord { released: true, token: Some(token), ..observed("a") });
-        let mut campaign = process.after_read(CampaignPolicy { tokens: Tokens::FenceRecord, ..election() }, free);
+        let free = ReadResult::Record(ObservedRecord { released: true, fencing_token: Some(token), ..observed("a") });
+        let mut campaign =
+            process.after_read(CampaignPolicy { fencing: FencingTokenSource::FenceRecord, ..election() }, free);
         assert_eq!(process.step(&mut campaign), Do::ReadFence);
-        campaign.fence_answered(seen);
+        campaign.fence_read_succeeded(seen);
         match process.step(&mut campaign) {
-            Do::Claim { holder, .. } => Ok(holder.token()),
+            Do::Claim { holder, .. } => Ok(holder.fencing_token()),
             other => Err(other),
         }
     };
     assert_eq!([claim(4, None), claim(4, Some(2)), claim(4, Some(9))], [Ok(5), Ok(5), Ok(10)]);
-    assert_eq!(claim(MAX_TOKEN - 1, Some(MAX_TOKEN - 1)), Ok(MAX_TOKEN));
-    assert_eq!(claim(MAX_TOKEN, None), Err(Do::Obstructed(Failure::Exhausted { in_fence_record: false })));
-    assert_eq!(claim(4, Some(MAX_TOKEN)), Err(Do::Obstructed(Failure::Exhausted { in_fence_record: true })));
+    assert_eq!(claim(MAX_FENCING_TOKEN - 1, Some(MAX_FENCING_TOKEN - 1)), Ok(MAX_FENCING_TOKEN));
+    assert_eq!(claim(MAX_FENCING_TOKEN, None), Err(Do::Obstructed(Failure::Exhausted { in_fence_record: false })));
+    assert_eq!(claim(4, Some(MAX_FENCING_TOKEN)), Err(Do::Obstructed(Failure::Exhausted { in_fence_record: true })));
 }
 
 #[test]
@@ -348,7 +349,7 @@ fn follower_probes_its_permission_rarely_and_until_it_is_known() {
     assert!(matches!(process.step(&mut campaign), Do::Wait(_)));
     process.now += 1;
     assert!(matches!(process.step(&mut campaign), Do::Probe(_)));
-    campaign.probe_answered(&mut process.client());
+    campaign.probe_succeeded(&mut process.client());
     let mut next = process.after_read(election(), record("b"));
     assert!(matches!(process.step(&mut next), Do::Wait(_)));
 }
@@ -357,7 +358,7 @@ fn follower_probes_its_permission_rarely_and_until_it_is_known() {
 fn denial_makes_a_follower_probe_again_but_no_more_often() {
     let mut process = Process::default();
     let mut campaign = process.after_read(election(), record("a"));
-    campaign.probe_answered(&mut process.client());
+    campaign.probe_succeeded(&mut process.client());
     assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(POLL))));
 
     assert!(campaign.probe_again(&mut process.client()));
@@ -384,10 +385,10 @@ fn lease_is_handed_out_only_with_a_seal_and_while_it_is_valid() {
         (Err(THROTTLED), 0, ClaimStep::TakeBack(TakeBackReason::NotSealed)),
     ] {
         let mut process = Process::default();
-        let mut campaign =
-            process.after_read(CampaignPolicy { tokens: Tokens::FenceRecord, ..election() }, released("a"));
+        let mut campaign = process
+            .after_read(CampaignPolicy { fencing: FencingTokenSource::FenceRecord, ..election() }, released("a"));
         process.step(&mut campaign);
-        campaign.fence_answered(Some(4));
+        campaign.fence_read_succeeded(Some(4));
         let mut holder = process.claims(&mut campaign);
         holder.on_response(&version("c"), &Response::Applied, at(0), 0.0);
         assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::Seal { seen: Some(4) });

@@ -16,10 +16,10 @@ fn claim_backoff_lets_other_candidates_go_first() {
     // The delay counts from when this campaign first saw the record free. Meanwhile it is read.
     let mut delayed = candidate(ClaimBackoff { delay: ms(2_500), ..ClaimBackoff::default() });
     assert_eq!(delayed.next(&free, at(200)), read);
-    delayed.answered(&free, SentAt(at(210)), at(210));
+    delayed.read_succeeded(&free, SentAt(at(210)), at(210));
     assert_eq!(delayed.next(&free, at(300)), Next::Wait(at(210 + poll)));
     assert_eq!(delayed.next(&free, at(210 + poll)), read);
-    delayed.answered(&free, SentAt(at(2_300)), at(2_300));
+    delayed.read_succeeded(&free, SentAt(at(2_300)), at(2_300));
     assert_eq!(delayed.next(&free, at(2_300)), Next::Wait(at(200 + 2_500)), "the delay has its own timer");
     assert_eq!(delayed.next(&free, at(200 + 2_500)), claim);
     // Another candidate has led. The delay restarts when the record is free again.
@@ -29,10 +29,10 @@ fn claim_backoff_lets_other_candidates_go_first() {
     // `not_before` is a moment, whatever is read meanwhile. Yielding ends with the first token of
     // another holder.
     let mut later = candidate(ClaimBackoff { not_before: at(5_000), ..ClaimBackoff::default() });
-    later.answered(&free, SentAt(at(4_500)), at(4_500));
+    later.read_succeeded(&free, SentAt(at(4_500)), at(4_500));
     assert_eq!(later.next(&free, at(4_600)), Next::Wait(at(5_000)));
     assert_eq!(later.next(&free, at(5_000)), claim);
-    let yielding = || candidate(ClaimBackoff { yield_until: at(L), yield_token: 4, ..ClaimBackoff::default() });
+    let yielding = || candidate(ClaimBackoff { yield_until: at(L), last_fencing_token: 4, ..ClaimBackoff::default() });
     let mut alone = yielding();
     assert_eq!(alone.next(&free, at(200)), read);
     assert_eq!(alone.next(&free, at(L)), claim, "no other candidate has led");
@@ -41,14 +41,14 @@ fn claim_backoff_lets_other_candidates_go_first() {
     assert_eq!(yielding.next(&free, at(200)), read);
     yielding.next(&held(), at(300));
     assert_eq!(yielding.next(&free, at(400)), read, "a stale read showed the term that was handed off");
-    let other = ReadResult::Record(ObservedRecord { token: Some(5), ..observed("y") });
+    let other = ReadResult::Record(ObservedRecord { fencing_token: Some(5), ..observed("y") });
     yielding.next(&observation(&[(450, other)]), at(500));
     assert_eq!(yielding.next(&free, at(600)), claim, "another candidate has led");
     // A paused candidate reads, and claims nothing.
     let mut paused = candidate(ClaimBackoff::default());
     paused.set_paused(true);
     assert_eq!(paused.next(&free, at(200)), read);
-    paused.answered(&free, SentAt(at(200)), at(200));
+    paused.read_succeeded(&free, SentAt(at(200)), at(200));
     assert_eq!(paused.next(&free, at(300)), Next::Wait(at(200 + poll)));
     paused.set_paused(false);
     assert_eq!(paused.next(&free, at(300)), claim);
@@ -71,10 +71,10 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     assert_eq!(creating.next(&unknown, at(0)), Next::Claim(claimable(None, 1)), "it claims before it reads");
     // It polls, and takes over at the end of the lease.
     let mut polled = candidate();
-    polled.answered(&held(), SentAt(at(100)), at(100));
+    polled.read_succeeded(&held(), SentAt(at(100)), at(100));
     assert_eq!(polled.next(&held(), at(200)), Next::Wait(at(100 + poll)));
     assert_eq!(polled.next(&held(), at(100 + poll)), Next::Read(Consistency::Eventual));
-    polled.answered(&held(), SentAt(at(L - 200)), at(L - 200));
+    polled.read_succeeded(&held(), SentAt(at(L - 200)), at(L - 200));
     assert_eq!(polled.next(&held(), at(L - 100)), Next::Wait(at(100 + L)), "the end of the lease has its own timer");
     assert_eq!(polled.next(&held(), at(100 + L)), claim("x"));
     // Refused by a new version: claims again at once. By a known one: after a poll.
@@ -85,7 +85,7 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     refused.refused(ObserveOutcome::Same, at(500));
     assert_eq!(refused.next(&free, at(500)), Next::Wait(at(500 + poll)), "no tight loop");
     assert_eq!(refused.next(&free, at(500 + poll)), Next::Read(Consistency::Eventual), "it is read first");
-    refused.answered(&free, SentAt(at(510 + poll)), at(510 + poll));
+    refused.read_succeeded(&free, SentAt(at(510 + poll)), at(510 + poll));
     assert_eq!(refused.next(&free, at(510 + poll)), claim("x"));
     // Failures back off: P/8, doubled, up to P. Ten times that where only an operator can help.
     let mut failed = candidate();
@@ -99,12 +99,12 @@ fn candidate_reads_waits_and_claims_on_schedule() {
         failed.failed(false, at(0), 1.0);
     }
     assert_eq!(failed.next(&unknown, at(0)), Next::Wait(at(10 * poll)));
-    failed.answered(&free, SentAt(at(0)), at(0));
+    failed.read_succeeded(&free, SentAt(at(0)), at(0));
     assert_eq!(failed.next(&free, at(0)), claim("x"), "a read that succeeds resets it");
     // A record that is never taken over is read rarely.
     let blocked = observation(&[(100, ReadResult::Malformed)]);
     let mut slow = candidate();
-    slow.answered(&blocked, SentAt(at(100)), at(100));
+    slow.read_succeeded(&blocked, SentAt(at(100)), at(100));
     assert_eq!(slow.next(&blocked, at(200)), Next::Wait(at(100 + 10 * poll)));
     assert_eq!(slow.next(&blocked, at(100 + 10 * poll)), Next::Read(Consistency::Eventual));
 }
@@ -130,10 +130,10 @@ fn claim_backoff_follows_from_last_term() {
         (EndReason::TakenOver, 3, 0.5, 0, 6_000),
     ] {
         for (handed_off, yields) in [(false, yields), (true, L)] {
-            let last = EndedTerm { at: at(1_000), reason, token: 7, handed_off, failures: failed(failures, 0) };
+            let last = EndedTerm { at: at(1_000), reason, fencing_token: 7, handed_off, failures: failed(failures, 0) };
             let backoff = ClaimBackoff::after_term(last, timing(), ms(1_000), jitter);
             let (not_before, yield_until) = (at(1_000 + pause), at(1_000 + yields));
-            let expected = ClaimBackoff { not_before, yield_until, yield_token: 7, delay: Duration::ZERO };
+            let expected = ClaimBackoff { not_before, yield_until, last_fencing_token: 7, delay: Duration::ZERO };
             assert_eq!(backoff, expected, "{reason} {failures}");
         }
     }

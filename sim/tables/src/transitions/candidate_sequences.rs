@@ -39,7 +39,7 @@ const INPUTS: [Input; 20] = [
     Input::Refused(ObserveOutcome::Stale),
     Input::Failed(true),
     Input::Failed(false),
-    Input::ClaimFailed(ClaimFailure::NoAnswer),
+    Input::ClaimFailed(ClaimFailure::NoResponse),
     Input::ClaimFailed(ClaimFailure::Throttled),
     Input::ClaimFailed(ClaimFailure::NeedsOperator),
     Input::ClaimFailed(ClaimFailure::NotSealed),
@@ -85,10 +85,10 @@ impl Sequence {
         self.known.verdict(now, if self.creates { Absence::Free } else { Absence::WaitsOutLease })
     }
 
-    fn read_answered(&mut self, seen: ReadResult, by: Consistency) {
+    fn read_succeeded(&mut self, seen: ReadResult, by: Consistency) {
         let (now, sent) = (self.now, SentAt(self.now));
         self.known.observe(seen, sent, ReceivedAt(now), by);
-        self.candidate.answered(&self.known, sent, now);
+        self.candidate.read_succeeded(&self.known, sent, now);
         // An answer that contradicts the obstacle is confirmed soon.
         let blocked = matches!(self.verdict(now), Verdict::Blocked(_)) && !self.is_doubtful();
         self.events.push((now, Event::ReadAnswered { blocked }));
@@ -106,14 +106,14 @@ impl Sequence {
         self.now = self.now.after(ms(7));
         let (now, name) = (self.now, format!("v{}", self.events.len()));
         match input {
-            Input::Held => self.read_answered(record(&name), Consistency::Strong),
-            Input::Free => self.read_answered(released(&name), Consistency::Strong),
-            Input::Absent => self.read_answered(ReadResult::Absent, Consistency::Strong),
-            Input::Damaged => self.read_answered(ReadResult::Malformed, Consistency::Strong),
+            Input::Held => self.read_succeeded(record(&name), Consistency::Strong),
+            Input::Free => self.read_succeeded(released(&name), Consistency::Strong),
+            Input::Absent => self.read_succeeded(ReadResult::Absent, Consistency::Strong),
+            Input::Damaged => self.read_succeeded(ReadResult::Malformed, Consistency::Strong),
             // With an earlier token.
             Input::Stale => {
-                self.read_answered(
-                    ReadResult::Record(ObservedRecord { token: Some(1), ..observed(&name) }),
+                self.read_succeeded(
+                    ReadResult::Record(ObservedRecord { fencing_token: Some(1), ..observed(&name) }),
                     Consistency::Eventual,
                 );
             }
@@ -169,7 +169,7 @@ impl Sequence {
         // After a long pause the failure has another cause.
         let row = last.filter(|(_, until)| *time < until.after(ms(SLOW_POLL))).map_or(0, |(row, _)| row + 1);
         let (first, most) = match failure {
-            ClaimFailure::NoAnswer => (POLL / 4, POLL),
+            ClaimFailure::NoResponse => (POLL / 4, POLL),
             ClaimFailure::Throttled | ClaimFailure::NeedsOperator => (POLL / 4, SLOW_POLL),
             ClaimFailure::NotSealed => (3 * POLL, SLOW_POLL),
         };
@@ -190,8 +190,8 @@ impl Sequence {
             _ => None,
         });
         let free = polled.take_while(|(_, verdict)| matches!(verdict, Verdict::Free { .. })).last();
-        let ClaimBackoff { not_before, delay, yield_until, yield_token } = self.claim_backoff;
-        let others_led = self.known.next_token() > yield_token + 1;
+        let ClaimBackoff { not_before, delay, yield_until, last_fencing_token } = self.claim_backoff;
+        let others_led = self.known.next_fencing_token() > last_fencing_token + 1;
         let yields_until = if others_led { Moment::default() } else { yield_until };
         let since = free.map_or(now, |(since, _)| since);
         since.after(delay).max(failed.map_or(Moment::default(), |f| f.1)).max(not_before).max(yields_until)
@@ -203,7 +203,7 @@ impl Sequence {
         self.events.push((now, Event::Polled(verdict.clone())));
         let (reads_from, claims_from) = (self.reads_from(), self.claims_from(now));
         let (may_read, may_claim) = (now >= reads_from, now >= claims_from);
-        let token = self.known.next_token();
+        let token = self.known.next_fencing_token();
         let by = if self.is_doubtful() { Consistency::Strong } else { Consistency::Eventual };
         match verdict {
             Verdict::Free { expected } if may_claim && self.failures(self.events.len()) == 0 => {
@@ -240,7 +240,7 @@ fn candidate_matches_oracle_for_all_input_sequences() {
         (usual, false),
         (usual, true),
         (ClaimBackoff { delay: ms(1_500), ..usual }, false),
-        (ClaimBackoff { not_before: later(2_500), yield_until: later(L), yield_token: 3, ..usual }, false),
+        (ClaimBackoff { not_before: later(2_500), yield_until: later(L), last_fencing_token: 3, ..usual }, false),
     ] {
         let mut campaigns = vec![Sequence::new(claim_backoff, creates)];
         for _ in 0..3 {

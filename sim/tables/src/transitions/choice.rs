@@ -37,9 +37,9 @@ impl Caller {
         match self.choice.step(&mut task.campaign, &mut task.memory.client(now, &1.0), Conditions::CLEAR) {
             CampaignStep::Read { consistency, .. } => {
                 let seen = if self.rng.bool() { released(&self.version()) } else { record(&self.version()) };
-                task.memory.read_answered(&mut task.campaign, seen, (SentAt(now), consistency), now, 1.0);
+                task.memory.read_succeeded(&mut task.campaign, seen, (SentAt(now), consistency), now, 1.0);
             }
-            CampaignStep::ReadFence => task.campaign.fence_answered(None),
+            CampaignStep::ReadFence => task.campaign.fence_read_succeeded(None),
             CampaignStep::Claim { mut holder, .. } => {
                 let claim = version(&self.version());
                 holder.begin(SentAt(now), claim.clone());
@@ -90,7 +90,7 @@ fn caller_has_one_sound_claim_at_a_time_and_gets_one_lock() {
         let (choices, is_try) = (rng.u8(2..9), rng.bool());
         let policy = CampaignPolicy {
             wait: if is_try { WaitPolicy::Try } else { WaitPolicy::Unlimited },
-            tokens: if rng.bool() { Tokens::FenceRecord } else { Tokens::LockRecord },
+            fencing: if rng.bool() { FencingTokenSource::FenceRecord } else { FencingTokenSource::LockRecord },
             ..policy(Timing::default(), timing(), Goal::Lock(LockGoal { choices, ..LOCK }))
         };
         let task = |_| {

@@ -24,9 +24,9 @@ fn accessors_return_constructed_values() {
     assert_eq!((at(10).since(at(4)), at(4).since(at(10))), (ms(6), Duration::ZERO));
     assert_eq!(version("v1").as_str(), "v1");
     let mut holder = after(&holding());
-    assert_eq!(holder.token(), 3);
-    holder.set_token(9);
-    assert_eq!(holder.token(), 9);
+    assert_eq!(holder.fencing_token(), 3);
+    holder.set_fencing_token(9);
+    assert_eq!(holder.fencing_token(), 9);
 }
 
 /// R3: only a claim creates the record, and only if there was none.
@@ -53,7 +53,7 @@ fn claim_continues_while_base_record_is_unchanged() {
             (Phase::Claiming, 1),
             "{name}: the record that refused it is gone"
         );
-        assert_eq!(holder.poll(at(11)), Step::Wait(at(60)), "{name}: no tight loop");
+        assert_eq!(holder.step(at(11)), Step::Wait(at(60)), "{name}: no tight loop");
     }
     let read = |seen| [unknowns(0), vec![Read(2_800, Some(seen))]].concat();
     for (name, mut holder) in [
@@ -61,7 +61,7 @@ fn claim_continues_while_base_record_is_unchanged() {
         ("the expected version, released", after(&read(released("old")))),
         ("no record, where the claim creates it", creation(&read(ReadResult::Absent))),
     ] {
-        assert_eq!(holder.poll(at(2_800)), Step::Send, "{name}: no write of it was applied, so it goes on");
+        assert_eq!(holder.step(at(2_800)), Step::Send, "{name}: no write of it was applied, so it goes on");
         assert_eq!(holder.phase(), Phase::Claiming, "{name}");
     }
     assert_eq!(after(&read(ReadResult::Absent)).phase(), Phase::Refused, "the record to take over is gone");
@@ -71,7 +71,7 @@ fn claim_continues_while_base_record_is_unchanged() {
 /// R6: only a lower token is one of an earlier term.
 #[test]
 fn only_lower_token_counts_as_regression() {
-    let found = |token| ReadResult::Record(ObservedRecord { token: Some(token), ..observed("x") });
+    let found = |token| ReadResult::Record(ObservedRecord { fencing_token: Some(token), ..observed("x") });
     for (token, loss) in [(2, Loss::TokenRegressed), (3, Loss::TakenOver), (4, Loss::TakenOver)] {
         let holder = after(&with(holding(), &[Send(H, "b"), Refused(H + 5, found(token))]));
         assert_eq!(holder.phase(), Phase::Lost(loss), "token {token}, while the holder has 3");
@@ -89,10 +89,10 @@ fn retry_delay_doubles_up_to_quarter_heartbeat() {
             holder.answer(&Response::Unknown, miss, jitter);
             let expected = at(miss).after(ms(pause) * share / 2);
             if miss < 2 {
-                assert_eq!(holder.poll(at(miss)), Step::Wait(expected), "miss {miss}, jitter {jitter}");
+                assert_eq!(holder.step(at(miss)), Step::Wait(expected), "miss {miss}, jitter {jitter}");
             } else {
-                assert_eq!(holder.poll(expected), Step::Read, "miss {miss}: too many unanswered writes");
-                assert_eq!(holder.poll(expected.before(Duration::from_nanos(1))), Step::Wait(expected), "miss {miss}");
+                assert_eq!(holder.step(expected), Step::Read, "miss {miss}: too many unanswered writes");
+                assert_eq!(holder.step(expected.before(Duration::from_nanos(1))), Step::Wait(expected), "miss {miss}");
             }
         }
         holder.begin(SentAt(at(miss)), version("v"));
@@ -108,7 +108,7 @@ fn release_retry_delay_doubles_up_to_heartbeat_period() {
     for (miss, pause) in (0..7_u64).zip([100_u64, 200, 400, 800, 1_600, 2_500, 2_500]) {
         holder.begin(SentAt(at(miss)), version("v"));
         holder.answer(&Response::Unknown, miss, 1.0);
-        assert_eq!(holder.poll(at(miss)), Step::Wait(at(miss + pause)), "miss {miss}");
+        assert_eq!(holder.step(at(miss)), Step::Wait(at(miss + pause)), "miss {miss}");
     }
 }
 
@@ -116,11 +116,11 @@ fn release_retry_delay_doubles_up_to_heartbeat_period() {
 #[test]
 fn no_write_is_sent_during_a_read() {
     let mut holder = after(&with(holding(), &unknowns(H)));
-    assert_eq!(holder.poll(at(H + 2_800)), Step::Read);
+    assert_eq!(holder.step(at(H + 2_800)), Step::Read);
     holder.begin_read();
-    assert_eq!(holder.poll(at(H + 2_801)), Step::Wait(at(V)));
+    assert_eq!(holder.step(at(H + 2_801)), Step::Wait(at(V)));
     holder.on_read(Some(&record("a")), at(H + 2_810), 0.0);
-    assert_eq!(holder.poll(at(H + 2_810)), Step::Send);
+    assert_eq!(holder.step(at(H + 2_810)), Step::Send);
 }
 
 /// R3: a condition names the last acknowledged version, the latest unanswered ones, and its own: four at most.
@@ -130,11 +130,11 @@ fn write_condition_names_at_most_four_versions() {
     holder.begin_read();
     holder.on_read(Some(&record("a")), at(H + 2_800), 0.0);
     let write = holder.begin(SentAt(at(H + 2_900)), version("e"));
-    assert_eq!(*write.names, [version("a"), version("c"), version("d"), version("e")]);
+    assert_eq!(*write.accepted_versions, [version("a"), version("c"), version("d"), version("e")]);
     holder.answer(&Response::Unknown, H + 2_910, 0.0);
     holder.feed(&Beat(H + 2_920));
     let write = holder.begin(SentAt(at(H + 2_920)), version("f"));
-    assert_eq!(*write.names, [version("a"), version("d"), version("e"), version("f")]);
+    assert_eq!(*write.accepted_versions, [version("a"), version("d"), version("e"), version("f")]);
     holder.feed(&Applied(H + 2_930));
     assert_eq!(holder.held_until(), Some(at(H + 2_920 + V)));
 }
@@ -145,7 +145,7 @@ fn sixty_unanswered_writes_are_remembered() {
     let mut holder = after(&[]);
     for n in 0..100 {
         let time = n * 1_000;
-        if holder.poll(at(time)) == Step::Read {
+        if holder.step(at(time)) == Step::Read {
             holder.begin_read();
             holder.on_read(Some(&record("old")), at(time), 0.0);
         }
@@ -189,7 +189,7 @@ mod follower {
             "unless it is confirmed"
         );
         assert_eq!(known.held_until(), Some(at(100 + L)));
-        let changed = ReadResult::Record(ObservedRecord { released: true, token: Some(9), ..observed("y") });
+        let changed = ReadResult::Record(ObservedRecord { released: true, fencing_token: Some(9), ..observed("y") });
         let mut known = observation(&[(100, released("y"))]);
         assert_eq!(observe(&mut known, 200, changed, Consistency::Eventual), ObserveOutcome::Changed, "still released");
     }
@@ -225,10 +225,10 @@ mod follower {
     fn record_after_damage_is_confirmed_by_strong_read() {
         let mut known = observation(&[(100, record("x")), (200, ReadResult::Malformed)]);
         let mut candidate = Candidate::new(ms(1_000), Absence::WaitsOutLease, false);
-        candidate.answered(&known, SentAt(at(200)), at(200));
+        candidate.read_succeeded(&known, SentAt(at(200)), at(200));
         assert_eq!(candidate.next(&known, at(300)), Next::Wait(at(10_200)), "an operator must repair it");
         assert_eq!(observe(&mut known, 10_210, record("x"), Consistency::Eventual), ObserveOutcome::Stale);
-        candidate.answered(&known, SentAt(at(10_200)), at(10_210));
+        candidate.read_succeeded(&known, SentAt(at(10_200)), at(10_210));
         assert_eq!(candidate.next(&known, at(10_220)), Next::Wait(at(11_210)));
         assert_eq!(candidate.next(&known, at(11_210)), Next::Read(Consistency::Strong));
     }
@@ -258,8 +258,8 @@ mod follower {
         let free = observation(&[(100, released("x"))]);
         for (jitter, pause) in [(0.0, 125_000), (0.5, 187_500), (1.0, 250_000)] {
             let mut candidate = Candidate::new(ms(1_000), Absence::WaitsOutLease, false);
-            candidate.claim_failed(ClaimFailure::NoAnswer, at(100), jitter);
-            candidate.answered(&free, SentAt(at(100)), at(100));
+            candidate.claim_failed(ClaimFailure::NoResponse, at(100), jitter);
+            candidate.read_succeeded(&free, SentAt(at(100)), at(100));
             let expected = at(100).after(Duration::from_micros(pause));
             assert_eq!(candidate.next(&free, at(100)), Next::Wait(expected), "{jitter}");
         }
@@ -283,12 +283,12 @@ fn writes_announce_heartbeat_interval_and_planned_end() {
     let mut on_demand_holder = Scripted::claim(None, 1, on_demand, 0);
     assert_eq!(plan(&mut on_demand_holder, 0), Plan::default(), "heartbeats on demand have no schedule");
 
-    let announced = |ending| Plan { heartbeat: Some(ms(H)), ending: Some(ms(ending)), poll: None };
+    let announced = |ending| Plan { heartbeat: Some(ms(H)), ending: Some(ms(ending)), poll_interval: None };
     let mut leaving = after(&holding());
     assert_eq!(leaving.announce(at(100), ms(1_000), ms(5_000)), Some(at(H + 250)));
     assert_eq!(plan(&mut leaving, 110), announced(H + 250 - 110));
     leaving.answer(&Response::Applied, 120, 0.0);
-    assert_eq!(leaving.poll(at(130)), Step::Wait(at(H)), "the schedule stands");
+    assert_eq!(leaving.step(at(130)), Step::Wait(at(H)), "the schedule stands");
     assert_eq!(plan(&mut leaving, H), announced(250), "again");
     leaving.answer(&Response::Applied, H + 10, 0.0);
     leaving.resign();

@@ -98,7 +98,7 @@ fn observed_history_determines_when_lock_is_free() {
 #[test]
 fn stale_reads_do_not_change_observation() {
     use Consistency::{Eventual, Strong};
-    let old = |name, token| ReadResult::Record(ObservedRecord { token: Some(token), ..observed(name) });
+    let old = |name, token| ReadResult::Record(ObservedRecord { fencing_token: Some(token), ..observed(name) });
     let table: Vec<(&str, ReadResult, Consistency, ObserveOutcome)> = vec![
         ("the version before", old("a", 3), Eventual, ObserveOutcome::Stale),
         ("absent, but it was there", ReadResult::Absent, Eventual, ObserveOutcome::Stale),
@@ -126,36 +126,37 @@ fn stale_reads_do_not_change_observation() {
 /// R6: the next token is above all that were observed.
 #[test]
 fn next_token_exceeds_all_observed_tokens() {
-    assert_eq!(Observation::default().next_token(), 1);
-    assert_eq!(observation(&[(100, record("x"))]).next_token(), 5);
-    let restored = ReadResult::Record(ObservedRecord { token: Some(2), ..observed("y") });
+    assert_eq!(Observation::default().next_fencing_token(), 1);
+    assert_eq!(observation(&[(100, record("x"))]).next_fencing_token(), 5);
+    let restored = ReadResult::Record(ObservedRecord { fencing_token: Some(2), ..observed("y") });
     assert_eq!(
-        observation(&[(100, record("x")), (200, restored)]).next_token(),
+        observation(&[(100, record("x")), (200, restored)]).next_fencing_token(),
         5,
         "a restored token does not lower the next one"
     );
-    assert_eq!(observation(&[(100, record("x")), (200, ReadResult::Absent)]).next_token(), 5, "remembered");
+    assert_eq!(observation(&[(100, record("x")), (200, ReadResult::Absent)]).next_fencing_token(), 5, "remembered");
     assert_eq!(
-        observation(&[(100, of(Writer::ThirdParty))]).next_token(),
+        observation(&[(100, of(Writer::ThirdParty))]).next_fencing_token(),
         5,
         "a third-party client does not lower the next one"
     );
-    let forged = ReadResult::Record(ObservedRecord { token: Some(2), writer: Writer::ThirdParty, ..observed("y") });
+    let forged =
+        ReadResult::Record(ObservedRecord { fencing_token: Some(2), writer: Writer::ThirdParty, ..observed("y") });
     let mut known = observation(&[(100, record("x"))]);
     assert_eq!(
         observe(&mut known, 200, forged, Consistency::Eventual),
         ObserveOutcome::Changed,
         "and causes no strong read"
     );
-    assert_eq!(known.next_token(), 5);
-    let highest = ReadResult::Record(ObservedRecord { token: Some(u64::MAX), ..observed("y") });
-    assert_eq!(observation(&[(100, highest)]).next_token(), u64::MAX, "no overflow");
+    assert_eq!(known.next_fencing_token(), 5);
+    let highest = ReadResult::Record(ObservedRecord { fencing_token: Some(u64::MAX), ..observed("y") });
+    assert_eq!(observation(&[(100, highest)]).next_fencing_token(), u64::MAX, "no overflow");
 }
 
 /// R6: a token is trusted only if this crate wrote the record last, with a token, or if there is no record.
 #[test]
 fn token_is_trusted_only_after_own_record() {
-    let without = ReadResult::Record(ObservedRecord { token: None, ..observed("x") });
+    let without = ReadResult::Record(ObservedRecord { fencing_token: None, ..observed("x") });
     let claimed = version("x");
     for (name, seen, expected) in [
         ("ours", record("x"), true),
@@ -168,8 +169,8 @@ fn token_is_trusted_only_after_own_record() {
         ("damaged", ReadResult::Malformed, false),
     ] {
         let known = observation(&[(100, seen)]);
-        assert_eq!(known.token_is_trusted(Some(&claimed)), expected, "{name}");
-        assert!(known.token_is_trusted(None), "{name}: a new record begins at 1");
+        assert_eq!(known.fencing_token_is_trusted(Some(&claimed)), expected, "{name}");
+        assert!(known.fencing_token_is_trusted(None), "{name}: a new record begins at 1");
     }
 }
 
@@ -177,7 +178,7 @@ fn token_is_trusted_only_after_own_record() {
 fn only_a_free_record_yields_the_proof_for_a_claim() {
     let proof = |seen: &[(u64, ReadResult)], time| {
         let claimable = observation(seen).claimable(at(time), Absence::WaitsOutLease)?;
-        Some((claimable.expected().cloned(), claimable.token()))
+        Some((claimable.expected().cloned(), claimable.fencing_token()))
     };
     assert_eq!(proof(&[], 0), Some((None, 1)), "a record that was never read can only be created");
     assert_eq!(proof(&[(100, released("x"))], 100), Some((Some(version("x")), 5)));
@@ -186,7 +187,7 @@ fn only_a_free_record_yields_the_proof_for_a_claim() {
     assert_eq!(proof(&[(100, record("x")), (200, ReadResult::Absent)], 200), None, "the deleted lease may last");
     assert_eq!(proof(&[(100, ReadResult::Malformed)], 100 * L), None);
     assert_eq!(proof(&[(100, of(Writer::Newer))], 100 * L), None);
-    assert_eq!([3, 4, 5].map(|seen| claimable(None, 5).above(seen).token()), [5, 5, 6]);
+    assert_eq!([3, 4, 5].map(|seen| claimable(None, 5).above(seen).fencing_token()), [5, 5, 6]);
 }
 
 #[test]

@@ -54,21 +54,21 @@ fn heartbeats_on_demand_are_sent_only_on_request() {
     for input in [Send(0, "a"), Applied(10)] {
         holder.feed(&input);
     }
-    assert_eq!(holder.poll(at(H)), Step::Wait(at(V)), "only the deadline has a timer");
+    assert_eq!(holder.step(at(H)), Step::Wait(at(V)), "only the deadline has a timer");
     assert_eq!(holder.overdue_at(), None, "no heartbeat is missing without a request");
     for input in [Beat(H), Send(H, "b"), Unknown(H + 10)] {
         holder.feed(&input);
     }
-    assert_eq!(holder.poll(at(H + 10)), Step::Wait(at(H + 60)), "a miss is retried");
+    assert_eq!(holder.step(at(H + 10)), Step::Wait(at(H + 60)), "a miss is retried");
     for input in [Send(H + 5_000, "c"), Applied(H + 5_010)] {
         holder.feed(&input);
     }
     assert_eq!(holder.held_until(), Some(at(H + 5_000 + V)));
-    assert_eq!(holder.poll(at(H + 5_010)), Step::Wait(at(H + 5_000 + V)), "a success ends the retries");
+    assert_eq!(holder.step(at(H + 5_010)), Step::Wait(at(H + 5_000 + V)), "a success ends the retries");
     holder.feed(&WorkEnded(H + 5_100));
     holder.feed(&Send(H + 5_100, "r"));
     holder.feed(&Unknown(H + 5_110));
-    assert_eq!(holder.poll(at(H + 5_110)), Step::Wait(at(H + 5_160)), "a release is retried all the same");
+    assert_eq!(holder.step(at(H + 5_110)), Step::Wait(at(H + 5_160)), "a release is retried all the same");
 }
 
 /// Locks that were acquired at the same moment spread their heartbeats over half a period.
@@ -78,10 +78,10 @@ fn first_heartbeats_are_jittered() {
         let mut holder = Scripted::claim(None, 1, timing(), L);
         holder.feed(&Send(L, "a"));
         holder.answer(&Response::Applied, L + 10, jitter);
-        assert_eq!(holder.poll(at(L + 11)), Step::Wait(at(L + first)), "{jitter}");
+        assert_eq!(holder.step(at(L + 11)), Step::Wait(at(L + first)), "{jitter}");
         holder.feed(&Send(L + first, "b"));
         holder.answer(&Response::Applied, L + first + 10, jitter);
-        assert_eq!(holder.poll(at(L + first + 11)), Step::Wait(at(L + first + H)), "from then on a period apart");
+        assert_eq!(holder.step(at(L + first + 11)), Step::Wait(at(L + first + H)), "from then on a period apart");
     }
 }
 
@@ -124,7 +124,7 @@ fn successful_heartbeat_resets_miss_count() {
 fn failed_release_is_retried_on_request() {
     let given_up = || {
         let mut holder = after(&with(holding(), &[WorkEnded(100), Send(100, "r"), Unknown(2_100)]));
-        assert_eq!(holder.poll(at(L)), Step::Idle);
+        assert_eq!(holder.step(at(L)), Step::Idle);
         holder
     };
     let mut holder = given_up();

@@ -41,7 +41,10 @@ fn holder_phases_handle_every_input() {
         ("taken over", with(renewing(), &[Refused(H + 5, record("x"))]), Lost(Loss::TakenOver)),
         (
             "an earlier term was restored",
-            with(renewing(), &[Refused(H + 5, ReadResult::Record(ObservedRecord { token: Some(1), ..observed("x") }))]),
+            with(
+                renewing(),
+                &[Refused(H + 5, ReadResult::Record(ObservedRecord { fencing_token: Some(1), ..observed("x") }))],
+            ),
             Lost(Loss::TokenRegressed),
         ),
         (
@@ -50,7 +53,11 @@ fn holder_phases_handle_every_input() {
                 renewing(),
                 &[Refused(
                     H + 5,
-                    ReadResult::Record(ObservedRecord { token: Some(1), writer: Writer::ThirdParty, ..observed("x") }),
+                    ReadResult::Record(ObservedRecord {
+                        fencing_token: Some(1),
+                        writer: Writer::ThirdParty,
+                        ..observed("x")
+                    }),
                 )],
             ),
             Lost(Loss::TakenOver),
@@ -246,15 +253,15 @@ fn heartbeats_and_retries_follow_schedule() {
         ),
     ];
     for (name, script, time, expected) in table {
-        assert_eq!(after(&script).poll(at(time)), expected, "{name}");
+        assert_eq!(after(&script).step(at(time)), expected, "{name}");
     }
 }
 
 #[test]
 fn release_retries_stop_at_lease_end() {
     let mut holder = after(&with(holding(), &[WorkEnded(100), Send(100, "r"), Unknown(2_100)]));
-    assert_eq!(holder.poll(at(L - 1)), Step::Send, "retried until the lease is over");
-    assert_eq!(holder.poll(at(L)), Step::Idle);
+    assert_eq!(holder.step(at(L - 1)), Step::Send, "retried until the lease is over");
+    assert_eq!(holder.step(at(L)), Step::Idle);
     assert_eq!(holder.phase(), Phase::Ended(ReleaseOutcome::Unknown));
 }
 
@@ -263,18 +270,22 @@ fn release_retries_stop_at_lease_end() {
 fn write_conditions_list_possible_current_versions() {
     let mut holder = Scripted::claim(None, 1, timing(), 0);
     let claim = holder.begin(SentAt(at(0)), version("a"));
-    assert!(claim.or_absent && claim.kind == WriteKind::Claim { token: 1 });
-    assert_eq!(*claim.names, [version("a")], "a creation names itself, so that repeating it is harmless");
+    assert!(claim.or_absent && claim.kind == WriteKind::Claim { fencing_token: 1 });
+    assert_eq!(*claim.accepted_versions, [version("a")], "a creation names itself, so that repeating it is harmless");
     holder.answer(&Response::Unknown, 100, 0.0);
     let again = holder.begin(SentAt(at(200)), version("b"));
-    assert_eq!(*again.names, [version("a"), version("b")]);
+    assert_eq!(*again.accepted_versions, [version("a"), version("b")]);
     holder.answer(&Response::Applied, 210, 0.0);
     let heartbeat = holder.begin(SentAt(at(H)), version("c"));
-    assert_eq!(*heartbeat.names, [version("b"), version("c")], "what can't be applied any more is not named");
+    assert_eq!(
+        *heartbeat.accepted_versions,
+        [version("b"), version("c")],
+        "what can't be applied any more is not named"
+    );
     assert!(!heartbeat.or_absent);
     holder.answer(&Response::Unknown, H + 1, 0.0);
     holder.work_ended(at(H + 2));
     let release = holder.begin(SentAt(at(H + 2)), version("r"));
     assert_eq!((release.kind, release.or_absent), (WriteKind::Release, false), "a release creates nothing");
-    assert_eq!(*release.names, [version("b"), version("c"), version("r")]);
+    assert_eq!(*release.accepted_versions, [version("b"), version("c"), version("r")]);
 }

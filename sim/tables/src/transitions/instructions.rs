@@ -23,7 +23,7 @@ fn instructed(name: &str, instructions: Instructions) -> ObservedRecord {
 /// A holder that steps down when an operator asks for it.
 fn listening(script: &[In]) -> Scripted {
     let mut holder = after(script);
-    *holder = Holder::clone(&holder).listening();
+    *holder = Holder::clone(&holder).accepting_step_down();
     holder
 }
 
@@ -48,18 +48,18 @@ fn holder_hears_request_and_keeps_its_lease() {
         let seen = ReadResult::Record(instructed("a", request));
         holder.answer(&Response::Refused(seen), H + 10, 0.0);
         assert_eq!((holder.held_until(), holder.misses()), (Some(at(V)), 0), "the deadline stays where it was");
-        assert_eq!(holder.poll(at(H + 10)), Step::Send, "the renewal that was refused follows at once");
+        assert_eq!(holder.step(at(H + 10)), Step::Send, "the renewal that was refused follows at once");
         assert!(!holder.begin(SentAt(at(H + 10)), version("c")).unless_asked);
 
         let mut term = Term::new(policy(), at(0));
         let work = Work { in_progress: true, ..Work::NONE };
-        assert_eq!(term.step(&mut holder, work, at(H + 10)), Act::Cancel(reason));
+        assert_eq!(term.step(&mut holder, work, at(H + 10)), TermStep::Cancel(reason));
     }
 }
 
 fn policy() -> TermPolicy {
     TermPolicy {
-        poll: ms(1_000),
+        poll_interval: ms(1_000),
         notice: Duration::ZERO,
         drain: ms(1_000),
         on_drain_timeout: OnDrainTimeout::LetExpire,
@@ -73,13 +73,13 @@ fn policy() -> TermPolicy {
 fn locks_and_claims_ignore_requests() {
     let asked = ReadResult::Record(instructed("a", step_down(true, None)));
     let mut lock = after(&with(holding(), &[In::Send(H, "b"), In::Refused(H + 10, asked)]));
-    assert_eq!(lock.asked(), None);
+    assert_eq!(lock.step_down_request(), None);
     assert!(!lock.begin(SentAt(at(H + 20)), version("c")).unless_asked);
     // The request was for the term that this claim ends.
     let earlier = ReadResult::Record(instructed("old", step_down(true, None)));
     let mut claiming = listening(&[In::Send(0, "a")]);
     claiming.answer(&Response::Refused(earlier), 10, 0.0);
-    assert_eq!(claiming.asked(), None);
+    assert_eq!(claiming.step_down_request(), None);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn successor_claims_first_after_release_only() {
     let claims_at = |owner: &str, released| {
         let known = known(ObservedRecord { released, ..instructed("a", step_down(true, Some("next"))) });
         let mut candidate = named(owner);
-        candidate.answered(&known, SentAt(at(0)), at(0));
+        candidate.read_succeeded(&known, SentAt(at(0)), at(0));
         (0..20_000).step_by(10).find(|time| matches!(candidate.next(&known, at(*time)), Next::Claim(_)))
     };
     assert_eq!((claims_at("next", true), claims_at("another", true)), (Some(0), Some(2_000)));
@@ -125,7 +125,7 @@ fn only_ready_candidates_accept_nominations() {
     paused.set_paused(true);
     failing.failed(true, at(0), 0.0);
     denied.claim_failed(ClaimFailure::NeedsOperator, at(0), 0.0);
-    denied.answered(&known(nominated.clone()), SentAt(at(0)), at(0));
+    denied.read_succeeded(&known(nominated.clone()), SentAt(at(0)), at(0));
     assert!(accepts_at(11_000, &denied, nominated.clone()), "its last claim failed long ago");
     for unready in [paused, failing, denied] {
         assert!(!accepts(&unready, nominated.clone()), "{unready:?}");

@@ -19,9 +19,13 @@ impl Shows {
         match self {
             Self::Absent => ReadResult::Absent,
             Self::Malformed => ReadResult::Malformed,
-            Self::Record(name, released, writer, token, lease) => {
-                ReadResult::Record(ObservedRecord { released, writer, token, lease: ms(lease), ..observed(name) })
-            }
+            Self::Record(name, released, writer, token, lease) => ReadResult::Record(ObservedRecord {
+                released,
+                writer,
+                fencing_token: token,
+                lease: ms(lease),
+                ..observed(name)
+            }),
         }
     }
 
@@ -171,13 +175,13 @@ impl Answers {
         assert_eq!(known.held_until(), waits.map(|_| at(answers.lease_end())), "{answers:?}");
         assert_eq!(known.wait(), waits.map(ms), "{answers:?}");
         assert_eq!(known.version().map(Version::as_str), latest.and_then(Shows::version), "{answers:?}");
-        assert_eq!(known.next_token(), answers.floor() + 1, "{answers:?}");
+        assert_eq!(known.next_fencing_token(), answers.floor() + 1, "{answers:?}");
         for name in ["a", "b", "c", "d", "f", "g", "n"] {
             let is = latest.and_then(Shows::version) == Some(name);
             let since = is.then(|| at(answers.since(answers.answers.len() - 1)));
             assert_eq!(known.known_since(&version(name)), since, "{name}: {answers:?}");
             let trusted = is && matches!(latest, Some(Shows::Record(_, _, Writer::Ours, Some(_), _)));
-            assert_eq!(known.token_is_trusted(Some(&version(name))), trusted, "{name}: {answers:?}");
+            assert_eq!(known.fencing_token_is_trusted(Some(&version(name))), trusted, "{name}: {answers:?}");
         }
         // A contradiction is resolved by one strong read.
         let next = Candidate::new(ms(1_000), Absence::WaitsOutLease, false).next(known, at(now));

@@ -134,7 +134,7 @@ fn long_poll_interval_is_not_shortened_by_schedule() {
 #[test]
 fn claim_backoff_is_independent_of_phase_locking() {
     let candidate = || Candidate::new(ms(POLL), Absence::WaitsOutLease, false);
-    let claim_backoff = ClaimBackoff { delay: ms(1), not_before: at(2), yield_until: at(3), yield_token: 4 };
+    let claim_backoff = ClaimBackoff { delay: ms(1), not_before: at(2), yield_until: at(3), last_fencing_token: 4 };
     assert_eq!(
         candidate().with_claim_backoff(claim_backoff).phase_locked(),
         candidate().phase_locked().with_claim_backoff(claim_backoff)
@@ -213,7 +213,7 @@ fn late_read_does_not_shift_schedule() {
     // Nor does a read whose answer takes longer than some heartbeats.
     let (sent, now) = (at(aim + 2_500), at(aim + 2_500 + 6_000));
     follower.known.observe(planned("slow", Some(2_500), None), SentAt(sent), ReceivedAt(now), Consistency::Eventual);
-    follower.candidate.answered(&follower.known, SentAt(sent), now);
+    follower.candidate.read_succeeded(&follower.known, SentAt(sent), now);
     let next = follower.candidate.next(&follower.known, now);
     let Next::Wait(next) = next else { panic!("{next:?}") };
     assert!(next > now && next <= now.after(ms(2_500)), "{next:?}");
@@ -379,7 +379,7 @@ fn new_term_resets_heartbeat_schedule() {
 #[test]
 fn close_polls_end_when_renewals_do() {
     let close = |name: &str, poll: u64| {
-        let plan = Plan { heartbeat: Some(ms(2_500)), ending: None, poll: Some(ms(poll)) };
+        let plan = Plan { heartbeat: Some(ms(2_500)), ending: None, poll_interval: Some(ms(poll)) };
         ReadResult::Record(ObservedRecord { plan, ..observed(name) })
     };
     for (asked, pause) in [(250, 250), (10, 100)] {

@@ -9,7 +9,7 @@ fn read_resolves_three_unconfirmed_writes() {
     let unknown = |n: u64, name| vec![Send(H + n * 700, name), Unknown(H + n * 700 + 10)];
     let script: Vec<In> =
         [holding(), unknown(0, "b"), unknown(1, "c"), unknown(2, "d")].into_iter().flatten().collect();
-    assert_eq!(after(&script).poll(at(H + 2_800)), Step::Read, "four names at most");
+    assert_eq!(after(&script).step(at(H + 2_800)), Step::Read, "four names at most");
     for (name, seen, phase, held) in [
         ("the last acknowledged version is current", Some(record("a")), Phase::Holding, Some(V)),
         ("the second of them is current", Some(record("c")), Phase::Holding, Some(H + 700 + V)),
@@ -55,7 +55,7 @@ fn read_resolves_unconfirmed_claims() {
     }
     let mut creation = Scripted::claim(None, 1, timing(), 0);
     for (n, name) in [(0_u64, "a"), (1, "b"), (2, "c"), (3, "d")] {
-        if creation.poll(at(n * 700)) == Step::Read {
+        if creation.step(at(n * 700)) == Step::Read {
             creation.begin_read();
             creation.on_read(Some(&ReadResult::Absent), at(n * 700), 0.0);
         }
@@ -179,7 +179,7 @@ fn refusal_with_outdated_record_is_no_loss() {
     .concat();
     let mut holder = after(&script);
     let write = holder.begin(SentAt(at(H + 3_000)), version("f"));
-    assert!(!write.names.contains(&version("c")), "{:?}", write.names);
+    assert!(!write.accepted_versions.contains(&version("c")), "{:?}", write.accepted_versions);
     holder.feed(&To("e", Applied(H + 3_100).into()));
     holder.feed(&To("f", Refused(H + 3_200, record("c")).into()));
     assert_eq!((holder.phase(), holder.held_until()), (Phase::Holding, Some(at(H + 2_900 + V))));
@@ -221,7 +221,7 @@ fn read_overtaken_by_write_is_ignored() {
     let mut script = [holding(), unknown(0, "b"), unknown(1, "c"), vec![Send(H + 1_400, "d")]].concat();
     script.push(Beat(H + 1_500));
     let mut holder = after(&script);
-    assert_eq!(holder.poll(at(H + 1_500)), Step::Read, "three versions may be current, and one write is in flight");
+    assert_eq!(holder.step(at(H + 1_500)), Step::Read, "three versions may be current, and one write is in flight");
     holder.begin_read();
     holder.feed(&Applied(H + 1_600));
     assert!(!holder.awaits_read());

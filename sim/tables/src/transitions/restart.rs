@@ -8,16 +8,16 @@ use super::*;
 
 const OTHERS_READ_WITHIN: Duration = Duration::from_millis(H);
 
-fn mark(file: usize, process: usize, settle: u64) -> Mark {
+fn mark(file: usize, process: usize, settle: u64) -> CrashFileMark {
     let (file, process) = (file.to_string(), process.to_string());
-    Mark { file, process, settle: ms(settle), last_crash: None, claims_from: at(0) }
+    CrashFileMark { file, process, settle: ms(settle), last_crash: None, claims_from: at(0) }
 }
 
 /// An inode.
 #[derive(Default, Clone)]
 struct File {
     locked_by: Option<usize>,
-    mark: Option<Mark>,
+    mark: Option<CrashFileMark>,
     /// The process whose release is in it.
     release: Option<usize>,
 }
@@ -46,7 +46,7 @@ fn run(seed: u64, identity: fn(usize) -> usize) -> Result<u32, String> {
                     continue;
                 }
                 let (mut own, release) = (mark(identity(inode), process, settle), file.release.take());
-                if let Some(sent) = own.succeed(file.mark.take(), release.is_some(), OTHERS_READ_WITHIN, at(now)) {
+                if let Some(sent) = own.take_over(file.mark.take(), release.is_some(), OTHERS_READ_WITHIN, at(now)) {
                     releases += 1;
                     if sent < acts_until[release.unwrap()] {
                         return Err(format!("seed {seed}: the lease of {release:?} is released at {sent:?}"));
@@ -89,7 +89,7 @@ fn second_crash_in_five_minutes_lets_others_go_first() {
     let mut restart = |was_holder, now| {
         process += 1;
         let found = std::mem::replace(&mut last, mark(0, process, 100));
-        (last.succeed(Some(found), was_holder, OTHERS_READ_WITHIN, at(now)), last.claims_from)
+        (last.take_over(Some(found), was_holder, OTHERS_READ_WITHIN, at(now)), last.claims_from)
     };
     assert_eq!(restart(true, 1_000), (Some(at(1_100)), at(0)));
     assert_eq!(restart(true, 9_000), (Some(at(9_100)), at(14_100)));

@@ -65,7 +65,7 @@ impl Scripted {
     pub(super) fn feed(&mut self, input: &In) {
         match input {
             Send(time, name) => {
-                assert_eq!(self.poll(at(*time)), Step::Send, "{name} is due");
+                assert_eq!(self.step(at(*time)), Step::Send, "{name} is due");
                 self.begin(SentAt(at(*time)), version(name));
             }
             Applied(time) => self.answer(&Response::Applied, *time, 0.0),
@@ -80,16 +80,16 @@ impl Scripted {
                 other => panic!("{other:?} is no answer"),
             },
             Read(time, seen) => {
-                assert_eq!(self.poll(at(*time)), Step::Read, "a read is due");
+                assert_eq!(self.step(at(*time)), Step::Read, "a read is due");
                 self.begin_read();
                 self.on_read(seen.as_ref(), at(*time), 0.0);
             }
             Expire(time) => self.expire(at(*time)),
-            Poll(time) => _ = self.poll(at(*time)),
+            Poll(time) => _ = self.step(at(*time)),
             Resign => self.resign(),
             WorkEnded(time) => self.work_ended(at(*time)),
             Abandon => self.abandon(),
-            Beat(time) => self.beat_now(at(*time)),
+            Beat(time) => self.renew_now(at(*time)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Sealing a token: every answer in every state, and what proves that a read may be used.
 
 use super::*;
-use crate::protocol::{MAX_TOKEN, SealOutcome, SealStep, Sealing};
+use crate::protocol::{MAX_FENCING_TOKEN, SealOutcome, SealStep, Sealing};
 
 const VALIDITY: Duration = Duration::from_secs(8);
 
@@ -10,17 +10,17 @@ fn sealing(token: u64, seen: Option<u64>) -> Sealing {
 }
 
 fn seal(token: u64, seen: Option<u64>) -> SealStep {
-    SealStep::Seal { token, seen }
+    SealStep::Seal { fencing_token: token, seen }
 }
 
 #[test]
 fn seal_is_retried_until_answered_or_expired() {
     let mut open = sealing(3, Some(2));
     assert_eq!(open.step(at(0)), seal(3, Some(2)));
-    open.answered(SealOutcome::Unknown);
+    open.on_response(SealOutcome::Unknown);
     assert_eq!(open.step(at(7_999)), seal(3, Some(2)), "the same seal again");
     assert_eq!(open.step(at(8_000)), SealStep::GiveUp);
-    open.answered(SealOutcome::Done);
+    open.on_response(SealOutcome::Done);
     assert_eq!(
         open.step(at(9_000)),
         SealStep::Done(3),
@@ -33,7 +33,7 @@ fn seal_pauses_after_each_failure_and_each_refusal_but_the_first() {
     let mut open = sealing(3, Some(2));
     let answers = [SealOutcome::Done, SealOutcome::Unknown, SealOutcome::Found(Some(3))];
     assert_eq!(answers.map(|answer| open.pauses_after(answer)), [false, true, false]);
-    open.answered(SealOutcome::Found(Some(3)));
+    open.on_response(SealOutcome::Found(Some(3)));
     assert_eq!(answers.map(|answer| open.pauses_after(answer)), [false, true, true]);
     assert_eq!([0.0, 1.0].map(|jitter| Sealing::pause(ms(1_000), jitter)), [ms(100), ms(200)]);
 }
@@ -43,8 +43,8 @@ fn sealed_token_exceeds_seen_token_within_limit() {
     assert_eq!(sealing(1, None).step(at(0)), seal(1, None));
     assert_eq!(sealing(9, Some(4)).step(at(0)), seal(9, Some(4)), "the lock's record has the larger token");
     assert_eq!(sealing(2, Some(4)).step(at(0)), seal(5, Some(4)));
-    assert_eq!(sealing(MAX_TOKEN, Some(1)).step(at(0)), seal(MAX_TOKEN, Some(1)));
-    assert_eq!(sealing(1, Some(MAX_TOKEN)).step(at(0)), SealStep::Exhausted);
+    assert_eq!(sealing(MAX_FENCING_TOKEN, Some(1)).step(at(0)), seal(MAX_FENCING_TOKEN, Some(1)));
+    assert_eq!(sealing(1, Some(MAX_FENCING_TOKEN)).step(at(0)), SealStep::Exhausted);
     assert_eq!(sealing(1, Some(u64::MAX)).step(at(0)), SealStep::Exhausted);
 }
 
@@ -55,21 +55,21 @@ fn refused_seal_waits_for_renewal_sent_afterwards() {
     for (found, next) in [(Some(7), 8), (Some(1), 3), (None, 3)] {
         let mut open = sealing(3, Some(2));
         // In flight when the answer arrives.
-        open.sends(&version("before"));
-        open.answered(SealOutcome::Found(found));
+        open.on_write_sent(&version("before"));
+        open.on_response(SealOutcome::Found(found));
         assert!(open.step(at(10)) == SealStep::Renew && open.wants_renewal(), "{found:?}");
-        open.finds(&version("before"));
+        open.on_version_seen(&version("before"));
         assert_eq!(open.step(at(20)), SealStep::Renew, "sent before the read, so it proves nothing");
-        open.sends(&version("after"));
+        open.on_write_sent(&version("after"));
         assert!(open.step(at(30)) == SealStep::Renew && !open.wants_renewal(), "a sent write may not be applied");
-        open.sends(&version("again"));
-        open.finds(&version("third-party"));
+        open.on_write_sent(&version("again"));
+        open.on_version_seen(&version("third-party"));
         assert_eq!(open.step(at(40)), SealStep::Renew);
-        open.finds(&version("after"));
+        open.on_version_seen(&version("after"));
         assert_eq!(open.step(at(50)), seal(next, found));
         // Refused again: a new proof is needed.
-        open.answered(SealOutcome::Found(Some(20)));
-        open.finds(&version("again"));
+        open.on_response(SealOutcome::Found(Some(20)));
+        open.on_version_seen(&version("again"));
         assert_eq!(open.step(at(60)), SealStep::Renew);
         assert_eq!(open.step(at(8_000)), SealStep::GiveUp);
     }
@@ -79,27 +79,27 @@ fn refused_seal_waits_for_renewal_sent_afterwards() {
 #[test]
 fn each_refused_seal_needs_its_own_renewal() {
     let mut open = sealing(3, Some(2));
-    open.answered(SealOutcome::Found(Some(5)));
-    open.sends(&version("one"));
-    open.answered(SealOutcome::Found(Some(7)));
+    open.on_response(SealOutcome::Found(Some(5)));
+    open.on_write_sent(&version("one"));
+    open.on_response(SealOutcome::Found(Some(7)));
     assert!(open.wants_renewal());
-    open.finds(&version("one"));
+    open.on_version_seen(&version("one"));
     assert_eq!(open.step(at(10)), SealStep::Renew);
-    open.sends(&version("two"));
-    open.finds(&version("two"));
+    open.on_write_sent(&version("two"));
+    open.on_version_seen(&version("two"));
     assert_eq!(open.step(at(20)), seal(8, Some(7)));
 }
 
 #[test]
 fn recent_unanswered_renewals_are_remembered_for_sealing() {
     let mut open = sealing(3, Some(2));
-    open.answered(SealOutcome::Found(Some(5)));
+    open.on_response(SealOutcome::Found(Some(5)));
     for n in 0..100 {
-        open.sends(&Version::new(format!("v{n}")));
+        open.on_write_sent(&Version::new(format!("v{n}")));
     }
-    open.finds(&Version::new("v0"));
+    open.on_version_seen(&Version::new("v0"));
     assert_eq!(open.step(at(10)), SealStep::Renew, "no condition names it any more");
-    open.finds(&Version::new("v97"));
+    open.on_version_seen(&Version::new("v97"));
     assert_eq!(open.step(at(10)), seal(6, Some(5)));
 }
 
@@ -115,11 +115,11 @@ fn failed_claims_back_off_despite_successful_reads() {
         for _ in 0..failures {
             candidate.claim_failed(failure, at(0), 1.0);
         }
-        candidate.answered(&free, SentAt(at(0)), at(0));
+        candidate.read_succeeded(&free, SentAt(at(0)), at(0));
         (0..=12_000).step_by(50).find(|now| matches!(candidate.next(&free, at(*now)), Next::Claim(_)))
     };
     for (failure, pauses) in [
-        (ClaimFailure::NoAnswer, [250, 500, 1_000, 1_000, 1_000, 1_000]),
+        (ClaimFailure::NoResponse, [250, 500, 1_000, 1_000, 1_000, 1_000]),
         (ClaimFailure::Throttled, [250, 500, 1_000, 2_000, 4_000, 8_000]),
         (ClaimFailure::NeedsOperator, [250, 500, 1_000, 2_000, 4_000, 8_000]),
         (ClaimFailure::NotSealed, [3_000, 6_000, 10_000, 10_000, 10_000, 10_000]),
@@ -131,9 +131,9 @@ fn failed_claims_back_off_despite_successful_reads() {
     let mut candidate = Candidate::new(ms(poll), Absence::WaitsOutLease, false);
     (0..9).for_each(|_| candidate.claim_failed(ClaimFailure::Throttled, at(0), 1.0));
     candidate.refused(ObserveOutcome::Changed, at(0));
-    candidate.answered(&free, SentAt(at(11_000)), at(11_000));
+    candidate.read_succeeded(&free, SentAt(at(11_000)), at(11_000));
     candidate.claim_failed(ClaimFailure::Throttled, at(11_000), 1.0);
-    candidate.answered(&free, SentAt(at(11_000)), at(11_000));
+    candidate.read_succeeded(&free, SentAt(at(11_000)), at(11_000));
     assert_eq!(
         candidate.next(&free, at(11_250)),
         Next::Claim(claimable(None, 1)),

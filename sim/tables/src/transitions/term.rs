@@ -20,7 +20,7 @@ const ANNOUNCED: u64 = H + 250;
 
 fn policy() -> TermPolicy {
     TermPolicy {
-        poll: ms(1_000),
+        poll_interval: ms(1_000),
         notice: ms(5_000),
         drain: ms(DRAIN),
         on_drain_timeout: OnDrainTimeout::LetExpire,
@@ -73,7 +73,7 @@ impl Driven {
     }
 
     /// What the term asks for after this event.
-    fn on(&mut self, time: u64, event: &Event) -> Vec<Act> {
+    fn on(&mut self, time: u64, event: &Event) -> Vec<TermStep> {
         match event {
             Time => {}
             Leave(reason) => self.term.leave(*reason, &mut self.holder, at(time)),
@@ -95,17 +95,20 @@ impl Driven {
         loop {
             let before = self.holder.phase();
             match self.term.step(&mut self.holder, self.work, at(time)) {
-                Act::Wait => return acts,
+                TermStep::Wait => return acts,
                 act => acts.push(act),
             }
             // I5: work that began until the token was cancelled is counted before anything is released.
             let released = !matches!(before, Phase::Releasing) && self.holder.phase() == Phase::Releasing;
-            assert!(!(released && matches!(acts.last(), Some(Act::Cancel(_)))), "cancelled and released in one step");
+            assert!(
+                !(released && matches!(acts.last(), Some(TermStep::Cancel(_)))),
+                "cancelled and released in one step"
+            );
             assert!(acts.len() < 10, "{acts:?} without an end");
         }
     }
 
-    fn after(&mut self, events: &[(u64, Event)]) -> Vec<(u64, Act)> {
+    fn after(&mut self, events: &[(u64, Event)]) -> Vec<(u64, TermStep)> {
         let acts = events.iter().flat_map(|(time, event)| self.on(*time, event).into_iter().map(|act| (*time, act)));
         acts.collect()
     }
@@ -119,14 +122,14 @@ fn taken_over(time: u64) -> [(u64, Event); 3] {
 
 type Script = Vec<(u64, Event)>;
 /// What happens, what the term asks for then, and the phase that follows.
-type Row = (Script, Vec<Act>, Phase);
+type Row = (Script, Vec<TermStep>, Phase);
 
 #[test]
 #[allow(clippy::too_many_lines, reason = "one table")]
 fn term_phases_handle_every_input() {
-    use Act::{Cancel, EndValidity};
     use EndReason::{Deadline, HandedOff, Resigned, TakenOver};
     use Phase::{Draining, Ended, Holding, Lost, Releasing};
+    use TermStep::{Cancel, EndValidity};
     let none = || vec![];
     let leave = |reason| vec![(300, Leave(reason))];
     let (ends, lost) = (vec![(400, WorkEnds)], taken_over(500).to_vec());
@@ -233,7 +236,7 @@ fn term_phases_handle_every_input() {
         for (input, acts, phase) in inputs {
             let mut driven = Driven::new(policy());
             driven.after(&script);
-            let found: Vec<Act> = driven.after(&input).into_iter().map(|(_, act)| act).collect();
+            let found: Vec<TermStep> = driven.after(&input).into_iter().map(|(_, act)| act).collect();
             assert_eq!((found, driven.holder.phase()), (acts, phase), "{name}: {input:?}");
         }
     }
@@ -248,7 +251,7 @@ fn forced_ends_cancel_with_their_reason() {
         let send = [(H, Holder(In::Send(H, "b"))), (H, Holder(In::Refused(H, seen)))];
         send.to_vec()
     };
-    let earlier = ReadResult::Record(ObservedRecord { token: Some(1), ..observed("x") });
+    let earlier = ReadResult::Record(ObservedRecord { fencing_token: Some(1), ..observed("x") });
     let gone = Phase::Ended(ReleaseOutcome::AlreadyGone);
     for (reason, events, phase) in [
         (Deadline, vec![(V, Time)], Phase::Releasing),
@@ -260,7 +263,7 @@ fn forced_ends_cancel_with_their_reason() {
     ] {
         let mut driven = Driven::new(policy());
         let acts = driven.after(&events);
-        assert_eq!(acts[0].1, Act::Cancel(reason), "{reason}");
+        assert_eq!(acts[0].1, TermStep::Cancel(reason), "{reason}");
         // After the clock went back no deadline is left for work to drain until.
         assert_eq!(acts.len(), if reason == Back { 2 } else { 1 }, "{reason}: {acts:?}");
         driven.on(V + 100, &WorkEnds);
@@ -286,9 +289,9 @@ fn lease_that_is_given_up_after_its_deadline_is_lost() {
 
                     let case = format!("{reason} at {asked_at}, seen {delay} ms later, announced: {is_announced}");
                     if asked_at >= V {
-                        assert_eq!(first_act, Some(Act::Cancel(EndReason::Deadline)), "{case}");
+                        assert_eq!(first_act, Some(TermStep::Cancel(EndReason::Deadline)), "{case}");
                     } else if !is_announced {
-                        assert_eq!(first_act, Some(Act::Cancel(reason)), "{case}");
+                        assert_eq!(first_act, Some(TermStep::Cancel(reason)), "{case}");
                     }
                 }
             }
@@ -306,7 +309,7 @@ fn lease_is_renewed_while_draining_voluntarily() {
     assert_eq!(driven.holder.held_until(), Some(at(H + V)));
     let mut lost = Driven::new(policy());
     lost.on(V, &Time);
-    assert_eq!((lost.holder.held_until(), lost.holder.poll(at(V))), (None, Step::Idle));
+    assert_eq!((lost.holder.held_until(), lost.holder.step(at(V))), (None, Step::Idle));
 }
 
 /// A planned end waits until followers have read of it, if they can read of it at all.
@@ -317,24 +320,24 @@ fn planned_ends_are_announced_if_heartbeats_succeed() {
         let mut driven = Driven::new(policy());
         let acts = driven.after(&[(100, Leave(*reason)), (ANNOUNCED, Time)]);
         let cancelled = if planned.contains(reason) { ANNOUNCED } else { 100 };
-        assert_eq!(acts, [(cancelled, Act::Cancel(*reason))], "{reason}");
+        assert_eq!(acts, [(cancelled, TermStep::Cancel(*reason))], "{reason}");
     }
     let without_notice = TermPolicy { notice: Duration::ZERO, ..policy() };
-    let at_once = [(100, Act::Cancel(EndReason::ShutDown))];
+    let at_once = [(100, TermStep::Cancel(EndReason::ShutDown))];
     assert_eq!(Driven::new(without_notice).on(100, &Leave(EndReason::ShutDown)), [at_once[0].1]);
     // The announcement goes out with a heartbeat now.
     let mut driven = Driven::new(policy());
     driven.on(100, &Leave(EndReason::ShutDown));
     assert!(driven.term.is_ending());
-    assert_eq!(driven.holder.poll(at(100)), Step::Send);
+    assert_eq!(driven.holder.step(at(100)), Step::Send);
     let write = driven.holder.begin(SentAt(at(100)), version("b"));
     assert_eq!(write.plan.ending, Some(ms(ANNOUNCED - 100)));
     // It fails, so followers would not read of it.
     let acts = driven.on(200, &Holder(In::Unknown(200)));
-    assert_eq!(acts, [Act::Cancel(EndReason::ShutDown)]);
+    assert_eq!(acts, [TermStep::Cancel(EndReason::ShutDown)]);
     let mut failing = Driven::new(policy());
     failing.after(&[(H, Holder(In::Send(H, "b"))), (H + 10, Holder(In::Unknown(H + 10)))]);
-    assert_eq!(failing.on(H + 20, &Leave(EndReason::ShutDown)), [Act::Cancel(EndReason::ShutDown)]);
+    assert_eq!(failing.on(H + 20, &Leave(EndReason::ShutDown)), [TermStep::Cancel(EndReason::ShutDown)]);
 }
 
 /// R5: a miss does not end a term, unless the policy wants it.
@@ -348,7 +351,7 @@ fn first_miss_ends_term_only_by_policy() {
         let (time, events) = (miss.0, [send.clone(), miss]);
         assert_eq!(Driven::new(policy()).after(&events), [], "{name}");
         let mut driven = Driven::new(eager);
-        assert_eq!(driven.after(&events), [(time, Act::Cancel(EndReason::FirstMiss))], "{name}");
+        assert_eq!(driven.after(&events), [(time, TermStep::Cancel(EndReason::FirstMiss))], "{name}");
         assert_eq!(driven.holder.phase(), Phase::Draining, "{name}: a voluntary end");
     }
 }
@@ -363,22 +366,22 @@ fn drain_timeout_aborts_process_by_policy() {
         let mut driven = Driven::new(aborts);
         driven.on(start.0, &start.1);
         assert_eq!(driven.on(bound - 1, &Time), [], "{name}");
-        assert_eq!(driven.on(bound, &Time), [Act::LogAbort], "{name}");
+        assert_eq!(driven.on(bound, &Time), [TermStep::LogAbort], "{name}");
         let wake = driven.term.wake_at(&driven.holder, None, at(bound)).expect("it aborts by itself");
         // The guard time is what is left until another holder may act.
         assert!(wake > at(bound) && wake < at(bound + 250), "{name}: {wake:?}");
         let mut stopped = driven.clone();
-        assert_eq!(stopped.on(bound + 10, &WorkEnds), [Act::EndValidity], "{name}: it has stopped after all");
+        assert_eq!(stopped.on(bound + 10, &WorkEnds), [TermStep::EndValidity], "{name}: it has stopped after all");
         assert_eq!(stopped.holder.phase(), Phase::Releasing, "{name}");
         let mut later = driven.clone();
-        assert_eq!(later.term.step(&mut later.holder, later.work, wake), Act::Abort, "{name}");
+        assert_eq!(later.term.step(&mut later.holder, later.work, wake), TermStep::Abort, "{name}");
     }
 }
 
 /// I5: the user of a lock that expired has until the hard deadline to notice, and is not overtaken by a release.
 #[test]
 fn expired_lock_is_released_after_its_handle_is_dropped() {
-    use Act::{Cancel, EndValidity};
+    use TermStep::{Cancel, EndValidity};
     let deadline = || (V, Cancel(EndReason::Deadline));
     for (name, events, acts, phase) in [
         (
@@ -436,14 +439,14 @@ fn maximum_term_is_a_planned_end() {
     for (time, is_ending) in [(1_009, false), (1_010, true)] {
         assert_eq!((driven.on(time, &Time), driven.term.is_ending()), (vec![], is_ending), "at {time} ms");
     }
-    assert_eq!(driven.after(&[(ANNOUNCED, Time)]), [(ANNOUNCED, Act::Cancel(EndReason::MaxTerm))]);
+    assert_eq!(driven.after(&[(ANNOUNCED, Time)]), [(ANNOUNCED, TermStep::Cancel(EndReason::MaxTerm))]);
 }
 
 /// Work must be found unresponsive twice: after a pause of the whole process it has had no chance to feed its watchdog.
 #[test]
 fn unresponsive_work_is_confirmed_before_term_ends() {
     let watched = || Driven::new(TermPolicy { watchdog_timeout: Some(ms(2_000)), ..policy() });
-    let cancel = Act::Cancel(EndReason::Unresponsive);
+    let cancel = TermStep::Cancel(EndReason::Unresponsive);
     for (name, events, acts) in [
         ("once", vec![(2_010, Time), (3_009, Time)], vec![]),
         ("twice", vec![(2_010, Time), (3_010, Time)], vec![(3_010, cancel)]),

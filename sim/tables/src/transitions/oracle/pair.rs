@@ -49,8 +49,12 @@ impl Pair {
     /// `None` if there is no such version.
     pub(super) fn seen(&self, shown: Shown) -> Option<ReadResult> {
         let open: Vec<&Version> = self.rules.open().map(|sent| &sent.name).collect();
-        let of = |version: &Version| ObservedRecord { version: version.clone(), token: Some(TOKEN), ..observed("-") };
-        let another = |token, writer| ObservedRecord { token: Some(token), writer, ..observed("x") };
+        let of = |version: &Version| ObservedRecord {
+            version: version.clone(),
+            fencing_token: Some(TOKEN),
+            ..observed("-")
+        };
+        let another = |token, writer| ObservedRecord { fencing_token: Some(token), writer, ..observed("x") };
         let found = match shown {
             Shown::Expected => of(self.rules.expected()?),
             Shown::Overwritten => of(&self
@@ -123,7 +127,7 @@ impl Pair {
             Input::Send => return self.send(),
             Input::Poll(pause) => {
                 self.now = now.after(ms(pause));
-                self.holder.poll(self.now);
+                self.holder.step(self.now);
                 self.rules.poll(self.now);
             }
             Input::JustBefore | Input::Expire => {
@@ -191,9 +195,9 @@ impl Pair {
     }
 
     pub(super) fn send(&mut self) -> bool {
-        self.holder.beat_now(self.now);
+        self.holder.renew_now(self.now);
         self.rules.due = self.rules.due.min(self.now);
-        let step = self.holder.poll(self.now);
+        let step = self.holder.step(self.now);
         self.rules.poll(self.now);
         if step != Step::Send {
             return false;
@@ -216,7 +220,7 @@ impl Pair {
         assert_eq!(holder.awaits_read(), rules.reading, "reading after {script:?}");
         assert_eq!(holder.may_be_applied(), rules.open().next().is_some(), "attempts after {script:?}");
         let awaited = rules.awaited();
-        assert_eq!(holder.has_room(), awaited.len() < 2, "room after {script:?}");
+        assert_eq!(holder.can_send_write(), awaited.len() < 2, "room after {script:?}");
         for sent in &rules.sent {
             assert_eq!(holder.awaits(&sent.name), awaited.contains(&sent.name), "{:?} after {script:?}", sent.name);
         }
@@ -231,14 +235,14 @@ impl Pair {
         let useful = |kind| self.holder.useful_until(kind, SentAt(self.now));
         let validity = self.now.after(ms(self.rules.promise.limits().1));
         assert_eq!(useful(WriteKind::Renew), validity);
-        assert_eq!(useful(WriteKind::Claim { token: TOKEN }), validity);
+        assert_eq!(useful(WriteKind::Claim { fencing_token: TOKEN }), validity);
         let release = self.rules.over.max(self.now.after(ms(A))).min(validity);
         assert_eq!(useful(WriteKind::Release), release, "after {:?}\n{:#?}", self.script, self.rules);
     }
 
     pub(super) fn check_step(&self) {
         let (mut holder, mut rules) = (self.holder.clone(), self.rules.clone());
-        let step = holder.poll(self.now);
+        let step = holder.step(self.now);
         rules.poll(self.now);
         assert_eq!(step, rules.step(self.now), "asked at {:?} after {:?}\n{rules:#?}", self.now, self.script);
     }
@@ -246,8 +250,8 @@ impl Pair {
     /// What would be sent next if a write were requested now, and what it names.
     pub(super) fn check_next_write(&self) {
         let (mut holder, mut rules, now, script) = (self.holder.clone(), self.rules.clone(), self.now, &self.script);
-        holder.beat_now(now);
-        let step = holder.poll(now);
+        holder.renew_now(now);
+        let step = holder.step(now);
         rules.poll(now);
         assert_eq!(holder.phase(), rules.phase, "phase when asked, after {script:?}");
         let wanted = match step {
@@ -267,7 +271,7 @@ impl Pair {
         let own = version("own");
         let write = holder.begin(SentAt(now), own.clone());
         let names = rules.names(&own);
-        assert_eq!(write.names.as_slice(), names, "names after {script:?}\n{rules:#?}");
+        assert_eq!(write.accepted_versions.as_slice(), names, "names after {script:?}\n{rules:#?}");
         let (before, expected) = (rules.deadline(), rules.expected().is_some());
         rules.sends(own, now);
         let kind = rules.sent.last().map(|sent| sent.kind);
@@ -277,12 +281,12 @@ impl Pair {
             !expected && (rules.overtook || matches!(write.kind, WriteKind::Claim { .. })),
             "after {script:?}"
         );
-        assert_eq!(write.withdrawn_token, (!expected && rules.overtook).then_some(TOKEN), "after {script:?}");
+        assert_eq!(write.withdrawn_fencing_token, (!expected && rules.overtook).then_some(TOKEN), "after {script:?}");
         assert_eq!(write.lease, ms(rules.promise.limits().0), "after {script:?}");
         let announced = self.ends.map(|ends| ends.since(now));
         let ending = if rules.phase == Phase::Draining { Some(Duration::ZERO) } else { announced };
         let heartbeat = (rules.renewal == Renewal::Scheduled).then_some(ms(H));
-        assert_eq!(write.plan, Plan { heartbeat, ending, poll: None }, "after {script:?}");
+        assert_eq!(write.plan, Plan { heartbeat, ending, poll_interval: None }, "after {script:?}");
         // R1: a shorter lease counts from its send.
         assert_eq!(holder.held_until(), rules.held_until(), "once it is sent, after {script:?}");
         assert!(rules.deadline() <= before || before.is_none(), "after {script:?}");

@@ -188,7 +188,7 @@ impl Rules {
             (_, true) => self.expected_is_current(now),
             _ if self.past.contains(&found.version) => {}
             // R6: a lower token, written by this crate, was restored.
-            _ if found.writer == Writer::Ours && found.token.is_some_and(|token| token < TOKEN) => {
+            _ if found.writer == Writer::Ours && found.fencing_token.is_some_and(|token| token < TOKEN) => {
                 self.taken(Loss::TokenRegressed);
             }
             _ => self.taken(Loss::TakenOver),
@@ -250,7 +250,7 @@ impl Rules {
 
     pub(super) fn sends(&mut self, name: Version, now: Moment) {
         let kind = match self.phase {
-            Phase::Claiming => WriteKind::Claim { token: TOKEN },
+            Phase::Claiming => WriteKind::Claim { fencing_token: TOKEN },
             Phase::Holding | Phase::Draining => WriteKind::Renew,
             _ => WriteKind::Release,
         };

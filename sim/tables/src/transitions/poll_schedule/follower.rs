@@ -7,7 +7,7 @@ pub(super) const POLL: u64 = 1_000;
 /// A record whose holder renews every `heartbeat` and has announced to release after `ending`.
 pub(super) fn planned(name: &str, heartbeat: Option<u64>, ending: Option<u64>) -> ReadResult {
     ReadResult::Record(ObservedRecord {
-        plan: Plan { heartbeat: heartbeat.map(ms), ending: ending.map(ms), poll: None },
+        plan: Plan { heartbeat: heartbeat.map(ms), ending: ending.map(ms), poll_interval: None },
         ..observed(name)
     })
 }
@@ -15,7 +15,7 @@ pub(super) fn planned(name: &str, heartbeat: Option<u64>, ending: Option<u64>) -
 /// The same record with this token, so in this term.
 pub(super) fn of(token: u64, seen: ReadResult) -> ReadResult {
     match seen {
-        ReadResult::Record(found) => ReadResult::Record(ObservedRecord { token: Some(token), ..found }),
+        ReadResult::Record(found) => ReadResult::Record(ObservedRecord { fencing_token: Some(token), ..found }),
         other => other,
     }
 }
@@ -43,7 +43,7 @@ impl Follower {
         self.reads += 1;
         let (now, sent) = (at(sent + 10), SentAt(at(sent)));
         self.known.observe(seen, sent, ReceivedAt(now), Consistency::Eventual);
-        self.candidate.answered(&self.known, sent, now);
+        self.candidate.read_succeeded(&self.known, sent, now);
         match self.candidate.next(&self.known, now) {
             Next::Wait(until) => until.nanos().div_ceil(1_000_000),
             next => panic!("{next:?}"),

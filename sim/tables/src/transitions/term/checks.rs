@@ -19,7 +19,7 @@ fn release_waits_for_ensured_time() {
     ] {
         let mut driven = Driven::lock();
         driven.work.ensured_until = ensured.map(at);
-        assert_eq!(driven.on(100, &Leave(EndReason::Resigned))[0], Act::Cancel(EndReason::Resigned), "{name}");
+        assert_eq!(driven.on(100, &Leave(EndReason::Resigned))[0], TermStep::Cancel(EndReason::Resigned), "{name}");
         driven.after(&events);
         let wake = driven.term.wake_at(&driven.holder, None, at(100));
         assert_eq!((driven.holder.phase(), wake), (phase, wakes.map(at)), "{name}");
@@ -38,7 +38,7 @@ fn resignation_after_a_refused_check_is_a_missed_deadline() {
     ] {
         let mut driven = Driven::new(policy());
         driven.work.ran_short = true;
-        assert_eq!(driven.on(time, &Leave(reason)), [Act::Cancel(expected)], "{reason} at {time}");
+        assert_eq!(driven.on(time, &Leave(reason)), [TermStep::Cancel(expected)], "{reason} at {time}");
         driven.on(time, &WorkEnds);
         assert_eq!(driven.holder.phase(), Phase::Releasing);
     }

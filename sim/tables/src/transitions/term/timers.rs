@@ -9,16 +9,16 @@ fn requested_heartbeats_wait_for_room() {
     let mut driven = Driven::new(policy());
     assert!(driven.term.takes_heartbeat(&driven.holder) && driven.term.takes_data(&driven.holder, at(100)));
     driven.on(100, &HeartbeatRequested);
-    assert_eq!(driven.holder.poll(at(100)), Step::Send);
+    assert_eq!(driven.holder.step(at(100)), Step::Send);
     assert!(driven.term.takes_heartbeat(&driven.holder));
     let next = 100 + H / 4;
     assert!(!driven.term.takes_data(&driven.holder, at(next - 1)) && driven.term.takes_data(&driven.holder, at(next)));
     driven.after(&[(100, Holder(In::Send(100, "b"))), (200, HeartbeatRequested), (200, Holder(In::Send(200, "c")))]);
     assert!(!driven.term.takes_heartbeat(&driven.holder), "two are in flight");
     driven.on(300, &HeartbeatRequested);
-    assert_ne!(driven.holder.poll(at(300)), Step::Send);
+    assert_ne!(driven.holder.step(at(300)), Step::Send);
     driven.on(400, &Holder(In::Applied(400)));
-    assert_eq!(driven.holder.poll(at(400)), Step::Send, "as soon as one is answered");
+    assert_eq!(driven.holder.step(at(400)), Step::Send, "as soon as one is answered");
     // It is sent while work drains, too. The caller gets an error at once when the lease is over.
     driven.on(450, &HeartbeatRequested);
     driven.on(500, &Leave(EndReason::Resigned));

@@ -5,9 +5,9 @@ use std::fmt;
 const MAX_CHARS: usize = 200;
 
 /// Shows the beginning of a text.
-pub(crate) struct Cut<'a>(pub(crate) &'a str);
+pub(crate) struct Truncated<'a>(pub(crate) &'a str);
 
-impl fmt::Debug for Cut<'_> {
+impl fmt::Debug for Truncated<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.char_indices().nth(MAX_CHARS) {
             Some((end, _)) => write!(f, "{:?}… ({} bytes)", &self.0[..end], self.0.len()),
