@@ -1,9 +1,10 @@
-//! The only clock of the crate. It counts the time while the machine is suspended, and never goes back (R9).
+//! The only clock of the crate. This clock keeps counting while the machine is suspended, and never goes back (R9).
 
 #[cfg(feature = "test-util")]
 mod simulated;
 mod steady;
 
+/// The atomics that `steady.rs` uses. The simulator includes that file with loom's atomics instead.
 mod atomic {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};
 }
@@ -20,21 +21,21 @@ use steady::Steady;
 
 use self::atomic::AtomicU64;
 
-/// How often the keeper compares its timers with the clock. Timers stop in suspend, the clock does not.
-const COMPARE_EVERY: Duration = Duration::from_millis(250);
-/// A larger difference between timer and clock is a suspend, not a delay by the scheduler.
-const JUMP: Duration = Duration::from_millis(50);
+/// How often the keeper compares its timers with the clock. During a suspend, timers stop and the clock does not.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(250);
+/// If the clock gets ahead of a timer by more than this, the cause counts as a suspend, not as a scheduling delay.
+const JUMP_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// All clients of a process share the clock of the operating system.
-static SYSTEM: Steady = steady();
+static SYSTEM: Steady = new_steady();
 /// The clock that drives timers, for [`Clock::awake`].
-static TIMERS: Steady = steady();
+static TIMERS: Steady = new_steady();
 
-const fn steady() -> Steady {
+const fn new_steady() -> Steady {
     Steady { latest: AtomicU64::new(0), set_back: AtomicU64::new(0) }
 }
 
-/// A source of time. Reading it takes no lock in production, and never waits.
+/// A source of time. Reading the time takes no lock in production, and never waits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Clock {
     /// The clock of the operating system that counts suspended time.
@@ -45,7 +46,7 @@ pub(crate) enum Clock {
 }
 
 impl Clock {
-    /// The clock of one client under test. It is never freed, so that `Clock` can be `Copy`.
+    /// Creates the clock of one client under test. The clock's state is leaked, so that `Clock` can be `Copy`.
     #[cfg(feature = "test-util")]
     pub(crate) fn simulated() -> Self {
         Self::Simulated(Box::leak(Box::new(SimulatedClock::new())))
@@ -59,7 +60,7 @@ impl Clock {
         }
     }
 
-    /// Stops the clock for a while, and with it [`sleep_until`](Self::sleep_until).
+    /// Stops the clock for `length`, which also delays [`sleep_until`](Self::sleep_until).
     #[cfg(feature = "test-util")]
     pub(crate) fn stand_still(self, length: Duration) {
         if let Self::Simulated(clock) = self {
@@ -75,19 +76,23 @@ impl Clock {
         }
     }
 
-    /// The time. It is never earlier than that of any call before, even if the clock of the operating system is.
+    /// The current time. The result is never earlier than a previous result, even if the operating system's clock goes
+    /// back.
     pub(crate) fn now(self) -> Moment {
         self.steady().now(|| self.source())
     }
 
-    /// The time for a check of a lease; `None` if the clock has gone back since `known`, an earlier
-    /// [`total_set_back`](Self::total_set_back). It writes no shared memory, so that many threads can check at once.
+    /// The current time, for checking a lease. Returns `None` if the clock has gone back since the caller got
+    /// `known_set_back` from [`total_set_back`](Self::total_set_back).
+    ///
+    /// Unlike [`now`](Self::now), this writes no shared memory, so that many threads can check leases without
+    /// contention.
     #[inline]
-    pub(crate) fn glance(self, known: u64) -> Option<Moment> {
+    pub(crate) fn glance(self, known_set_back: u64) -> Option<Moment> {
         match self {
-            Self::System => SYSTEM.glance(known, system_now),
+            Self::System => SYSTEM.glance(known_set_back, system_now),
             #[cfg(feature = "test-util")]
-            Self::Simulated(clock) => clock.steady.glance(known, || self.source()),
+            Self::Simulated(clock) => clock.steady.glance(known_set_back, || self.source()),
         }
     }
 
@@ -96,20 +101,22 @@ impl Clock {
         self.steady().total_set_back()
     }
 
-    /// The time that timers count: it stands still while the machine is suspended. It shows whether other code has had a
-    /// chance to run, and nothing about leases.
+    /// The time as timers count it, which stands still while the machine is suspended. Use it to tell whether other
+    /// code has had a chance to run, but never to measure a lease.
     pub(crate) fn awake(self) -> Moment {
         static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        let since = |origin: Instant| Moment::default().after(origin.elapsed());
+
+        let time_since = |origin: Instant| Moment::default().after(origin.elapsed());
         match self {
-            Self::System => TIMERS.now(|| since(*ORIGIN)),
+            Self::System => TIMERS.now(|| time_since(*ORIGIN)),
             #[cfg(feature = "test-util")]
-            Self::Simulated(clock) => since(clock.origin),
+            Self::Simulated(clock) => time_since(clock.origin),
         }
     }
 
-    /// Whether the clock of the timers went back. They may then stand still for as long.
+    /// Whether the clock that drives timers has gone back. Timers may then stand still for the length of that step.
     pub(crate) fn timers_may_hang(self) -> bool {
+        // `TIMERS` notices a step back only when it is read.
         self.awake();
         matches!(self, Self::System) && TIMERS.total_set_back() > 0
     }
@@ -128,7 +135,7 @@ impl Clock {
         match self {
             Self::System => system_now(),
             #[cfg(feature = "test-util")]
-            Self::Simulated(clock) => ORIGIN.after(clock.elapsed()),
+            Self::Simulated(clock) => SIMULATED_ORIGIN.after(clock.elapsed()),
         }
     }
 
@@ -149,11 +156,12 @@ impl Clock {
 
     /// This clock and the wall clock, for a comparison with the table's time.
     pub(crate) fn reading(self) -> ClockReading {
-        ClockReading { wall: i64::try_from(self.wall().as_millis()).unwrap_or(i64::MAX), monotonic: self.millis() }
+        let wall = i64::try_from(self.wall().as_millis()).unwrap_or(i64::MAX);
+        ClockReading { wall, monotonic: self.millis() }
     }
 
-    /// The wall clock that versions carry. In simulated time each client begins its [`wall`](Self::wall) at 0, whereas this
-    /// one is the same for all clients of a runtime.
+    /// The wall-clock time that is written into the versions of records. In simulated time, each client's
+    /// [`wall`](Self::wall) starts at 0, whereas this time is the same for all clients of a runtime.
     pub(crate) fn version_time(self) -> Duration {
         match self {
             Self::System => self.wall(),
@@ -162,7 +170,7 @@ impl Clock {
         }
     }
 
-    /// A time since 1970 as RFC 3339 text, for people. Never compare it.
+    /// Formats a time since 1970 as RFC 3339. The text is only for people to read, so code must never compare it.
     pub(crate) fn text_of(wall: Duration) -> String {
         let since_1970 = time::Duration::try_from(wall).unwrap_or(time::Duration::MAX);
         let time = time::OffsetDateTime::UNIX_EPOCH.saturating_add(since_1970);
@@ -172,7 +180,8 @@ impl Clock {
     /// Waits on a timer of the runtime. After a suspend the timer fires late: see [`watch_for_jumps`].
     pub(crate) async fn sleep_until(self, until: Moment) {
         tokio::time::sleep(until.since(self.now())).await;
-        // The runtime's timers run on while a simulated clock stands still.
+
+        // The runtime's timers keep running while a simulated clock stands still, so the sleep may have been too short.
         #[cfg(feature = "test-util")]
         while matches!(self, Self::Simulated(_)) && self.now() < until {
             tokio::time::sleep(until.since(self.now())).await;
@@ -180,34 +189,43 @@ impl Clock {
     }
 }
 
-/// Keeps simulated moments away from 0, which means "never" in a deadline.
+/// The time at which a simulated clock starts. This is not 0, because a deadline of 0 marks a lease that is over.
 #[cfg(feature = "test-util")]
-const ORIGIN: Moment = Moment::from_nanos(1_000_000_000);
+const SIMULATED_ORIGIN: Moment = Moment::from_nanos(1_000_000_000);
 
-/// Checks every 250 ms whether deadlines may have passed while timers stood still, because the machine was suspended, or
-/// whether the clock went back. Calls `on_check` with the result.
+/// Calls `on_check` every [`COMPARE_INTERVAL`], with whether the clock has jumped since the previous check.
+///
+/// The clock has jumped if it went back, or if the machine was suspended. After a suspend, deadlines may have passed
+/// while their timers stood still.
 pub(crate) async fn watch_for_jumps(clock: Clock, on_check: impl Fn(bool)) {
-    let mut set_back = clock.total_set_back();
+    let mut known_set_back = clock.total_set_back();
     loop {
-        let (timer, before) = (Instant::now(), clock.now());
-        tokio::time::sleep(COMPARE_EVERY).await;
-        let suspended = clock.now().since(before) > timer.elapsed() + JUMP;
-        let known = std::mem::replace(&mut set_back, clock.total_set_back());
-        on_check(suspended || set_back != known);
+        let timer_start = Instant::now();
+        let clock_start = clock.now();
+        tokio::time::sleep(COMPARE_INTERVAL).await;
+
+        let clock_elapsed = clock.now().since(clock_start);
+        let was_suspended = clock_elapsed > timer_start.elapsed() + JUMP_THRESHOLD;
+
+        let set_back = clock.total_set_back();
+        let went_back = set_back != known_set_back;
+        known_set_back = set_back;
+
+        on_check(was_suspended || went_back);
     }
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 #[inline]
 fn system_now() -> Moment {
-    // On Linux, CLOCK_MONOTONIC stops in suspend, and `std::time::Instant` with it.
+    // On Linux, CLOCK_BOOTTIME counts suspended time, whereas CLOCK_MONOTONIC and `std::time::Instant` do not.
     from_timespec(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
 }
 
 #[cfg(target_vendor = "apple")]
 #[inline]
 fn system_now() -> Moment {
-    // On Apple systems it counts sleep, and `std::time::Instant` (CLOCK_UPTIME_RAW) does not.
+    // On Apple systems, CLOCK_MONOTONIC counts suspended time, but `std::time::Instant` (CLOCK_UPTIME_RAW) does not.
     from_timespec(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
 }
 
@@ -227,11 +245,14 @@ fn from_timespec(time: rustix::time::Timespec) -> Moment {
 fn system_now() -> Moment {
     use std::sync::OnceLock;
     use std::time::Instant;
-    // On Windows it is the performance counter, which counts sleep.
+
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
+
+    // On Windows, `Instant` reads the performance counter, which counts suspended time.
     #[allow(clippy::disallowed_methods, reason = "this is the clock that everything else must use")]
     let now = Instant::now();
-    Moment::from_nanos(1).after(now.duration_since(*ORIGIN.get_or_init(|| now)))
+    let origin = *ORIGIN.get_or_init(|| now);
+    Moment::from_nanos(1).after(now.duration_since(origin))
 }
 
 #[cfg(not(any(
@@ -270,8 +291,8 @@ mod tests {
             jumps.set(jumps.get() + u32::from(jumped));
         }));
         assert!(futures::poll!(&mut watching).is_pending());
-        std::thread::sleep(COMPARE_EVERY + JUMP * 2);
-        tokio::time::advance(COMPARE_EVERY).await;
+        std::thread::sleep(COMPARE_INTERVAL + JUMP_THRESHOLD * 2);
+        tokio::time::advance(COMPARE_INTERVAL).await;
         assert!(futures::poll!(&mut watching).is_pending());
         assert_eq!(jumps.get(), 1);
     }

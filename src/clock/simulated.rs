@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use super::steady::Steady;
 
-/// It follows the timers of the runtime, apart from what a test has done to it.
+/// A clock that follows the runtime's timers, except for the changes that a test has made.
 #[derive(Debug)]
 pub(crate) struct SimulatedClock {
     pub(super) steady: Steady,
     pub(super) origin: Instant,
-    /// How long after the first clock of its runtime it was made.
+    /// How much later this clock was created than the first clock of its runtime.
     pub(super) began_after: Duration,
     changes: Mutex<Changes>,
 }
@@ -23,28 +23,36 @@ pub(crate) struct SimulatedClock {
 struct Changes {
     suspended: Duration,
     set_back: Duration,
-    /// The periods in which it stands still, each from its begin to its end.
+    /// The start and the end of each period in which the clock stands still.
     stops: Vec<(Instant, Instant)>,
 }
 
 impl SimulatedClock {
     pub(super) fn new() -> Self {
         thread_local! {
-            /// Time is simulated only on a runtime with one thread.
-            static FIRST: Cell<Option<(Id, Instant)>> = const { Cell::new(None) };
+            /// The id of this thread's runtime, and the origin of that runtime's first clock. A thread-local is enough,
+            /// because tokio simulates time only on a runtime with one thread.
+            static FIRST_CLOCK: Cell<Option<(Id, Instant)>> = const { Cell::new(None) };
         }
-        let (origin, runtime) = (Instant::now(), Handle::try_current().ok().map(|runtime| runtime.id()));
-        let first = FIRST.get().filter(|(id, _)| Some(*id) == runtime).map_or(origin, |(_, first)| first);
-        FIRST.set(runtime.map(|id| (id, first)));
-        Self { steady: super::steady(), origin, began_after: origin - first, changes: Mutex::default() }
+
+        let origin = Instant::now();
+        let runtime_id = Handle::try_current().ok().map(|runtime| runtime.id());
+        let first_origin = match FIRST_CLOCK.get() {
+            Some((id, first_origin)) if Some(id) == runtime_id => first_origin,
+            Some(_) | None => origin,
+        };
+        FIRST_CLOCK.set(runtime_id.map(|id| (id, first_origin)));
+
+        Self { steady: super::new_steady(), origin, began_after: origin - first_origin, changes: Mutex::default() }
     }
 
     pub(super) fn elapsed(&self) -> Duration {
         let now = Instant::now();
         let changes = self.changes();
-        let stopped = |(from, until): &(Instant, Instant)| (*until).min(now) - *from;
+
         let advanced = now - self.origin + changes.suspended;
-        advanced.saturating_sub(changes.set_back + changes.stops.iter().map(stopped).sum::<Duration>())
+        let stood_still: Duration = changes.stops.iter().map(|&(from, until)| until.min(now) - from).sum();
+        advanced.saturating_sub(changes.set_back + stood_still)
     }
 
     pub(super) fn suspend(&self, by: Duration) {
@@ -54,6 +62,7 @@ impl SimulatedClock {
     pub(super) fn stand_still(&self, length: Duration) {
         let now = Instant::now();
         let mut changes = self.changes();
+        // If the clock already stands still, the new stop begins when the previous stop ends.
         let from = changes.stops.last().map_or(now, |(_, until)| now.max(*until));
         changes.stops.push((from, from + length));
     }

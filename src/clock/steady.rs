@@ -1,26 +1,28 @@
-//! A clock that never goes back, made from one that may.
+//! A clock that never goes back, built on a time source that may go back.
 //!
-//! The module above chooses the atomics, so that a test can check every interleaving.
+//! The parent module supplies the atomics, so that the simulator can include this file and check every interleaving.
 
 use super::atomic::{AtomicU64, Ordering};
 use crate::protocol::Moment;
 
-/// A smaller step back, in nanoseconds, is an inaccuracy of the source. The time then almost stands still for as long,
-/// which the guard time covers.
+/// A step back of at most this many nanoseconds counts as an inaccuracy of the source, and ends no lease. The clock
+/// then almost stands still until the source has caught up, and the guard time covers that error.
 const TOLERANCE: u64 = 50_000_000;
 
-/// A container that is restored elsewhere may see its clock go back. Then moments that were recorded before would lie in
-/// the future, and whatever waits for them would wait for too long. So the time continues from the latest one that was
-/// read. How much time has passed in truth is unknown: all leases end (R9).
+/// Corrects a time source that goes back, as it may in a container that is restored on another machine.
+///
+/// Without the correction, moments that were recorded earlier would lie in the future, and waits for them would take
+/// too long. So the time continues from the latest reading. The time that has really passed is unknown, so all leases
+/// end (R9).
 #[derive(Debug)]
 pub(super) struct Steady {
     /// The latest time that [`now`](Self::now) has returned, in nanoseconds.
     pub(super) latest: AtomicU64,
-    /// By how many nanoseconds the source has gone back in total. Every reading is later by this.
+    /// By how many nanoseconds the source has gone back in total. This offset is added to every reading of the source.
     pub(super) set_back: AtomicU64,
 }
 
-/// One reading of the source.
+/// One reading of the source, with the values that the fields of [`Steady`] had just before.
 struct Reading {
     latest: u64,
     set_back: u64,
@@ -33,23 +35,31 @@ impl Steady {
         loop {
             let reading = self.read(&source);
             let Reading { latest, set_back, now } = reading;
-            if !reading.is_behind() {
-                // What happens after a reading has a later time, also while the source catches up.
-                let now = if now < latest { latest + 1 } else { now };
-                return Moment::from_nanos(now.max(self.latest.fetch_max(now, Ordering::AcqRel)));
+
+            if reading.has_gone_back() {
+                // The exchange fails if another thread has corrected the offset meanwhile. Either way, read again.
+                let corrected = set_back + (latest - now);
+                let _ = self.set_back.compare_exchange(set_back, corrected, Ordering::AcqRel, Ordering::Acquire);
+                continue;
             }
-            // Fails if another thread has corrected it meanwhile.
-            let corrected = set_back + (latest - now);
-            let _ = self.set_back.compare_exchange(set_back, corrected, Ordering::AcqRel, Ordering::Acquire);
+
+            // While the source catches up after a small step back, each call adds a nanosecond. So a later event still
+            // gets a later time.
+            let now = if now < latest { latest + 1 } else { now };
+            let latest_of_all_threads = self.latest.fetch_max(now, Ordering::AcqRel);
+            return Moment::from_nanos(now.max(latest_of_all_threads));
         }
     }
 
-    /// The time without a change of shared memory; `None` if the source has gone back since `known`, an earlier
-    /// [`total_set_back`](Self::total_set_back).
+    /// Reads the time without writing shared memory. Returns `None` if the source has gone back since the caller got
+    /// `known_set_back` from [`total_set_back`](Self::total_set_back).
     #[inline]
-    pub(super) fn glance(&self, known: u64, source: impl Fn() -> Moment) -> Option<Moment> {
+    pub(super) fn glance(&self, known_set_back: u64, source: impl Fn() -> Moment) -> Option<Moment> {
         let reading = self.read(source);
-        (reading.set_back == known && !reading.is_behind()).then(|| Moment::from_nanos(reading.now))
+        if reading.set_back != known_set_back || reading.has_gone_back() {
+            return None;
+        }
+        Some(Moment::from_nanos(reading.now))
     }
 
     /// By how many nanoseconds the source has gone back, in total.
@@ -60,17 +70,19 @@ impl Steady {
 
     #[inline]
     fn read(&self, source: impl Fn() -> Moment) -> Reading {
-        // In this order: unless the source goes back, a reading from here on is not before `latest`.
+        // `latest` is loaded before the source is read. Otherwise another thread could store a later time in between,
+        // and the source would seem to have gone back.
         let latest = self.latest.load(Ordering::Acquire);
         let set_back = self.total_set_back();
-        Reading { latest, set_back, now: source().nanos().saturating_add(set_back) }
+        let now = source().nanos().saturating_add(set_back);
+        Reading { latest, set_back, now }
     }
 }
 
 impl Reading {
-    /// Whether the source must have gone back since the latest reading.
+    /// Whether the source has gone back by more than [`TOLERANCE`] since the latest reading.
     #[inline]
-    fn is_behind(&self) -> bool {
+    fn has_gone_back(&self) -> bool {
         self.latest > self.now.saturating_add(TOLERANCE)
     }
 }
