@@ -1,4 +1,4 @@
-//! Contains panics of user code, which runs in requests, callbacks, wakers and recorders.
+//! Catches panics of user code, which runs in requests, callbacks, wakers and recorders.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,25 +8,33 @@ pub(crate) fn catch_panic_message<T>(run: impl FnOnce() -> T) -> Result<T, Strin
     catch_unwind(AssertUnwindSafe(run)).map_err(panic_message)
 }
 
-/// The same without the message: `false` if it panicked.
+/// Like [`catch_panic_message`], but only returns whether `run` completed without a panic.
 pub(crate) fn catch_panic(run: impl FnOnce()) -> bool {
     catch_panic_message(run).is_ok()
 }
 
-/// The message of a panic. The payload is user code too: a panic when it is dropped is contained as well.
+/// Returns the message of a panic, and drops its payload.
 pub(crate) fn panic_message(panic: Box<dyn Any + Send>) -> String {
     let text = panic_text(&*panic).to_owned();
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(panic))) {
-        // Dropping the payload of that panic could panic again, without end.
-        std::mem::forget(panic);
+
+    // The payload's destructor is user code too, and may cause a second panic.
+    let dropped = catch_unwind(AssertUnwindSafe(|| drop(panic)));
+    if let Err(second_panic) = dropped {
+        // The second payload is leaked, because dropping it could panic again, and so on without end.
+        std::mem::forget(second_panic);
     }
     text
 }
 
 /// The message in the payload of a panic.
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("no message")
+    if let Some(text) = panic.downcast_ref::<&str>() {
+        text
+    } else if let Some(text) = panic.downcast_ref::<String>() {
+        text
+    } else {
+        "no message"
+    }
 }
 
 /// The message of a panic in user code, as part of an error message.

@@ -1,8 +1,8 @@
 //! Wakes waiting tasks from the keeper's thread.
 //!
-//! A waker is user code, since the executor that polls the future has made it. If one panics, all others are woken all
-//! the same, and the keeper continues. If one blocks, it blocks the keeper: every executor assumes that wakers only
-//! schedule.
+//! A waker counts as user code, because it comes from the executor that polls the user's future. If a waker panics, the
+//! other tasks are still woken, and the keeper continues. If a waker blocks, it blocks the keeper. That is accepted,
+//! because every executor assumes that wakers only schedule a task.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -14,7 +14,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::panics::catch_panic;
 
-/// The tasks that wait for a change. Wakers are cloned, woken and dropped outside of its lock.
+/// The tasks that wait for a change. Their wakers are user code, so they are cloned, woken and dropped outside of the
+/// lock.
 #[derive(Debug, Default)]
 pub(crate) struct WakerSet {
     waiting: Mutex<Waiting>,
@@ -23,26 +24,45 @@ pub(crate) struct WakerSet {
 #[derive(Debug, Default)]
 struct Waiting {
     latest_id: u64,
-    /// Most sets have one waker, for which the tree would allocate room for eleven.
+    /// One waker is stored inline, because most sets have no more, and a `BTreeMap` would allocate room for eleven.
     first: Option<(u64, Waker)>,
     others: BTreeMap<u64, Waker>,
 }
 
 impl Waiting {
-    /// Returns the waker that it replaces.
+    /// Stores the waker of the registration `id`, and returns that registration's previous waker.
     fn insert(&mut self, id: u64, waker: Waker) -> Option<Waker> {
-        if self.first.as_ref().map_or(self.others.is_empty(), |(first, _)| *first == id) {
-            return self.first.replace((id, waker)).map(|(_, replaced)| replaced);
+        let belongs_in_first = match &self.first {
+            Some((first_id, _)) => *first_id == id,
+            // Unless `others` is empty, it may already have a waker for `id`.
+            None => self.others.is_empty(),
+        };
+
+        if belongs_in_first {
+            let replaced = self.first.replace((id, waker));
+            replaced.map(|(_, waker)| waker)
+        } else {
+            self.others.insert(id, waker)
         }
-        self.others.insert(id, waker)
     }
 
     fn remove(&mut self, id: u64) -> Option<Waker> {
-        self.first.take_if(|(first, _)| *first == id).map(|(_, waker)| waker).or_else(|| self.others.remove(&id))
+        let first = self.first.take_if(|(first_id, _)| *first_id == id);
+        match first {
+            Some((_, waker)) => Some(waker),
+            None => self.others.remove(&id),
+        }
     }
 
     fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
-        self.first.take().into_iter().chain(std::mem::take(&mut self.others)).map(|(_, waker)| waker)
+        let first = self.first.take();
+        let others = std::mem::take(&mut self.others);
+        first.into_iter().chain(others).map(|(_, waker)| waker)
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.latest_id += 1;
+        self.latest_id
     }
 }
 
@@ -51,16 +71,16 @@ impl WakerSet {
         self.waiting.lock()
     }
 
-    /// Wakes all waiting tasks. Call it after the change.
+    /// Wakes all waiting tasks. Call this after making the change that they wait for.
     pub(crate) fn wake_all(&self) {
-        let woken = self.waiting().take_all();
-        for waker in woken {
+        let wakers = self.waiting().take_all();
+        for waker in wakers {
             catch_panic(|| waker.wake());
         }
     }
 
-    /// Waits until `check` returns a value. It runs after each [`wake_all`](Self::wake_all), and must not call user
-    /// code.
+    /// Waits until `check` returns a value. `check` runs again after each [`wake_all`](Self::wake_all), and must not
+    /// call user code.
     ///
     /// Cancel safe: a dropped future removes its waker.
     pub(crate) async fn until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
@@ -69,17 +89,24 @@ impl WakerSet {
             if let Some(value) = check() {
                 return Poll::Ready(value);
             }
+
             registration.register(context.waker());
-            // The change may have come after the check and before the registration.
-            check().map_or(Poll::Pending, Poll::Ready)
+
+            // A change between the first check and the registration has not woken this task, so check again.
+            match check() {
+                Some(value) => Poll::Ready(value),
+                None => Poll::Pending,
+            }
         })
         .await
     }
 }
 
-/// Removes its waker when it is dropped.
+/// The entry of one waiting future in a [`WakerSet`]. Dropping the registration removes the future's waker from the
+/// set.
 struct Registration<'a> {
     set: &'a WakerSet,
+    /// `None` until the first waker is registered.
     id: Option<u64>,
 }
 
@@ -88,10 +115,7 @@ impl Registration<'_> {
         let waker = waker.clone();
         let replaced = {
             let mut waiting = self.set.waiting();
-            let id = *self.id.get_or_insert_with(|| {
-                waiting.latest_id += 1;
-                waiting.latest_id
-            });
+            let id = *self.id.get_or_insert_with(|| waiting.new_id());
             waiting.insert(id, waker)
         };
         drop(replaced);
@@ -108,30 +132,39 @@ impl Drop for Registration<'_> {
 
 /// An event that happens once, and the tasks that wait for it.
 ///
-/// It is a `CancellationToken` without children, which holds no lock while wakers run.
+/// This works like a `CancellationToken` without children, but holds no lock while wakers run.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Completion(Arc<(AtomicBool, WakerSet)>);
+pub(crate) struct Completion(Arc<CompletionState>);
 
-/// Completes its [`Completion`] when it is dropped.
+#[derive(Debug, Default)]
+struct CompletionState {
+    is_complete: AtomicBool,
+    waiting: WakerSet,
+}
+
+/// Completes its [`Completion`] on drop.
 #[derive(Debug)]
 pub(crate) struct CompletionGuard(Completion);
 
 impl Completion {
+    /// Returns a guard whose drop completes the event.
     pub(crate) fn when_dropped(&self) -> CompletionGuard {
         CompletionGuard(self.clone())
     }
 
-    /// Cancel safe.
+    /// Waits until the event has happened. Cancel safe.
     pub(crate) async fn wait(&self) {
-        self.0.1.until(|| self.0.0.load(Ordering::Acquire).then_some(())).await;
+        let Self(state) = self;
+        let check = || if state.is_complete.load(Ordering::Acquire) { Some(()) } else { None };
+        state.waiting.until(check).await;
     }
 }
 
 impl Drop for CompletionGuard {
     fn drop(&mut self) {
         let Completion(state) = &self.0;
-        state.0.store(true, Ordering::Release);
-        state.1.wake_all();
+        state.is_complete.store(true, Ordering::Release);
+        state.waiting.wake_all();
     }
 }
 
@@ -142,7 +175,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts its wake-ups, and panics at each if the second field is set.
+    /// A waker that counts its wake-ups, and panics at each of them if the second field is set.
     struct Counts(AtomicU32, bool);
 
     impl Wake for Counts {
@@ -152,7 +185,7 @@ mod tests {
         }
     }
 
-    /// Polls once, with a new waker.
+    /// Polls `future` once, with a new waker. Returns the result and that waker.
     fn poll<F: Future + Unpin>(future: &mut F, panics: bool) -> (Poll<F::Output>, Arc<Counts>) {
         let counts = Arc::new(Counts(AtomicU32::new(0), panics));
         let waker = Waker::from(Arc::clone(&counts));

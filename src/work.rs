@@ -13,31 +13,32 @@ use crate::store::error_chain;
 /// The result of your work, which may fail with any error.
 pub type WorkResult = Result<(), BoxError>;
 
-/// Part of the message with which a leadership tells its work to stop. See [`is_not_held`].
+/// Part of the message of the `NotHeld` error that a leadership returns when its term ends. [`is_not_held`] looks for
+/// this text.
 pub(crate) const TERM_ENDED: &str = "leadership has ended or is ending";
-/// The same for a shard.
+/// Like [`TERM_ENDED`], for the error of a shard.
 pub(crate) const SHARD_ENDED: &str = "is not held for certain";
-/// The same for a lock.
+/// Like [`TERM_ENDED`], for the error of a lock.
 pub(crate) const LOCK_ENDED: &str = "is not held any more";
 
 /// How work has ended.
 pub(crate) enum Outcome {
-    /// It returned `Ok`.
+    /// The work returned `Ok`.
     Ended,
-    /// It was told to stop, and passed that error up. It has neither succeeded nor failed.
+    /// The work returned the `NotHeld` error that told it to stop, so it has neither succeeded nor failed.
     Stopped,
-    /// It returned any other error, or panicked.
+    /// The work returned any other error, or panicked.
     Failed(Failure),
-    /// It was dropped, since its time was over.
+    /// The work was dropped at its timeout.
     TimedOut,
 }
 
 /// An error or a panic of work.
 pub(crate) struct Failure {
     why: String,
-    /// `None` after a panic.
+    /// The error that the work returned. `None` if the work failed in another way, for example by a panic.
     error: Option<BoxError>,
-    /// The payload, if the work has panicked while it ran.
+    /// The panic's payload, if the work panicked while it was polled.
     panic: Option<Box<dyn Any + Send>>,
 }
 
@@ -46,39 +47,36 @@ impl Failure {
         Self { why, error: None, panic: None }
     }
 
-    /// The error is user code, which may panic when it is formatted.
     #[cfg(feature = "schedule")]
     pub(crate) fn of_error(error: BoxError) -> Self {
-        let why = catch_panic_message(|| error_chain(&*error));
-        Self {
-            why: why.unwrap_or_else(|panic| format!("its error panicked: {panic}")),
-            error: Some(error),
-            panic: None,
-        }
+        // Formatting the error runs user code, which may panic.
+        let formatted = catch_panic_message(|| error_chain(&*error));
+        let why = formatted.unwrap_or_else(|panic| format!("its error panicked: {panic}"));
+        Self { why, error: Some(error), panic: None }
     }
 
-    fn panic(panic: Box<dyn Any + Send>) -> Self {
+    fn of_panic(panic: Box<dyn Any + Send>) -> Self {
         Self { why: format!("it panicked: {}", panic_text(&*panic)), error: None, panic: Some(panic) }
     }
 
-    /// Goes on with the panic of the work, if it was one.
+    /// If the work panicked, resumes that panic in the caller.
     pub(crate) fn resume_panic(&mut self) {
         if let Some(panic) = self.panic.take() {
             std::panic::resume_unwind(panic);
         }
     }
 
-    /// The reason for people, with all causes. It may have any length, and line breaks.
+    /// A description of the failure and all its causes. The text may have any length, and may contain line breaks.
     pub(crate) fn why(&self) -> &str {
         &self.why
     }
 
-    /// The error of the work, or the message of its panic.
+    /// Takes the error that the work returned. If there is none, as after a panic, makes an error from [`Self::why`].
     pub(crate) fn take_source(&mut self) -> BoxError {
         self.error.take().unwrap_or_else(|| self.why.as_str().into())
     }
 
-    /// The error for the caller, with its [source](Self::take_source).
+    /// Converts the failure to a `WorkFailed` error, with the work's own error as its source.
     pub(crate) fn into_error(mut self) -> Error {
         let source = self.take_source();
         Error::new(ErrorKind::WorkFailed, format!("the work failed: {}", self.why)).with_source(source)
@@ -87,17 +85,17 @@ impl Failure {
 
 impl Drop for Failure {
     fn drop(&mut self) {
-        // The destructors of an error and of a payload are user code, too.
+        // Dropping the error or the panic's payload runs user code, which may panic.
         catch_panic(|| drop(self.error.take()));
         catch_panic(|| drop(self.panic.take()));
     }
 }
 
-/// Polls `work` in the calling task until it returns, or drops it when `timeout` is over. Polls it at least once. No panic
-/// of the work, of its destructors or of its error gets out.
+/// Polls `work` in the calling task until it returns, or drops it when `timeout` completes. The work is polled at least
+/// once. Panics in the work, in its destructors and in its error are all caught.
 ///
-/// `must_stop` says whether the right to work has ended or is ending. Until then a `NotHeld` is a failure like any other,
-/// since it is about something else, such as another lock.
+/// `must_stop` returns whether the lease that covers the work has ended or is ending. If it returns `false`, a
+/// `NotHeld` error counts as a failure, because that error must be about something else, such as another lock.
 pub(crate) async fn run(
     work: impl Future<Output = WorkResult>,
     timeout: impl Future<Output = ()>,
@@ -107,51 +105,61 @@ pub(crate) async fn run(
     let outcome = tokio::select! { biased;
         result = &mut work => match result {
             Ok(result) => outcome_of(result, must_stop),
-            Err(panic) => Outcome::Failed(Failure::panic(panic)),
+            Err(panic) => Outcome::Failed(Failure::of_panic(panic)),
         },
-        // Work that is always ready uses up tokio's budget for this task, and no timer fires without a budget.
+        // Work that is always ready uses up this task's cooperative budget in tokio, without which no timer fires.
         () = unconstrained(timeout) => Outcome::TimedOut,
     };
-    match catch_panic_message(|| drop(work)) {
+
+    let dropped = catch_panic_message(|| drop(work));
+    match dropped {
         Ok(()) => outcome,
         Err(message) => Outcome::Failed(Failure::new(format!("it panicked while it was dropped: {message}"))),
     }
 }
 
-/// What the result of work means. `must_stop` is as in [`run`].
+/// Classifies the result that work has returned. `must_stop` is as in [`run`].
 pub(crate) fn outcome_of(result: WorkResult, must_stop: impl FnOnce() -> bool) -> Outcome {
     match result {
         Ok(()) => Outcome::Ended,
-        Err(error) => after_error(error, must_stop),
+        Err(error) => outcome_of_error(error, must_stop),
     }
 }
 
-/// What an error of work means. The error is user code, which may panic when it is formatted or dropped.
-fn after_error(error: BoxError, must_stop: impl FnOnce() -> bool) -> Outcome {
-    let why = catch_panic_message(|| (!(is_not_held(&*error) && must_stop())).then(|| error_chain(&*error)));
-    match why.unwrap_or_else(|panic| Some(format!("its error panicked: {panic}"))) {
-        Some(why) => Outcome::Failed(Failure { why, error: Some(error), panic: None }),
-        None => {
+/// Classifies an error of work as a correct stop or a failure.
+fn outcome_of_error(error: BoxError, must_stop: impl FnOnce() -> bool) -> Outcome {
+    // Inspecting, formatting and dropping the error all run user code, which may panic.
+    let failure_text = catch_panic_message(|| {
+        let is_correct_stop = is_not_held(&*error) && must_stop();
+        if is_correct_stop { None } else { Some(error_chain(&*error)) }
+    });
+
+    let why = match failure_text {
+        Ok(None) => {
             catch_panic(|| drop(error));
-            Outcome::Stopped
+            return Outcome::Stopped;
         }
-    }
+        Ok(Some(why)) => why,
+        Err(panic) => format!("its error panicked: {panic}"),
+    };
+    Outcome::Failed(Failure { why, error: Some(error), panic: None })
 }
 
 /// Whether an error is a [`NotHeld`](ErrorKind::NotHeld) of this crate, or was made from one.
 ///
-/// The type alone can't tell. `anyhow`, `io::Error` and `#[error(transparent)]` take the place of the error that they
-/// wrap, so it is not among their sources. Their alternate debug text is that of the wrapped error, which begins with its
-/// kind. An error that was turned into a string has only its message left.
+/// A downcast is not enough, because `anyhow`, `io::Error` and `#[error(transparent)]` don't list the error that they
+/// wrap among their sources. But their `{:#?}` text is that of the wrapped error, which begins with its kind. An error
+/// that was converted to a string can be recognized only by its message.
 fn is_not_held(error: &(dyn std::error::Error + 'static)) -> bool {
-    /// An error may be its own source.
+    /// Limits the search, because an error may be its own source.
     const MAX_CAUSES: usize = 64;
+
     let mut causes = std::iter::successors(Some(error), |error| error.source()).take(MAX_CAUSES);
     causes.any(|cause| match cause.downcast_ref::<Error>() {
         Some(error) => error.kind() == ErrorKind::NotHeld,
         None => {
             let text = format!("{cause:#?}");
-            ["NotHeld: ", TERM_ENDED, SHARD_ENDED, LOCK_ENDED].iter().any(|mark| text.contains(mark))
+            ["NotHeld: ", TERM_ENDED, SHARD_ENDED, LOCK_ENDED].iter().any(|phrase| text.contains(phrase))
         }
     })
 }
