@@ -1,4 +1,4 @@
-//! What a process knows about an election, as plain data.
+//! The state of an election as this process sees it, as plain data.
 
 mod role;
 #[cfg(feature = "serde")]
@@ -89,13 +89,19 @@ pub struct Status {
     /// Who has paused the whole election, and why: no candidate claims the lease. `None` unless an operator has. A leader
     /// that was allowed to stay does not notice the pause before its term ends.
     pub election_pause: Option<Arc<Instruction>>,
-    /// The number of changes that watchers are woken for.
+    /// Counts the changes that wake watchers. A watch compares this number with that of the last status that it has
+    /// seen.
     pub(crate) change: u64,
+    /// When this process got its current role.
     pub(crate) since: Moment,
+    /// When the store last responded.
     pub(crate) contact: Option<Moment>,
+    /// When this process first saw the current leader's term.
     pub(crate) leader_since: Option<Moment>,
+    /// On a follower, when the leader's lease expires unless it is renewed.
     pub(crate) leader_until: Option<Moment>,
     pub(crate) clock: Clock,
+    /// The lease of this process, from its election until its release is over.
     pub(crate) term: Option<Arc<LeaseState>>,
 }
 
@@ -131,7 +137,10 @@ impl Status {
 
     /// The fencing token of this process' current term. `None` unless its role is leader.
     pub fn fencing_token(&self) -> Option<u64> {
-        self.term.as_ref().filter(|_| self.role == Role::Leader).map(|term| term.token())
+        if self.role != Role::Leader {
+            return None;
+        }
+        self.term.as_ref().map(|term| term.token())
     }
 
     /// How long this process has had its role.
@@ -146,7 +155,7 @@ impl Status {
     /// A restarted process may find itself here: its data from before the crash stays in the record until that lease
     /// expires. If that matters, compare [`advertised_text`](LeaderInfo::advertised_text) with your own address.
     pub fn leader_elsewhere(&self) -> Option<&LeaderInfo> {
-        self.leader.as_deref().filter(|_| self.role != Role::Leader)
+        if self.role == Role::Leader { None } else { self.leader.as_deref() }
     }
 
     /// How long this process has observed the current [leader](Self::leader).

@@ -1,18 +1,19 @@
-//! What a process does in an election, and why it stopped.
+//! The role of a process in an election, and the reasons for which an elector stops.
 
 /// The role of this process in an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
-    /// It takes no part: before the first campaign, or between two campaigns.
+    /// This process takes no part in the election: before the first campaign, or between two campaigns.
     Idle,
-    /// It campaigns, and has not read the record yet.
+    /// This process campaigns, and has not read the record yet.
     Unknown,
-    /// It campaigns, or watches as an observer. Another process leads, or none does.
+    /// This process campaigns, or watches as an observer. Another process leads, or none does.
     Follower,
-    /// It leads. Call [`Status::is_leader`](super::Status::is_leader) to be sure, since that also reads the clock.
+    /// This process leads. Call [`Status::is_leader`](super::Status::is_leader) to be sure, since that also reads the
+    /// clock.
     Leader,
-    /// It has stopped for good. No other role follows.
+    /// The elector or observer has stopped for good. No other role follows.
     Stopped(StopReason),
 }
 
@@ -21,7 +22,7 @@ pub enum Role {
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum StopReason {
-    /// It was shut down, or its lock client was.
+    /// The elector or observer was shut down, or its lock client was.
     ShutDown,
     /// The work returned `Ok`, and [`stop_after_success`](crate::ElectorBuilder::stop_after_success) is set.
     WorkEnded,
@@ -32,7 +33,7 @@ pub enum StopReason {
 }
 
 impl Role {
-    /// Why it stopped. `None` unless it has.
+    /// Why the elector or observer has stopped. `None` unless it has.
     pub fn stop_reason(self) -> Option<StopReason> {
         if let Self::Stopped(reason) = self { Some(reason) } else { None }
     }

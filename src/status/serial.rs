@@ -33,7 +33,7 @@ impl Serialize for ReleaseOutcome {
     }
 }
 
-/// `stopped` has no reason: a [`Status`] has the separate field `stop_reason`.
+/// A stopped role is serialized without its reason, because a [`Status`] has the separate field `stop_reason` for it.
 impl Serialize for Role {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(self.as_str())
@@ -47,7 +47,7 @@ impl Serialize for LeaderInfo {
         fields.serialize_field("owner", &self.owner)?;
         fields.serialize_field("candidate_name", &self.candidate_name)?;
         fields.serialize_field("advertised", &self.advertised_text())?;
-        fields.serialize_field("address", &self.advertised_text())?; // deprecated
+        fields.serialize_field("address", &self.advertised_text())?; // The deprecated name of `advertised`.
         fields.serialize_field("fencing_token", &self.fencing_token)?;
         fields.serialize_field("acquired_at", &self.acquired_at)?;
         fields.end()
@@ -92,7 +92,7 @@ impl Serialize for Status {
         fields.serialize_field("last_end", &self.last_end)?;
         fields.serialize_field("last_release", &self.last_release)?;
         fields.serialize_field("last_error", &self.last_error)?;
-        fields.serialize_field("trouble", &self.last_error)?; // deprecated
+        fields.serialize_field("trouble", &self.last_error)?; // The deprecated name of `last_error`.
         fields.serialize_field("is_paused", &self.is_paused)?;
         fields.serialize_field("election_pause", &self.election_pause)?;
         fields.serialize_field("last_contact_ms", &self.last_contact().map(whole_millis))?;

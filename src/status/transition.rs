@@ -23,7 +23,7 @@ pub enum Transition {
     Demoted {
         /// [`Status::epoch`](super::Status::epoch) after the change.
         epoch: u64,
-        /// Why.
+        /// Why the term ended.
         reason: EndReason,
     },
     /// The release of the lease is over.
@@ -31,7 +31,7 @@ pub enum Transition {
     Released {
         /// [`Status::epoch`](super::Status::epoch) after the change.
         epoch: u64,
-        /// Its result.
+        /// The result of the release.
         outcome: ReleaseOutcome,
     },
     /// Another process leads, or none does.
@@ -47,7 +47,7 @@ pub enum Transition {
     Stopped {
         /// [`Status::epoch`](super::Status::epoch) after the change.
         epoch: u64,
-        /// Why.
+        /// Why the elector or observer has stopped.
         reason: StopReason,
     },
     /// The reader was too slow: this many transitions are missing here.
