@@ -1,6 +1,6 @@
 //! The elector: a candidate in one election, for as long as the service lives.
 
-// The documentation of `Elector` has its methods in the order of these modules: build, lead, follow, control.
+// Rustdoc lists the methods of `Elector` in the order of these modules: build, lead, follow, control.
 mod builder;
 
 mod run_until;
@@ -13,7 +13,7 @@ mod health;
 
 mod control;
 
-// What they are made of.
+// The other types of the elector, and its internals.
 mod early_drop;
 mod elector_set;
 mod fitness;
@@ -96,28 +96,31 @@ struct Inner {
     key: Key,
     settings: ElectorSettings,
     publisher: Arc<StatusPublisher>,
-    in_use: Mutex<InUse>,
-    /// Whether it must not claim: it was paused, or it stands aside.
-    paused: watch::Sender<bool>,
+    campaign_state: Mutex<CampaignState>,
+    /// Tells the keeper not to claim the lease, because the user has paused this elector or its `prerequisite` has
+    /// failed.
+    is_candidacy_paused: watch::Sender<bool>,
     prerequisite: parking_lot::Mutex<Option<Prerequisite>>,
     /// Whether a background task runs the terms of this elector.
-    serving: watch::Sender<bool>,
+    is_serving: watch::Sender<bool>,
     listener: LeaderListener,
-    /// Cancelled by a shutdown.
+    /// Cancelled when this elector begins to shut down, or stops by itself.
     closing: CancellationToken,
-    /// Cancelled by a shutdown, and when the last handle is dropped. (A leadership may outlive its elector.)
-    gone: CancellationToken,
+    /// Ends the task of `shutdown_on_signal`. Cancelled with `closing`, and also when the last `Elector` handle is
+    /// dropped. That drop must not cancel `closing`, because a leadership may outlive its elector.
+    signal_task_cancellation: CancellationToken,
 }
 
 /// Checks what the leader's work needs beside the lease, such as the permissions for the records of a schedule.
 pub(crate) type Prerequisite = Arc<dyn Fn() -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
+/// The settings that the methods of [`ElectorBuilder`] set and document.
 #[derive(Debug, Clone)]
 struct ElectorSettings {
     drain_timeout: Duration,
-    /// `None`: it follows from the timing.
+    /// `None` selects the default, which depends on the heartbeat period.
     handoff_notice: Option<Duration>,
-    first_miss_ends: bool,
+    cancel_on_first_miss: bool,
     advertised: Option<Vec<u8>>,
     campaign_delay: Duration,
     max_term: Option<Duration>,
@@ -127,26 +130,27 @@ struct ElectorSettings {
     stop_after_failure: bool,
     restart_in_place: bool,
     candidate_name: String,
-    polled_every: Option<Duration>,
+    followers_poll_every: Option<Duration>,
     release_files: ReleaseFiles,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // Ends the tasks that wait beside this elector, such as for signals.
-        self.gone.cancel();
+        self.signal_task_cancellation.cancel();
     }
 }
 
-/// What uses this candidate: at most one campaign, and one leadership, at a time.
+/// The state that an elector keeps from one campaign to the next. An elector has at most one campaign and one
+/// leadership at a time.
 #[derive(Debug, Default)]
-struct InUse {
-    /// A [`CampaignGuard`](campaign::CampaignGuard) exists.
-    busy: bool,
-    /// Completes when nothing is left of the latest campaign and its term.
-    campaign: Option<Completion>,
+struct CampaignState {
+    /// Whether a [`CampaignGuard`](campaign::CampaignGuard) exists.
+    is_busy: bool,
+    /// Completes when the latest campaign is over, including the term that it has won and that term's release.
+    latest_campaign_over: Option<Completion>,
     failures: WorkFailures,
-    /// Before this moment others go first, because this process is in a crash loop.
+    /// This elector claims nothing before this moment, so that other candidates go first if this process keeps
+    /// crashing.
     claims_from: Moment,
 }
 

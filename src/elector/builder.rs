@@ -14,7 +14,7 @@ use super::leadership::check_advertised;
 use super::membership::Membership;
 use super::service::{Callbacks, LeaderCallback};
 use super::status_publisher::StatusPublisher;
-use super::{Demoted, Elector, ElectorSettings, InUse, Inner, Leadership, ServiceHandle, TermEnded};
+use super::{CampaignState, Demoted, Elector, ElectorSettings, Inner, Leadership, ServiceHandle, TermEnded};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{CrashFile, FencingTokens, ReleaseFile, ReleaseFiles, WATCHDOG_PERIOD};
 use crate::lock::{LockClient, host_name};
@@ -23,12 +23,13 @@ use crate::status::LeaderInfo;
 use crate::store::{Key, LeaseFormat, check_text};
 use crate::work::WorkResult;
 
-/// Half of Docker's grace period and a sixth of that of Kubernetes, so that the notice before it and the release still
-/// fit in.
+/// The default drain timeout. This is half of Docker's grace period and a sixth of that of Kubernetes, which leaves
+/// time for the handoff notice before the drain and for the release after it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The election may have no leader for this long, so a longer delay is taken for a mistake.
+/// A campaign delay can leave the election without a leader for its whole length, so a longer delay is taken for a
+/// mistake.
 const MAX_CAMPAIGN_DELAY: Duration = Duration::from_secs(3_600);
-/// On a busy machine the watchdog may be fed this late.
+/// A shorter watchdog timeout could end a healthy term, because a busy machine may feed the watchdog this late.
 const MIN_WATCHDOG_TIMEOUT: Duration = WATCHDOG_PERIOD.saturating_mul(4);
 
 /// Builds an [`Elector`]; see [`Elector::builder`].
@@ -78,7 +79,7 @@ impl ElectorBuilder {
         let settings = ElectorSettings {
             drain_timeout: DRAIN_TIMEOUT,
             handoff_notice: None,
-            first_miss_ends: false,
+            cancel_on_first_miss: false,
             advertised: None,
             campaign_delay: Duration::ZERO,
             max_term: None,
@@ -88,9 +89,10 @@ impl ElectorBuilder {
             stop_after_failure: false,
             restart_in_place: false,
             candidate_name: host_name(),
-            polled_every: None,
+            followers_poll_every: None,
             release_files: ReleaseFiles::default(),
         };
+
         Self { locks, name, settings, membership, callbacks: Callbacks::default(), leader_callback: None }
     }
 
@@ -190,7 +192,7 @@ impl ElectorBuilder {
     /// Default: followers read once per heartbeat. If the work of this process failed in its previous term, they read
     /// four times per poll period during the first 128 poll periods.
     pub fn followers_poll_every(mut self, period: Duration) -> Self {
-        self.settings.polled_every = Some(period);
+        self.settings.followers_poll_every = Some(period);
         self
     }
 
@@ -240,7 +242,7 @@ impl ElectorBuilder {
     /// A heartbeat is missed if it fails, or has no response for
     /// [`Timing::operation_timeout`](crate::Timing::operation_timeout).
     pub fn cancel_on_first_miss(mut self, cancel: bool) -> Self {
-        self.settings.first_miss_ends = cancel;
+        self.settings.cancel_on_first_miss = cancel;
         self
     }
 
@@ -376,7 +378,8 @@ impl ElectorBuilder {
                 "callbacks for terms are called by a service in the background: use start() instead of build()",
             ));
         }
-        self.into_parts().map(|(elector, _)| elector)
+        let (elector, _) = self.into_parts()?;
+        Ok(elector)
     }
 
     /// Builds the elector and runs it in the background, with its callbacks or with none. A web service keeps the
@@ -393,38 +396,46 @@ impl ElectorBuilder {
     fn into_parts(self) -> Result<(Elector, Callbacks), Error> {
         self.check()?;
         let Self { locks, name, settings, membership, callbacks, leader_callback } = self;
-        let (election, key) = (name.to_string(), locks.key(name)?);
+        let election = name.to_string();
+        let key = locks.key(name)?;
+
         let merged = membership.as_ref().map(Membership::transitions);
-        let (candidate_name, advertised) = (settings.candidate_name.clone(), settings.advertised.clone());
-        let publisher = StatusPublisher::new(&locks, election.into(), candidate_name, advertised, merged);
+        let candidate_name = settings.candidate_name.clone();
+        let advertised = settings.advertised.clone();
+        let publisher = StatusPublisher::for_candidate(&locks, election.into(), candidate_name, advertised, merged);
+
         let closing = CancellationToken::new();
         let elector = Elector {
             inner: Arc::new(Inner {
                 key,
                 settings,
                 publisher: Arc::new(publisher),
-                in_use: Mutex::new(InUse::default()),
-                paused: watch::Sender::new(false),
+                campaign_state: Mutex::new(CampaignState::default()),
+                is_candidacy_paused: watch::Sender::new(false),
                 prerequisite: parking_lot::Mutex::default(),
-                serving: watch::Sender::new(false),
+                is_serving: watch::Sender::new(false),
                 listener: LeaderListener::new(leader_callback),
-                gone: closing.child_token(),
+                signal_task_cancellation: closing.child_token(),
                 closing,
                 locks,
             }),
         };
+
         if let Some(membership) = membership {
             membership.join(&elector);
         }
         Ok((elector, callbacks))
     }
 
+    /// Validates the settings, and prepares the release file.
     fn check(&self) -> Result<(), Error> {
-        let context = self.locks.context();
-        let (fencing, format) = (context.settings.fencing, context.settings.lease_format);
-        if fencing == FencingTokens::Disabled
-            || (fencing == FencingTokens::LockRecord && format == LeaseFormat::Milliseconds)
-        {
+        let client_settings = &self.locks.context().settings;
+        let lacks_fencing_tokens = match client_settings.fencing {
+            FencingTokens::Disabled => true,
+            FencingTokens::LockRecord => client_settings.lease_format == LeaseFormat::Milliseconds,
+            FencingTokens::FenceRecord => false,
+        };
+        if lacks_fencing_tokens {
             return Err(invalid(
                 "a leadership always has a fencing token, and this lock client has none to give: build the elector on \
                  one without delete_on_release or FencingTokens::Disabled, and use FencingTokens::FenceRecord if Java \
@@ -436,9 +447,11 @@ impl ElectorBuilder {
                 "this lock client sends no heartbeats: build the elector on one without heartbeats(false)",
             ));
         }
-        let ElectorSettings { campaign_delay, max_term, watchdog_timeout, .. } = self.settings;
+
         check_text("the candidate name", &self.settings.candidate_name)?;
         check_advertised(self.settings.advertised.as_deref().unwrap_or_default())?;
+
+        let ElectorSettings { campaign_delay, max_term, watchdog_timeout, .. } = self.settings;
         if campaign_delay > MAX_CAMPAIGN_DELAY {
             return Err(invalid(format!(
                 "a campaign delay of {campaign_delay:?} would leave the service without a leader for that long: use \
@@ -446,17 +459,27 @@ impl ElectorBuilder {
             )));
         }
         let lease = self.locks.timing().lease();
-        if let Some(max_term) = max_term.filter(|max_term| *max_term < lease) {
+        if let Some(max_term) = max_term
+            && max_term < lease
+        {
             return Err(invalid(format!("a term of {max_term:?} is shorter than the lease: at least {lease:?}")));
         }
-        if let Some(timeout) = watchdog_timeout.filter(|timeout| *timeout < MIN_WATCHDOG_TIMEOUT) {
+        if let Some(timeout) = watchdog_timeout
+            && timeout < MIN_WATCHDOG_TIMEOUT
+        {
             return Err(invalid(format!(
                 "a watchdog timeout of {timeout:?} could fire on a machine that is only busy: use at least \
                  {MIN_WATCHDOG_TIMEOUT:?}"
             )));
         }
-        self.settings.release_files.for_successor.as_ref().map_or(Ok(()), |file| file.check())?;
-        self.settings.release_files.for_survivor.as_ref().map_or(Ok(()), |file| file.prepare())
+
+        if let Some(crash_file) = &self.settings.release_files.for_successor {
+            crash_file.check()?;
+        }
+        if let Some(release_file) = &self.settings.release_files.for_survivor {
+            release_file.prepare()?;
+        }
+        Ok(())
     }
 }
 
@@ -466,7 +489,7 @@ fn invalid(message: impl Into<String>) -> Error {
 
 impl std::fmt::Debug for ElectorBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without the advertised data, which may be secret.
+        // The advertised data is left out, because it may be secret.
         f.debug_struct("ElectorBuilder").field("name", &self.name).finish_non_exhaustive()
     }
 }

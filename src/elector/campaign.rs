@@ -1,4 +1,5 @@
-//! Winning a term: one campaign at a time, after everything of the one before is over.
+//! Wins a term. An elector runs one campaign at a time, and starts it only when the previous term and its release are
+//! over.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use super::control::stopped_error;
 use super::leadership::{Leadership, Scope};
 use super::term::TermControl;
-use super::{Elector, InUse};
+use super::{CampaignState, Elector};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{
     AcquireRequest, Candidacy, ElectionRequest, FailedRequest, LeaseEvent, LeaseObserver, Purpose, WorkLimits,
@@ -17,16 +18,18 @@ use crate::status::StopReason;
 use crate::store::DataChange;
 use crate::wake::Completion;
 
-/// The longest notice by default. Followers read the record at least this often.
+/// The upper limit of the default handoff notice. Followers read the record at least once in this time.
 const MAX_NOTICE: Duration = MOST_PAUSE;
 
-/// Reserves the elector for one user. Others may campaign when it is dropped.
+/// Reserves the elector for one caller of `campaign`, `run` or `start`. Other callers get a `Busy` error until it is
+/// dropped.
 pub(super) struct CampaignGuard(Elector);
 
 impl Drop for CampaignGuard {
     fn drop(&mut self) {
-        self.0.in_use().busy = false;
-        self.0.inner.publisher.idle();
+        let Self(elector) = self;
+        elector.campaign_state().is_busy = false;
+        elector.inner.publisher.on_campaigns_end();
     }
 }
 
@@ -48,75 +51,96 @@ impl Elector {
     /// Dropping the future ends the campaign. If a claim is in flight, the elector undoes it.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
         let _campaign_guard = self.begin_campaigns()?;
-        // Failures of `run` end with it: nobody reports whether the work of this campaign fails.
-        self.in_use().failures = WorkFailures::default();
-        let (lock, term) = self.win().await?;
-        self.feed_watchdog(&term);
+        // Forget the failures of an earlier `run`. The caller of `campaign` runs the work itself and reports no result,
+        // so no success could end the backoff.
+        self.campaign_state().failures = WorkFailures::default();
+
+        let (lock, term) = self.win_term().await?;
+        self.spawn_watchdog_feeder(&term);
         Ok(Leadership::new(lock, term, &self.inner.publisher, Scope::Own))
     }
 
-    /// Feeds the watchdog until the term is over, on the runtime that won it, since user code polls its work itself.
-    fn feed_watchdog(&self, term: &TermControl) {
+    /// Spawns a task on the current runtime that feeds the watchdog until the term is over. After `campaign`, user code
+    /// polls its work itself, so the elector can't feed the watchdog from the work's task.
+    fn spawn_watchdog_feeder(&self, term: &TermControl) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (watchdog, state) = (Arc::clone(self.inner.publisher.watchdog()), Arc::clone(term.state()));
-        // A watchdog that can end the term counts from here on, even if the runtime never polls the task below.
-        let first = self.inner.settings.watchdog_timeout.map(|_| watchdog.feed());
+        let watchdog = Arc::clone(self.inner.publisher.watchdog());
+        let state = Arc::clone(term.state());
+
+        // A watchdog with a timeout starts counting now, so that it ends the term even if the runtime never polls the
+        // task.
+        let has_timeout = self.inner.settings.watchdog_timeout.is_some();
+        let started_feed = if has_timeout { Some(watchdog.feed()) } else { None };
+
         runtime.spawn(async move {
+            let feed = started_feed.unwrap_or_else(|| watchdog.feed());
             tokio::select! { biased;
                 _ = state.outcome() => {}
-                never = first.unwrap_or_else(|| watchdog.feed()) => match never {}
+                never = feed => match never {}
             }
         });
     }
 
-    pub(super) fn in_use(&self) -> MutexGuard<'_, InUse> {
-        self.inner.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn campaign_state(&self) -> MutexGuard<'_, CampaignState> {
+        self.inner.campaign_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reserves the elector for the caller. Fails if the elector already campaigns, or if a `Leadership` of it exists.
     pub(super) fn begin_campaigns(&self) -> Result<CampaignGuard, Error> {
-        let mut in_use = self.in_use();
-        if in_use.busy || self.inner.publisher.term().is_some_and(|term| term.leadership_exists()) {
+        let mut state = self.campaign_state();
+        if state.is_busy || self.inner.publisher.term().is_some_and(|term| term.leadership_exists()) {
             return Err(Error::new(
                 ErrorKind::Busy,
                 "this elector already campaigns or leads: drop or resign the leadership first, or build another \
                  elector",
             ));
         }
-        in_use.busy = true;
+
+        state.is_busy = true;
         Ok(CampaignGuard(self.clone()))
     }
 
-    /// Wins a term, and returns it with its lock. The caller has the campaign guard.
-    pub(super) async fn win(&self) -> Result<(Lock, TermControl), Error> {
+    /// Campaigns until this process wins a term, and returns the term with its lock. The caller must hold the
+    /// [`CampaignGuard`].
+    pub(super) async fn win_term(&self) -> Result<(Lock, TermControl), Error> {
         self.inner.listener.start(&self.inner.publisher);
-        if let Some(file) = &self.inner.settings.release_files.for_successor {
-            let succeeded = Box::pin(self.inner.locks.succeed(file, self.name(), |key| *key == self.inner.key));
-            let claims_from = self.inner.closing.run_until_cancelled(succeeded).await.unwrap_or_default();
-            let mut in_use = self.in_use();
-            in_use.claims_from = in_use.claims_from.max(claims_from);
+
+        // With a crash file, first release the lease that a crashed predecessor of this process may have left.
+        if let Some(crash_file) = &self.inner.settings.release_files.for_successor {
+            let recovery = Box::pin(self.inner.locks.succeed(crash_file, self.name(), |key| *key == self.inner.key));
+            let claims_from = self.inner.closing.run_until_cancelled(recovery).await.unwrap_or_default();
+            let mut state = self.campaign_state();
+            state.claims_from = state.claims_from.max(claims_from);
         }
+
         loop {
-            // R7: no campaign while work of an earlier term still runs.
-            self.last_campaign_over().await;
+            // R7: a campaign must not start while work of an earlier term still runs.
+            self.latest_campaign_over().await;
+
             let prerequisite = self.inner.prerequisite.lock().clone();
-            let won = match &prerequisite {
-                // Boxed, so that electors without a prerequisite reserve no memory for it.
-                Some(prerequisite) => Box::pin(self.when_fit(prerequisite, self.campaign_once())).await,
+            let result = match &prerequisite {
+                // The future is boxed, so that electors without a prerequisite reserve no memory for it.
+                Some(prerequisite) => Box::pin(self.with_fitness_checks(prerequisite, self.campaign_once())).await,
                 None => self.campaign_once().await,
             };
-            let (lock, term) = match won {
-                // The keeper's task for this campaign panicked, but the keeper runs on: campaign again after a pause.
+
+            let (lock, term) = match result {
+                Ok(won) => won,
+                // The keeper's task for this campaign has panicked, but the keeper still runs. Wait, and campaign
+                // again.
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
                     self.inner.publisher.on_event(LeaseEvent::Failed { error: &error, request: FailedRequest::Other });
                     tokio::select! { biased;
                         () = self.inner.closing.cancelled() => {}
-                        paused = self.inner.locks.pause(self.inner.locks.timing().poll()) => paused?,
+                        waited = self.inner.locks.pause(self.inner.locks.timing().poll()) => waited?,
                     }
                     continue;
                 }
-                won => won?,
+                Err(error) => return Err(error),
             };
-            if !*self.inner.paused.borrow() {
+
+            let is_paused = *self.inner.is_candidacy_paused.borrow();
+            if !is_paused {
                 return Ok((lock, term));
             }
             // The elector was paused while the claim was in flight.
@@ -124,56 +148,65 @@ impl Elector {
         }
     }
 
-    /// Waits until nothing is left of the latest campaign: no claim in flight, no lease, no release.
-    pub(super) async fn last_campaign_over(&self) {
-        let over = self.in_use().campaign.clone();
-        if let Some(over) = over {
-            over.wait().await;
+    /// Waits until the latest campaign has no claim in flight, holds no lease, and has finished its release.
+    pub(super) async fn latest_campaign_over(&self) {
+        let campaign_over = self.campaign_state().latest_campaign_over.clone();
+        if let Some(campaign_over) = campaign_over {
+            campaign_over.wait().await;
         }
     }
 
+    /// Sends one request for the lease to the keeper, and waits for the reply or a shutdown.
     async fn campaign_once(&self) -> Result<(Lock, TermControl), Error> {
         let inner = &self.inner;
-        let over = Completion::default();
-        let request = self.request(&over);
-        // In this order: either a shutdown sees this campaign, or this campaign sees the shutdown.
-        self.in_use().campaign = Some(over);
+        let campaign_over = Completion::default();
+        let request = self.acquire_request(&campaign_over);
+
+        // The campaign is stored before `closing` is checked. So either a concurrent shutdown finds this campaign and
+        // waits for it, or this check sees the shutdown.
+        self.campaign_state().latest_campaign_over = Some(campaign_over);
         if inner.closing.is_cancelled() {
             return Err(stopped_error(StopReason::ShutDown));
         }
-        inner.publisher.campaigning();
-        let won = tokio::select! { biased;
+
+        inner.publisher.on_campaign_start();
+        let reply = tokio::select! { biased;
             () = inner.closing.cancelled() => Err(stopped_error(StopReason::ShutDown)),
-            won = inner.locks.request(request) => won,
+            reply = inner.locks.request(request) => reply,
             never = inner.publisher.watchdog().feed() => match never {},
         };
-        if won.is_err() {
-            // A claim in flight is taken back before the campaign is reported as over.
-            self.last_campaign_over().await;
+        if reply.is_err() {
+            // The caller gets the error only after the keeper has undone any claim in flight.
+            self.latest_campaign_over().await;
         }
-        // The status shows a new leader before its lock gets here, so the publisher already has the term.
-        let won = won.and_then(|lock| lock.zip(inner.publisher.term()).ok_or_else(keeper_gave_no_answer));
-        won.map_err(|error| self.campaign_failed(error))
+        let lock = reply.map_err(|error| self.on_campaign_error(error))?;
+
+        // The keeper publishes a new term before it replies with the lock, so the publisher already has this term.
+        let won = lock.zip(inner.publisher.term());
+        won.ok_or_else(|| self.on_campaign_error(no_reply_error()))
     }
 
-    /// Stops the elector if no further campaign can succeed, unless [`shutdown`](Self::shutdown) is about to.
-    fn campaign_failed(&self, error: Error) -> Error {
+    /// Stops the elector if `error` means that no further campaign can succeed. Returns `error`.
+    fn on_campaign_error(&self, error: Error) -> Error {
         match error.kind() {
             ErrorKind::KeeperFailed => self.stop(StopReason::KeeperFailed),
+            // The lock client was shut down. If the elector itself is shutting down, `shutdown` publishes the stop.
             ErrorKind::ShutDown if !self.inner.closing.is_cancelled() => self.stop(StopReason::ShutDown),
             _ => {}
         }
         error
     }
 
-    fn request(&self, over: &Completion) -> AcquireRequest {
+    /// Builds the request for one campaign. `campaign_over` completes when the keeper has finished with that request.
+    fn acquire_request(&self, campaign_over: &Completion) -> AcquireRequest {
         let inner = &self.inner;
         let settings = &inner.settings;
-        let watchdog = settings.watchdog_timeout.map(|timeout| (Arc::clone(inner.publisher.watchdog()), timeout));
+
+        let default_notice = || MAX_NOTICE.min(inner.locks.timing().heartbeat() * 2);
         let election = ElectionRequest {
-            first_miss_ends: settings.first_miss_ends,
-            notice: settings.handoff_notice.unwrap_or_else(|| MAX_NOTICE.min(inner.locks.timing().heartbeat() * 2)),
-            candidacy: Candidacy::Pausable(inner.paused.subscribe()),
+            first_miss_ends: settings.cancel_on_first_miss,
+            notice: settings.handoff_notice.unwrap_or_else(default_notice),
+            candidacy: Candidacy::Pausable(inner.is_candidacy_paused.subscribe()),
             names: Some(CandidateNames {
                 owner: inner.locks.owner().into(),
                 id: settings.candidate_name.as_str().into(),
@@ -182,44 +215,57 @@ impl Elector {
             claim_backoff: self.claim_backoff(),
             given_up: inner.closing.clone(),
             on_drain_timeout: settings.on_drain_timeout,
-            _over: Some(over.when_dropped()),
+            _over: Some(campaign_over.when_dropped()),
         };
+
+        let limits = WorkLimits {
+            drain: settings.drain_timeout,
+            max_term: settings.max_term,
+            watchdog: settings.watchdog_timeout.map(|timeout| (Arc::clone(inner.publisher.watchdog()), timeout)),
+            release_files: settings.release_files.clone(),
+        };
+
         AcquireRequest {
-            // Always set or cleared, so that no leader inherits the address of an earlier one.
+            // The record's data is always set or cleared, so that no leader inherits the address of an earlier leader.
             data: settings.advertised.clone().map_or(DataChange::Clear, DataChange::Set),
-            limits: Some(Box::new(WorkLimits {
-                drain: settings.drain_timeout,
-                max_term: settings.max_term,
-                watchdog,
-                release_files: settings.release_files.clone(),
-            })),
+            limits: Some(Box::new(limits)),
             observer: Arc::clone(&inner.publisher) as Arc<dyn LeaseObserver>,
             ..AcquireRequest::new(inner.key.clone(), Purpose::Election(Box::new(election)))
         }
     }
 
+    /// How often followers are asked to read the record during the next term.
     fn poll_request(&self) -> Option<PollRequest> {
         let settings = &self.inner.settings;
-        // Work that is restarted in place leaves nothing for followers to take over.
-        let failures = if settings.restart_in_place { WorkFailures::default() } else { self.in_use().failures };
-        failures.poll_request(self.inner.locks.timing().poll(), settings.polled_every)
+        // After failed work, followers are usually asked to read more often, so that they take over soon after the next
+        // failure. With `restart_in_place` they are not meant to take over.
+        let failures = if settings.restart_in_place { WorkFailures::default() } else { self.campaign_state().failures };
+        failures.poll_request(self.inner.locks.timing().poll(), settings.followers_poll_every)
     }
 
+    /// How long the next campaign lets other candidates go first.
     fn claim_backoff(&self) -> ClaimBackoff {
-        let (timing, context) = (self.inner.locks.timing(), self.inner.locks.context());
-        let failures = self.in_use().failures;
-        let last = self.inner.publisher.term().and_then(|term| term.ended_term(failures));
-        let restarts = |last: &EndedTerm| self.inner.settings.restart_in_place && last.reason == EndReason::WorkFailed;
-        let last = last.filter(|last| !restarts(last));
-        let backoff = last.map_or_else(ClaimBackoff::default, |last| {
-            let holder = context.settings.holder_timing(timing);
-            ClaimBackoff::after_term(last, holder, timing.poll(), context.random.jitter())
-        });
-        let not_before = backoff.not_before.max(self.in_use().claims_from);
-        ClaimBackoff { delay: self.inner.settings.campaign_delay, not_before, ..backoff }
+        let settings = &self.inner.settings;
+        let timing = self.inner.locks.timing();
+        let context = self.inner.locks.context();
+
+        let failures = self.campaign_state().failures;
+        let last_term = self.inner.publisher.term().and_then(|term| term.ended_term(failures));
+        let restarts_in_place = |term: &EndedTerm| settings.restart_in_place && term.reason == EndReason::WorkFailed;
+        let backoff = match last_term {
+            Some(last_term) if !restarts_in_place(&last_term) => {
+                let holder_timing = context.settings.holder_timing(timing);
+                let jitter = context.random.jitter();
+                ClaimBackoff::after_term(last_term, holder_timing, timing.poll(), jitter)
+            }
+            Some(_) | None => ClaimBackoff::default(),
+        };
+
+        let not_before = backoff.not_before.max(self.campaign_state().claims_from);
+        ClaimBackoff { delay: settings.campaign_delay, not_before, ..backoff }
     }
 }
 
-fn keeper_gave_no_answer() -> Error {
+fn no_reply_error() -> Error {
     Error::new(ErrorKind::KeeperFailed, "the keeper gave no answer: build a new lock client")
 }

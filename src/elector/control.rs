@@ -51,19 +51,23 @@ impl Elector {
         self.set_paused(false);
     }
 
-    fn set_paused(&self, paused: bool) {
-        // The status first: no claim is made after it shows the pause.
-        self.inner.publisher.paused(paused);
+    fn set_paused(&self, is_paused: bool) {
+        // The status is written first, because `update_candidacy` reads the pause from it.
+        self.inner.publisher.set_paused(is_paused);
         self.update_candidacy();
     }
 
-    /// Tells the keeper whether it may claim.
+    /// Tells the keeper whether it may claim the lease. It may not while this elector is paused or unfit.
     pub(super) fn update_candidacy(&self) {
         let publisher = &self.inner.publisher;
-        // Read inside, so that of two concurrent changes the later one sees both.
-        self.inner.paused.send_modify(|paused| *paused = publisher.latest().is_paused || publisher.unfit().is_some());
+        // Both conditions are read under the channel's lock, so that the later of two concurrent calls sees both
+        // changes.
+        self.inner.is_candidacy_paused.send_modify(|is_paused| {
+            *is_paused = publisher.latest().is_paused || publisher.unfit_reason().is_some();
+        });
     }
 
+    /// Gives up the current term, and waits for its release. Returns `None` if there is no current term.
     async fn end_term(&self, reason: EndReason) -> Option<ReleaseOutcome> {
         let term = self.inner.publisher.term()?;
         if term.state().is_finished() {
@@ -95,20 +99,23 @@ impl Elector {
     ///
     /// As [`hand_off`](Self::hand_off).
     pub async fn shutdown(&self) {
-        // The keeper sees this, too: it takes a claim in flight back, or ends the term, even if no task polls the work.
+        // The keeper watches `closing` too. It undoes a claim in flight, or ends the term, even if no task polls the
+        // work.
         self.inner.closing.cancel();
-        self.last_campaign_over().await;
-        // Can't fail, since the sender lives as long as `self`.
-        let _ = self.inner.serving.subscribe().wait_for(|serving| !serving).await;
-        self.inner.publisher.stopped(StopReason::ShutDown);
-        self.inner.listener.end(self.inner.settings.drain_timeout).await;
+        self.latest_campaign_over().await;
+        // The wait can't fail, because the channel's sender lives as long as `self`.
+        let _ = self.inner.is_serving.subscribe().wait_for(|is_serving| !is_serving).await;
+
+        self.inner.publisher.publish_stop(StopReason::ShutDown);
+        self.inner.listener.join(self.inner.settings.drain_timeout).await;
         self.inner.locks.recorded().await;
     }
 
-    /// Stops for good without a shutdown from outside.
+    /// Stops this elector permanently without a call of [`shutdown`](Self::shutdown), for example because its keeper
+    /// has failed.
     pub(super) fn stop(&self, reason: StopReason) {
         self.inner.closing.cancel();
-        self.inner.publisher.stopped(reason);
+        self.inner.publisher.publish_stop(reason);
     }
 }
 
@@ -135,7 +142,7 @@ impl Elector {
     /// As [`termination`](crate::termination).
     pub fn shutdown_on_signal(&self) -> Result<(), Error> {
         let inner = Arc::downgrade(&self.inner);
-        at_signal(self.inner.gone.clone(), move || async move {
+        at_signal(self.inner.signal_task_cancellation.clone(), move || async move {
             if let Some(inner) = inner.upgrade() {
                 Self { inner }.shutdown().await;
             }
@@ -143,7 +150,7 @@ impl Elector {
     }
 }
 
-/// The error of calls that need an elector which has not stopped.
+/// The error of a call that can't succeed because the elector has stopped.
 pub(super) fn stopped_error(reason: StopReason) -> Error {
     let why = match reason {
         StopReason::ShutDown => "it was shut down",

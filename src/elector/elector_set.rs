@@ -1,4 +1,4 @@
-//! Many elections on one client.
+//! Groups the electors of many elections, so that they share one stream of transitions and one shutdown.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -53,7 +53,8 @@ impl ElectorSet {
 
     /// Builds a member: see [`Elector::builder`].
     pub fn elector(&self, name: impl Into<Key>) -> ElectorBuilder {
-        ElectorBuilder::new(self.group.locks.clone(), name.into(), Some(Membership(Arc::clone(&self.group))))
+        let membership = Membership(Arc::clone(&self.group));
+        ElectorBuilder::new(self.group.locks.clone(), name.into(), Some(membership))
     }
 
     /// All members that still exist.

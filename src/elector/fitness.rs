@@ -1,6 +1,7 @@
-//! A process that can't do the leader's work stands aside: it follows the election, is not ready, and claims nothing.
+//! Keeps a process from leading while it is *unfit*, which means that it can't do the leader's work. An unfit process
+//! still follows the election, but claims nothing and reports that it is not ready.
 //!
-//! The permission for the election's own record needs none of this, because a process without it can't claim.
+//! The permission to write the election's own record needs no such check, because a process without it can't claim.
 
 use std::convert::Infallible;
 
@@ -9,54 +10,64 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::{Fitness, FitnessChecks};
 
 impl Fitness {
-    /// A damaged record or a missing table stops all replicas alike, so another leader would not help.
+    /// Classifies the result of a check or a request, where `None` means success.
     pub(crate) fn after(error: Option<&Error>) -> Self {
         match error.map(Error::kind) {
             Some(ErrorKind::AccessDenied | ErrorKind::NewerFormat) => Self::Unfit,
             Some(kind) if kind.is_transient() => Self::Unknown,
+            // Other errors, such as a damaged record or a missing table, affect all replicas, so another leader would
+            // not help.
             Some(_) | None => Self::Fit,
         }
     }
 }
 
 impl Elector {
-    /// Makes each later campaign begin with this check.
+    /// Makes each later campaign begin by checking `prerequisite`.
     #[cfg(feature = "schedule")]
     pub(crate) fn require(&self, prerequisite: Prerequisite) {
         *self.inner.prerequisite.lock() = Some(prerequisite);
     }
 
-    /// Ends a term whose work turns out to be impossible. The next campaign claims only when the check passes again.
+    /// Marks this process as unfit, and ends its term. The next campaign claims only when the prerequisite is met
+    /// again.
     #[cfg(feature = "schedule")]
     pub(crate) fn stand_aside(&self, leadership: &super::LeadershipView, why: &Error) {
         self.set_unfit(Some(why));
         leadership.term().resign(crate::protocol::EndReason::WorkFailed);
     }
 
-    /// Polls `campaign` after a first check, and repeats the check meanwhile until it has passed.
-    pub(super) async fn when_fit<T>(&self, prerequisite: &Prerequisite, campaign: impl Future<Output = T>) -> T {
+    /// Checks `prerequisite`, and then runs `campaign`. Until a check has passed, the check is repeated beside the
+    /// campaign.
+    pub(super) async fn with_fitness_checks<T>(
+        &self,
+        prerequisite: &Prerequisite,
+        campaign: impl Future<Output = T>,
+    ) -> T {
         let locks = &self.inner.locks;
-        let (clock, timing) = (locks.context().clock, locks.timing());
+        let clock = locks.context().clock;
+        let timing = locks.timing();
         let checks = FitnessChecks::new(timing.operation_timeout(), timing.lease(), clock.now());
-        let first = tokio::select! { biased;
+
+        let first_result = tokio::select! { biased;
             () = self.inner.closing.cancelled() => Fitness::Unknown,
             fitness = self.check_fitness(prerequisite) => fitness,
             _ = locks.pause(checks.first_until.since(clock.now())) => Fitness::Unknown,
         };
-        let repeat = async {
-            let mut fitness = first;
+
+        let repeat_checks = async {
+            let mut fitness = first_result;
             while let Some(due) = checks.next(fitness, clock.now()) {
-                if locks.pause(due.since(clock.now())).await.is_err() {
-                    // The keeper has ended, which the campaign reports.
-                    break;
-                }
+                // The wait fails only if the keeper has ended, and `campaign` reports that error.
+                let Ok(()) = locks.pause(due.since(clock.now())).await else { break };
                 fitness = self.check_fitness(prerequisite).await;
             }
             std::future::pending::<Infallible>().await
         };
+
         tokio::select! { biased;
-            ended = campaign => ended,
-            never = repeat => match never {},
+            output = campaign => output,
+            never = repeat_checks => match never {},
         }
     }
 
@@ -72,7 +83,8 @@ impl Elector {
     }
 
     fn set_unfit(&self, why: Option<&Error>) {
-        if self.inner.publisher.set_unfit(why) {
+        let has_changed = self.inner.publisher.set_unfit(why);
+        if has_changed {
             self.update_candidacy();
         }
     }

@@ -1,4 +1,4 @@
-//! What an elector knows of its election: status, transitions, the leadership of this process, and waits for a leader.
+//! The methods that read an elector's state or wait for it to change: status, transitions and the current leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,10 +88,10 @@ impl Elector {
     ///
     /// [`transitions_from_latest`]: Self::transitions_from_latest
     pub fn transitions(&self) -> Transitions {
-        // In this order: a reader that subscribes too late for the last transition finds that the elector has stopped.
-        let transitions = self.inner.publisher.transitions();
-        let stopped = matches!(self.inner.publisher.latest().role, Role::Stopped(_));
-        Transitions::new(transitions, stopped)
+        // The reader is created first. In the other order, the stream would miss a stop between the two steps.
+        let reader = self.inner.publisher.transitions();
+        let has_stopped = matches!(self.inner.publisher.latest().role, Role::Stopped(_));
+        Transitions::new(reader, has_stopped)
     }
 
     /// The latest transition, which is the present state, and then every further one, as
@@ -112,13 +112,15 @@ impl Elector {
     /// The release of the lease waits until the view is dropped, at most until the end of the drain.
     pub fn leadership(&self) -> Option<LeadershipView> {
         let term = self.inner.publisher.term()?;
-        // Calls in a loop must not delay the release of a term that winds down.
+        // Even a short-lived view delays the release, so calls in a loop must not create views of a term that is
+        // ending.
         if !term.state().lasts(Duration::ZERO) {
             return None;
         }
-        // The view exists before it is checked, so that no release begins in between.
+
+        // The view is created before the final check, so that no release can begin between that check and the view.
         let view = LeadershipView::new(term);
-        view.ensure(Duration::ZERO).is_ok().then_some(view)
+        if view.ensure(Duration::ZERO).is_ok() { Some(view) } else { None }
     }
 
     /// The terms of this election that have ended, whichever process led. See [`LockClient::past_terms`].
@@ -146,7 +148,8 @@ impl Elector {
     ///
     /// Cancel safe: it only waits.
     pub async fn wait_for_leadership(&self) -> Result<(), Error> {
-        self.status().wait_for_some(|status| status.is_leader().then_some(())).await.map_err(stopped_error)
+        let if_leader = |status: &Status| if status.is_leader() { Some(()) } else { None };
+        self.status().wait_for_some(if_leader).await.map_err(stopped_error)
     }
 
     /// Waits until a leader is known, which may be this process. Use it to forward requests that only the leader
@@ -172,11 +175,11 @@ impl Elector {
         self.status().wait_for_some(|status| status.role.stop_reason()).await.unwrap_or_else(|reason| reason)
     }
 
-    /// Whether this process gives its leadership up, or has announced that it will.
+    /// Whether this process is giving up its leadership, or has announced that it will.
     #[cfg(feature = "schedule")]
     pub(crate) fn is_leaving(&self) -> bool {
         let is_handed_off = || self.inner.publisher.term().is_some_and(|term| term.is_handed_off());
-        self.inner.closing.is_cancelled() || *self.inner.paused.borrow() || is_handed_off()
+        self.inner.closing.is_cancelled() || *self.inner.is_candidacy_paused.borrow() || is_handed_off()
     }
 
     #[cfg(feature = "schedule")]

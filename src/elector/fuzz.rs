@@ -64,7 +64,8 @@ fn settings() {
     ];
     fuzz("tests/data/corpus/settings", &TOKENS, |text| {
         timing(text);
-        // Both are slow, compared with the durations.
+        // Checking a client or an elector is much slower than checking a timing, so only inputs with their settings do
+        // it.
         let sets = |names: &[&str]| names.iter().any(|name| value(text, name).is_some());
         if sets(&["table", "partition", "sort", "sortvalue", "owner", "fencing", "deletes"]) {
             client(text);
@@ -80,7 +81,7 @@ fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().filter_map(|line| line.split_once(' ')).rfind(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
-/// A text, if it is set.
+/// The text of the setting `name`, with a repetition such as `k*300` expanded. `None` if the input lacks that setting.
 fn words(text: &str, name: &str) -> Option<String> {
     value(text, name).map(|value| match value.rsplit_once('*').map(|(part, count)| (part, count.parse())) {
         Some((part, Ok(count))) => part.repeat(usize::min(count, 5_000)),
@@ -117,7 +118,8 @@ fn is_plain(text: &str, most: usize) -> bool {
     !text.is_empty() && text.len() <= most && !text.chars().any(char::is_control)
 }
 
-/// A lock client refuses exactly the settings that its documentation excludes. Building ends where it needs a network.
+/// Checks that a lock client refuses exactly the settings that its documentation excludes. The build is polled only
+/// until it needs a network.
 fn client(text: &str) {
     let table = words(text, "table").unwrap_or("locks".into());
     let (partition, sort) = (words(text, "partition"), words(text, "sort"));
@@ -168,7 +170,7 @@ fn client(text: &str) {
     let can_fence = !deletes || matches!(fencing, None | Some(FencingTokens::Disabled));
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let _inside = runtime.enter();
-    // With valid settings it goes on to read its table, and gets no answer here.
+    // With valid settings, the builder goes on to read its table, and stays pending because it gets no response here.
     match builder().build().now_or_never() {
         Some(result) => {
             assert!(!(schema && owned && can_fence), "{result:?}");
@@ -178,7 +180,7 @@ fn client(text: &str) {
     }
 }
 
-/// An elector refuses exactly the keys, data and durations that its documentation excludes.
+/// Checks that an elector refuses exactly the keys, data and durations that its documentation excludes.
 fn elector(text: &str) {
     thread_local! {
         static CLIENT: (tokio::runtime::Runtime, LockClient) = {
@@ -204,7 +206,7 @@ fn elector(text: &str) {
         if let Some(timeout) = watchdog {
             builder = builder.watchdog_timeout(timeout);
         }
-        // DynamoDB allows 2,048 bytes, and the key of a fence record has an ending.
+        // DynamoDB allows keys of 2,048 bytes, of which the suffix `#fence` of a fence record takes 6.
         let keyed = is_plain(&key, 2_042) && !key.ends_with("#fence") && key_sort.is_none();
         let bounded = advertised <= 4_096
             && delay.is_none_or(|delay| delay <= Duration::from_secs(3_600))
@@ -250,19 +252,21 @@ impl Bounds {
     }
 }
 
-/// The bounds of a product with one double: it is off by at most 2^-50, which is 28 ns of a year.
+/// The bounds of `nanos` if it is the result of one `f64` multiplication. The relative error is at most 2^-50, which is
+/// 28 ns in a year.
 fn rounded(nanos: u128) -> Bounds {
     let error = (nanos >> 50) + 1;
     Bounds(nanos.saturating_sub(error), nanos + error)
 }
 
-/// `g = max(250 ms, 2 % of L)`.
+/// The guard time, `g = max(250 ms, 2 % of L)`.
 fn guard(lease: u128) -> Bounds {
     let Bounds(low, high) = rounded(lease / 50);
     Bounds(low.max(NANOS / 4), high.max(NANOS / 4))
 }
 
-/// `L (1 - rho) / (1 + rho)`, with `rho` as a fraction of 2^60. That is exact for every realistic drift.
+/// The time within which a leader must stop, `L (1 - rho) / (1 + rho)`. The drift `rho` is calculated in units of
+/// 2^-60, which is exact for every realistic drift.
 fn safe(lease: u128, drift: f64) -> Bounds {
     const ONE: u128 = 1 << 60;
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "at least 0, below 2^59")]
@@ -328,8 +332,8 @@ impl Asked {
     }
 }
 
-/// A timing that is built satisfies every inequality of the protocol. An error names one that does not hold, with its
-/// numbers.
+/// Checks that the builder accepts only timings that satisfy every inequality of the protocol, and that its error names
+/// a violated inequality with the right numbers.
 fn timing(text: &str) {
     let asked = Asked::of(text);
     let built = asked.build(text);
@@ -359,7 +363,7 @@ fn holds(asked: &Asked, timing: Timing) {
     assert_eq!(timing.with_lease(timing.lease()), Ok(timing), "the same lease changes nothing");
 }
 
-/// The error has both sides of the inequality, and they violate it.
+/// Checks that `error` contains both sides of an inequality, and that these values violate the inequality.
 fn broken(asked: &Asked, error: &TimingError) {
     let message = error.to_string();
     assert!(message.len() > 20 && message.len() < 400 && !message.contains('\n'), "{message}");

@@ -65,7 +65,7 @@ impl Elector {
     /// others, it is the operation timeout plus 5 s, or plus the poll period if that is longer. A leader that reaches
     /// the limit stays valid for at least one more operation timeout, minus the latency of the last response.
     ///
-    /// It is also not ready once its writes have been failing for that long, even if DynamoDB answers its reads.
+    /// It is also not ready once its writes have been failing for that long, even if DynamoDB responds to its reads.
     ///
     /// An elector with a schedule is not ready while access to the records of that schedule is denied.
     ///
@@ -78,21 +78,25 @@ impl Elector {
 
         let watchdog_age = self.inner.publisher.watchdog().age();
         let watchdog_timeout = self.inner.settings.watchdog_timeout.unwrap_or(timing.validity() / 2);
-        let keeper_failed = match status.role.stop_reason() {
+        let has_keeper_failed = match status.role.stop_reason() {
             None => !locks.is_alive(),
             Some(reason) => reason == StopReason::KeeperFailed,
         };
-        if keeper_failed {
+        if has_keeper_failed {
             problems.push("the keeper does not run any more: restart".to_owned());
         }
         if locks.context().clock.timers_may_hang() {
             problems.push("the clock went back, so timers may stand still: restart".to_owned());
         }
-        if let Some(age) = watchdog_age.filter(|age| *age > watchdog_timeout) {
+        if let Some(age) = watchdog_age
+            && age > watchdog_timeout
+        {
             problems.push(format!("the runtime that does the work has been unresponsive for {age:?}"));
         }
         let is_live = problems.is_empty();
-        self.readiness(&status, &mut problems);
+
+        self.add_readiness_problems(&status, &mut problems);
+
         let telemetry = &locks.context().telemetry;
         let warnings: Vec<String> = telemetry.last_error().into_iter().collect();
         Health {
@@ -109,32 +113,51 @@ impl Elector {
         }
     }
 
-    fn readiness(&self, status: &Status, problems: &mut Vec<String>) {
+    /// Adds the reasons why this elector can't take part in the election to `problems`.
+    fn add_readiness_problems(&self, status: &Status, problems: &mut Vec<String>) {
+        let publisher = &self.inner.publisher;
         let timing = self.inner.locks.timing();
-        let period = match status.role {
-            Role::Idle => return problems.push("it has not joined the election yet".to_owned()),
-            Role::Stopped(_) => return problems.push("it has stopped".to_owned()),
+        let request_interval = match status.role {
+            Role::Idle => {
+                problems.push("it has not joined the election yet".to_owned());
+                return;
+            }
+            Role::Stopped(_) => {
+                problems.push("it has stopped".to_owned());
+                return;
+            }
             Role::Leader => timing.heartbeat(),
             Role::Unknown | Role::Follower => timing.poll().max(MOST_PAUSE),
         };
-        let longest = period + timing.operation_timeout();
+
+        let time_limit = request_interval + timing.operation_timeout();
         match status.last_contact() {
             None => problems.push("DynamoDB has not answered yet".to_owned()),
-            Some(age) if age > longest => problems.push(format!("DynamoDB has not answered for {age:?}")),
+            Some(age) if age > time_limit => problems.push(format!("DynamoDB has not answered for {age:?}")),
             Some(_) => {}
         }
-        if status.role == Role::Leader && self.inner.publisher.term().is_some_and(|term| term.fence().is_lost()) {
+
+        if status.role == Role::Leader && publisher.term().is_some_and(|term| term.fence().is_lost()) {
             problems.push(Fence::LOST.to_owned());
         }
-        // Most transient errors pass by themselves, but missing credentials may need a fix.
-        let needs_action = |kind: ErrorKind| !kind.is_transient() || kind == ErrorKind::Credentials;
-        // A process that is paused sends no claim that could end the failure.
+
+        // Failed writes don't count while the elector is paused, because it then sends no claim that could show a
+        // recovery.
         let writes_keep_failing =
-            !status.is_paused && self.inner.publisher.writes_failing_for().is_some_and(|time| time > longest);
-        let last_error = status.last_error.as_ref().filter(|error| needs_action(error.kind) || writes_keep_failing);
-        problems.extend(last_error.map(|error| error.message.clone()));
-        // A later error of the store may have replaced it in the status.
-        let unfit = self.inner.publisher.unfit().filter(|why| !problems.contains(why));
-        problems.extend(unfit);
+            !status.is_paused && publisher.writes_failing_for().is_some_and(|time| time > time_limit);
+        if let Some(error) = &status.last_error {
+            // Most transient errors pass by themselves, but missing credentials may need a fix.
+            let needs_action = !error.kind.is_transient() || error.kind == ErrorKind::Credentials;
+            if needs_action || writes_keep_failing {
+                problems.push(error.message.clone());
+            }
+        }
+
+        // The reason why this process is unfit is usually `last_error`, but a later error may have replaced it there.
+        if let Some(reason) = publisher.unfit_reason()
+            && !problems.contains(&reason)
+        {
+            problems.push(reason);
+        }
     }
 }

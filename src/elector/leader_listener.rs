@@ -13,65 +13,79 @@ use super::status_publisher::StatusPublisher;
 use super::status_watch::StatusWatch;
 use crate::work::{self, Outcome};
 
-/// The callback for changes of the leader until its task is started, and then the task.
+/// Holds the user's `on_leader_changed` callback until the first campaign, and from then on the task that calls it.
 pub(super) struct LeaderListener(Mutex<State>);
 
 enum State {
-    None,
-    Waiting(LeaderCallback),
-    Task(JoinHandle<()>),
+    /// The user has set no callback, or the elector was shut down.
+    Inactive,
+    NotStarted(LeaderCallback),
+    Started(JoinHandle<()>),
 }
 
 impl LeaderListener {
     pub(super) fn new(callback: Option<LeaderCallback>) -> Self {
-        Self(Mutex::new(callback.map_or(State::None, State::Waiting)))
+        Self(Mutex::new(callback.map_or(State::Inactive, State::NotStarted)))
     }
 
-    /// Starts the task, if there is a callback and it has not been started yet.
+    /// Starts the task, if there is a callback and the task has not been started yet.
     pub(super) fn start(&self, publisher: &Arc<StatusPublisher>) {
         let Ok(runtime) = Handle::try_current() else { return };
+
         let mut state = self.0.lock();
-        *state = match std::mem::replace(&mut *state, State::None) {
-            State::Waiting(callback) => {
-                let (status, publisher) = (publisher.status(), Arc::downgrade(publisher));
-                let failed = move |why| {
-                    if let Some(publisher) = publisher.upgrade() {
-                        publisher.callback_failed("on_leader_changed", why);
-                    }
-                };
-                State::Task(runtime.spawn(listen(status, callback, failed)))
-            }
-            other => other,
+        let previous = std::mem::replace(&mut *state, State::Inactive);
+        let State::NotStarted(callback) = previous else {
+            *state = previous;
+            return;
         };
+
+        let status_watch = publisher.status();
+        let publisher = Arc::downgrade(publisher);
+        let report_failure = move |why| {
+            if let Some(publisher) = publisher.upgrade() {
+                publisher.callback_failed("on_leader_changed", why);
+            }
+        };
+
+        let task = runtime.spawn(listen(status_watch, callback, report_failure));
+        *state = State::Started(task);
     }
 
-    /// Waits until the task is over. It ends after the last status, and is aborted after `timeout`.
-    pub(super) async fn end(&self, timeout: Duration) {
-        let state = std::mem::replace(&mut *self.0.lock(), State::None);
-        if let State::Task(mut task) = state
-            && tokio::time::timeout(timeout, &mut task).await.is_err()
-        {
+    /// Waits for the task, which ends by itself after the last status. Aborts the task if it takes longer than
+    /// `timeout`.
+    pub(super) async fn join(&self, timeout: Duration) {
+        let state = std::mem::replace(&mut *self.0.lock(), State::Inactive);
+        let State::Started(mut task) = state else { return };
+
+        let has_timed_out = tokio::time::timeout(timeout, &mut task).await.is_err();
+        if has_timed_out {
             task.abort();
         }
     }
 }
 
-/// Calls back for each change of the leader. Changes that come faster than the callback returns are reported as one.
-async fn listen(mut status: StatusWatch, mut callback: LeaderCallback, failed: impl Fn(String)) {
-    let (mut reported, mut now) = (None, status.latest());
+/// Calls `callback` for each change of the leader. Changes that happen while the callback runs are reported as one
+/// change.
+async fn listen(mut status_watch: StatusWatch, mut callback: LeaderCallback, report_failure: impl Fn(String)) {
+    let mut reported_leader = None;
+    let mut status = status_watch.latest();
+
     loop {
-        if now.leader != reported {
-            reported.clone_from(&now.leader);
-            let leader = now.leader.clone();
+        if status.leader != reported_leader {
+            reported_leader.clone_from(&status.leader);
+            let leader = status.leader.clone();
             let call = async {
                 callback(leader).await;
                 Ok(())
             };
-            if let Outcome::Failed(failure) = work::run(call, pending(), || false).await {
-                failed(failure.why().to_owned());
+
+            let outcome = work::run(call, pending(), || false).await;
+            if let Outcome::Failed(failure) = outcome {
+                report_failure(failure.why().to_owned());
             }
         }
-        now = match status.changed().await {
+
+        status = match status_watch.changed().await {
             Ok(changed) => changed,
             Err(_) => return,
         };

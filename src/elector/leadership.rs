@@ -1,4 +1,4 @@
-//! The right to act, while it lasts, and its views for sub-tasks and request handlers.
+//! [`Leadership`], which lets user code act during one term, and its views for sub-tasks and request handlers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -55,22 +55,24 @@ use crate::protocol::{EndReason, ReleaseOutcome};
 #[must_use = "dropping a leadership ends it"]
 #[derive(Debug)]
 pub struct Leadership {
+    /// `None` only while the leadership is being given up or dropped.
     lock: Option<Lock>,
     control: TermControl,
     publisher: Arc<StatusPublisher>,
     scope: Scope,
-    /// The release waits while user code has the leadership, since it may make its last writes.
+    /// Delays the release while user code has the leadership, because that code may still make its last writes.
     _work_guard: WorkGuard,
 }
 
 /// What happens when user code drops the leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Under `campaign`: the term ends.
+    /// The leadership comes from `Elector::campaign`. Dropping it ends the term.
     Own,
-    /// Under `run`: work that has begun must stop. The end of the work ends the term, and decides the reason.
+    /// The leadership was passed to the work of `Elector::run`. Dropping it cancels work that has begun. The term ends
+    /// when the work ends, and the work's result decides the end reason.
     Work,
-    /// Under a service: the term goes on.
+    /// The leadership was passed to a service. The term continues after the drop.
     Term,
 }
 
@@ -100,7 +102,7 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::NotHeld`] if the term is over, or if the record has the token of a
+    /// - [`ErrorKind::NotHeld`] if the term is over, or if the record has the fencing token of a
     ///   newer term: the check was right to fail.
     /// - [`ErrorKind::FencingUnavailable`] unless the lock client has
     ///   [`FencingTokens::FenceRecord`](crate::FencingTokens::FenceRecord).
@@ -110,10 +112,10 @@ impl Leadership {
     ///
     /// Dropping the future drops the request in flight, which may have been applied.
     pub async fn restore_fence(&self) -> Result<bool, Error> {
-        match &self.lock {
-            Some(lock) => lock.restore_fence().await.inspect(|_| self.fence().set_lost(false)),
-            None => Err(self.control.ended()),
-        }
+        let Some(lock) = &self.lock else { return Err(self.control.report_end()) };
+        let was_restored = lock.restore_fence().await?;
+        self.fence().set_lost(false);
+        Ok(was_restored)
     }
 
     /// Whether this process may act now. Reads the clock once. Needs no lock and no I/O, and depends on no timer.
@@ -203,7 +205,7 @@ impl Leadership {
     /// Work that has only this token should return `Ok` once the token has fired. An error of its own, such as
     /// `"cancelled"`, counts as a failure even in a clean shutdown, because a failed last write must show.
     pub fn token(&self) -> CancellationToken {
-        self.control.user_token()
+        self.control.cancellation_token()
     }
 
     /// Whether a heartbeat has failed, or had no response for
@@ -350,20 +352,24 @@ impl Leadership {
 
     async fn give_up(mut self, reason: EndReason) -> ReleaseOutcome {
         let control = self.control.clone();
-        if let Some(expired) = self.lock.take_if(|lock| !lock.is_valid()) {
+
+        if let Some(expired_lock) = self.lock.take_if(|lock| !lock.is_valid()) {
             control.resign(reason);
             control.set_leadership_exists(false);
             drop(self);
-            // The keeper may have stopped waiting for the work. Only an explicit release is written then.
-            return expired.release().await.unwrap_or(ReleaseOutcome::Unknown);
+            // After the expiry, the keeper may have stopped waiting for the work. It then writes a release only on
+            // request.
+            return expired_lock.release().await.unwrap_or(ReleaseOutcome::Unknown);
         }
+
         if let Some(lock) = self.lock.take() {
-            // Kept until the end is due, even if the caller drops this future.
-            control.keep(lock);
+            // The term keeps the lock, so that dropping this future does not end the term before its announced time.
+            control.keep_lock(lock);
             control.resign(reason);
             control.set_leadership_exists(false);
         }
-        // Drops the work guard: from here on only views delay the release.
+
+        // The release waits for this leadership's work guard, so the leadership must be dropped before the wait.
         drop(self);
         control.state().outcome().await
     }
@@ -372,9 +378,11 @@ impl Leadership {
 impl Drop for Leadership {
     fn drop(&mut self) {
         let Some(lock) = self.lock.take() else { return };
+
         let is_resignation = match self.scope {
             Scope::Own => true,
-            // A closure that passes only the cancellation token to its future drops the leadership without meaning to.
+            // A closure that passes only the cancellation token to its future drops the leadership before the work
+            // begins. That drop is not meant to end the term.
             Scope::Work => self.control.has_work_begun(),
             Scope::Term => false,
         };
@@ -382,12 +390,13 @@ impl Drop for Leadership {
             if self.scope == Scope::Work && !self.control.state().must_stop() {
                 self.control.drop_signs().note_drop();
             }
-            // Here and not by the keeper, so that the token fires at once.
+            // Fire the cancellation token immediately, without waiting for the keeper to do so.
             self.control.state().cancel();
         }
+
         match self.scope {
             Scope::Own => lock.resign(EndReason::Resigned),
-            Scope::Work | Scope::Term => self.control.keep(lock),
+            Scope::Work | Scope::Term => self.control.keep_lock(lock),
         }
         self.control.set_leadership_exists(false);
     }
@@ -398,7 +407,8 @@ impl Drop for Leadership {
 #[derive(Debug, Clone)]
 pub struct LeadershipView {
     control: TermControl,
-    /// Stands in for the term's token, for work that begins during the drain.
+    /// In a view for work that begins during the drain, this cancellation token replaces the term's, which has fired by
+    /// then.
     overtime: Option<CancellationToken>,
     _work_guard: WorkGuard,
 }
@@ -409,30 +419,35 @@ impl LeadershipView {
         Self { control, overtime: None, _work_guard: work_guard }
     }
 
-    /// A view for work that begins during the drain, and its token. The keeper fires it when the lease is lost.
+    /// Returns a view for work that begins during the drain, and that view's cancellation token. The keeper fires this
+    /// cancellation token when the lease is lost.
     #[cfg(feature = "schedule")]
     pub(crate) fn for_drain(&self) -> (Self, CancellationToken) {
-        let token = self.control.state().drain_token();
-        (Self { overtime: Some(token.clone()), ..self.clone() }, token)
+        let drain_cancellation = self.control.state().drain_token();
+        let view = Self { overtime: Some(drain_cancellation.clone()), ..self.clone() };
+        (view, drain_cancellation)
     }
 
-    /// Whether work that passes a failed check up has stopped as it should.
+    /// Whether a `NotHeld` error from the work is a correct stop, and no failure.
     #[cfg(feature = "schedule")]
     pub(crate) fn must_stop(&self) -> bool {
         self.ensure(Duration::ZERO).is_err() || self.control.state().ran_short()
     }
 
-    /// Runs a job, which only gets a last poll once another process may lead.
+    /// Polls `work` until the hard deadline. After that another process may lead, so the work gets only one last poll,
+    /// when it is dropped.
     #[cfg(feature = "schedule")]
     pub(crate) async fn within_hard_limit<F: Future>(&self, work: std::pin::Pin<&mut F>) -> F::Output {
         let state = self.control.state();
         state.step_unguarded(|| state.is_within_hard_limit(), work, drop).await
     }
 
-    /// After work [had to stop](Self::must_stop): waits until the term ends, or until a heartbeat shows that it goes on.
+    /// Whether the term continues although its work [had to stop](Self::must_stop). If heartbeats are missing, this
+    /// waits until a heartbeat succeeds or the term ends.
     #[cfg(feature = "schedule")]
     pub(crate) async fn goes_on(&self) -> bool {
-        self.guard(self.control.state().renewed()).await.is_ok() && self.ensure(Duration::ZERO).is_ok()
+        let renewed = self.guard(self.control.state().renewed()).await;
+        renewed.is_ok() && self.ensure(Duration::ZERO).is_ok()
     }
 
     #[cfg(feature = "schedule")]
@@ -450,7 +465,7 @@ impl LeadershipView {
         self.control.fence()
     }
 
-    /// Whether this term has no schedule yet. From now on it has one.
+    /// Records that a schedule runs in this term. Returns `false` if the term already had a schedule.
     #[cfg(feature = "schedule")]
     pub(crate) fn begin_schedule(&self) -> bool {
         self.control.begin_schedule()
@@ -483,7 +498,7 @@ impl LeadershipView {
     /// [`ErrorKind::NotHeld`] if less than `duration` is left, or if the term is ending.
     pub fn ensure(&self, duration: Duration) -> Result<(), Error> {
         match &self.overtime {
-            Some(token) if !token.is_cancelled() && self.remaining() > duration => Ok(()),
+            Some(drain_cancellation) if !drain_cancellation.is_cancelled() && self.remaining() > duration => Ok(()),
             _ => self.control.ensure(duration),
         }
     }
@@ -491,7 +506,7 @@ impl LeadershipView {
     /// See [`Leadership::cancelled`].
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         match &self.overtime {
-            Some(token) => Either::Left(token.clone().cancelled_owned()),
+            Some(drain_cancellation) => Either::Left(drain_cancellation.clone().cancelled_owned()),
             None => Either::Right(self.control.clone().cancelled()),
         }
     }
@@ -499,8 +514,8 @@ impl LeadershipView {
     /// See [`Leadership::token`].
     pub fn token(&self) -> CancellationToken {
         match &self.overtime {
-            Some(token) => token.child_token(),
-            None => self.control.user_token(),
+            Some(drain_cancellation) => drain_cancellation.child_token(),
+            None => self.control.cancellation_token(),
         }
     }
 
@@ -514,9 +529,9 @@ impl LeadershipView {
     ///
     /// Dropping the future drops `work`.
     pub async fn guard<F: Future>(&self, work: F) -> Result<F::Output, Error> {
-        let Some(token) = &self.overtime else { return self.control.guard(work).await };
-        let guarded = self.control.state().guard_until(token.cancelled(), || self.is_valid(), work);
-        guarded.await.ok_or_else(|| self.control.ended())
+        let Some(drain_cancellation) = &self.overtime else { return self.control.guard(work).await };
+        let guarded = self.control.state().guard_until(drain_cancellation.cancelled(), || self.is_valid(), work);
+        guarded.await.ok_or_else(|| self.control.report_end())
     }
 
     /// See [`Leadership::guard_blocking`].
@@ -542,19 +557,18 @@ impl LeadershipView {
     }
 }
 
-/// Small, since every follower reads it at each poll.
+/// The most bytes that a leader may advertise. The limit is small, because every follower reads the data at each poll.
 const MAX_ADVERTISED: usize = 4_096;
 
-/// Checks the size of what a builder or a leadership advertises.
+/// Rejects advertised data that is larger than [`MAX_ADVERTISED`].
 pub(super) fn check_advertised(data: &[u8]) -> Result<(), Error> {
     if data.len() <= MAX_ADVERTISED {
         return Ok(());
     }
-    Err(Error::new(
-        ErrorKind::InvalidInput,
-        format!(
-            "advertised data has {} bytes: at most {MAX_ADVERTISED}, since every follower reads it at each poll",
-            data.len()
-        ),
-    ))
+
+    let size = data.len();
+    let message = format!(
+        "advertised data has {size} bytes: at most {MAX_ADVERTISED}, since every follower reads it at each poll"
+    );
+    Err(Error::new(ErrorKind::InvalidInput, message))
 }

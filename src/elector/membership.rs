@@ -1,18 +1,19 @@
-//! What an [`ElectorSet`](crate::ElectorSet) shares with its members.
+//! The state of an [`ElectorSet`](crate::ElectorSet), and how a new elector joins the set.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio_util::sync::CancellationToken;
 
-use super::status_publisher::MergedSender;
+use super::status_publisher::MergedBuffer;
 use super::{Elector, Inner};
 use crate::lock::LockClient;
 
-/// An [`ElectorSet`](crate::ElectorSet), from inside.
+/// The state that the clones of an [`ElectorSet`](crate::ElectorSet) share with the builders of its members.
 pub(super) struct Group {
     pub(super) locks: LockClient,
-    pub(super) transitions: MergedSender,
+    pub(super) transitions: MergedBuffer,
     pub(super) members: Mutex<Vec<Weak<Inner>>>,
+    /// Ends the task of `shutdown_on_signal`. Cancelled when the set is shut down or dropped.
     pub(super) closing: CancellationToken,
 }
 
@@ -28,11 +29,11 @@ impl Drop for Group {
     }
 }
 
-/// Makes an elector a member when it is built.
+/// The set that an `ElectorBuilder` adds its elector to.
 pub(super) struct Membership(pub(super) Arc<Group>);
 
 impl Membership {
-    pub(super) fn transitions(&self) -> MergedSender {
+    pub(super) fn transitions(&self) -> MergedBuffer {
         self.0.transitions.clone()
     }
 

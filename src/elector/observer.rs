@@ -1,10 +1,10 @@
-//! Observers: they follow elections and never campaign.
+//! [`Observer`], which follows elections and never campaigns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::status_publisher::{MERGED_TRANSITION_BUFFER, MergedSender, StatusPublisher};
+use super::status_publisher::{MERGED_TRANSITION_BUFFER, MergedBuffer, StatusPublisher};
 use super::status_watch::StatusWatch;
 use super::transitions::{MergedTransitions, TransitionBuffer};
 use crate::error::{Error, ErrorKind};
@@ -13,9 +13,10 @@ use crate::lock::LockClient;
 use crate::status::{LeaderInfo, StopReason};
 use crate::store::Key;
 
-/// The periods that [`ObserverBuilder::poll_every`] accepts.
-const MIN_POLL: Duration = Duration::from_millis(10);
-const MAX_POLL: Duration = Duration::from_secs(3_600);
+/// The shortest interval that [`ObserverBuilder::poll_every`] accepts.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest interval that [`ObserverBuilder::poll_every`] accepts.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Follows any number of elections without campaigning, for a process that only needs to know who leads. It provides
 /// the status, the leader and its address, and transitions. Cheap to clone; it stops when its last clone is dropped.
@@ -45,14 +46,15 @@ pub struct Observer {
 }
 
 struct ObserverInner {
-    elections: BTreeMap<Arc<str>, Followed>,
-    transitions: MergedSender,
+    elections: BTreeMap<Arc<str>, FollowedElection>,
+    transitions: MergedBuffer,
+    /// Keeps the keeper running.
     _locks: LockClient,
 }
 
-struct Followed {
+struct FollowedElection {
     publisher: Arc<StatusPublisher>,
-    /// The keeper follows the election until this is dropped.
+    /// The observer's request to the keeper. The keeper follows the election until this request is dropped.
     _pending: Pending,
 }
 
@@ -117,7 +119,7 @@ impl Observer {
                 format!("this observer does not follow {election}: name it when building"),
             )
         })?;
-        status.wait_for_some(|status| status.leader.clone()).await.map_err(|_| ended())
+        status.wait_for_some(|status| status.leader.clone()).await.map_err(|_| ended_error())
     }
 }
 
@@ -150,32 +152,41 @@ impl ObserverBuilder {
     /// - [`ErrorKind::KeeperFailed`].
     pub fn start(self) -> Result<Observer, Error> {
         let invalid = |message: String| Error::new(ErrorKind::InvalidInput, message);
-        if let Some(poll) = self.poll.filter(|poll| !(MIN_POLL..=MAX_POLL).contains(poll)) {
+        if let Some(interval) = self.poll
+            && !(MIN_POLL_INTERVAL..=MAX_POLL_INTERVAL).contains(&interval)
+        {
             return Err(invalid(format!(
-                "records can't be read every {poll:?}: choose between {MIN_POLL:?} and {MAX_POLL:?}"
+                "records can't be read every {interval:?}: choose between {MIN_POLL_INTERVAL:?} and \
+                 {MAX_POLL_INTERVAL:?}"
             )));
         }
         if self.elections.is_empty() {
             return Err(invalid("the observer has no election to follow: name one".into()));
         }
+
         let transitions = TransitionBuffer::new(MERGED_TRANSITION_BUFFER);
         let mut elections = BTreeMap::new();
         for key in self.elections {
             let name: Arc<str> = key.to_string().into();
             let key = self.locks.key(key)?;
-            let publisher = StatusPublisher::observing(&self.locks, Arc::clone(&name), transitions.clone());
+            let publisher = StatusPublisher::for_observer(&self.locks, Arc::clone(&name), transitions.clone());
             let publisher = Arc::new(publisher);
-            publisher.campaigning();
+            publisher.on_campaign_start();
+
             let request = AcquireRequest {
                 refresh: self.poll,
                 observer: Arc::clone(&publisher) as Arc<dyn LeaseObserver>,
                 ..AcquireRequest::new(key, Purpose::Election(Box::new(ElectionRequest::observing())))
             };
-            let followed = Followed { publisher, _pending: self.locks.send(request)? };
-            if elections.insert(Arc::clone(&name), followed).is_some() {
+            let pending = self.locks.send(request)?;
+
+            let followed = FollowedElection { publisher, _pending: pending };
+            let is_duplicate = elections.insert(Arc::clone(&name), followed).is_some();
+            if is_duplicate {
                 return Err(invalid(format!("election {name} is named twice: name each one once")));
             }
         }
+
         Ok(Observer { inner: Arc::new(ObserverInner { elections, transitions, _locks: self.locks }) })
     }
 }
@@ -183,12 +194,12 @@ impl ObserverBuilder {
 impl Drop for ObserverInner {
     fn drop(&mut self) {
         for followed in self.elections.values() {
-            followed.publisher.stopped(StopReason::ShutDown);
+            followed.publisher.publish_stop(StopReason::ShutDown);
         }
     }
 }
 
-fn ended() -> Error {
+fn ended_error() -> Error {
     Error::new(
         ErrorKind::ShutDown,
         "this observer has ended, or its lock client was shut down or has failed: build new ones",

@@ -1,7 +1,7 @@
 //! Runs user code in one term after the other: the work of `run`, and the callbacks of a service.
 //!
-//! `run` and services have two short term loops and not one generic one. The compiler could not tell that the future of a
-//! generic one is `Send`, and users spawn it.
+//! `run` and services each have their own loop of terms. The compiler could not prove that the future of one generic
+//! loop is `Send`, and users spawn that future.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +23,26 @@ use crate::protocol::{EndReason, Moment, OnDrainTimeout, ReleaseOutcome, WorkFai
 use crate::status::StopReason;
 use crate::work::{self, Outcome, WorkResult};
 
-/// Work that returns `Ok` within this time is probably not meant to end the term, if it does so again and again.
+/// Work that keeps returning `Ok` within this time is probably not meant to end its term.
 const QUICK_RETURN: Duration = Duration::from_secs(1);
-/// After this many terms in a row the user gets an advice.
+/// After this many consecutive quick returns, the elector logs advice for the user.
 const MAX_QUICK_RETURNS: u32 = 5;
-/// How often the deadline of the work is checked again. It comes earlier if the lease is lost meanwhile.
-const RECHECK: Duration = Duration::from_millis(50);
+/// How often the deadline of draining work is calculated again, because losing the lease moves that deadline earlier.
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The result of campaigning in a loop of terms.
+enum NextTerm {
+    Won(Lock, TermControl),
+    /// No further term can be won, so the loop returns this result.
+    Stop(Result<(), Error>),
+}
+
+/// What a loop of terms does when the release of the current term is over.
+enum AfterTerm {
+    CampaignAgain,
+    /// The elector stops for this reason, and the loop returns this result.
+    Stop(StopReason, Result<(), Error>),
+}
 
 impl Elector {
     /// Campaigns, and runs `work` whenever this process leads, until another task calls
@@ -105,19 +119,21 @@ impl Elector {
         self.run_terms(work).await
     }
 
-    /// One term after the other, until this elector stops. The caller has the campaign guard.
+    /// Runs `work` in one term after the other, until this elector stops. The caller must hold the [`CampaignGuard`].
     pub(super) async fn run_terms<F>(&self, mut work: F) -> Result<(), Error>
     where
         F: AsyncFnMut(Leadership) -> WorkResult,
     {
         let mut quick_returns = 0;
         let mut early_drops = EarlyDrops::default();
+
         loop {
             let (lock, term) = match self.next_term().await {
-                Ok(won) => won,
-                Err(result) => return result,
+                NextTerm::Won(lock, term) => (lock, term),
+                NextTerm::Stop(result) => return result,
             };
-            let guard = TermGuard::new(&term);
+
+            let term_guard = TermGuard::new(&term);
             let leadership = Leadership::new(lock, term.clone(), &self.inner.publisher, Scope::Work);
             let term_work = async {
                 let future = work(leadership);
@@ -126,9 +142,10 @@ impl Elector {
             };
             let outcome = self.run_work(&term, term_work).await;
 
-            let is_quick = matches!(outcome, Outcome::Ended) && term.state().held_for() < QUICK_RETURN;
-            quick_returns = if is_quick { quick_returns + 1 } else { 0 };
-            if let Some(advice) = early_drops.count(term.drop_signs(), is_quick) {
+            let is_quick_return = matches!(outcome, Outcome::Ended) && term.state().held_for() < QUICK_RETURN;
+            quick_returns = if is_quick_return { quick_returns + 1 } else { 0 };
+            let early_drop_advice = early_drops.count(term.drop_signs(), is_quick_return);
+            if let Some(advice) = early_drop_advice {
                 self.inner.publisher.advise(advice);
             } else if quick_returns == MAX_QUICK_RETURNS {
                 self.inner.publisher.advise(
@@ -137,10 +154,11 @@ impl Elector {
                 );
             }
 
-            let stop = self.end_term_after(guard, outcome, "run");
-            // R7: the outcome of the release is known before anything new begins.
+            let after_term = self.end_term_after_work(term_guard, outcome, "run");
+            // R7: the release must be over before the elector campaigns again or stops.
             term.state().outcome().await;
-            if let Some((reason, result)) = stop {
+
+            if let AfterTerm::Stop(reason, result) = after_term {
                 self.stop(reason);
                 return result;
             }
@@ -186,12 +204,14 @@ impl Elector {
     {
         let runtime = current_runtime("work runs on a tokio runtime: start it inside of one")?;
         let serving = ServingGuard::begin(self)?;
-        let (elector, work) = (self.clone(), move |leadership| work(leadership).boxed());
-        let terms = async move {
+
+        let elector = self.clone();
+        let work = move |leadership| work(leadership).boxed();
+        let task = runtime.spawn(async move {
             let _serving = serving;
             elector.run_terms(work).await
-        };
-        Ok(ServiceHandle::new(self, runtime.spawn(terms)))
+        });
+        Ok(ServiceHandle::new(self, task))
     }
 }
 
@@ -206,63 +226,81 @@ impl Elector {
     pub fn start<S: Service>(&self, service: S) -> Result<ServiceHandle, Error> {
         let runtime = current_runtime("a service runs on a tokio runtime: start it inside of one")?;
         let serving = ServingGuard::begin(self)?;
-        Ok(ServiceHandle::new(self, runtime.spawn(self.clone().serve(serving, service))))
+        let task = runtime.spawn(self.clone().serve(serving, service));
+        Ok(ServiceHandle::new(self, task))
     }
 
-    /// One term after the other, until this elector stops. The service is dropped before `_serving`: only then may
-    /// another begin.
+    /// Calls `service` in one term after the other, until this elector stops.
+    ///
+    /// Parameters are dropped in reverse order, so `service` is gone before `_serving` lets another service start.
     async fn serve<S: Service>(self, _serving: ServingGuard, mut service: S) -> Result<(), Error> {
         loop {
             let (lock, term) = match self.next_term().await {
-                Ok(won) => won,
-                Err(result) => return result,
+                NextTerm::Won(lock, term) => (lock, term),
+                NextTerm::Stop(result) => return result,
             };
-            let stop = self.serve_term(&mut service, lock, &term).await;
-            // R7: the outcome of the release is known before anything new begins.
-            let outcome = term.state().outcome().await;
-            self.released(&mut service, &term, outcome).await;
-            if let Some((reason, result)) = stop {
+
+            let after_term = self.serve_term(&mut service, lock, &term).await;
+
+            // R7: the release must be over before the elector campaigns again or stops.
+            let release_outcome = term.state().outcome().await;
+            self.call_on_released(&mut service, &term, release_outcome).await;
+
+            if let AfterTerm::Stop(reason, result) = after_term {
                 self.stop(reason);
                 return result;
             }
         }
     }
 
-    /// One term, from the election to the end of all work.
-    async fn serve_term<S: Service>(&self, service: &mut S, lock: Lock, term: &TermControl) -> Stop {
-        // I5: no release while this exists. What `on_elected` has left running is stopped by `on_demoted`.
+    /// Calls `on_elected`, waits for the end of the term, and calls `on_demoted`.
+    async fn serve_term<S: Service>(&self, service: &mut S, lock: Lock, term: &TermControl) -> AfterTerm {
+        // I5: this guard delays the release until `on_demoted` has stopped the work that `on_elected` left running.
         let _work_guard = WorkGuard::new(term.state());
-        let guard = TermGuard::new(term);
+        let term_guard = TermGuard::new(term);
         let leadership = Leadership::new(lock, term.clone(), &self.inner.publisher, Scope::Term);
+
         let mut outcome = self.run_work(term, async { service.on_elected(leadership).await }).await;
         if matches!(outcome, Outcome::Ended) {
             // The return of `on_elected` does not end the term, which lasts until it is lost or given up.
-            self.wait_for_token(term).await;
+            self.wait_for_cancellation(term).await;
             outcome = Outcome::Stopped;
         }
-        let stop = self.end_term_after(guard, outcome, "on_elected");
-        // If `on_elected` has failed, the term ends only now.
-        self.wait_for_token(term).await;
-        self.demoted(service, term).await;
-        stop
+
+        let after_term = self.end_term_after_work(term_guard, outcome, "on_elected");
+        // If `on_elected` has failed, the term was given up just now, and its cancellation token may not have fired
+        // yet.
+        self.wait_for_cancellation(term).await;
+
+        self.call_on_demoted(service, term).await;
+        after_term
     }
 
-    async fn demoted<S: Service>(&self, service: &mut S, term: &TermControl) {
+    async fn call_on_demoted<S: Service>(&self, service: &mut S, term: &TermControl) {
         let state = term.state();
         let demoted = Demoted {
             fencing_token: state.token(),
             reason: state.reason().unwrap_or(EndReason::Resigned),
-            held_for: state.cancelled_at().map_or_else(|| state.held_for(), |at| at.since(state.since())),
+            held_for: match state.cancelled_at() {
+                Some(cancelled_at) => cancelled_at.since(state.since()),
+                None => state.held_for(),
+            },
             time_left: self.time_left(term),
         };
-        // It stops what `on_elected` has left running, which matters most after a pause. So it begins however late it is.
-        let has_begun = AtomicBool::new(false);
-        let may_step = || !has_begun.swap(true, Ordering::Relaxed) || state.is_within_hard_limit();
-        let callback = async { state.step_while(may_step, pin!(service.on_demoted(demoted))).await };
-        self.call("on_demoted", callback, self.work_timeout(term)).await;
+
+        // `on_demoted` stops the work that `on_elected` left running, which matters most after a pause of the process.
+        // So the callback gets its first poll even after the hard deadline.
+        let was_polled = AtomicBool::new(false);
+        let may_poll = || {
+            let is_first_poll = !was_polled.swap(true, Ordering::Relaxed);
+            is_first_poll || state.is_within_hard_limit()
+        };
+
+        let callback = async { state.step_while(may_poll, pin!(service.on_demoted(demoted))).await };
+        self.run_callback("on_demoted", callback, self.work_timeout(term)).await;
     }
 
-    async fn released<S: Service>(&self, service: &mut S, term: &TermControl, outcome: ReleaseOutcome) {
+    async fn call_on_released<S: Service>(&self, service: &mut S, term: &TermControl, outcome: ReleaseOutcome) {
         let state = term.state();
         let held_for = state.held_for();
         let ended = TermEnded {
@@ -273,23 +311,31 @@ impl Elector {
             #[allow(deprecated, reason = "a former field is kept equal")]
             held: held_for,
         };
-        // This process does not campaign meanwhile, so the callback gets no more time than work has to drain.
+
+        // This process does not campaign while `on_released` runs, so the callback is limited to the drain timeout.
         let timeout = tokio::time::sleep(self.inner.settings.drain_timeout);
-        self.call("on_released", async { service.on_released(ended).await }, timeout).await;
+        self.run_callback("on_released", async { service.on_released(ended).await }, timeout).await;
     }
 
-    /// Waits until the token of the term has fired.
-    async fn wait_for_token(&self, term: &TermControl) {
+    /// Waits until the term's cancellation token has fired, and feeds the watchdog meanwhile.
+    async fn wait_for_cancellation(&self, term: &TermControl) {
         tokio::select! { biased;
             () = term.state().cancelled() => {}
             never = self.inner.publisher.watchdog().feed() => match never {},
         }
     }
 
-    /// Runs a callback until it returns or `timeout` is over, and reports its failure.
-    async fn call(&self, name: &'static str, callback: impl Future<Output = ()>, timeout: impl Future<Output = ()>) {
-        let timeout = self.feeding_until(timeout);
-        let why = match work::run(callback.map(Ok), timeout, || false).await {
+    /// Runs a callback until it returns or `timeout` completes. Reports a panic or a timeout to telemetry.
+    async fn run_callback(
+        &self,
+        name: &'static str,
+        callback: impl Future<Output = ()>,
+        timeout: impl Future<Output = ()>,
+    ) {
+        let timeout = self.feed_watchdog_until(timeout);
+        let outcome = work::run(callback.map(Ok), timeout, || false).await;
+
+        let why = match outcome {
             Outcome::Ended | Outcome::Stopped => return,
             Outcome::Failed(failure) => failure.why().to_owned(),
             Outcome::TimedOut => "it did not return in time and was dropped".to_owned(),
@@ -350,34 +396,32 @@ impl ServiceHandle {
     }
 }
 
-/// Marks an elector as served by a background task, until the task is over in whatever way.
+/// Keeps the elector's `is_serving` set until its background task returns, panics or is aborted.
 struct ServingGuard {
-    serving: watch::Sender<bool>,
-    /// Dropped after the mark is gone: only then may another task begin.
+    is_serving: watch::Sender<bool>,
+    /// Dropped after `is_serving` was cleared, so that the next background task can't set that flag too early.
     _campaign_guard: CampaignGuard,
 }
 
 impl ServingGuard {
     fn begin(elector: &Elector) -> Result<Self, Error> {
         let campaign_guard = elector.begin_campaigns()?;
-        let serving = elector.inner.serving.clone();
-        serving.send_replace(true);
-        Ok(Self { serving, _campaign_guard: campaign_guard })
+        let is_serving = elector.inner.is_serving.clone();
+        is_serving.send_replace(true);
+        Ok(Self { is_serving, _campaign_guard: campaign_guard })
     }
 }
 
 impl Drop for ServingGuard {
     fn drop(&mut self) {
-        self.serving.send_replace(false);
+        self.is_serving.send_replace(false);
     }
 }
 
-/// Why the elector stops after a term, and with which result; `None` if it goes on.
-type Stop = Option<(StopReason, Result<(), Error>)>;
-
-/// Ends the term when its work has ended, or when the future that runs it is dropped.
+/// Gives up the term on drop, so that the term also ends if the future that runs its work is dropped.
 struct TermGuard {
     term: TermControl,
+    /// The term's end reason, unless the term has already ended for another reason.
     reason: EndReason,
 }
 
@@ -394,46 +438,61 @@ impl Drop for TermGuard {
 }
 
 impl Elector {
-    /// Wins the next term of a loop; `Err` with the result of the loop if there will be none.
-    async fn next_term(&self) -> Result<(Lock, TermControl), Result<(), Error>> {
-        self.win().await.map_err(|error| self.no_more_terms(error))
+    /// Campaigns for the next term of a loop. A shutdown ends the loop without an error.
+    async fn next_term(&self) -> NextTerm {
+        match self.win_term().await {
+            Ok((lock, term)) => NextTerm::Won(lock, term),
+            Err(error) if error.kind() == ErrorKind::ShutDown => {
+                self.inner.publisher.publish_stop(StopReason::ShutDown);
+                NextTerm::Stop(Ok(()))
+            }
+            Err(error) => NextTerm::Stop(Err(error)),
+        }
     }
 
-    /// Ends a term whose work has ended, and decides whether this elector stops because of it.
-    fn end_term_after(&self, mut guard: TermGuard, outcome: Outcome, name: &'static str) -> Stop {
-        // The reason of the term, if nothing else has ended it before.
-        guard.reason = match outcome {
+    /// Records the outcome of the work, and then ends the term by dropping `term_guard`. `name` identifies the work in
+    /// telemetry.
+    fn end_term_after_work(&self, mut term_guard: TermGuard, outcome: Outcome, name: &'static str) -> AfterTerm {
+        term_guard.reason = match outcome {
             Outcome::Ended => EndReason::WorkEnded,
             Outcome::Failed(_) => EndReason::WorkFailed,
             Outcome::Stopped | Outcome::TimedOut => EndReason::Resigned,
         };
-        self.settle(outcome, name, guard.term.state().held_for())
+
+        let held_for = term_guard.term.state().held_for();
+        self.record_outcome(outcome, name, held_for)
     }
 
-    /// Polls the work to its end, or until its time is over.
+    /// Polls `work` until it returns, or drops it at its [deadline](Self::work_deadline).
     async fn run_work(&self, term: &TermControl, work: impl Future<Output = WorkResult>) -> Outcome {
-        // I5: no release while this exists. It is dropped after the work.
+        // I5: this guard is dropped after the work, and delays the release until then.
         let _work_guard = WorkGuard::new(term.state());
         let state = term.state();
-        // Owned by the future that `work::run` drops, so that a panic of its destructors is caught there.
+
+        // `limited_work` owns the boxed work, so that `work::run` also catches a panic in the work's destructors.
         let mut work = Box::pin(work);
         let mut late_result = None;
         let keep_late_result = |result| late_result = Some(result);
-        let stepped =
+        let limited_work =
             async move { state.step_unguarded(|| state.is_within_hard_limit(), work.as_mut(), keep_late_result).await };
-        let outcome = work::run(stepped, self.feeding_until(self.work_timeout(term)), || term.is_over()).await;
+
+        let timeout = self.feed_watchdog_until(self.work_timeout(term));
+        let outcome = work::run(limited_work, timeout, || term.is_over()).await;
 
         match (outcome, late_result) {
-            // After a pause, the work has returned in its last poll. That counts like a return in time.
+            // After a pause of the process, the work has returned in its last poll, which counts as a return in time.
             (Outcome::TimedOut, Some(result)) => work::outcome_of(result, || term.is_over()),
+            // A pause of the process has used up the time for stopping, so the work is not to blame for the timeout.
             (Outcome::TimedOut, None) if !self.inner.publisher.had_time_to_stop(term) => Outcome::Stopped,
             (outcome, _) => outcome,
         }
     }
 
-    /// Feeds the watchdog from now on, until `timeout` is over. The very task that polls user code polls this, so code that
-    /// blocks its thread does not feed the watchdog.
-    fn feeding_until<T: Future<Output = ()>>(&self, timeout: T) -> impl Future<Output = ()> + use<T> {
+    /// Feeds the watchdog from this call until `timeout` completes.
+    ///
+    /// The returned future must be polled by the task that polls the user's code. The feeding then stops when that code
+    /// blocks its thread.
+    fn feed_watchdog_until<T: Future<Output = ()>>(&self, timeout: T) -> impl Future<Output = ()> + use<T> {
         let feed = self.inner.publisher.watchdog().feed();
         async move {
             tokio::select! { biased;
@@ -443,81 +502,92 @@ impl Elector {
         }
     }
 
-    /// Records how the work ended, and decides whether this elector stops because of it.
-    fn settle(&self, outcome: Outcome, name: &'static str, held_for: Duration) -> Stop {
+    /// Reports how the work has ended, updates the backoff for failed work, and decides whether this elector stops.
+    fn record_outcome(&self, outcome: Outcome, name: &'static str, held_for: Duration) -> AfterTerm {
         let settings = &self.inner.settings;
         match outcome {
             Outcome::Ended => {
-                self.in_use().failures = WorkFailures::default();
-                settings.stop_after_success.then_some((StopReason::WorkEnded, Ok(())))
+                self.reset_failures();
+                if settings.stop_after_success {
+                    return AfterTerm::Stop(StopReason::WorkEnded, Ok(()));
+                }
             }
-            Outcome::Stopped => {
-                self.in_use().failures = WorkFailures::default();
-                None
-            }
+            Outcome::Stopped => self.reset_failures(),
             Outcome::TimedOut => {
                 self.inner.publisher.advise(
                     "the work ignored its cancellation token, and was dropped at the drain deadline: return when \
                      cancelled() fires, or raise drain_timeout",
                 );
-                self.in_use().failures = WorkFailures::default();
-                None
+                self.reset_failures();
             }
             Outcome::Failed(failure) => {
                 self.inner.publisher.callback_failed(name, failure.why().to_owned());
                 self.count_failure(held_for);
-                settings.stop_after_failure.then(|| (StopReason::WorkFailed, Err(failure.into_error())))
+                if settings.stop_after_failure {
+                    return AfterTerm::Stop(StopReason::WorkFailed, Err(failure.into_error()));
+                }
             }
         }
+        AfterTerm::CampaignAgain
+    }
+
+    fn reset_failures(&self) {
+        self.campaign_state().failures = WorkFailures::default();
     }
 
     fn count_failure(&self, held_for: Duration) {
-        let mut in_use = self.in_use();
-        in_use.failures = in_use.failures.after_failure(held_for, self.inner.locks.timing().poll());
+        let poll_interval = self.inner.locks.timing().poll();
+        let mut state = self.campaign_state();
+        state.failures = state.failures.after_failure(held_for, poll_interval);
     }
 
-    /// The result of the loop when no further term can be won.
-    fn no_more_terms(&self, error: Error) -> Result<(), Error> {
-        if error.kind() != ErrorKind::ShutDown {
-            return Err(error);
-        }
-        self.inner.publisher.stopped(StopReason::ShutDown);
-        Ok(())
-    }
-
-    /// Waits until the work of a term must be dropped (R7). Where the keeper aborts the process instead, this returns only
-    /// if the keeper has failed.
+    /// Waits until the work of a term must be dropped (R7).
+    ///
+    /// With `abort_on_drain_timeout`, the keeper aborts the process instead. This function then returns only if the
+    /// keeper has failed, or if the cancellation token fired too late to leave the work any time to stop.
     async fn work_timeout(&self, term: &TermControl) {
         let state = term.state();
         state.cancelled().await;
         term.drop_signs().note_waiting();
-        // The token also fires when user code drops the leadership while its work goes on: that is a resignation.
+
+        // User code also fires the cancellation token by dropping its leadership while the work continues. The keeper
+        // has set no end reason in that case, and must be told of the resignation.
         if state.reason().is_none() {
             term.resign(EndReason::Resigned);
         }
-        if self.inner.settings.on_drain_timeout == OnDrainTimeout::Abort && !term.left_no_time() {
+
+        let keeper_aborts = self.inner.settings.on_drain_timeout == OnDrainTimeout::Abort;
+        if keeper_aborts && !term.was_cancelled_after_hard_deadline() {
             state.outcome().await;
         }
+
         let clock = state.clock();
         loop {
-            let (deadline, now) = (self.work_deadline(term), clock.now());
+            let deadline = self.work_deadline(term);
+            let now = clock.now();
             if now >= deadline {
                 return;
             }
-            // R9: timers stand still while the machine is suspended. Short sleeps notice the hard deadline soon after.
-            tokio::time::sleep(deadline.since(now).min(RECHECK)).await;
+            // R9: timers stand still while the machine is suspended, so one long sleep could overshoot the hard
+            // deadline.
+            tokio::time::sleep(deadline.since(now).min(DEADLINE_CHECK_INTERVAL)).await;
         }
     }
 
-    /// Until when work may go on after its token has fired (R7): the hard deadline after a forced end, else the drain
-    /// timeout. A lease that is lost during a drain gives the work no more time.
+    /// The moment at which cancelled work must be dropped (R7): the hard deadline after a forced end, and otherwise the
+    /// end of the drain timeout.
     fn work_deadline(&self, term: &TermControl) -> Moment {
         let state = term.state();
-        let drained =
-            state.cancelled_at().unwrap_or_else(|| state.clock().now()).after(self.inner.settings.drain_timeout);
-        match state.reason() {
-            _ if !term.is_lost() => drained,
-            Some(reason) if !reason.is_forced() => drained.min(state.hard_deadline()),
+        let cancelled_at = state.cancelled_at().unwrap_or_else(|| state.clock().now());
+        let drain_deadline = cancelled_at.after(self.inner.settings.drain_timeout);
+
+        let reason = state.reason();
+        if !term.is_lost() {
+            return drain_deadline;
+        }
+        match reason {
+            // The lease was lost during the drain after a voluntary end. That loss must not give the work more time.
+            Some(reason) if !reason.is_forced() => drain_deadline.min(state.hard_deadline()),
             Some(_) | None => state.hard_deadline(),
         }
     }
@@ -525,11 +595,14 @@ impl Elector {
     /// How long work may still drain after a planned end. `None` after any other end, and once the lease is lost.
     #[cfg(feature = "schedule")]
     pub(crate) fn drain_left(&self, view: &super::LeadershipView) -> Option<Duration> {
-        let is_planned = view.end_reason().is_some_and(EndReason::is_planned) && !view.term().is_lost();
-        is_planned.then(|| self.time_left(view.term()))
+        let is_planned_end = view.end_reason().is_some_and(EndReason::is_planned);
+        if !is_planned_end || view.term().is_lost() {
+            return None;
+        }
+        Some(self.time_left(view.term()))
     }
 
-    /// How long work may still go on after its token has fired.
+    /// How long work may still run after its cancellation token has fired.
     fn time_left(&self, term: &TermControl) -> Duration {
         self.work_deadline(term).since(term.state().clock().now())
     }

@@ -51,7 +51,9 @@ impl Elector {
     where
         F: AsyncFnMut(Leadership) -> WorkResult,
     {
-        self.run_until(listen()?, work).await.map(drop)
+        let signal = listen()?;
+        self.run_until(signal, work).await?;
+        Ok(())
     }
 
     /// As [`run_until_signal`](Self::run_until_signal), but until `stop` completes. It installs no signal handlers.
@@ -102,20 +104,23 @@ impl Elector {
         S: IntoFuture,
         F: AsyncFnMut(Leadership) -> WorkResult,
     {
-        // An elector that is in use belongs to another caller, so this error must not shut it down.
+        // A busy elector belongs to another caller, so this error returns without shutting the elector down.
         let _campaign_guard = self.begin_campaigns()?;
+
         let mut terms = pin!(self.run_terms(work));
         let stop = AssertUnwindSafe(stop.into_future()).catch_unwind();
-        let stopped = tokio::select! { biased;
-            stopped = stop => stopped,
+        let stop_result = tokio::select! { biased;
+            stop_result = stop => stop_result,
             result = &mut terms => {
                 self.shutdown().await;
                 return result.map(|()| None);
             }
         };
-        // The work drains only while it is polled.
+
+        // The shutdown waits for the work to drain, and the work makes progress only while `terms` is polled.
         let ((), result) = tokio::join!(biased; self.shutdown(), terms);
-        let output = stopped.unwrap_or_else(|panic| resume_unwind(panic));
+
+        let output = stop_result.unwrap_or_else(|panic| resume_unwind(panic));
         result.map(|()| Some(output))
     }
 }

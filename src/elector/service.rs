@@ -27,7 +27,7 @@ use crate::work::WorkResult;
 /// - After a voluntary end it is over at the [drain timeout](crate::ElectorBuilder::drain_timeout), and the release
 ///   waits for the work until then. `on_elected` and `on_demoted` share that time.
 /// - After `campaign`, only what runs under `guard` is dropped for you.
-/// - `on_demoted` is called when the token has fired and `on_elected` is over.
+/// - `on_demoted` is called when the cancellation token has fired and `on_elected` is over.
 ///
 /// Don't stop work in [`on_released`](Self::on_released) or `on_leader_changed`, or because of a
 /// [`Status`](crate::Status) or a [`Transition`](crate::Transition). They report what has happened, when another
@@ -65,8 +65,9 @@ use crate::work::WorkResult;
 /// [`on_elected`]: Self::on_elected
 /// [`on_demoted`]: Self::on_demoted
 pub trait Service: Send + 'static {
-    /// This process leads. The token of `leadership` fires when it must stop. The release waits until this has returned
-    /// or was dropped, as for the work of [`Elector::run`](crate::Elector::run).
+    /// Called when this process leads. The cancellation token of `leadership` fires when the work must stop. The
+    /// release waits until this callback has returned or was dropped, as for the work of
+    /// [`Elector::run`](crate::Elector::run).
     ///
     /// Returning `Ok` does *not* end the term, nor does dropping `leadership`, so that a callback which only does a
     /// short warm-up does not cause endless leader changes. The term lasts until it is lost, or given up by
@@ -97,7 +98,7 @@ pub trait Service: Send + 'static {
     ///
     /// # Deadlocks
     ///
-    /// As [`Leadership::resign`]: don't await here what waits for the release.
+    /// As [`Leadership::resign`]: the release waits for this callback, so the callback must not wait for the release.
     fn on_demoted(&mut self, demoted: Demoted) -> impl Future<Output = ()> + Send {
         let _ = demoted;
         std::future::ready(())
@@ -122,7 +123,7 @@ pub struct Demoted {
     pub fencing_token: u64,
     /// Why it ends.
     pub reason: EndReason,
-    /// From the election until the token fired.
+    /// The time from the election until the cancellation token fired.
     #[cfg_attr(feature = "serde", serde(rename = "held_ms", serialize_with = "crate::status::serial::millis"))]
     pub held_for: Duration,
     /// How long stopping may take, from the call on. It gets shorter if a voluntary end turns into a forced one.
@@ -155,7 +156,7 @@ type DemotedCallback = Box<dyn FnMut(Demoted) -> BoxFuture<'static, ()> + Send>;
 type ReleasedCallback = Box<dyn FnMut(TermEnded) -> BoxFuture<'static, ()> + Send>;
 pub(super) type LeaderCallback = Box<dyn FnMut(Option<Arc<LeaderInfo>>) -> BoxFuture<'static, ()> + Send>;
 
-/// The closures of a builder, as a service.
+/// The [`Service`] that calls the closures which were passed to an `ElectorBuilder`.
 #[derive(Default)]
 pub(super) struct Callbacks {
     elected: Option<ElectedCallback>,

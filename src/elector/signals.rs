@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT, tied to a graceful shutdown.
+//! Listens for SIGTERM and SIGINT, so that they can start a graceful shutdown.
 
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -29,37 +29,45 @@ pub async fn termination() -> Result<(), Error> {
 }
 
 #[cfg(unix)]
-fn not_installed(error: std::io::Error) -> Error {
+fn install_error(error: std::io::Error) -> Error {
     Error::new(ErrorKind::InvalidInput, "the handler for signals could not be installed").with_source(error)
 }
 
-fn in_runtime() -> Result<Handle, Error> {
+fn require_runtime() -> Result<Handle, Error> {
     current_runtime("signals are listened to on a tokio runtime: call it inside of one")
 }
 
-/// Runs `shut_down` at the first signal. Ends without it when `gone` fires, so the task does not outlive what it would
-/// shut down.
-pub(crate) fn at_signal<F>(gone: CancellationToken, shut_down: impl FnOnce() -> F + Send + 'static) -> Result<(), Error>
+/// Spawns a task that runs `shut_down` at the first signal. The task ends without doing so when `cancellation` fires,
+/// so that it does not outlive the object that it would shut down.
+pub(crate) fn at_signal<F>(
+    cancellation: CancellationToken,
+    shut_down: impl FnOnce() -> F + Send + 'static,
+) -> Result<(), Error>
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let (runtime, signal) = (in_runtime()?, listen()?);
+    let runtime = require_runtime()?;
+    let signal = listen()?;
+
     runtime.spawn(async move {
         tokio::select! { biased;
-            () = gone.cancelled() => {}
+            () = cancellation.cancelled() => {}
             () = signal => shut_down().await,
         }
     });
     Ok(())
 }
 
-/// Installs the handlers at once, so that a signal before the first poll is not missed.
+/// Returns a future that completes at the first signal. The handlers are installed by this call, so that a signal
+/// before the future's first poll is not missed.
 #[cfg(unix)]
 pub(super) fn listen() -> Result<impl Future<Output = ()> + Send, Error> {
     use tokio::signal::unix::{SignalKind, signal};
-    in_runtime()?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(not_installed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(not_installed)?;
+
+    require_runtime()?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(install_error)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(install_error)?;
+
     Ok(async move {
         tokio::select! { biased;
             _ = terminate.recv() => {}
@@ -70,10 +78,10 @@ pub(super) fn listen() -> Result<impl Future<Output = ()> + Send, Error> {
 
 #[cfg(not(unix))]
 pub(super) fn listen() -> Result<impl Future<Output = ()> + Send, Error> {
-    in_runtime()?;
+    require_runtime()?;
     Ok(async {
         if tokio::signal::ctrl_c().await.is_err() {
-            // Without a handler there is no signal to wait for.
+            // The handler could not be installed, so no signal will arrive.
             std::future::pending().await
         }
     })

@@ -1,4 +1,4 @@
-//! The status in a tokio watch channel.
+//! Copies the status into a tokio watch channel.
 //!
 //! A send on such a channel blocks its thread while a receiver borrows the value. So neither the keeper (R10) nor a task of
 //! the user's runtime may send. Each channel has a thread of its own, which copies the status from a [`StatusWatch`].
@@ -13,11 +13,11 @@ use crate::status::Status;
 
 /// Makes a new channel, which follows `source`.
 pub(super) fn status_receiver(mut source: StatusWatch) -> watch::Receiver<Status> {
-    let first = source.see_latest();
-    let (sender, receiver) = watch::channel(Status::clone(&first));
+    let first_status = source.see_latest();
+    let (sender, receiver) = watch::channel(Status::clone(&first_status));
 
     #[cfg(feature = "test-util")]
-    if matches!(first.clock, crate::clock::Clock::Simulated(_))
+    if matches!(first_status.clock, crate::clock::Clock::Simulated(_))
         && let Ok(runtime) = tokio::runtime::Handle::try_current()
     {
         runtime.spawn(forward_in_simulated_time(source, sender));
@@ -40,7 +40,7 @@ async fn next_status(source: &mut StatusWatch, sender: &watch::Sender<Status>) -
     }
 }
 
-/// Blocks while the value is borrowed.
+/// Sends `status`. Blocks the thread while a receiver borrows the channel's value.
 fn send(sender: &watch::Sender<Status>, status: &Status) {
     // The wakers of receivers are user code. A panic in one of them must not close the channel.
     catch_panic(|| drop(sender.send_replace(status.clone())));
@@ -51,8 +51,11 @@ fn spawn_thread(work: impl FnOnce() + Send + 'static) {
     spawned.expect("the thread of a status receiver could not be started");
 }
 
-/// Simulated time jumps ahead whenever its runtime is idle, and would leave a thread behind. So the runtime waits for each
-/// send, unless the send takes so long that a borrow must be blocking it.
+/// Copies each status from `source` to `sender`, under a simulated clock.
+///
+/// Simulated time jumps ahead whenever the runtime is idle, so a thread that ran on its own would deliver each status
+/// much too late. This task therefore blocks the runtime during each send, unless the send takes so long that a borrow
+/// must be blocking it.
 #[cfg(feature = "test-util")]
 async fn forward_in_simulated_time(mut source: StatusWatch, sender: watch::Sender<Status>) {
     const MAX_REAL_WAIT: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! The status as users watch it. Nothing that they do with it delays the keeper, which writes it (R10).
+//! Shares the status between the keeper, which writes it, and the users who watch it. No watcher can delay the keeper
+//! (R10).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,8 +42,8 @@ use crate::wake::WakerSet;
 #[derive(Clone)]
 pub struct StatusWatch {
     source: Arc<StatusSource>,
-    /// The number of the change that was seen last.
-    seen: u64,
+    /// The [`Status::change`] of the last status that this watch has seen.
+    seen_change: u64,
 }
 
 impl StatusWatch {
@@ -51,11 +52,11 @@ impl StatusWatch {
         self.source.latest()
     }
 
-    /// The same, and `changed` waits for a later one.
+    /// Returns the latest status and marks it as seen, so that [`changed`](Self::changed) waits for a later status.
     pub(crate) fn see_latest(&mut self) -> Arc<Status> {
-        let now = self.latest();
-        self.seen = now.change;
-        now
+        let status = self.latest();
+        self.seen_change = status.change;
+        status
     }
 
     /// Waits for a change, and returns the new status. A change counts if it came after the last status that this
@@ -72,10 +73,9 @@ impl StatusWatch {
     ///
     /// Waits only: a change that was not returned is returned by the next call.
     pub async fn changed(&mut self) -> Result<Arc<Status>, Error> {
-        let (source, seen) = (&self.source, self.seen);
-        let changed = source.waiting.until(|| source.after(seen)).await?;
-        self.seen = changed.change;
-        Ok(changed)
+        let status = self.source.waiting.until(|| self.source.status_after(self.seen_change)).await?;
+        self.seen_change = status.change;
+        Ok(status)
     }
 
     /// Waits for a status that the predicate accepts, and returns it. The current status is checked first.
@@ -95,37 +95,40 @@ impl StatusWatch {
     ///
     /// Waits only.
     pub async fn wait_for<P: FnMut(&Status) -> bool>(&mut self, mut predicate: P) -> Result<Arc<Status>, Error> {
-        let mut now = self.latest();
+        let mut status = self.latest();
         loop {
-            self.seen = now.change;
-            if predicate(&now) {
-                return Ok(now);
+            self.seen_change = status.change;
+            if predicate(&status) {
+                return Ok(status);
             }
-            now = self.changed().await?;
+            status = self.changed().await?;
         }
     }
 
-    /// Waits until `find` returns a value; `Err` with the reason if the elector stops before.
+    /// Waits for a status for which `find` returns a value. If the elector stops first, returns its stop reason as the
+    /// error.
     pub(super) async fn wait_for_some<T: Send>(
         mut self,
         find: impl Fn(&Status) -> Option<T> + Send + Sync,
     ) -> Result<T, StopReason> {
         let mut found = None;
-        let waited = self.wait_for(|status| {
+        let search = self.wait_for(|status| {
             found = find(status);
             found.is_some()
         });
-        // The error only says that there is no further status.
-        let _ = waited.await;
+        // An error only means that no further status will come, and `found` is `None` in that case.
+        let _ = search.await;
+
         found.ok_or_else(|| self.latest().role.stop_reason().unwrap_or(StopReason::ShutDown))
     }
 
     /// The status now, and then each change that is seen. Ends after the last status.
     pub fn into_stream(self) -> impl Stream<Item = Arc<Status>> + Send + Unpin + 'static {
-        Box::pin(stream::unfold((self, true), |(mut watch, first)| async move {
-            let status = if first { watch.see_latest() } else { watch.changed().await.ok()? };
+        let next = |(mut watch, is_first): (Self, bool)| async move {
+            let status = if is_first { watch.see_latest() } else { watch.changed().await.ok()? };
             Some((status, (watch, false)))
-        }))
+        };
+        Box::pin(stream::unfold((self, true), next))
     }
 }
 
@@ -135,64 +138,76 @@ impl std::fmt::Debug for StatusWatch {
     }
 }
 
-/// The writing side.
+/// The writing side of a status, which all its [`StatusWatch`]es share.
 pub(super) struct StatusSource {
-    /// Swapped, never changed in place: a reader that keeps a status does not delay the next one.
+    /// A write replaces the whole status, so that a reader who keeps the previous status does not delay the write.
     latest: ArcSwap<Status>,
-    /// Held by writers only: the keeper, and users' calls on an elector. Never held while a waker runs.
-    writing: Mutex<()>,
+    /// Serializes the writers, which are the keeper and users' calls on an elector. Never held while a waker runs.
+    write_lock: Mutex<()>,
     waiting: WakerSet,
-    /// Nothing will be written any more, since the elector no longer exists.
-    closed: AtomicBool,
+    /// Whether the elector was dropped, so that no further status will be written.
+    is_closed: AtomicBool,
 }
 
-/// How often a write that must not wait tries to get the lock.
-const MAX_TRIES: u32 = 100;
+/// How many times [`StatusSource::write_without_waiting`] tries to get the write lock.
+const MAX_LOCK_ATTEMPTS: u32 = 100;
 
 impl StatusSource {
     pub(super) fn new(status: Status) -> Self {
-        let latest = ArcSwap::from_pointee(status);
-        Self { latest, writing: Mutex::new(()), waiting: WakerSet::default(), closed: AtomicBool::new(false) }
+        Self {
+            latest: ArcSwap::from_pointee(status),
+            write_lock: Mutex::new(()),
+            waiting: WakerSet::default(),
+            is_closed: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn watch(self: &Arc<Self>) -> StatusWatch {
-        StatusWatch { seen: self.latest.load().change, source: Arc::clone(self) }
+        StatusWatch { seen_change: self.latest.load().change, source: Arc::clone(self) }
     }
 
     pub(super) fn latest(&self) -> Arc<Status> {
         self.latest.load_full()
     }
 
-    /// The status after the change `seen`; `None` if there is none yet, an error if there will be none.
-    fn after(&self, seen: u64) -> Option<Result<Arc<Status>, Error>> {
-        // In this order: nothing is written after the source was closed.
-        let closed = self.closed.load(Ordering::Acquire);
-        let now = self.latest();
-        if now.change != seen {
-            return Some(Ok(now));
+    /// The latest status, if it is newer than `seen_change`. Returns `None` if a newer status may still come, and an
+    /// error if none will.
+    fn status_after(&self, seen_change: u64) -> Option<Result<Arc<Status>, Error>> {
+        // The flag is read before the status. So if the flag is set, the status that is read next is the last one.
+        let is_closed = self.is_closed.load(Ordering::Acquire);
+        let status = self.latest();
+        if status.change != seen_change {
+            return Some(Ok(status));
         }
-        let last = closed || matches!(now.role, Role::Stopped(_));
-        last.then(|| {
-            Err(Error::new(ErrorKind::ShutDown, "this was the last status: its elector has stopped, or is gone"))
-        })
+
+        let is_last = is_closed || matches!(status.role, Role::Stopped(_));
+        if !is_last {
+            return None;
+        }
+        Some(Err(Error::new(ErrorKind::ShutDown, "this was the last status: its elector has stopped, or is gone")))
     }
 
-    /// Makes one change, unless the elector has stopped. `change` returns whether watchers need to know, and so does
-    /// this. The caller then calls [`notify`](Self::notify).
+    /// Applies `change` to the status, unless the elector has stopped.
+    ///
+    /// `change` returns whether watchers must be woken. If so, this method returns `true`, and the caller must call
+    /// [`notify`](Self::notify).
     pub(super) fn write(&self, change: impl FnOnce(&mut Status) -> bool) -> bool {
-        let writing = self.writing.lock();
-        let (is_news, replaced) = self.swap(change);
-        drop(writing);
-        // Dropped without the lock, since what the leader advertises may be large.
+        let write_guard = self.write_lock.lock();
+        let (should_notify, replaced) = self.swap(change);
+        drop(write_guard);
+
+        // The replaced status is freed outside of the lock, because its advertised data may be large.
         drop(replaced);
-        is_news
+        should_notify
     }
 
-    /// Makes one change without waiting for other writers (R10), and without a notice to watchers. Skipped in the
-    /// unlikely case that the system has suspended another writer while it holds the lock.
+    /// Applies `change` to the status without blocking on other writers (R10), and without waking watchers.
+    ///
+    /// The change is skipped in the unlikely case that the operating system has suspended another writer that holds the
+    /// lock.
     pub(super) fn write_without_waiting(&self, change: impl FnOnce(&mut Status)) {
-        for _ in 0..MAX_TRIES {
-            if let Some(_writing) = self.writing.try_lock() {
+        for _ in 0..MAX_LOCK_ATTEMPTS {
+            if let Some(_write_guard) = self.write_lock.try_lock() {
                 self.swap(|status| {
                     change(status);
                     false
@@ -203,27 +218,34 @@ impl StatusSource {
         }
     }
 
-    /// Returns whether watchers need to know, and the status that was replaced.
+    /// Replaces the status with a changed copy, unless the elector has stopped. The caller must hold the write lock.
+    ///
+    /// Returns whether watchers must be woken, and the status that was replaced.
     fn swap(&self, change: impl FnOnce(&mut Status) -> bool) -> (bool, Option<Arc<Status>>) {
         let mut status = Status::clone(&self.latest.load());
         if matches!(status.role, Role::Stopped(_)) {
             return (false, None);
         }
-        let is_news = change(&mut status);
+
+        let should_notify = change(&mut status);
         #[allow(deprecated, reason = "a former field is kept equal")]
         status.trouble.clone_from(&status.last_error);
-        status.change += u64::from(is_news);
-        (is_news, Some(self.latest.swap(Arc::new(status))))
+        if should_notify {
+            status.change += 1;
+        }
+
+        let replaced = self.latest.swap(Arc::new(status));
+        (should_notify, Some(replaced))
     }
 
-    /// Wakes the watchers. Called outside of every lock, since wakers are user code.
+    /// Wakes the watchers. The caller must hold no lock, because wakers are user code.
     pub(super) fn notify(&self) {
         self.waiting.wake_all();
     }
 
-    /// Ends all watches after the latest status.
+    /// Tells all watches that the latest status is the last one.
     pub(super) fn close(&self) {
-        self.closed.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
         self.notify();
     }
 }

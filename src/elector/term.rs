@@ -15,7 +15,8 @@ use crate::lock::Lock;
 use crate::protocol::{EndReason, EndedTerm, WorkFailures};
 use crate::work::TERM_ENDED;
 
-/// One term, from the moment at which the keeper has won it.
+/// A handle to one term. The handle is created when the keeper wins the term, and stays usable after the term has
+/// ended.
 #[derive(Clone)]
 pub(super) struct TermControl {
     shared: Arc<Shared>,
@@ -27,19 +28,20 @@ struct Shared {
     control: Weak<ControlSender>,
     fence: Fence,
     leadership_exists: AtomicBool,
-    /// Under `run`: the user's closure has returned the future of the work.
+    /// Whether the closure that was passed to `Elector::run` has returned the future of the work.
     has_work_begun: AtomicBool,
-    /// A handoff was requested. The next candidacy yields, whatever ends the term first.
-    handed_off: AtomicBool,
-    /// A schedule runs its jobs in this term.
+    /// Whether a handoff was requested. The next campaign then lets other candidates go first, even if the term ends
+    /// for another reason before the handoff.
+    is_handed_off: AtomicBool,
+    /// Whether a schedule runs its jobs in this term.
     #[cfg(feature = "schedule")]
     has_schedule: AtomicBool,
-    /// A guard or a check of this term has failed because the term was over.
-    end_reported: AtomicBool,
+    /// Whether user code has received the error that says that this term is ending.
+    is_end_reported: AtomicBool,
     drop_signs: DropSigns,
-    /// The lock of a dropped leadership. Without a handle the term would end at once, and for another reason than the one
-    /// that follows: the result of the work, or the handoff.
-    kept: Mutex<Option<Lock>>,
+    /// The lock of a dropped `Leadership`. Dropping the lock too would end the term immediately, and the end reason
+    /// would not show the result of the work or the handoff.
+    kept_lock: Mutex<Option<Lock>>,
 }
 
 impl TermControl {
@@ -51,12 +53,12 @@ impl TermControl {
                 fence: Fence::new(acquired.state.token(), acquired.fence_check.clone()),
                 leadership_exists: AtomicBool::new(false),
                 has_work_begun: AtomicBool::new(false),
-                handed_off: AtomicBool::new(false),
+                is_handed_off: AtomicBool::new(false),
                 #[cfg(feature = "schedule")]
                 has_schedule: AtomicBool::new(false),
-                end_reported: AtomicBool::new(false),
+                is_end_reported: AtomicBool::new(false),
                 drop_signs: DropSigns::default(),
-                kept: Mutex::new(None),
+                kept_lock: Mutex::new(None),
             }),
         }
     }
@@ -74,12 +76,13 @@ impl TermControl {
     }
 
     /// A cancellation token for user code.
-    pub(super) fn user_token(&self) -> CancellationToken {
-        self.drop_signs().note_token();
+    pub(super) fn cancellation_token(&self) -> CancellationToken {
+        self.drop_signs().note_cancellation_token_taken();
         self.state().user_token().child_token()
     }
 
-    /// Waits, for user code, until the cancellation token has fired.
+    /// Waits until the cancellation token has fired. Only for user code, because the wait is recorded in the
+    /// [`DropSigns`].
     pub(super) async fn cancelled(self) {
         self.state().cancelled().await;
         self.drop_signs().note_told_to_stop();
@@ -87,54 +90,58 @@ impl TermControl {
 
     /// Gives the term up.
     pub(super) fn resign(&self, reason: EndReason) {
-        self.shared.handed_off.fetch_or(reason == EndReason::HandedOff, Ordering::AcqRel);
+        if reason == EndReason::HandedOff {
+            self.set_handed_off();
+        }
         if let Some(control) = self.shared.control.upgrade() {
             control.resign(reason);
         }
     }
 
-    /// An operator has asked for a handoff.
+    /// Records that user code or an operator has asked for a handoff.
     pub(super) fn set_handed_off(&self) {
-        self.shared.handed_off.store(true, Ordering::Release);
+        self.shared.is_handed_off.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_handed_off(&self) -> bool {
+        self.shared.is_handed_off.load(Ordering::Acquire)
     }
 
     /// Keeps the lock of a dropped leadership until the term ends.
-    pub(super) fn keep(&self, lock: Lock) {
-        let replaced = self.shared.kept.lock().replace(lock);
+    pub(super) fn keep_lock(&self, lock: Lock) {
+        let replaced = self.shared.kept_lock.lock().replace(lock);
         drop(replaced);
-        // In this order: either this sees the end, or `drop_kept` sees the lock.
+
+        // The lock is stored before the end reason is checked. So if the term ends concurrently, either this check sees
+        // the reason, or the keeper's call of `drop_kept_lock` finds the lock.
         if self.state().reason().is_some() {
-            self.drop_kept();
+            self.drop_kept_lock();
         }
     }
 
-    /// The term has ended, and its reason is known. A lock that was kept for longer would keep the keeper running.
-    pub(super) fn drop_kept(&self) {
-        let kept = self.shared.kept.lock().take();
-        drop(kept);
+    /// Drops the kept lock. Call this as soon as the term has an end reason, because the lock keeps the keeper running.
+    pub(super) fn drop_kept_lock(&self) {
+        let lock = self.shared.kept_lock.lock().take();
+        drop(lock);
     }
 
-    /// How the term ended, once its release is over.
+    /// How the term ended. `None` until its release is over.
     pub(super) fn ended_term(&self, failures: WorkFailures) -> Option<EndedTerm> {
         let state = self.state();
         Some(EndedTerm {
             at: state.finished_at()?,
             reason: state.reason()?,
             fencing_token: state.token(),
-            handed_off: self.shared.handed_off.load(Ordering::Acquire),
+            handed_off: self.is_handed_off(),
             failures,
         })
     }
 
-    /// Whether this term has no schedule yet. From now on it has one.
+    /// Records that a schedule runs in this term. Returns `false` if the term already had a schedule.
     #[cfg(feature = "schedule")]
     pub(super) fn begin_schedule(&self) -> bool {
-        !self.shared.has_schedule.swap(true, Ordering::AcqRel)
-    }
-
-    #[cfg(feature = "schedule")]
-    pub(super) fn is_handed_off(&self) -> bool {
-        self.shared.handed_off.load(Ordering::Acquire)
+        let had_schedule = self.shared.has_schedule.swap(true, Ordering::AcqRel);
+        !had_schedule
     }
 
     pub(super) fn set_leadership_exists(&self, exists: bool) {
@@ -153,10 +160,14 @@ impl TermControl {
         self.shared.has_work_begun.load(Ordering::Acquire)
     }
 
-    /// Whether the keeper has ended the term, its deadline has passed, or its work has been told of an end. A token that
-    /// fires because the leadership was dropped is not enough, since work that returns an error drops it too.
+    /// Whether the keeper has ended the term, its deadline has passed, or its work has been told that the term is
+    /// ending.
+    ///
+    /// A fired cancellation token is not enough. Dropping the leadership fires the cancellation token too, and work
+    /// that fails drops its leadership as it returns.
     pub(super) fn is_over(&self) -> bool {
-        self.state().reason().is_some() || !self.state().is_valid() || self.shared.end_reported.load(Ordering::Acquire)
+        let state = self.state();
+        state.reason().is_some() || !state.is_valid() || self.shared.is_end_reported.load(Ordering::Acquire)
     }
 
     /// Whether the term was lost rather than given up, so that its work has only the time until the hard deadline.
@@ -164,26 +175,28 @@ impl TermControl {
         self.state().reason().is_some_and(EndReason::is_forced) || !self.state().is_valid()
     }
 
-    /// Whether the token has fired only after the hard deadline, as it does after a pause of the process. The work then had
-    /// no time to wind down.
-    pub(super) fn left_no_time(&self) -> bool {
+    /// Whether the cancellation token fired only at or after the hard deadline, as it does after a long pause of the
+    /// process. The work then had no time to stop.
+    pub(super) fn was_cancelled_after_hard_deadline(&self) -> bool {
         self.state().cancelled_at().is_some_and(|at| at >= self.state().hard_deadline())
     }
 
     /// Checks that the term lasts for at least `duration`, and is not ending.
     pub(super) fn ensure(&self, duration: Duration) -> Result<(), Error> {
-        self.state().check(duration).map_err(|short| short.error("leadership", duration, || self.ended()))
+        let checked = self.state().check(duration);
+        checked.map_err(|shortfall| shortfall.error("leadership", duration, || self.report_end()))
     }
 
-    /// Runs `work` until it ends or the token fires, which drops it.
+    /// Runs `work` until it returns, or drops it when the cancellation token fires.
     pub(super) async fn guard<F: Future>(&self, work: F) -> Result<F::Output, Error> {
-        self.state().guard(work).await.ok_or_else(|| self.ended())
+        self.state().guard(work).await.ok_or_else(|| self.report_end())
     }
 
-    /// The error of everything that needs the term, once it is ending.
-    pub(super) fn ended(&self) -> Error {
-        self.shared.end_reported.store(true, Ordering::Release);
+    /// Returns the error that tells user code that the term is ending, and records that user code was told.
+    pub(super) fn report_end(&self) -> Error {
+        self.shared.is_end_reported.store(true, Ordering::Release);
         self.drop_signs().note_told_to_stop();
+
         let reason = self.state().why_ending();
         Error::new(ErrorKind::NotHeld, format!("{TERM_ENDED} ({reason}): stop acting on it"))
     }

@@ -1,6 +1,7 @@
-//! Transitions as streams of users, and the buffer behind them.
+//! The streams of transitions that users read, and the buffer behind those streams.
 //!
-//! The buffer has many readers. Slow readers miss some transitions, since the writer waits for none of them (R10).
+//! The buffer has many readers. A slow reader misses some transitions, because the writer never waits for a reader
+//! (R10).
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -38,27 +39,30 @@ pub struct ElectionTransition {
 }
 
 impl Transitions {
-    /// `stopped`: the last transition was published before the reader was created.
-    pub(super) fn new(reader: Reader<Transition>, stopped: bool) -> Self {
-        let next = |(mut reader, stopped): (Reader<Transition>, bool)| async move {
-            if stopped {
+    /// A stream of the transitions from `reader`. The stream is empty if `has_stopped`, which means that `Stopped` was
+    /// published before the reader was created.
+    pub(super) fn new(reader: Reader<Transition>, has_stopped: bool) -> Self {
+        let next = |(mut reader, has_stopped): (Reader<Transition>, bool)| async move {
+            if has_stopped {
                 return None;
             }
+
             let transition = match reader.read().await {
                 Read::Item(transition) => transition,
                 Read::Missed(missed) => Transition::Missed(missed),
                 Read::Closed => return None,
             };
-            let last = matches!(transition, Transition::Stopped { .. });
-            Some((transition, (reader, last)))
+            let has_stopped = matches!(transition, Transition::Stopped { .. });
+            Some((transition, (reader, has_stopped)))
         };
-        Self(stream::unfold((reader, stopped), next).boxed())
+        Self(stream::unfold((reader, has_stopped), next).boxed())
     }
 
-    /// Begins with `latest`, which was published last before the reader was created.
+    /// A stream that begins with `latest`, the last transition that was published before `reader` was created.
     pub(super) fn from_latest(latest: Option<Transition>, reader: Reader<Transition>) -> Self {
-        let stopped = matches!(latest, Some(Transition::Stopped { .. }));
-        Self(stream::iter(latest).chain(Self::new(reader, stopped)).boxed())
+        let has_stopped = matches!(latest, Some(Transition::Stopped { .. }));
+        let later = Self::new(reader, has_stopped);
+        Self(stream::iter(latest).chain(later).boxed())
     }
 }
 
@@ -104,39 +108,46 @@ impl std::fmt::Debug for MergedTransitions {
     }
 }
 
-/// The writing side. Streams end when its last clone is dropped.
+/// The writing side of a buffer. The readers' streams end when the last clone of this handle is dropped.
 #[derive(Clone)]
-pub(super) struct TransitionBuffer<T>(Arc<Writers<T>>);
+pub(super) struct TransitionBuffer<T> {
+    writer: Arc<Writer<T>>,
+}
 
-struct Writers<T>(Arc<Shared<T>>);
+/// Closes the buffer on drop.
+struct Writer<T> {
+    shared: Arc<Shared<T>>,
+}
 
 struct Shared<T> {
-    /// Locked only to push, to copy or to count, never while user code runs.
-    kept: Mutex<Kept<T>>,
+    /// Locked only to push, copy or count items, and never while user code runs.
+    queue: Mutex<Queue<T>>,
     waiting: WakerSet,
 }
 
-struct Kept<T> {
+/// The items that some reader has not read yet. Items are numbered in the order in which they were pushed.
+struct Queue<T> {
     capacity: usize,
     items: VecDeque<Item<T>>,
-    /// The number of the first item.
-    first: u64,
-    readers: usize,
-    closed: bool,
+    /// The number of the item at the front of `items`.
+    first_number: u64,
+    reader_count: usize,
+    is_closed: bool,
 }
 
 struct Item<T> {
     value: T,
-    /// Readers that have not read it. An item that all have read is dropped.
+    /// How many readers have not read this item. The item is dropped when all readers have read it.
     unread_by: usize,
 }
 
 pub(super) struct Reader<T> {
     shared: Arc<Shared<T>>,
-    next: u64,
+    /// The number of the item that this reader gets next.
+    next_number: u64,
 }
 
-/// What a reader gets.
+/// The result of [`Reader::read`].
 enum Read<T> {
     Item(T),
     /// This many items were dropped before they were read.
@@ -145,75 +156,81 @@ enum Read<T> {
 }
 
 impl<T> Shared<T> {
-    fn kept(&self) -> MutexGuard<'_, Kept<T>> {
-        self.kept.lock()
+    fn queue(&self) -> MutexGuard<'_, Queue<T>> {
+        self.queue.lock()
     }
 }
 
-impl<T> Kept<T> {
-    fn end(&self) -> u64 {
-        self.first + self.items.len() as u64
+impl<T> Queue<T> {
+    /// The number that the next pushed item will get.
+    fn end_number(&self) -> u64 {
+        self.first_number + self.items.len() as u64
     }
 
-    fn drop_first(&mut self) -> Option<Item<T>> {
+    fn drop_first(&mut self) {
         let dropped = self.items.pop_front();
-        self.first += u64::from(dropped.is_some());
-        dropped
+        if dropped.is_some() {
+            self.first_number += 1;
+        }
     }
 
-    fn drop_read(&mut self) {
+    /// Drops the items that all readers have read.
+    fn drop_read_items(&mut self) {
         while self.items.front().is_some_and(|item| item.unread_by == 0) {
             self.drop_first();
         }
     }
 
-    /// The index of an item by its number; `None` if it was dropped.
-    fn index(&self, number: u64) -> Option<usize> {
-        usize::try_from(number.checked_sub(self.first)?).ok()
+    /// The index in `items` of the item with this number. `None` if that item was dropped.
+    fn index_of(&self, number: u64) -> Option<usize> {
+        let offset = number.checked_sub(self.first_number)?;
+        usize::try_from(offset).ok()
     }
 }
 
 impl<T: Clone> TransitionBuffer<T> {
-    /// `capacity`: how many items are kept for the slowest reader.
+    /// Creates a buffer that keeps up to `capacity` items for the slowest reader.
     pub(super) fn new(capacity: usize) -> Self {
-        let kept = Kept { capacity, items: VecDeque::new(), first: 0, readers: 0, closed: false };
-        Self(Arc::new(Writers(Arc::new(Shared { kept: Mutex::new(kept), waiting: WakerSet::default() }))))
+        let queue = Queue { capacity, items: VecDeque::new(), first_number: 0, reader_count: 0, is_closed: false };
+        let shared = Arc::new(Shared { queue: Mutex::new(queue), waiting: WakerSet::default() });
+        Self { writer: Arc::new(Writer { shared }) }
     }
 
-    /// Adds an item. The caller then calls [`notify`](Self::notify).
+    /// Adds an item without waking the readers. The caller must then call [`notify`](Self::notify).
     pub(super) fn push(&self, value: T) {
-        let mut kept = self.0.0.kept();
-        if kept.readers == 0 {
+        let mut queue = self.writer.shared.queue();
+        if queue.reader_count == 0 {
             return;
         }
-        if kept.items.len() >= kept.capacity {
-            kept.drop_first();
+
+        if queue.items.len() >= queue.capacity {
+            queue.drop_first();
         }
-        let unread_by = kept.readers;
-        kept.items.push_back(Item { value, unread_by });
+        let unread_by = queue.reader_count;
+        queue.items.push_back(Item { value, unread_by });
     }
 
-    /// Wakes the readers. Called outside of every lock, since wakers are user code.
+    /// Wakes the readers. The caller must hold no lock, because wakers are user code.
     pub(super) fn notify(&self) {
-        self.0.0.waiting.wake_all();
+        self.writer.shared.waiting.wake_all();
     }
 
     /// A reader of all items from now on.
     pub(super) fn reader(&self) -> Reader<T> {
-        let shared = Arc::clone(&self.0.0);
-        let next = {
-            let mut kept = shared.kept();
-            kept.readers += 1;
-            kept.end()
+        let shared = Arc::clone(&self.writer.shared);
+        let next_number = {
+            let mut queue = shared.queue();
+            queue.reader_count += 1;
+            queue.end_number()
         };
-        Reader { shared, next }
+        Reader { shared, next_number }
     }
 }
 
-impl<T> Drop for Writers<T> {
+impl<T> Drop for Writer<T> {
     fn drop(&mut self) {
-        self.0.kept().closed = true;
-        self.0.waiting.wake_all();
+        self.shared.queue().is_closed = true;
+        self.shared.waiting.wake_all();
     }
 }
 
@@ -224,33 +241,39 @@ impl<T: Clone> Reader<T> {
         shared.waiting.until(|| self.try_read()).await
     }
 
+    /// Returns `None` if the reader has to wait for the next item.
     fn try_read(&mut self) -> Option<Read<T>> {
-        let mut kept = self.shared.kept();
-        if let Some(missed) = kept.first.checked_sub(self.next).filter(|missed| *missed > 0) {
-            self.next = kept.first;
+        let mut queue = self.shared.queue();
+        if self.next_number < queue.first_number {
+            let missed = queue.first_number - self.next_number;
+            self.next_number = queue.first_number;
             return Some(Read::Missed(missed));
         }
-        let index = kept.index(self.next)?;
-        if let Some(item) = kept.items.get_mut(index) {
+
+        let index = queue.index_of(self.next_number)?;
+        if let Some(item) = queue.items.get_mut(index) {
             let value = item.value.clone();
             item.unread_by -= 1;
-            self.next += 1;
-            kept.drop_read();
+            self.next_number += 1;
+            queue.drop_read_items();
             return Some(Read::Item(value));
         }
-        kept.closed.then_some(Read::Closed)
+
+        if queue.is_closed { Some(Read::Closed) } else { None }
     }
 }
 
 impl<T> Drop for Reader<T> {
     fn drop(&mut self) {
-        let mut kept = self.shared.kept();
-        kept.readers -= 1;
-        let index = kept.index(self.next).unwrap_or(0);
-        for item in kept.items.iter_mut().skip(index) {
+        let mut queue = self.shared.queue();
+        queue.reader_count -= 1;
+
+        // If this reader's next item was dropped, the reader has read none of the remaining items.
+        let first_unread = queue.index_of(self.next_number).unwrap_or(0);
+        for item in queue.items.iter_mut().skip(first_unread) {
             item.unread_by -= 1;
         }
-        kept.drop_read();
+        queue.drop_read_items();
     }
 }
 
@@ -284,13 +307,13 @@ mod tests {
         assert_eq!(read_all(&mut late), [5, 6]);
         assert_eq!(read_all(&mut slow), [-2, 3, 4, 5, 6], "two items did not fit");
         assert_eq!(read_all(&mut early), [5, 6]);
-        assert_eq!(buffer.0.0.kept().items.len(), 0, "all readers have read them");
+        assert_eq!(buffer.writer.shared.queue().items.len(), 0, "all readers have read them");
         buffer.push(7);
         drop((early, slow));
         drop(buffer);
         assert_eq!(read_all(&mut late), [7]);
         assert!(matches!(late.read().now_or_never(), Some(Read::Closed)));
-        assert_eq!(late.shared.kept().items.len(), 0);
+        assert_eq!(late.shared.queue().items.len(), 0);
     }
 
     #[test]
@@ -300,7 +323,7 @@ mod tests {
         (1..=3).for_each(|item| buffer.push(item));
         drop(reader);
         buffer.push(4);
-        assert_eq!(buffer.0.0.kept().items.len(), 0);
+        assert_eq!(buffer.writer.shared.queue().items.len(), 0);
         assert_eq!(read_all(&mut buffer.reader()), [] as [i64; 0]);
     }
 }
